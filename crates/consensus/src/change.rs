@@ -9,9 +9,8 @@
 //! 3. A change counts as done only once its entry is committed. An entry that only the leader has may be lost with that leader.
 //! 4. A removal that would leave no reachable majority is refused, unless it is forced. The last voter is never removed.
 
-use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use openraft::{
     BasicNode, ChangeMembers, Instant as _,
     async_runtime::watch::WatchReceiver as _,
@@ -21,14 +20,12 @@ use types::{LogIndex, NodeId};
 
 use crate::{
     Runtime,
-    engine::Voter,
     error::ReadError,
     members::{ChangeError, Membership, Overview, Progress},
-    network::{self, Answered, Change, Timed, decode_forward, encode_forward},
+    network::{self, Answered, Change, Timed, encode_forward},
     options::{ADDRESS_BYTES_MAX, MEMBERS_MAX},
-    peer::{PeerError, PeerRpc},
-    raft::Types,
-    write::{Backoff, Untracked},
+    peer::PeerRpc,
+    voter::{Backoff, Voter},
 };
 
 /// A member that answered within this time counts as reachable. The time is several times that of an election, so that a busy member does
@@ -43,52 +40,10 @@ const LAST_TRANSFER_WITHIN: Duration = Duration::from_secs(1);
 /// The pause between two checks, for example whether a learner has caught up.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// The answer to a change. As an error, it ends the change early.
-type Stopped = Answered<u64>;
-
-impl<T> Answered<T> {
-    /// Describes the answer for people.
-    pub(crate) fn problem(self) -> String {
-        match self {
-            Self::Done(_) => "done".to_owned(),
-            Self::NotLeader(Some((node, address))) => format!("node {node} at {address} leads"),
-            Self::NotLeader(None) => "no leader is known".to_owned(),
-            Self::NotDone(reason) | Self::Unknown(reason) | Self::Refused(reason) => reason,
-            Self::Behind { .. } => "a learner is behind".to_owned(),
-        }
-    }
-}
+/// An answer that ends a change before it is done.
+type Unfinished = Answered<u64>;
 
 impl<R: Runtime> Voter<R> {
-    /// Returns the newest membership in this node's log.
-    pub(crate) fn members(&self) -> Membership {
-        let metrics = self.raft.metrics();
-        let stored = metrics.borrow_watched().membership_config.clone();
-        let membership = stored.membership();
-        let row = |id: u64| (NodeId::new(id), membership.get_node(&id).map(|node| node.addr.clone()).unwrap_or_default());
-        Membership {
-            voters: membership.voter_ids().collect::<BTreeSet<_>>().into_iter().map(row).collect(),
-            learners: membership.learner_ids().collect::<BTreeSet<_>>().into_iter().map(row).collect(),
-            joint: membership.get_joint_config().len() > 1,
-        }
-    }
-
-    /// Returns how far each member has come. The list is empty if this node does not lead.
-    pub(crate) fn progress(&self) -> Vec<Progress> {
-        let metrics = self.raft.metrics().borrow_watched().clone();
-        let (Some(replication), Some(heartbeats)) = (metrics.replication, metrics.heartbeat) else { return Vec::new() };
-        let now = R::Instant::now();
-        let row = |(id, _): (&u64, &BasicNode)| {
-            if *id == self.node.get() {
-                return Progress { node: self.node, matched: metrics.last_log_index.map(LogIndex::new), contact: Some(Duration::ZERO) };
-            }
-            let matched = replication.get(id).copied().flatten().map(|matched| LogIndex::new(matched.index));
-            let contact = heartbeats.get(id).copied().flatten().map(|heard| now - *heard);
-            Progress { node: NodeId::new(*id), matched, contact }
-        };
-        metrics.membership_config.membership().nodes().map(row).collect()
-    }
-
     /// Tells whether the newest membership in this node's log is applied, and so committed.
     fn is_settled(&self) -> bool {
         let metrics = self.raft.metrics();
@@ -97,7 +52,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Waits until the newest membership is committed.
-    async fn settled(&self, deadline: R::Instant) -> Result<(), Stopped> {
+    async fn settled(&self, deadline: R::Instant) -> Result<(), Unfinished> {
         while !self.is_settled() {
             if !self.leads() {
                 return Err(Answered::NotLeader(None));
@@ -118,14 +73,14 @@ impl<R: Runtime> Voter<R> {
             self.running().map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
             let left = deadline - R::Instant::now();
             let mut answer = match self.leader_elsewhere().or_else(|| self.somebody(attempts)) {
-                Some((leader, address)) => self.ask_for_change(leader, &address, &change, left).await,
+                Some(leader) => self.ask_for_change(leader, &change, left).await,
                 None => self.change_tracked(change.clone(), left).await,
             };
             // This may be a leader that this node does not hear from, for example because the leader looks for it at an old address.
             if let Answered::NotLeader(Some((leader, address))) = &answer
                 && *leader != self.node.get()
             {
-                answer = self.ask_for_change(NodeId::new(*leader), address, &change, deadline - R::Instant::now()).await;
+                answer = self.ask_for_change((NodeId::new(*leader), address.clone()), &change, deadline - R::Instant::now()).await;
             }
             attempts += 1;
             let reason = match answer {
@@ -171,42 +126,24 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    async fn ask_for_change(&self, leader: NodeId, address: &str, change: &Change, within: Duration) -> Stopped {
-        let request = encode_forward(&Timed::new(within, change.clone()));
-        match self.ask(leader, address, PeerRpc::Change, request, within).await {
-            Ok(answer) => decode_forward("answer to a change", answer).unwrap_or_else(|error| Answered::Unknown(error.to_string())),
-            Err(error @ PeerError::Unreachable { .. }) => Answered::NotDone(error.to_string()),
-            Err(error) => Answered::Unknown(error.to_string()),
-        }
-    }
-
-    /// Answers [`PeerRpc::Change`].
-    pub(crate) async fn take_change(self: &Arc<Self>, request: Bytes) -> Result<Bytes, PeerError> {
-        let malformed = |error: crate::format::FormatError| PeerError::Malformed { rpc: PeerRpc::Change, detail: error.to_string() };
-        let call: Timed<Change> = decode_forward("change call", request).map_err(malformed)?;
-        let within = call.within().min(self.timing.deadline);
-        Ok(encode_forward(&self.change_tracked(call.ask, within).await))
+    async fn ask_for_change(&self, leader: (NodeId, String), change: &Change, within: Duration) -> Answered<u64> {
+        self.ask_leader(&leader, PeerRpc::Change, encode_forward(&Timed::new(within, change.clone())), within).await
     }
 
     /// Makes the change in a task of its own, so that a caller that goes away does not leave it halfway.
-    async fn change_tracked(self: &Arc<Self>, change: Change, within: Duration) -> Stopped {
+    pub(crate) async fn change_tracked(self: &Arc<Self>, change: Change, within: Duration) -> Answered<u64> {
         let voter = self.clone();
         let work = async move {
             let deadline = R::Instant::now() + within;
-            voter.change_here(change, deadline).await.unwrap_or_else(|stopped| stopped)
+            voter.change_here(change, deadline).await.map_or_else(|answer| answer, Answered::Done)
         };
-        match self.tracked(0, within, work).await {
-            Ok(answer) => answer,
-            Err(Untracked::Full(reason)) => Answered::NotDone(reason),
-            Err(Untracked::Stopped) => Answered::NotLeader(None),
-            Err(Untracked::Ended(reason)) => Answered::Unknown(reason),
-        }
+        self.tracked(0, within, work).await
     }
 
     /// Makes the change if this node leads, and otherwise says who leads.
-    async fn change_here(&self, change: Change, deadline: R::Instant) -> Result<Stopped, Stopped> {
+    async fn change_here(&self, change: Change, deadline: R::Instant) -> Result<u64, Unfinished> {
         if !self.leads() {
-            return Err(Answered::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address))));
+            return Err(self.point_to_leader());
         }
         let busy = |_| Answered::NotDone("another membership change is running".to_owned());
         let _alone = R::timeout(deadline - R::Instant::now(), self.changing.lock()).await.map_err(busy)?;
@@ -214,7 +151,7 @@ impl<R: Runtime> Voter<R> {
         let interrupted = self.members().joint;
         if interrupted {
             tracing::info!("finishing a change of the membership that was interrupted");
-            self.within(deadline, self.raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false)).await?;
+            self.commit_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false, deadline).await?;
         }
         match change {
             Change::Add { node, address } => self.add(node, address, deadline).await,
@@ -224,11 +161,11 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    async fn add(&self, node: u64, address: String, deadline: R::Instant) -> Result<Stopped, Stopped> {
+    async fn add(&self, node: u64, address: String, deadline: R::Instant) -> Result<u64, Unfinished> {
         let members = self.members();
         let known = members.address(NodeId::new(node));
         if known == Some(address.as_str()) {
-            return Ok(Answered::Done(node));
+            return Ok(node);
         }
         if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
             return Err(Answered::Refused(format!("give the address as HOST:PORT, with at most {ADDRESS_BYTES_MAX} bytes")));
@@ -240,26 +177,26 @@ impl<R: Runtime> Voter<R> {
         let rows = [(node, BasicNode { addr: address })].into();
         // A peer proves by its certificate that it is the node that was called, so a new address cannot lead to another node.
         let change = if moved { ChangeMembers::SetNodes(rows) } else { ChangeMembers::AddNodes(rows) };
-        self.within(deadline, self.raft.change_membership(change, true)).await?;
+        self.commit_membership(change, true, deadline).await?;
         tracing::info!(node, moved, "added a member, or changed its address");
-        Ok(Answered::Done(node))
+        Ok(node)
     }
 
-    async fn make_voter(&self, node: u64, deadline: R::Instant) -> Result<Stopped, Stopped> {
+    async fn make_voter(&self, node: u64, deadline: R::Instant) -> Result<u64, Unfinished> {
         let members = self.members();
         if members.votes(NodeId::new(node)) {
-            return Ok(Answered::Done(node));
+            return Ok(node);
         }
         if !members.holds(NodeId::new(node)) {
             return Err(Answered::Refused(format!("node {node} is not a member of the cluster. Add it first with `cinnabar cluster add`")));
         }
         self.await_caught_up(node, deadline).await?;
-        self.within(deadline, self.raft.change_membership(ChangeMembers::AddVoterIds([node].into()), true)).await?;
+        self.commit_membership(ChangeMembers::AddVoterIds([node].into()), true, deadline).await?;
         tracing::info!(node, "a learner was made a voter");
-        Ok(Answered::Done(node))
+        Ok(node)
     }
 
-    async fn await_caught_up(&self, node: u64, deadline: R::Instant) -> Result<(), Stopped> {
+    async fn await_caught_up(&self, node: u64, deadline: R::Instant) -> Result<(), Unfinished> {
         let target = self.raft.metrics().borrow_watched().last_log_index;
         loop {
             if !self.leads() {
@@ -277,37 +214,32 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    async fn take_out(&self, node: u64, force: bool, interrupted: bool, deadline: R::Instant) -> Result<Stopped, Stopped> {
+    async fn take_out(&self, node: u64, force: bool, interrupted: bool, deadline: R::Instant) -> Result<u64, Unfinished> {
         let (members, id) = (self.members(), NodeId::new(node));
         if !members.holds(id) {
             // The interrupted change may have been this removal.
             return if interrupted {
-                Ok(Answered::Done(node))
+                Ok(node)
             } else {
                 Err(Answered::Refused(format!("node {node} is not a member of the cluster: `cinnabar cluster members` lists them")))
             };
         }
         if !members.votes(id) {
-            self.within(deadline, self.raft.change_membership(ChangeMembers::RemoveNodes([node].into()), true)).await?;
+            self.commit_membership(ChangeMembers::RemoveNodes([node].into()), true, deadline).await?;
             tracing::info!(node, "a learner was removed");
-            return Ok(Answered::Done(node));
+            return Ok(node);
         }
         self.check_quorum_without(id, &members, force, deadline).await?;
         if id == self.node {
-            let next = self.hand_over(None, deadline).await?;
-            return Err(match next {
-                Answered::Done(leader) => {
-                    Answered::NotLeader(members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned())))
-                }
-                other => other,
-            });
+            let leader = self.hand_over(None, deadline).await?;
+            return Err(Answered::NotLeader(members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned()))));
         }
-        self.within(deadline, self.raft.change_membership(ChangeMembers::RemoveVoters([node].into()), false)).await?;
+        self.commit_membership(ChangeMembers::RemoveVoters([node].into()), false, deadline).await?;
         tracing::info!(node, force, "a voter was removed");
-        Ok(Answered::Done(node))
+        Ok(node)
     }
 
-    async fn check_quorum_without(&self, id: NodeId, members: &Membership, force: bool, deadline: R::Instant) -> Result<(), Stopped> {
+    async fn check_quorum_without(&self, id: NodeId, members: &Membership, force: bool, deadline: R::Instant) -> Result<(), Unfinished> {
         let left: Vec<NodeId> = members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != id).collect();
         if left.is_empty() {
             return Err(Answered::Refused(format!(
@@ -334,7 +266,7 @@ impl<R: Runtime> Voter<R> {
 
     /// Returns the members that have answered lately, including this node. A leader that was just elected has heard nobody yet. So while
     /// these members are not `enough`, this waits for those that have never answered, but not until the deadline.
-    async fn reachable(&self, deadline: R::Instant, enough: impl Fn(&BTreeSet<NodeId>) -> bool) -> Result<BTreeSet<NodeId>, Stopped> {
+    async fn reachable(&self, deadline: R::Instant, enough: impl Fn(&BTreeSet<NodeId>) -> bool) -> Result<BTreeSet<NodeId>, Unfinished> {
         let begun = R::Instant::now();
         loop {
             let rows = self.progress();
@@ -352,10 +284,10 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    pub(crate) async fn hand_over(&self, to: Option<NodeId>, deadline: R::Instant) -> Result<Stopped, Stopped> {
+    pub(crate) async fn hand_over(&self, to: Option<NodeId>, deadline: R::Instant) -> Result<u64, Unfinished> {
         let members = self.members();
         let able: Vec<NodeId> = match to {
-            Some(to) if to == self.node => return Ok(Answered::Done(to.get())),
+            Some(to) if to == self.node => return Ok(to.get()),
             Some(to) if !members.votes(to) => return Err(Answered::Refused(format!("node {to} does not vote, so it cannot lead"))),
             Some(to) => vec![to],
             None => members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != self.node).collect(),
@@ -376,7 +308,7 @@ impl<R: Runtime> Voter<R> {
         match moved.ok().and_then(|metrics| metrics.current_leader) {
             Some(leader) => {
                 tracing::info!(leader, "leadership was handed over");
-                Ok(Answered::Done(leader))
+                Ok(leader)
             }
             None => Err(Answered::NotDone(format!("node {to} has not taken leadership within {TRANSFER_WITHIN:?}"))),
         }
@@ -398,13 +330,9 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Waits for a change of the membership, up to the deadline.
-    async fn within<T: Send>(
-        &self,
-        deadline: R::Instant,
-        change: impl Future<Output = Result<T, RaftError<Types<R>, ClientWriteError<Types<R>>>>> + Send,
-    ) -> Result<(), Stopped> {
-        match R::timeout(deadline - R::Instant::now(), change).await {
+    /// Commits a new membership before the deadline. With `retain`, a voter that loses its vote stays as a learner.
+    async fn commit_membership(&self, change: ChangeMembers<u64, BasicNode>, retain: bool, deadline: R::Instant) -> Result<(), Unfinished> {
+        match R::timeout(deadline - R::Instant::now(), self.raft.change_membership(change, retain)).await {
             Err(_) => Err(Answered::Unknown("no majority has confirmed the change in time".to_owned())),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::Fatal(fatal))) => {
@@ -432,17 +360,14 @@ impl<R: Runtime> Voter<R> {
             self.running().map_err(ReadError::Stopped)?;
             let left = deadline - R::Instant::now();
             let found = match self.leader_elsewhere() {
-                Some((leader, address)) => {
+                Some(leader) => {
                     let request = encode_forward(&Timed::new(left, ()));
-                    let answer = self.ask(leader, &address, PeerRpc::Progress, request, left.min(REACHABLE_WITHIN)).await;
-                    answer
-                        .map_err(|error| error.to_string())
-                        .and_then(|answer| decode_forward("answer about the members", answer).map_err(|error| error.to_string()))
+                    self.ask_leader(&leader, PeerRpc::Progress, request, left.min(REACHABLE_WITHIN)).await
                 }
-                None => Ok(self.overview_here()),
+                None => self.overview_here(),
             };
             let reason = match found {
-                Ok(Answered::Done(network::Overview { leader, term, last_log, progress })) => {
+                Answered::Done(network::Overview { leader, term, last_log, progress }) => {
                     let row = |(node, matched, contact): (u64, Option<u64>, Option<u64>)| Progress {
                         node: NodeId::new(node),
                         matched: matched.map(LogIndex::new),
@@ -451,8 +376,7 @@ impl<R: Runtime> Voter<R> {
                     let progress = progress.into_iter().map(row).collect();
                     return Ok(Overview { leader: NodeId::new(leader), term, last_log: last_log.map(LogIndex::new), progress });
                 }
-                Ok(other) => other.problem(),
-                Err(reason) => reason,
+                other => other.problem(),
             };
             if R::Instant::now() + LOOK_EVERY * 4 >= deadline || self.gives_up() {
                 return Err(ReadError::Unavailable { reason });
@@ -470,7 +394,7 @@ impl<R: Runtime> Voter<R> {
         };
         let progress = self.progress();
         if progress.is_empty() {
-            return Answered::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address)));
+            return self.point_to_leader();
         }
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let row = |row: Progress| (row.node.get(), row.matched.map(LogIndex::get), row.contact.map(millis));

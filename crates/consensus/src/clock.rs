@@ -15,7 +15,7 @@
 //! only voter with the whole log. It does no harm meanwhile, since its own clock is not used.
 //!
 //! **Invariants**
-//! 1. A stamp is ahead of a clock in some majority by at most [`TOLERANCE`] and half of the round trip that read this clock.
+//! 1. A stamp is ahead of a clock in some majority by at most [`judge::TOLERANCE`] and half of the round trip that read this clock.
 //! 2. The stamps of a node never stand still. If log time is ahead of the majority, it runs more slowly until they meet.
 //! 3. A node sees a step of its own clock at the next stamp, and a step of another clock within about a second. After a step of its own
 //!    clock, only later readings can confirm it. Otherwise it could agree with what another clock showed a moment ago.
@@ -28,23 +28,22 @@
 //! leader has appended, and `apply` may not ask a clock.
 
 pub(crate) mod judge;
+pub(crate) mod readings;
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use judge::{Reading, Stamps, TOLERANCE, Verdict, judge, middle, offset, shown};
+use judge::{Reading, Stamps, Verdict, middle, offset, shown};
 use openraft::{Instant as _, async_runtime::Select2};
+use readings::Known;
 use seams::mutation::{self, Mutation};
 use types::{NodeId, UnixMillis};
 
 use crate::{
-    Runtime,
-    engine::Voter,
-    lock,
-    members::Membership,
+    Runtime, lock,
     network::{decode_forward, encode_forward},
     peer::PeerRpc,
-    write::Backoff,
+    voter::{Backoff, Voter},
 };
 
 /// The pause between two readings of the other clocks, and the first pause while too few are known.
@@ -90,63 +89,6 @@ impl Clocks {
     /// Returns how many milliseconds the clock of `node` is ahead, if it is known.
     pub fn ahead_ms(&self, node: NodeId) -> Option<i64> {
         self.ahead_ms.iter().find(|row| row.0 == node).map(|row| row.1)
-    }
-}
-
-/// The readings that a node has of the other clocks, and the stamps that it gave.
-pub(crate) struct Known {
-    begun: Duration,
-    votes: bool,
-    /// The other voters.
-    nodes: Vec<NodeId>,
-    /// Their clocks, in the same order. All were read at the same time, because an older reading could agree with a clock that went wrong
-    /// since.
-    others: Vec<Option<Reading>>,
-    /// This node's own clock, just before the last reading of the others.
-    own_then: Option<i64>,
-    stamps: Stamps,
-    /// The monotonic time at which this node's clock was first contradicted.
-    wrong_since: Option<Duration>,
-    told: bool,
-    handed_over_at: Option<Duration>,
-}
-
-impl Known {
-    /// Starts without readings, at the start of the node.
-    pub(crate) fn new(now: Duration) -> Self {
-        Self {
-            begun: now,
-            votes: false,
-            nodes: Vec::new(),
-            others: Vec::new(),
-            own_then: None,
-            stamps: Stamps::default(),
-            wrong_since: None,
-            told: false,
-            handed_over_at: None,
-        }
-    }
-
-    /// Stores the current voters and what was read from them.
-    fn take(&mut self, me: NodeId, members: &Membership, read: &[(NodeId, Option<Reading>)]) {
-        let of = |node| read.iter().find(|row| row.0 == node).and_then(|row| row.1);
-        self.votes = members.votes(me);
-        self.nodes = members.voters.iter().map(|(node, _)| *node).filter(|node| *node != me).collect();
-        self.others = self.nodes.iter().map(|node| of(*node)).collect();
-    }
-
-    fn judge(&self, own: i64) -> Verdict {
-        let stepped = self.own_then.is_some_and(|then| then.abs_diff(own) > judge::millis(TOLERANCE));
-        match judge(own, self.votes, &self.others) {
-            Verdict::Agrees if stepped && !self.others.is_empty() => Verdict::Unknown,
-            verdict => verdict,
-        }
-    }
-
-    /// Returns the voters whose clocks agree with this offset.
-    fn agreeing(&self, with: i64) -> Vec<NodeId> {
-        let rows = self.nodes.iter().zip(&self.others);
-        rows.filter(|(_, read)| read.is_some_and(|read| read.agrees_with(with, Duration::ZERO))).map(|(node, _)| *node).collect()
     }
 }
 
@@ -243,7 +185,7 @@ impl<R: Runtime> Voter<R> {
                 self.give_way(majority).await;
             }
             pause = if verdict == Verdict::Unknown { (pause * 2).min(EVERY) } else { EVERY };
-            if let Select2::First(_) = R::select2(self.core.stop.wait(), self.clock.sleep(pause)).await {
+            if let Select2::First(_) = R::select2(self.core.stopped.wait(), self.clock.sleep(pause)).await {
                 return;
             }
         }
@@ -328,51 +270,5 @@ impl<R: Runtime> Voter<R> {
                 tracing::warn!(to = %to.node, reason = error.problem(), "this node's clock is wrong, but it could not hand over leadership. It will try again");
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const ME: NodeId = NodeId::new(1);
-
-    fn members(voters: &[u64]) -> Membership {
-        Membership { voters: voters.iter().map(|node| (NodeId::new(*node), String::new())).collect(), ..Membership::default() }
-    }
-
-    fn read(node: u64, offset: i64) -> (NodeId, Option<Reading>) {
-        (NodeId::new(node), Some(Reading { offset, unsure: Duration::ZERO }))
-    }
-
-    #[test]
-    fn only_what_was_read_last_counts_and_only_of_voters() {
-        let mut known = Known::new(Duration::ZERO);
-        assert_eq!(known.judge(0), Verdict::Unknown, "no membership yet");
-        known.take(ME, &members(&[1]), &[]);
-        assert_eq!(known.judge(0), Verdict::Agrees, "alone");
-        known.take(ME, &members(&[1, 2, 3]), &[read(2, 0), read(3, 10)]);
-        assert_eq!(known.judge(9_000), Verdict::Differs { majority: 0 });
-        assert_eq!(known.agreeing(0), [NodeId::new(2), NodeId::new(3)]);
-        known.take(ME, &members(&[1, 2, 3]), &[(NodeId::new(2), None), read(3, 10)]);
-        assert_eq!(known.judge(0), Verdict::Agrees);
-        assert_eq!(known.judge(9_000), Verdict::Split);
-        known.take(ME, &members(&[1, 2]), &[read(3, 10)]);
-        assert_eq!(known.judge(0), Verdict::Unknown);
-        known.take(ME, &members(&[2]), &[read(2, 0)]);
-        assert_eq!(known.judge(9_000), Verdict::Differs { majority: 0 }, "a learner");
-    }
-
-    #[test]
-    fn step_of_the_own_clock_is_believed_by_later_readings_only() {
-        let mut known = Known::new(Duration::ZERO);
-        known.take(ME, &members(&[1, 2, 3]), &[read(2, 9_000), read(3, 0)]);
-        known.own_then = Some(0);
-        assert_eq!(known.judge(400), Verdict::Agrees);
-        assert_eq!(known.judge(9_000), Verdict::Unknown, "2 may have been set right at the same moment");
-        known.own_then = Some(9_000);
-        assert_eq!(known.judge(9_000), Verdict::Agrees);
-        known.take(ME, &members(&[1]), &[]);
-        assert_eq!(known.judge(0), Verdict::Agrees, "alone");
     }
 }

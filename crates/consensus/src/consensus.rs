@@ -45,8 +45,8 @@ impl Consensus {
     /// # Errors
     /// The same as for [`Consensus::start`].
     pub fn start_on<R: Runtime>(options: Options) -> BoxFuture<'static, Result<Self, StartError>> {
-        let engine = start::start::<R>(options);
-        Box::pin(async move { Ok(Self { engine: engine.await? }) })
+        // The future is boxed, so that openraft is compiled once for each runtime. Every crate that awaits an `async fn` compiles it anew.
+        Box::pin(async move { Ok(Self { engine: start::start::<R>(options).await? }) })
     }
 
     /// Proposes a command and waits until it is applied. A node that does not lead sends the command to the leader. The leader replaces the

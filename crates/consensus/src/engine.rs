@@ -1,51 +1,32 @@
-//! Runs a voter once it has started: proposals, reads, ticks and the shutdown.
+//! The one layer between a voter and other crates. It hides the voter's runtime, and with it all generics of openraft.
 
 use std::{
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::{future::BoxFuture, stream::BoxStream};
-use openraft::{
-    BasicNode, Instant as _,
-    async_runtime::{Select2, watch::WatchReceiver as _},
-    errors::{InitializeError, RaftError},
-};
-use seams::{
-    Clock,
-    mutation::{self, Mutation},
-};
-use state::{Command, CommandBody, Origin, Principal, Reply, State};
-use store::LogWriter;
-use tokio::sync::Semaphore;
+use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
+use state::{Command, Reply, State};
 use types::{LogIndex, NodeId, UnixMillis};
 
 use crate::{
     Runtime,
-    clock::{Clocks, Known},
+    clock::Clocks,
     error::{ProposeError, ReadError, StopReason},
-    gather::Gather,
+    format::FormatError,
     lock,
-    machine::Core,
     members::{ChangeError, Membership, Overview, Status},
-    network::{Change, Server, encode_forward},
-    offload::Offload,
-    options::{Bootstrap, Limits, Timing},
-    peer::{PeerError, PeerRpc, PeerTransport},
-    raft::Raft,
-    write::encode,
+    network::{Change, ProposeCall, Timed, decode_forward, encode_forward},
+    peer::{PeerError, PeerRpc},
+    voter::{ATTEMPT, Voter},
 };
 
-/// How many times per tick a voter that does not lead checks whether it leads now.
-const LOOKS_A_TICK: u32 = 10;
 /// The pause between two checks whether a requested snapshot file is there.
 const SNAPSHOT_LOOK_EVERY: Duration = Duration::from_millis(10);
 /// While the node closes, `recovered` waits this long before it fails.
-const CLOSING_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
+const CLOSING_PAUSE: Duration = Duration::from_millis(50);
 
 /// The methods of a voter, with its runtime hidden. [`Consensus`](crate::Consensus) is a handle of it.
 pub trait Engine: Send + Sync + 'static {
@@ -134,39 +115,11 @@ pub trait Engine: Send + Sync + 'static {
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 
-/// A voter on the runtime `R`.
-pub(crate) struct Voter<R: Runtime> {
-    pub(crate) node: NodeId,
-    pub(crate) raft: Raft<R>,
-    pub(crate) core: Arc<Core>,
-    pub(crate) server: Server<R>,
-    pub(crate) transport: Arc<dyn PeerTransport>,
-    /// Set when the node is about to end. Whatever waits for a leader then gives up.
-    pub(crate) closing: AtomicBool,
-    /// Held by the membership change that is running here.
-    pub(crate) changing: tokio::sync::Mutex<()>,
-    pub(crate) clock: Arc<dyn Clock>,
-    /// The clocks of the other voters, as far as they are known.
-    pub(crate) clocks: Mutex<Known>,
-    pub(crate) timing: Timing,
-    pub(crate) limits: Limits,
-    /// Proposals that wait to enter the log here.
-    pub(crate) gather: Gather<R>,
-    /// One permit for each proposal in flight. It is closed when the voter shuts down.
-    pub(crate) slots: Arc<Semaphore>,
-    /// One permit for each byte of the proposals in flight.
-    pub(crate) bytes: Arc<Semaphore>,
-    pub(crate) writer: LogWriter,
-    pub(crate) offload: Offload<R>,
-    /// Keeps the task running that does the disk work in a simulation. It must run for as long as Raft may wait for the disk.
-    pub(crate) pumping: Arc<AtomicBool>,
-}
-
 impl<R: Runtime> Engine for Arc<Voter<R>> {
     fn propose_within(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Reply, ProposeError>> {
         Box::pin(async move {
             let started = R::Instant::now();
-            let result = self.propose_tracked(command, within).await;
+            let result = self.propose(command, within).await;
             let outcome = match &result {
                 Ok(_) => "applied",
                 Err(ProposeError::Refused(_)) => "refused",
@@ -205,10 +158,18 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
 
     fn handle(&self, rpc: PeerRpc, request: Bytes) -> BoxFuture<'_, Result<Bytes, PeerError>> {
         Box::pin(async move {
+            let malformed = |error: FormatError| PeerError::Malformed { rpc, detail: error.to_string() };
             match rpc {
-                PeerRpc::Propose => self.answer_proposal(request).await,
-                PeerRpc::ReadIndex => self.take_read(request).await,
-                PeerRpc::Change => self.take_change(request).await,
+                PeerRpc::Propose => Ok(encode_forward(&self.answer_proposal(ProposeCall::decode(request).map_err(malformed)?).await?)),
+                PeerRpc::ReadIndex => {
+                    let call: Timed<()> = decode_forward("read call", request).map_err(malformed)?;
+                    Ok(encode_forward(&self.read_index_here(call.within().min(ATTEMPT)).await))
+                }
+                PeerRpc::Change => {
+                    let call: Timed<Change> = decode_forward("change call", request).map_err(malformed)?;
+                    let within = call.within().min(self.timing.deadline);
+                    Ok(encode_forward(&self.change_tracked(call.ask, within).await))
+                }
                 PeerRpc::Progress => Ok(encode_forward(&self.overview_here())),
                 PeerRpc::Clock => Ok(encode_forward(&self.clock.wall().get())),
                 PeerRpc::Snapshot => {
@@ -245,7 +206,27 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     }
 
     fn snapshot(&self) -> BoxFuture<'_, Result<(), ReadError>> {
-        Box::pin(self.write_snapshot())
+        Box::pin(async move {
+            self.running().map_err(ReadError::Stopped)?;
+            let applied = self.raft.metrics().borrow_watched().last_applied;
+            self.core.file_wanted.store(true, Ordering::Relaxed);
+            *lock(&self.core.file_trouble) = None;
+            self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
+            let deadline = R::Instant::now() + self.timing.deadline;
+            while self.raft.metrics().borrow_watched().snapshot < applied {
+                self.running().map_err(ReadError::Stopped)?;
+                if let Some(reason) = lock(&self.core.file_trouble).clone() {
+                    return Err(ReadError::Unavailable { reason });
+                }
+                if R::Instant::now() >= deadline {
+                    return Err(ReadError::Unavailable {
+                        reason: format!("no snapshot file was written within {:?}", self.timing.deadline),
+                    });
+                }
+                R::sleep(SNAPSHOT_LOOK_EVERY).await;
+            }
+            Ok(())
+        })
     }
 
     fn clocks(&self) -> Clocks {
@@ -281,169 +262,34 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     }
 
     fn stopped(&self) -> BoxFuture<'_, StopReason> {
-        Box::pin(self.core.stop.wait())
+        Box::pin(async { self.core.stopped.wait().await.clone() })
     }
 
     fn shutdown(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.go_down())
-    }
-}
-
-impl<R: Runtime> Voter<R> {
-    /// Records why openraft has ended. An earlier cause stays, which may be one of our own.
-    pub(crate) fn fatal(&self, fatal: &crate::raft::Fatal<R>) {
-        let ended = self.raft.metrics().borrow_watched().running_state.clone();
-        match (fatal, ended) {
-            (crate::raft::Fatal::<R>::Stopped, Err(cause)) => self.core.stop.because(StopReason(types::with_causes(&cause))),
-            // A call whose answer was dropped knows no cause. The core publishes the cause a moment later, when it ends, and `tick` sees
-            // it.
-            (crate::raft::Fatal::<R>::Stopped, Ok(())) => {}
-            (fatal, _) => self.core.stop.because(StopReason(types::with_causes(fatal))),
-        }
-    }
-
-    async fn write_snapshot(&self) -> Result<(), ReadError> {
-        self.running().map_err(ReadError::Stopped)?;
-        let applied = self.raft.metrics().borrow_watched().last_applied;
-        self.core.file_wanted.store(true, Ordering::Relaxed);
-        *lock(&self.core.file_trouble) = None;
-        self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
-        let deadline = R::Instant::now() + self.timing.deadline;
-        while self.raft.metrics().borrow_watched().snapshot < applied {
-            self.running().map_err(ReadError::Stopped)?;
-            if let Some(reason) = lock(&self.core.file_trouble).clone() {
-                return Err(ReadError::Unavailable { reason });
+        Box::pin(async move {
+            self.step_down().await;
+            let all = u32::try_from(self.limits.proposals_max).unwrap_or(u32::MAX);
+            // A request for all permits queues before any later proposal, whose `try_acquire` then finds none.
+            let drained = R::timeout(self.timing.drain, self.slots.acquire_many(all)).await;
+            if drained.is_err() {
+                tracing::warn!(drain = ?self.timing.drain, "shutting down while some changes are unfinished. Their callers must ask again whether they were made");
             }
-            if R::Instant::now() >= deadline {
-                return Err(ReadError::Unavailable { reason: format!("no snapshot file was written within {:?}", self.timing.deadline) });
+            // Close the semaphore before the permits come back, so that no proposal slips in.
+            self.slots.close();
+            drop(drained);
+            self.core.stop(StopReason("shut down".to_owned()));
+            if let Err(error) = self.raft.shutdown().await {
+                tracing::error!(%error, "Raft did not shut down cleanly");
             }
-            R::sleep(SNAPSHOT_LOOK_EVERY).await;
-        }
-        Ok(())
-    }
-
-    /// Sets the first membership, unless there is one already.
-    pub(crate) async fn bootstrap(&self, bootstrap: Bootstrap) -> Result<(), StopReason> {
-        let members: std::collections::BTreeMap<u64, BasicNode> =
-            bootstrap.voters.into_iter().map(|(node, addr)| (node.get(), BasicNode { addr })).collect();
-        match self.raft.initialize(members).await {
-            Ok(()) => Ok(()),
-            // Another voter was faster, or this one has run before.
-            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(StopReason(types::with_causes(&error))),
-        }
-    }
-
-    /// Lets a sole voter stand for election at once. It has nobody to wait for, so it skips the election timeout.
-    pub(crate) async fn elect_if_alone(&self) -> Result<(), StopReason> {
-        let node = self.node.get();
-        let alone = self.raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([node])).await;
-        if alone.map_err(|fatal| StopReason(types::with_causes(&fatal)))? {
-            self.raft.trigger().elect(true).await.map_err(|fatal| StopReason(types::with_causes(&fatal)))?;
-        }
-        Ok(())
-    }
-
-    /// Proposes ticks, one a second by default, while this voter leads. The first tick comes soon after the election, because edges and
-    /// lookups that have just started know no age before it. Ends with the voter.
-    pub(crate) async fn tick(self: Arc<Self>) {
-        let mut led = false;
-        loop {
-            if let Select2::First(_) = R::select2(self.core.stop.wait(), Box::pin(self.until_tick(led))).await {
-                return;
+            self.pumping.store(false, Ordering::Relaxed);
+            let (writer, audit) = (self.writer.clone(), self.core.audit.clone());
+            let closed = self.offload.run(move || {
+                audit.close()?;
+                writer.close().map_err(std::io::Error::other)
+            });
+            if let Err(error) = closed.await {
+                tracing::error!(error = %types::with_causes(&error), "the Raft log or the audit log was not closed cleanly");
             }
-            let (leads, running) = {
-                // Clone the values and release the lock of the watch at once, because the Raft core waits for it.
-                let receiver = self.raft.metrics();
-                let metrics = receiver.borrow_watched();
-                (metrics.current_leader == Some(self.node.get()), metrics.running_state.clone())
-            };
-            if let Err(fatal) = running {
-                self.fatal(&fatal);
-                return;
-            }
-            led = leads;
-            if self.core.file_due.swap(false, Ordering::Relaxed)
-                && let Err(fatal) = self.raft.trigger().snapshot().await
-            {
-                self.fatal(&fatal);
-                return;
-            }
-            if mutation::is_on(Mutation::TickUncommitted) {
-                self.core.applied.ticked(&self.core.local(), self.clock.wall());
-                continue;
-            }
-            if !leads {
-                continue;
-            }
-            let Some(tick) = self.tick_command().await else { continue };
-            match encode(&tick) {
-                Ok(bytes) => {
-                    if let Err(error) = self.propose_until(bytes, false, self.timing.deadline).await {
-                        tracing::debug!(%error, "a tick was not applied");
-                    }
-                }
-                Err(error) => tracing::error!(%error, "a tick cannot be encoded"),
-            }
-        }
-    }
-
-    /// Waits for the time between two ticks, or less if this voter starts to lead meanwhile.
-    async fn until_tick(&self, led: bool) {
-        if led {
-            return self.clock.sleep(self.timing.tick).await;
-        }
-        for _ in 0..LOOKS_A_TICK {
-            self.clock.sleep(self.timing.tick / LOOKS_A_TICK).await;
-            if self.leads() {
-                return;
-            }
-        }
-    }
-
-    /// Returns none while the state has no cluster, or does not know this node. A tick would be refused then, and would only fill the audit
-    /// log.
-    async fn tick_command(&self) -> Option<Command> {
-        let state = self.core.local();
-        let level = state.settings().ok()??.feature_level;
-        let known = state.node(self.node).ok()?.is_some_and(|node| node.revoked.is_none());
-        if !known {
-            return None;
-        }
-        Some(Command {
-            level,
-            principal: Principal::Node { node: self.node },
-            stamp: self.stamp(R::Instant::now() + self.timing.deadline).await?,
-            request: None,
-            origin: Origin::default(),
-            body: CommandBody::Tick,
         })
-    }
-
-    async fn go_down(&self) {
-        self.closing.store(true, Ordering::Relaxed);
-        self.hand_over_if_leading().await;
-        let all = u32::try_from(self.limits.proposals_max).unwrap_or(u32::MAX);
-        // A request for all permits queues before any later proposal, whose `try_acquire` then finds none.
-        let drained = R::timeout(self.timing.drain, self.slots.acquire_many(all)).await;
-        if drained.is_err() {
-            tracing::warn!(drain = ?self.timing.drain, "shutting down while some changes are unfinished. Their callers must ask again whether they were made");
-        }
-        // Close the semaphore before the permits come back, so that no proposal slips in.
-        self.slots.close();
-        drop(drained);
-        self.core.stop.because(StopReason("shut down".to_owned()));
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::error!(%error, "Raft did not shut down cleanly");
-        }
-        self.pumping.store(false, Ordering::Relaxed);
-        let (writer, audit) = (self.writer.clone(), self.core.audit.clone());
-        let closed = self.offload.run(move || {
-            audit.close()?;
-            writer.close().map_err(std::io::Error::other)
-        });
-        if let Err(error) = closed.await {
-            tracing::error!(error = %types::with_causes(&error), "the Raft log or the audit log was not closed cleanly");
-        }
     }
 }

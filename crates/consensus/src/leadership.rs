@@ -7,7 +7,7 @@
 use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
 use types::NodeId;
 
-use crate::{Runtime, engine::Voter};
+use crate::{Runtime, voter::Voter};
 
 impl<R: Runtime> Voter<R> {
     /// Returns the leader if its last contact is at most `election_max` ago, the longest time that a follower waits before it asks for

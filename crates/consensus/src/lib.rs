@@ -23,10 +23,10 @@
 //! **Failure**: A voter stops when its log or its audit log fails, when it cannot install a snapshot, or when it cannot decode an entry.
 //! [`Engine::stopped`] gives the reason. If it only fails to write a snapshot file, it keeps the log and tries again later.
 //!
-//! Any node accepts proposals and reads. One that does not lead forwards them to the leader (`write.rs`). A member is a voter, or a learner
-//! that receives the log and does not vote. [`Consensus::add_learner`], [`Consensus::promote`] and [`Consensus::remove`] change the
-//! membership one step at a time (`change.rs`), through a joint membership. The leader stamps each command with a time that a majority of
-//! clocks agrees on (`clock.rs`).
+//! Any node accepts proposals and reads. One that does not lead forwards them to the leader (`write.rs`, `read.rs`). A member is a voter, or
+//! a learner that receives the log and does not vote. [`Consensus::add_learner`], [`Consensus::promote`] and [`Consensus::remove`]
+//! change the membership one step at a time (`change.rs`), through a joint membership. The leader stamps each command with a time that a
+//! majority of clocks agrees on (`clock.rs`).
 //!
 //! The protocol is described in Ongaro, *Consensus: Bridging Theory and Practice*, 2014: pre-vote in 9.6, ReadIndex in 6.4, leadership
 //! transfer in 3.10, and joint membership in 4.3.
@@ -48,10 +48,12 @@ mod offload;
 mod options;
 mod peer;
 mod raft;
+mod read;
 mod seed;
 mod snapshot;
 mod start;
-mod stop;
+mod ticks;
+mod voter;
 mod write;
 
 #[cfg(test)]

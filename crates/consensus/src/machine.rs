@@ -28,6 +28,7 @@ use futures::{Stream, TryStreamExt, channel::oneshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, storage::RaftStateMachine};
 use seams::mutation::{self, Mutation};
 use state::{AuditEntry, ChangeSet, Command, CommandBody, State};
+use tokio::sync::SetOnce;
 use types::{FeatureLevel, LogIndex, UnixMillis};
 
 use crate::{
@@ -39,7 +40,6 @@ use crate::{
     options::Applied,
     raft::{Answer, EntryResponder, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types},
     snapshot::{SnapshotFile, Snapshots, Standing},
-    stop::Stop,
 };
 
 /// How many entries may be applied before their changes are shown. This bounds the wait of the first one.
@@ -60,7 +60,8 @@ pub(crate) struct Core {
     pub(crate) applied: Arc<dyn Applied>,
     pub(crate) audit: Arc<dyn AuditSink>,
     pub(crate) level_max: FeatureLevel,
-    pub(crate) stop: Stop,
+    /// The first cause that stopped the voter.
+    pub(crate) stopped: SetOnce<StopReason>,
     /// Set to have a snapshot file written at the next occasion, even if it does not pay.
     pub(crate) file_wanted: AtomicBool,
     /// Set when the log above the newest snapshot file has many bytes.
@@ -71,6 +72,11 @@ pub(crate) struct Core {
 }
 
 impl Core {
+    /// Stops the voter. If it has stopped already, the first reason stays.
+    pub(crate) fn stop(&self, reason: StopReason) {
+        let _ = self.stopped.set(reason);
+    }
+
     /// Returns the state as applied here.
     pub(crate) fn local(&self) -> State {
         lock(&self.shown).clone()
@@ -232,7 +238,7 @@ impl<R: Runtime> Machine<R> {
 
     fn stopped(&self, reason: StopReason) -> io::Error {
         tracing::error!(%reason, "the voter stops");
-        self.core.stop.because(reason.clone());
+        self.core.stop(reason.clone());
         io::Error::other(reason)
     }
 }

@@ -15,7 +15,6 @@ mod server;
 
 use std::{
     future::{Future, ready},
-    marker::PhantomData,
     sync::Arc,
     time::Duration,
 };
@@ -77,7 +76,6 @@ impl<R: Runtime> Peers<R> {
             transport: self.transport.clone(),
             snapshots: self.snapshots.clone(),
             offload: self.offload,
-            runtime: PhantomData,
         }
     }
 }
@@ -95,7 +93,6 @@ pub(crate) struct Peer<R> {
     transport: Arc<dyn PeerTransport>,
     snapshots: Arc<Snapshots>,
     offload: Offload<R>,
-    runtime: PhantomData<fn() -> R>,
 }
 
 fn rpc_error<R: Runtime>(error: PeerError) -> RPCError<Types<R>> {
@@ -105,16 +102,20 @@ fn rpc_error<R: Runtime>(error: PeerError) -> RPCError<Types<R>> {
     }
 }
 
-impl<R: Runtime> Peer<R> {
-    /// Calls the peer. The deadline holds even if the transport ignores it, because a call that hangs would stop replication to this peer
-    /// for good.
-    async fn call(&self, rpc: PeerRpc, request: Bytes, deadline: Duration) -> Result<Bytes, PeerError> {
-        let call = self.transport.call(self.to, &self.address, rpc, request, deadline);
-        R::timeout(deadline, call)
-            .await
-            .unwrap_or_else(|_| Err(PeerError::Failed { to: self.to, reason: format!("no answer within {deadline:?}") }))
-    }
+/// Calls a peer. The deadline holds even if the transport ignores it, because a call that hangs would stop replication for good.
+pub(crate) async fn call_within<R: Runtime>(
+    transport: &dyn PeerTransport,
+    to: NodeId,
+    address: &str,
+    rpc: PeerRpc,
+    request: Bytes,
+    within: Duration,
+) -> Result<Bytes, PeerError> {
+    let answer = R::timeout(within, transport.call(to, address, rpc, request, within)).await;
+    answer.unwrap_or_else(|_| Err(PeerError::Failed { to, reason: format!("no answer within {within:?}") }))
+}
 
+impl<R: Runtime> Peer<R> {
     async fn exchange<T>(
         &self,
         rpc: PeerRpc,
@@ -122,7 +123,7 @@ impl<R: Runtime> Peer<R> {
         deadline: Duration,
         decode: impl FnOnce(Bytes) -> Result<T, crate::format::FormatError>,
     ) -> Result<T, PeerError> {
-        let answer = self.call(rpc, request, deadline).await?;
+        let answer = call_within::<R>(&*self.transport, self.to, &self.address, rpc, request, deadline).await?;
         decode(answer).map_err(|error| PeerError::Failed { to: self.to, reason: error.to_string() })
     }
 
@@ -282,7 +283,6 @@ mod tests {
             transport,
             snapshots: Arc::new(snapshots),
             offload: Offload::new(Drive::Manual),
-            runtime: PhantomData,
         }
     }
 

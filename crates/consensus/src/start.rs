@@ -8,17 +8,19 @@ use std::{
     },
 };
 
-use futures::future::BoxFuture;
-use openraft::{Config, SnapshotPolicy};
+use openraft::{
+    BasicNode, Config, SnapshotPolicy,
+    errors::{InitializeError, RaftError},
+};
 use seams::mutation::{self, Mutation};
 use store::{Drive, LogOptions, LogWriter};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SetOnce};
 use types::NodeId;
 
 use crate::{
     Runtime,
-    clock::Known,
-    engine::{Engine, Voter},
+    clock::readings::Known,
+    engine::Engine,
     error::{StartError, StopReason},
     gather::Gather,
     log::{RaftLog, SnapshotMark},
@@ -28,14 +30,8 @@ use crate::{
     options::{ADDRESS_BYTES_MAX, Bootstrap, Limits, MEMBERS_MAX, Options, Timing},
     raft::Raft,
     snapshot::Snapshots,
-    stop::Stop,
+    voter::Voter,
 };
-
-pub(crate) fn start<R: Runtime>(options: Options) -> BoxFuture<'static, Result<Arc<dyn Engine>, StartError>> {
-    // The future is boxed, so that openraft is compiled once for each runtime. An `async fn` is compiled anew by every crate that awaits
-    // it.
-    Box::pin(open::<R>(options))
-}
 
 /// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
 fn show_counters() {
@@ -47,9 +43,11 @@ fn show_counters() {
     }
 }
 
-async fn open<R: Runtime>(options: Options) -> Result<Arc<dyn Engine>, StartError> {
+pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine>, StartError> {
     let config = config(&options.timing, &options.limits)?;
-    check_bootstrap(options.node, options.bootstrap.as_ref())?;
+    if let Some(Bootstrap { voters }) = &options.bootstrap {
+        check_voters(options.node, voters).map_err(|detail| StartError::Options { detail })?;
+    }
     let Options { node, disk, folder, drive, clock, transport, applied, audit, bootstrap, timing, limits } = options;
     show_counters();
     let offload = Offload::<R>::new(drive);
@@ -82,7 +80,7 @@ async fn open<R: Runtime>(options: Options) -> Result<Arc<dyn Engine>, StartErro
         applied,
         audit,
         level_max: limits.level_max,
-        stop: Stop::new(),
+        stopped: SetOnce::new(),
         file_wanted: AtomicBool::new(false),
         file_due: AtomicBool::new(false),
         file_trouble: Mutex::default(),
@@ -100,7 +98,7 @@ async fn open<R: Runtime>(options: Options) -> Result<Arc<dyn Engine>, StartErro
     let started = Raft::<R>::new(node.get(), Arc::new(config), peers, log, machine).await;
     let raft = started.map_err(|fatal| {
         pumping.store(false, Ordering::Relaxed);
-        StartError::Stopped(core.stop.reason().unwrap_or_else(|| StopReason(types::with_causes(&fatal))))
+        StartError::Stopped(core.stopped.get().cloned().unwrap_or_else(|| StopReason(types::with_causes(&fatal))))
     })?;
     let server = Server { raft: raft.clone(), snapshots, offload, incoming: None.into() };
     let voter = Arc::new(Voter {
@@ -133,6 +131,29 @@ async fn open<R: Runtime>(options: Options) -> Result<Arc<dyn Engine>, StartErro
     drop(R::spawn(voter.clone().keep_clocks()));
     drop(R::spawn(voter.clone().tick()));
     Ok(Arc::new(voter))
+}
+
+impl<R: Runtime> Voter<R> {
+    /// Sets the first membership, unless there is one already.
+    async fn bootstrap(&self, bootstrap: Bootstrap) -> Result<(), StopReason> {
+        let members: BTreeMap<u64, BasicNode> = bootstrap.voters.into_iter().map(|(node, addr)| (node.get(), BasicNode { addr })).collect();
+        match self.raft.initialize(members).await {
+            Ok(()) => Ok(()),
+            // Another voter was faster, or this one has run before.
+            Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(error) => Err(StopReason(types::with_causes(&error))),
+        }
+    }
+
+    /// Lets a sole voter stand for election at once. It has nobody to wait for, so it skips the election timeout.
+    async fn elect_if_alone(&self) -> Result<(), StopReason> {
+        let node = self.node.get();
+        let alone = self.raft.with_raft_state(move |state| state.membership_state.effective().voter_ids().eq([node])).await;
+        if alone.map_err(|fatal| StopReason(types::with_causes(&fatal)))? {
+            self.raft.trigger().elect(true).await.map_err(|fatal| StopReason(types::with_causes(&fatal)))?;
+        }
+        Ok(())
+    }
 }
 
 /// Writes what waits for the disk, each group after a random pause. So a simulated crash can fall between visible and durable.
@@ -178,11 +199,6 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
         ..Config::default()
     };
     config.validate().map_err(|error| StartError::Options { detail: error.to_string() })
-}
-
-fn check_bootstrap(node: NodeId, bootstrap: Option<&Bootstrap>) -> Result<(), StartError> {
-    let Some(Bootstrap { voters }) = bootstrap else { return Ok(()) };
-    check_voters(node, voters).map_err(|detail| StartError::Options { detail })
 }
 
 fn check_voters(node: NodeId, voters: &BTreeMap<NodeId, String>) -> Result<(), String> {

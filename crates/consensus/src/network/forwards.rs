@@ -79,6 +79,19 @@ pub(crate) enum Answered<T> {
     Behind { matched: Option<u64>, last: Option<u64> },
 }
 
+impl<T> Answered<T> {
+    /// Describes the answer for people.
+    pub(crate) fn problem(self) -> String {
+        match self {
+            Self::Done(_) => "done".to_owned(),
+            Self::NotLeader(Some((node, address))) => format!("node {node} at {address} leads"),
+            Self::NotLeader(None) => "no leader is known".to_owned(),
+            Self::NotDone(reason) | Self::Unknown(reason) | Self::Refused(reason) => reason,
+            Self::Behind { .. } => "a learner is behind".to_owned(),
+        }
+    }
+}
+
 /// The answer to a proposal: the index of its entry, and what `apply` returned.
 pub(crate) type Applied = (u64, Result<Reply, Refusal>);
 

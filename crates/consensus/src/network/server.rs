@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
-use openraft::errors::RaftError;
 
 use super::calls::{self, SnapshotAnswer, SnapshotChunk};
 use crate::{
@@ -13,7 +12,7 @@ use crate::{
     lock,
     offload::Offload,
     peer::{PeerError, PeerRpc},
-    raft::{LogId, Raft, Snapshot, Types, Vote},
+    raft::{LogId, Raft, Snapshot, Vote},
     snapshot::{Incoming, Snapshots},
 };
 
@@ -41,15 +40,15 @@ impl<R: Runtime> Server<R> {
         match rpc {
             PeerRpc::Append | PeerRpc::Heartbeat => {
                 let answer = self.raft.append_entries(calls::decode_append(request).map_err(malformed)?).await;
-                answer.map(|answer| calls::encode_append_answer(&answer)).map_err(stopped)
+                answer.map(|answer| calls::encode_append_answer(&answer)).map_err(|_| PeerError::Stopped)
             }
             PeerRpc::Vote => {
                 let answer = self.raft.vote(calls::decode_vote_request(request).map_err(malformed)?).await;
-                answer.map(|answer| calls::encode_vote_answer(&answer)).map_err(stopped)
+                answer.map(|answer| calls::encode_vote_answer(&answer)).map_err(|_| PeerError::Stopped)
             }
             PeerRpc::PreVote => {
                 let answer = self.raft.pre_vote(calls::decode_vote_request(request).map_err(malformed)?).await;
-                answer.map(|answer| calls::encode_vote_answer(&answer)).map_err(stopped)
+                answer.map(|answer| calls::encode_vote_answer(&answer)).map_err(|_| PeerError::Stopped)
             }
             PeerRpc::Transfer => {
                 let answer = self.raft.handle_transfer_leader(calls::decode_transfer(request).map_err(malformed)?).await;
@@ -83,14 +82,9 @@ impl<R: Runtime> Server<R> {
             return Ok(SnapshotAnswer { vote: own, received: 0 }.encode());
         }
         let vote = chunk.vote;
-        if chunk.bytes.is_empty() {
-            let received = lock(&self.incoming).as_ref().filter(|transfer| transfer.is_of(&chunk)).map_or(0, |held| held.file.received);
-            return Ok(SnapshotAnswer { vote, received }.encode());
-        }
         let Some(mut transfer) = self.transfer_for(&chunk).await else {
             // This is not the next chunk of the running transfer. Tell the leader where to go on.
-            let received =
-                lock(&self.incoming).as_ref().map_or(0, |transfer| if transfer.is_of(&chunk) { transfer.file.received } else { 0 });
+            let received = lock(&self.incoming).as_ref().filter(|transfer| transfer.is_of(&chunk)).map_or(0, |held| held.file.received);
             return Ok(SnapshotAnswer { vote, received }.encode());
         };
         let (bytes, length, meta) = (chunk.bytes, chunk.length, chunk.meta);
@@ -124,8 +118,11 @@ impl<R: Runtime> Server<R> {
         Ok(SnapshotAnswer { vote: answer.vote, received }.encode())
     }
 
-    /// Takes the transfer that `chunk` continues, or starts a new one if this is a first chunk.
+    /// Takes the transfer that `chunk` continues, or starts a new one if this is a first chunk. An empty chunk only asks.
     async fn transfer_for(&self, chunk: &SnapshotChunk) -> Option<Transfer> {
+        if chunk.bytes.is_empty() {
+            return None;
+        }
         if chunk.offset == 0 {
             let given_up = lock(&self.incoming).take();
             self.discard(given_up).await;
@@ -156,8 +153,4 @@ impl Transfer {
     fn is_of(&self, chunk: &SnapshotChunk) -> bool {
         self.vote == chunk.vote && self.last_log_id == chunk.meta.last_log_id && self.length == chunk.length
     }
-}
-
-fn stopped<R: Runtime>(_error: RaftError<Types<R>>) -> PeerError {
-    PeerError::Stopped
 }

@@ -21,7 +21,6 @@ use crate::{
     offload::Offload,
     raft::Types,
     snapshot::{Snapshots, Standing},
-    stop::Stop,
 };
 
 type Raft = Types<TokioRuntime>;
@@ -63,7 +62,7 @@ fn storage(disk: Arc<dyn Disk>, folder: &std::path::Path, drive: Drive) -> (Raft
         applied: Arc::new(()),
         audit: Arc::new(NoAudit),
         level_max: state::FEATURE_LEVEL_MAX,
-        stop: Stop::new(),
+        stopped: Default::default(),
         file_wanted: false.into(),
         file_due: false.into(),
         file_trouble: Default::default(),

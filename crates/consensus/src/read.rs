@@ -1,0 +1,89 @@
+//! Reads the newest state, wherever the leader is.
+//!
+//! The node asks the leader how far it must have applied the log ([`PeerRpc::ReadIndex`]), and waits for that. The question costs a round
+//! of heartbeats to a majority.
+
+use std::time::Duration;
+
+use openraft::{
+    Instant as _, ReadPolicy,
+    errors::{LinearizableReadError, RaftError},
+};
+use seams::mutation::{self, Mutation};
+use state::State;
+use types::NodeId;
+
+use crate::{
+    Runtime,
+    error::ReadError,
+    network::{Answered, Timed, encode_forward},
+    peer::PeerRpc,
+    voter::{ATTEMPT, Backoff, RETRY_MAX, Voter},
+};
+
+impl<R: Runtime> Voter<R> {
+    /// Returns the newest state.
+    pub(crate) async fn read(&self) -> Result<State, ReadError> {
+        if mutation::is_on(Mutation::ReadIndexSkipped) {
+            return Ok(self.core.local());
+        }
+        let deadline = R::Instant::now() + self.timing.deadline;
+        let mut backoff = Backoff::new();
+        loop {
+            self.running().map_err(ReadError::Stopped)?;
+            let left = deadline - R::Instant::now();
+            let reason = match self.read_index(left.min(ATTEMPT)).await {
+                Answered::Done(index) if self.await_applied(index, deadline - R::Instant::now()).await => return Ok(self.core.local()),
+                Answered::Done(index) => format!("this node has not applied entry {index} yet"),
+                other => other.problem(),
+            };
+            if let Some(reason) = self.no_member(self.timing.deadline.saturating_sub(left)) {
+                return Err(ReadError::Unavailable { reason });
+            }
+            if R::Instant::now() + RETRY_MAX >= deadline || self.gives_up() {
+                let reason = format!("no majority has confirmed a leader within {:?} ({reason})", self.timing.deadline);
+                return Err(ReadError::Unavailable { reason });
+            }
+            backoff.wait::<R>().await;
+        }
+    }
+
+    async fn read_index(&self, within: Duration) -> Answered<u64> {
+        let leader = match self.leader_elsewhere() {
+            Some(leader) => leader,
+            None => match self.read_index_here(within).await {
+                Answered::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
+                answer => return answer,
+            },
+        };
+        let request = encode_forward(&Timed::new(within, ()));
+        self.while_it_leads(leader.0, self.ask_leader(&leader, PeerRpc::ReadIndex, request, within)).await
+    }
+
+    /// Has a majority confirm that this node leads, and returns the index that a reader must wait for.
+    pub(crate) async fn read_index_here(&self, within: Duration) -> Answered<u64> {
+        let deadline = R::Instant::now() + within;
+        let mut backoff = Backoff::new();
+        loop {
+            let left = deadline - R::Instant::now();
+            match R::timeout(left, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
+                Ok(Ok(linearizer)) => return Answered::Done(linearizer.read_log_id().index()),
+                Ok(Err(RaftError::Fatal(fatal))) => {
+                    self.fatal(&fatal);
+                    return Answered::NotDone(fatal.to_string());
+                }
+                Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
+                    if let Some(leader) = self.leader_named_by(forward) {
+                        return Answered::NotLeader(Some(leader));
+                    }
+                    if !self.leads() {
+                        return Answered::NotLeader(None);
+                    }
+                }
+                Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {}
+                Err(_) => return Answered::NotDone("no majority confirms the leader".to_owned()),
+            }
+            backoff.wait::<R>().await;
+        }
+    }
+}

@@ -1,0 +1,239 @@
+//! The parts of a running voter, and the steps that writes, reads and membership changes share: find the leader, ask it, and try again.
+
+use std::{
+    collections::BTreeSet,
+    pin::pin,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::future::select;
+use openraft::{BasicNode, Config, Instant as _, async_runtime::watch::WatchReceiver as _, errors::ForwardToLeader};
+use seams::Clock;
+use serde::de::DeserializeOwned;
+use store::LogWriter;
+use tokio::sync::Semaphore;
+use types::{LogIndex, NodeId};
+
+use crate::{
+    Runtime,
+    clock::readings::Known,
+    error::StopReason,
+    gather::Gather,
+    machine::Core,
+    members::{Membership, Progress},
+    network::{Answered, Server, call_within, decode_forward},
+    offload::Offload,
+    options::{Limits, Timing},
+    peer::{PeerError, PeerRpc, PeerTransport},
+    raft::{Raft, Types},
+};
+
+/// The first and the longest pause before a retry, for example during an election.
+const RETRY_FIRST: Duration = Duration::from_millis(2);
+pub(crate) const RETRY_MAX: Duration = Duration::from_millis(50);
+/// How long to wait for the leader's answer if asking again does no harm. If the leader hangs, another one leads by then.
+pub(crate) const ATTEMPT: Duration = Duration::from_secs(2);
+
+/// A voter on the runtime `R`.
+pub(crate) struct Voter<R: Runtime> {
+    pub(crate) node: NodeId,
+    pub(crate) raft: Raft<R>,
+    pub(crate) core: Arc<Core>,
+    pub(crate) server: Server<R>,
+    pub(crate) transport: Arc<dyn PeerTransport>,
+    /// Set when the node is about to end. Whatever waits for a leader then gives up.
+    pub(crate) closing: AtomicBool,
+    /// Held by the membership change that is running here.
+    pub(crate) changing: tokio::sync::Mutex<()>,
+    pub(crate) clock: Arc<dyn Clock>,
+    /// The clocks of the other voters, as far as they are known.
+    pub(crate) clocks: Mutex<Known>,
+    pub(crate) timing: Timing,
+    pub(crate) limits: Limits,
+    /// Proposals that wait to enter the log here.
+    pub(crate) gather: Gather<R>,
+    /// One permit for each proposal in flight. It is closed when the voter shuts down.
+    pub(crate) slots: Arc<Semaphore>,
+    /// One permit for each byte of the proposals in flight.
+    pub(crate) bytes: Arc<Semaphore>,
+    pub(crate) writer: LogWriter,
+    pub(crate) offload: Offload<R>,
+    /// Keeps the task running that does the disk work in a simulation. It must run for as long as Raft may wait for the disk.
+    pub(crate) pumping: Arc<AtomicBool>,
+}
+
+impl<R: Runtime> Voter<R> {
+    pub(crate) fn running(&self) -> Result<(), StopReason> {
+        self.core.stopped.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Tells whether to stop waiting for a leader, because this node is about to end.
+    pub(crate) fn gives_up(&self) -> bool {
+        self.closing.load(Ordering::Relaxed)
+    }
+
+    /// Returns the leader, as far as this node knows.
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.raft.metrics().borrow_watched().current_leader.map(NodeId::new)
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.leader() == Some(self.node)
+    }
+
+    /// Returns the leader and its address, unless this node leads or no leader is known.
+    pub(crate) fn leader_elsewhere(&self) -> Option<(NodeId, String)> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader.filter(|leader| *leader != self.node.get())?;
+        let address = metrics.membership_config.membership().get_node(&leader)?.addr.clone();
+        Some((NodeId::new(leader), address))
+    }
+
+    /// Returns a message if this node still has no membership after the time of an election. It then has nobody to ask.
+    pub(crate) fn no_member(&self, waited: Duration) -> Option<String> {
+        let metrics = self.raft.metrics();
+        let none = metrics.borrow_watched().membership_config.membership().nodes().next().is_none();
+        (none && waited > self.timing.election_max)
+            .then(|| "this node is not a member of the cluster yet. Add it with `cinnabar cluster add`".to_owned())
+    }
+
+    /// Waits until the entry is applied here. Returns false if that takes too long.
+    pub(crate) async fn await_applied(&self, index: u64, within: Duration) -> bool {
+        self.raft.wait(Some(within)).applied_index_at_least(Some(index), "an entry applied elsewhere").await.is_ok()
+    }
+
+    /// Returns the newest membership in this node's log.
+    pub(crate) fn members(&self) -> Membership {
+        let metrics = self.raft.metrics();
+        let stored = metrics.borrow_watched().membership_config.clone();
+        let membership = stored.membership();
+        let row = |id: u64| (NodeId::new(id), membership.get_node(&id).map(|node| node.addr.clone()).unwrap_or_default());
+        Membership {
+            voters: membership.voter_ids().collect::<BTreeSet<_>>().into_iter().map(row).collect(),
+            learners: membership.learner_ids().collect::<BTreeSet<_>>().into_iter().map(row).collect(),
+            joint: membership.get_joint_config().len() > 1,
+        }
+    }
+
+    /// Returns how far each member has come. The list is empty if this node does not lead.
+    pub(crate) fn progress(&self) -> Vec<Progress> {
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let (Some(replication), Some(heartbeats)) = (metrics.replication, metrics.heartbeat) else { return Vec::new() };
+        let now = R::Instant::now();
+        let row = |(id, _): (&u64, &BasicNode)| {
+            if *id == self.node.get() {
+                return Progress { node: self.node, matched: metrics.last_log_index.map(LogIndex::new), contact: Some(Duration::ZERO) };
+            }
+            let matched = replication.get(id).copied().flatten().map(|matched| LogIndex::new(matched.index));
+            let contact = heartbeats.get(id).copied().flatten().map(|heard| now - *heard);
+            Progress { node: NodeId::new(*id), matched, contact }
+        };
+        metrics.membership_config.membership().nodes().map(row).collect()
+    }
+
+    /// Records why openraft has ended. An earlier cause stays, which may be one of our own.
+    pub(crate) fn fatal(&self, fatal: &crate::raft::Fatal<R>) {
+        let ended = self.raft.metrics().borrow_watched().running_state.clone();
+        match (fatal, ended) {
+            (crate::raft::Fatal::<R>::Stopped, Err(cause)) => self.core.stop(StopReason(types::with_causes(&cause))),
+            // A call whose answer was dropped knows no cause. The core publishes the cause a moment later, when it ends, and `tick` sees
+            // it.
+            (crate::raft::Fatal::<R>::Stopped, Ok(())) => {}
+            (fatal, _) => self.core.stop(StopReason(types::with_causes(fatal))),
+        }
+    }
+
+    /// Says that this node does not lead, and names the leader if it is known.
+    pub(crate) fn point_to_leader<T>(&self) -> Answered<T> {
+        Answered::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address)))
+    }
+
+    /// Returns the leader that openraft names in a refusal, unless it is this node.
+    pub(crate) fn leader_named_by(&self, forward: ForwardToLeader<Types<R>>) -> Option<(u64, String)> {
+        Some((forward.leader_id.filter(|leader| *leader != self.node.get())?, forward.leader_node?.addr))
+    }
+
+    /// Sends a request to the node that is taken for the leader. Once it may have arrived, each failure leaves the outcome unknown.
+    pub(crate) async fn ask_leader<T: DeserializeOwned>(
+        &self,
+        (leader, address): &(NodeId, String),
+        rpc: PeerRpc,
+        request: Bytes,
+        within: Duration,
+    ) -> Answered<T> {
+        metrics::counter!("cinnabar_consensus_forwards_total", "call" => rpc.name()).increment(1);
+        match call_within::<R>(&*self.transport, *leader, address, rpc, request, within).await {
+            Ok(answer) => decode_forward("answer of the leader", answer).unwrap_or_else(|error| Answered::Unknown(error.to_string())),
+            Err(error @ PeerError::Unreachable { .. }) => Answered::NotDone(error.to_string()),
+            Err(error) => Answered::Unknown(error.to_string()),
+        }
+    }
+
+    /// Waits for the answer to a request that may be repeated. This gives up as soon as this node hears of another leader, or of none.
+    pub(crate) async fn while_it_leads<T>(&self, leader: NodeId, answer: impl Future<Output = Answered<T>>) -> Answered<T> {
+        let deposed = async {
+            let mut server = self.raft.server_metrics();
+            while server.borrow_watched().current_leader == Some(leader.get()) && server.changed().await.is_ok() {}
+            Answered::Unknown(PeerError::Failed { to: leader, reason: "it no longer leads".to_owned() }.to_string())
+        };
+        select(pin!(answer), pin!(deposed)).await.factor_first().0
+    }
+
+    /// Runs `work` as a task of its own, which counts as a proposal in flight. A voter that shuts down answers that it does not lead.
+    pub(crate) async fn tracked<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        within: Duration,
+        work: impl Future<Output = Answered<T>> + Send + 'static,
+    ) -> Answered<T> {
+        let slot = match self.slots.clone().try_acquire_owned() {
+            Ok(slot) => slot,
+            Err(tokio::sync::TryAcquireError::Closed) => return Answered::NotLeader(None),
+            Err(tokio::sync::TryAcquireError::NoPermits) => {
+                return Answered::NotDone(format!("{} proposals are in flight", self.limits.proposals_max));
+            }
+        };
+        let weight = bytes.min(self.limits.proposal_bytes_max) as u32;
+        let Ok(room) = self.bytes.clone().try_acquire_many_owned(weight) else {
+            return Answered::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max));
+        };
+        let (answer, answered) = futures::channel::oneshot::channel();
+        // Nobody joins this task. Its permits count it, and shutdown waits for them.
+        drop(R::spawn(async move {
+            let result = work.await;
+            drop((slot, room));
+            let _ = answer.send(result);
+        }));
+        // Wait longer than the inner deadline, so that a command that was not proposed is not reported as unknown. A caller in a hurry
+        // waits only a little longer.
+        let grace = if within + RETRY_MAX < self.timing.deadline { RETRY_MAX } else { Duration::from_secs(1) };
+        match R::timeout(within + grace, answered).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(_)) => Answered::Unknown("this node is shutting down".to_owned()),
+            Err(_) => Answered::Unknown(format!("no majority has confirmed it within {within:?}")),
+        }
+    }
+}
+
+/// The pauses between retries. They double, with jitter, so that callers who wait for the same election do not all come back at once.
+pub(crate) struct Backoff(Duration);
+
+impl Backoff {
+    pub(crate) fn new() -> Self {
+        Self(RETRY_FIRST)
+    }
+
+    pub(crate) async fn wait<R: Runtime>(&mut self) {
+        let most = self.0.as_micros() as u64;
+        // openraft draws this number from the randomness of the runtime, which a simulation seeds.
+        let draw = Config { election_timeout_min: most / 2, election_timeout_max: most, ..Config::default() };
+        R::sleep(Duration::from_micros(draw.new_rand_election_timeout::<R>())).await;
+        self.0 = (self.0 * 2).min(RETRY_MAX);
+    }
+}
