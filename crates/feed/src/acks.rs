@@ -29,7 +29,7 @@ use seams::Clock;
 use tokio::sync::Notify;
 use types::{FeatureLevel, NodeId, Position};
 
-use self::row::{Moment, Own, Row, Said, Stream, ago, moment, since};
+use self::row::{Moment, Own, Row, Said, ago, moment, since};
 use crate::changes::{Changes, Changing};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,6 +138,11 @@ impl Inner {
         self.rows.entry(node).or_default()
     }
 
+    /// Returns the row of a claim's node, unless a newer stream has taken it over.
+    fn claimed_row(&mut self, claim: &StreamClaim) -> Option<&mut Row> {
+        self.rows.get_mut(&claim.node).filter(|row| row.own.as_ref().is_some_and(|own| own.number == claim.stream))
+    }
+
     fn remove(&mut self, node: NodeId) -> Option<Row> {
         let row = self.rows.remove(&node)?;
         if let Some(own) = &row.own {
@@ -174,7 +179,7 @@ type Hears = dyn Fn(NodeId, Position) + Send + Sync;
 /// The claim of a stream to speak for its node. Dropping it marks the node as not connected here.
 pub struct StreamClaim {
     acks: Arc<Acks>,
-    node: NodeId,
+    pub(crate) node: NodeId,
     stream: u64,
     superseded: Arc<Notify>,
 }
@@ -273,11 +278,6 @@ impl Acks {
         self.lock().rows.get(&node).is_some_and(|row| self.active(row, now) && row.durable() < Some(position))
     }
 
-    /// Returns a receiver that wakes whenever a row changes.
-    pub fn subscribe(&self) -> Changes<u64> {
-        self.changed.changes()
-    }
-
     /// Sets a function that is called for each acknowledgement, to measure propagation. It runs on the stream's own task, so it must return
     /// at once. Only the first call of `on_acknowledged` has an effect.
     pub fn on_acknowledged(&self, hears: impl Fn(NodeId, Position) + Send + Sync + 'static) {
@@ -307,11 +307,6 @@ impl Acks {
             unseen_for: unseen_for(row, now),
             level: row.level(),
         }
-    }
-
-    /// Returns the highest position that any edge is known to hold. A recovery of the control plane must start above it.
-    pub fn highest(&self) -> Option<Position> {
-        self.lock().rows.values().filter_map(|row| row.highest).max()
     }
 
     /// Removes the row of a node that has left the registry, and ends the node's stream here.
@@ -373,9 +368,7 @@ impl Acks {
     /// Marks another control node as lost. Its reports stay, but its subscribers no longer count as connected.
     pub fn lost(&self, reporter: NodeId) {
         let now = self.now();
-        let mut inner = self.lock();
-        let changed = inner.rows.values_mut().filter_map(|row| row.lost(reporter, now).then_some(())).count();
-        drop(inner);
+        let changed = self.lock().rows.values_mut().filter_map(|row| row.lost(reporter, now).then_some(())).count();
         if changed > 0 {
             self.moved();
         }
@@ -389,14 +382,13 @@ impl Acks {
         inner.streams += 1;
         let stream = inner.streams;
         let superseded = Arc::new(Notify::new());
-        let counts = Stream { number: stream, superseded: superseded.clone() };
         let said = Said { durable: None, connected: true, heard: now, claimed: now, level };
         let row = inner.row(node, self.options.nodes_max);
         row.supersede();
         let before = row.own.take();
-        let duplicate = before.as_ref().is_some_and(|own| own.stream.is_some());
+        let duplicate = before.as_ref().is_some_and(|own| own.said.connected);
         // Keep the old version, so that `touch` can remove it from the index.
-        row.own = Some(Own { said, stream: Some(counts), version: before.map_or(0, |own| own.version) });
+        row.own = Some(Own { said, number: stream, superseded: superseded.clone(), version: before.map_or(0, |own| own.version) });
         inner.touch(node);
         drop(inner);
         self.own_moved();
@@ -426,22 +418,16 @@ impl Acks {
 }
 
 impl StreamClaim {
-    pub(crate) const fn node(&self) -> NodeId {
-        self.node
-    }
-
     /// Records the position that the node holds. It counts as durable only if readers see it (`shown`). If the node has acknowledged a
     /// higher position before, that position is returned: the node's disk was lost or restored from a copy, or the node lied. The caller
     /// raises an alarm, but the node may go on and catch up.
     pub(crate) fn present(&self, held: Option<Position>, shown: bool) -> Option<Position> {
         let mut inner = self.acks.lock();
-        let row = inner.rows.get_mut(&self.node).filter(|row| row.is_of(self.stream))?;
-        let went_back_from = row.highest.filter(|highest| held < Some(*highest));
+        let Some(Row { own: Some(own), highest, .. }) = inner.claimed_row(self) else { return None };
+        let went_back_from = highest.filter(|highest| held < Some(*highest));
         if shown {
-            row.highest = row.highest.max(held);
-            if let Some(own) = &mut row.own {
-                own.said.durable = own.said.durable.max(held);
-            }
+            *highest = held.max(*highest);
+            own.said.durable = own.said.durable.max(held);
             inner.touch(self.node);
         }
         drop(inner);
@@ -456,10 +442,9 @@ impl StreamClaim {
         }
         let now = self.acks.now();
         let mut inner = self.acks.lock();
-        let Some(row) = inner.rows.get_mut(&self.node) else { return false };
-        let Some(own) = row.own_of(self.stream) else { return false };
+        let Some(Row { own: Some(own), highest, .. }) = inner.claimed_row(self) else { return false };
         own.said = Said { durable: own.said.durable.max(Some(durable)), heard: now, level, ..own.said };
-        row.highest = row.highest.max(Some(durable));
+        *highest = Some(durable).max(*highest);
         inner.touch(self.node);
         drop(inner);
         self.acks.own_moved();
@@ -468,7 +453,7 @@ impl StreamClaim {
 
     /// Tells if this is still the node's newest stream.
     pub(crate) fn stands(&self) -> bool {
-        self.acks.lock().rows.get(&self.node).is_some_and(|row| row.is_of(self.stream))
+        self.acks.lock().claimed_row(self).is_some()
     }
 
     /// Completes when the node has opened a newer stream. Safe to cancel.
@@ -483,8 +468,7 @@ impl Drop for StreamClaim {
     fn drop(&mut self) {
         let now = self.acks.now();
         let mut inner = self.acks.lock();
-        if let Some(own) = inner.rows.get_mut(&self.node).and_then(|row| row.own_of(self.stream)) {
-            own.stream = None;
+        if let Some(Row { own: Some(own), .. }) = inner.claimed_row(self) {
             own.said = Said { connected: false, heard: now, ..own.said };
             inner.touch(self.node);
         }

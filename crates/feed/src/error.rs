@@ -1,5 +1,7 @@
 //! The errors of this crate: [`Fault`] for input that a follower refuses, [`FeedError`] for all that stops an operation.
 
+use std::{error::Error, fmt::Display, io};
+
 use seams::TableError;
 use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
 
@@ -240,6 +242,14 @@ pub enum Fault {
 }
 
 impl Fault {
+    pub(crate) fn malformed(what: &'static str, detail: impl Display) -> Self {
+        Self::Malformed { what, detail: detail.to_string() }
+    }
+
+    pub(crate) fn count_refusal(&self) {
+        metrics::counter!("cinnabar_feed_refused_total", "fault" => self.name()).increment(1);
+    }
+
     /// The name of this fault in metrics and logs.
     pub const fn name(&self) -> &'static str {
         match self {
@@ -326,7 +336,7 @@ pub enum FeedError {
     Log {
         operation: &'static str,
         #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
+        source: Box<dyn Error + Send + Sync>,
     },
     /// The table failed, and large values were lost with it or cannot be read. The core must be opened again: that finds the values.
     #[error("the table failed while it {operation}")]
@@ -341,14 +351,14 @@ pub enum FeedError {
     Snapshot {
         operation: &'static str,
         #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
+        source: Box<dyn Error + Send + Sync>,
     },
     /// One of the follower's other files failed, such as the mark.
     #[error("{operation} failed")]
     Disk {
         operation: &'static str,
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
     /// The thread that did blocking work panicked or was cancelled, and the core was lost with it.
     #[error("the follower's work was lost: its thread ended early")]
@@ -358,6 +368,18 @@ pub enum FeedError {
 }
 
 impl FeedError {
+    pub(crate) fn log<E: Error + Send + Sync + 'static>(operation: &'static str) -> impl Fn(E) -> Self + Copy {
+        move |source| Self::Log { operation, source: Box::new(source) }
+    }
+
+    pub(crate) fn snapshot<E: Error + Send + Sync + 'static>(operation: &'static str) -> impl Fn(E) -> Self + Copy {
+        move |source| Self::Snapshot { operation, source: Box::new(source) }
+    }
+
+    pub(crate) fn disk(operation: &'static str) -> impl Fn(io::Error) -> Self + Copy {
+        move |source| Self::Disk { operation, source }
+    }
+
     /// Tells if the follower can continue with the same core after it has dropped the stream.
     pub const fn retryable(&self) -> bool {
         !matches!(self, Self::Log { .. } | Self::Disk { .. } | Self::Snapshot { .. } | Self::Table { .. } | Self::Lost | Self::Stopping)

@@ -1,42 +1,97 @@
 //! The edge half: follow the chain, verify everything, and publish only what is durable.
 //!
-//! `core.rs` has the synchronous [`Core`], `run.rs` the async loop around it ([`Follower`]), and `recovery.rs` the steps at start. This
-//! file defines what they need from the edge: a receiver for roots ([`Publish`]) and for key envelopes ([`KeyReceiver`]), the table
-//! ([`Tables`]), and threads for blocking work ([`Offload`]).
+//! A change passes through `run.rs` (the async loop, [`Follower`]), `core.rs` (the synchronous [`Core`]) and `verify.rs`. `recovery.rs` has
+//! the steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the edge.
 
 mod core;
 mod forms;
 mod mark;
 mod mutated;
-mod parts;
-pub(crate) mod past;
+mod past;
 mod record;
 mod recovery;
 mod run;
+mod snapshots;
 mod table;
 mod turns;
 mod values;
 mod verify;
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
-use seams::{Table, TableError};
+use seams::{Clock, Disk, Table, TableError};
 use state::Root;
-use store::table::Visit;
-use types::{Position, UnixMillis};
+use store::{Drive, table::Visit};
+use types::{ClusterId, FeatureLevel, Position, UnixMillis};
 use wire::internal as proto;
 
-pub(crate) use self::core::Held;
 pub use self::{
     core::{Base, Core, Handled, Synced},
     forms::{FORMS, Form},
     mark::Mark,
-    parts::{CoreOptions, CoreParts},
-    recovery::SnapshotJob,
     run::{Follower, FollowerOptions, FollowerParts, FollowerStatus, SyncState},
+    snapshots::SnapshotJob,
     values::LARGE_VALUE_KEY,
 };
-use crate::FeedError;
+use crate::{Anchor, window::MARK_EVERY_REVISIONS};
+
+#[derive(Clone, Debug)]
+pub struct CoreOptions {
+    pub cluster: ClusterId,
+    /// The edge believes signatures from this signer set on.
+    pub anchor: Anchor,
+    /// The folder for the log, the snapshot files and the mark.
+    pub folder: PathBuf,
+    /// Decides which threads write the log and the table.
+    pub drive: Drive,
+    /// The size of one segment of the log.
+    pub segment_bytes: u64,
+    /// A snapshot file is due after this many bytes of log.
+    pub snapshot_every_bytes: u64,
+    /// The most bytes of change sets that wait for their seal.
+    pub unsealed_bytes_max: usize,
+    /// The most bytes of records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is refused.
+    pub index_bytes_max: u64,
+    /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher one is refused.
+    pub level_max: FeatureLevel,
+    /// Sealed values above this size are in the table and not in memory.
+    pub inline_bytes_max: usize,
+    /// The edge keeps a mark at each multiple of this revision. It must be the same as on control nodes
+    /// ([`WindowLimits`](crate::WindowLimits)).
+    pub mark_every: u64,
+}
+
+impl CoreOptions {
+    /// The defaults: segments of 16 MiB, a snapshot file per 64 MiB of log, and 64 MiB of change sets without a seal.
+    pub fn new(cluster: ClusterId, anchor: Anchor, folder: impl Into<PathBuf>) -> Self {
+        Self {
+            cluster,
+            anchor,
+            folder: folder.into(),
+            drive: Drive::Thread,
+            segment_bytes: 16 << 20,
+            snapshot_every_bytes: 64 << 20,
+            unsealed_bytes_max: 64 << 20,
+            index_bytes_max: u64::MAX,
+            level_max: state::FEATURE_LEVEL_MAX,
+            inline_bytes_max: state::LARGE_VALUE_BYTES,
+            mark_every: MARK_EVERY_REVISIONS,
+        }
+    }
+}
+
+/// The clock, the disks and the receivers that a core works with.
+pub struct CoreParts {
+    pub clock: Arc<dyn Clock>,
+    /// The disk for the log, the snapshot files and the mark.
+    pub disk: Arc<dyn Disk>,
+    /// Opens the table.
+    pub tables: Box<dyn Tables>,
+    /// Receives verified roots.
+    pub publish: Arc<dyn Publish>,
+    /// Receives key envelopes.
+    pub keys: Arc<dyn KeyReceiver>,
+}
 
 /// Receives roots that are verified and durable. Readers see the last one.
 pub trait Publish: Send + Sync + 'static {
@@ -107,33 +162,4 @@ pub trait Tables: Send + Sync + 'static {
     /// # Errors
     /// The same as for [`Tables::open`].
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError>;
-}
-
-/// Runs blocking work on threads that may block. A simulation runs it at once.
-pub trait Offload: Send + Sync + 'static {
-    /// Runs `work` once, or drops it if the process stops.
-    fn run(&self, work: Box<dyn FnOnce() + Send>);
-}
-
-/// Runs work in the caller's thread, for simulation and tests.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Inline;
-
-impl Offload for Inline {
-    fn run(&self, work: Box<dyn FnOnce() + Send>) {
-        work();
-    }
-}
-
-/// Runs `work` on a thread that may block, and waits for its result.
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    offload: &dyn Offload,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, FeedError> {
-    let (done, result) = tokio::sync::oneshot::channel();
-    offload.run(Box::new(move || {
-        // If the caller was dropped, nobody needs the result.
-        let _ = done.send(work());
-    }));
-    result.await.map_err(|_| FeedError::Lost)
 }

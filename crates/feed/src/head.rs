@@ -42,7 +42,7 @@ pub(crate) fn decode(what: &'static str, mut bytes: Bytes) -> Result<(ChainHead,
     bytes.advance(1);
     let head = ChainHead {
         chain: ChainId::new(bytes.get_u32_le()),
-        position: Position::new(Generation::new(bytes.get_u32_le()), Revision::new(bytes.get_u64_le())),
+        position: next_position(&mut bytes),
         hash: next_hash(&mut bytes),
         time: UnixMillis::new(bytes.get_u64_le()),
     };
@@ -50,8 +50,13 @@ pub(crate) fn decode(what: &'static str, mut bytes: Bytes) -> Result<(ChainHead,
 }
 
 /// Takes the next 32 bytes. It panics if there are fewer, so the caller checks the length first.
-pub(crate) fn next_hash(rest: &mut Bytes) -> Hash {
+pub(crate) fn next_hash(rest: &mut impl Buf) -> Hash {
     let mut bytes = [0; 32];
     rest.copy_to_slice(&mut bytes);
     Hash::from_bytes(bytes)
+}
+
+/// Takes the next 12 bytes, and panics like [`next_hash`].
+pub(crate) fn next_position(rest: &mut impl Buf) -> Position {
+    Position::new(Generation::new(rest.get_u32_le()), Revision::new(rest.get_u64_le()))
 }

@@ -3,7 +3,7 @@
 //! The control plane turns each write into a *change set*. Change sets form a chain, because each one names the hash of the one before. An
 //! edge receives the chain, checks it against the signatures of control nodes, stores it, and serves lookups from the resulting state.
 //!
-//! **Control half.** Consensus hands each applied change set to the [`Publisher`]. The publisher keeps the newest ones in a [`Window`] and
+//! **Control half.** Consensus hands each applied change set to the [`Publisher`]. The publisher keeps the newest ones in a window and
 //! wakes the streams. It signs one seal per tip and one checkpoint per tick, however many edges there are. [`serve_subscriber`] runs the
 //! stream of one edge: a handshake, then the change sets that the edge lacks. If the window no longer has them, the edge gets a snapshot
 //! first ([`Cut`]). [`Acks`] keeps the position that each edge reports as durable, and receipts wait for it.
@@ -32,7 +32,7 @@
 //! for them.
 
 mod acks;
-mod block;
+mod blocking;
 mod changes;
 mod error;
 mod follower;
@@ -46,18 +46,16 @@ mod snapshot;
 mod window;
 
 pub use acks::{AckRow, Acks, AcksOptions, Liveness, Report, Sight, StreamClaim, Via};
+pub use blocking::{Inline, Offload};
 pub use changes::{Changes, Changing};
 pub use error::{Fault, FeedError};
 pub use follower::{
     Base, CheckpointSeen, Core, CoreOptions, CoreParts, FORMS, Follower, FollowerOptions, FollowerParts, FollowerStatus, Form, Handled,
-    Inline, KeyReceiver, LARGE_VALUE_KEY, Mark, NoKeys, Offload, OpenTable, Publish, SnapshotJob, SyncState, Synced, Tables,
+    KeyReceiver, LARGE_VALUE_KEY, Mark, NoKeys, OpenTable, Publish, SnapshotJob, SyncState, Synced, Tables,
 };
 pub use marks::{MarksError, decode_marks, encode_marks};
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
 pub use serve::{ServeEnd, Session, serve_subscriber};
-pub use sign::{
-    Anchor, SigningKey, SigningKeyError, anchor_by_recovery_key, sign_signer_set, verifies, verify_generation, verify_signed,
-    verify_successor,
-};
+pub use sign::{Anchor, SigningKey, SigningKeyError, anchor_by_recovery_key, sign_signer_set, verifies, verify_signed, verify_successor};
 pub use snapshot::{Cut, SnapshotBuilder};
-pub use window::{After, EncodedSet, SealPoint, Tail, Window, WindowLimits};
+pub use window::WindowLimits;

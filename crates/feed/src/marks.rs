@@ -15,11 +15,13 @@
 //! Marks prove nothing; they only help to notice a fork earlier. If a file does not decode, log that and go on without it.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use types::{Generation, Hash, Position, Revision};
+use types::{Hash, Position};
+
+use crate::head::{next_hash, next_position};
 
 const MAGIC: &[u8; 8] = b"CINMARK1";
 const HEAD_BYTES: usize = 12;
-const MARK_BYTES: usize = 44;
+pub(crate) const MARK_BYTES: usize = 44;
 const CRC_BYTES: usize = 4;
 const MARKS_MAX: usize = 1 << 20;
 
@@ -47,11 +49,7 @@ pub fn encode_marks(marks: &[(Position, Hash)]) -> Bytes {
     let mut bytes = BytesMut::with_capacity(HEAD_BYTES + MARK_BYTES * marks.len() + CRC_BYTES);
     bytes.put_slice(MAGIC);
     bytes.put_u32_le(marks.len() as u32);
-    for (position, hash) in marks {
-        bytes.put_u32_le(position.generation.get());
-        bytes.put_u64_le(position.revision.get());
-        bytes.put_slice(hash.as_bytes());
-    }
+    put_marks(&mut bytes, marks);
     let crc = crc32c::crc32c(&bytes);
     bytes.put_u32_le(crc);
     bytes.freeze()
@@ -74,19 +72,26 @@ pub fn decode_marks(bytes: &[u8]) -> Result<Vec<(Position, Hash)>, MarksError> {
     if u32::from_le_bytes(*crc) != crc32c::crc32c(&bytes[..want - CRC_BYTES]) {
         return Err(MarksError::Damaged);
     }
-    let marks: Vec<_> = marks.chunks_exact(MARK_BYTES).filter_map(mark).collect();
+    let marks = read_marks(marks);
     if marks.is_sorted_by(|(one, _), (next, _)| one < next) { Ok(marks) } else { Err(MarksError::Damaged) }
 }
 
-fn mark(bytes: &[u8]) -> Option<(Position, Hash)> {
-    let (generation, rest) = bytes.split_first_chunk::<4>()?;
-    let (revision, hash) = rest.split_first_chunk::<8>()?;
-    let position = Position::new(Generation::new(u32::from_le_bytes(*generation)), Revision::new(u64::from_le_bytes(*revision)));
-    Some((position, Hash::from_bytes(hash.try_into().ok()?)))
+pub(crate) fn put_marks(bytes: &mut impl BufMut, marks: &[(Position, Hash)]) {
+    for (position, hash) in marks {
+        bytes.put_u32_le(position.generation.get());
+        bytes.put_u64_le(position.revision.get());
+        bytes.put_slice(hash.as_bytes());
+    }
+}
+
+pub(crate) fn read_marks(bytes: &[u8]) -> Vec<(Position, Hash)> {
+    bytes.chunks_exact(MARK_BYTES).map(|mut mark| (next_position(&mut mark), next_hash(&mut mark))).collect()
 }
 
 #[cfg(test)]
 mod tests {
+    use types::{Generation, Revision};
+
     use super::*;
 
     fn marks() -> Vec<(Position, Hash)> {

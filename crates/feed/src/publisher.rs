@@ -22,12 +22,12 @@ use bytes::Bytes;
 use seams::Clock;
 use state::{ChangeSet, CheckpointStatement, Keyspace, Propagated, RevocationStatement, SealStatement, State};
 use types::{ClusterId, Hash, NodeId, Position, UnixMillis};
-use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
+use wire::internal as proto;
 
 use crate::{
     Acks, Cut, Offload, SigningKey,
-    changes::{Changes, Changing},
-    messages::{CHAIN, down},
+    changes::Changing,
+    messages::CHAIN,
     snapshot::Begun,
     window::{After, SealPoint, Tail, Window, WindowLimits},
 };
@@ -44,14 +44,11 @@ pub struct PublisherOptions {
     pub chunk_bytes: usize,
     /// The most snapshots that are kept for streams that receive or resume them.
     pub cuts_max: usize,
-    /// This node signs no checkpoint for a tick that is further than this from its own clock.
-    pub skew_max: Duration,
     /// The most streams at once.
     pub subscribers_max: usize,
 }
 
 impl PublisherOptions {
-    /// The defaults: batches of 1 MiB, chunks of 256 KiB, 4 snapshots, a second of skew, 10,000 streams.
     pub fn new(cluster: ClusterId, node: NodeId) -> Self {
         Self {
             cluster,
@@ -60,7 +57,6 @@ impl PublisherOptions {
             batch_bytes_max: 1 << 20,
             chunk_bytes: 256 << 10,
             cuts_max: 4,
-            skew_max: Duration::from_secs(1),
             subscribers_max: 10_000,
         }
     }
@@ -102,7 +98,7 @@ pub struct Publisher {
     key: SigningKey,
     inner: Mutex<Inner>,
     /// This lock is held while signing. A stream that needs the same signature waits 21 us instead of making it again.
-    signed: Mutex<Signed>,
+    signed: Mutex<SignedCache>,
     /// This lock is held while a snapshot is planned, so that streams that wait for it can share the snapshot. Take it before `inner`,
     /// never while holding `inner`.
     cuts: Mutex<VecDeque<(Duration, Arc<Cut>)>>,
@@ -110,21 +106,11 @@ pub struct Publisher {
     /// all threads that may block.
     pub(crate) planning: Arc<tokio::sync::Mutex<()>>,
     streams: AtomicUsize,
-    wake: Changing<Wake>,
-    /// Counts changes of the node registry and the settings. At each change, every stream checks if its node is now revoked, even while it
-    /// waits for a send.
-    registry: Changing<u64>,
-}
-
-/// Counters that change when streams have something to do.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wake {
-    /// Counts all wake-ups.
-    pub(crate) version: u64,
-    /// Counts changes of key epochs. Streams then send their envelopes again.
-    pub(crate) keys: u64,
-    /// Counts ticks. A new envelope alone wakes nobody, so streams look for one at each tick.
-    pub(crate) ticks: u64,
+    /// Wakes the streams when they have something to do. The number rises when they must also look for new key envelopes: at each change
+    /// of key epochs, and at each tick, because a new envelope alone wakes nobody.
+    pub(crate) wake: Changing<u64>,
+    /// Changes with the node registry and the settings. Every stream then checks if its node is revoked, even while it waits for a send.
+    pub(crate) registry: Changing<()>,
 }
 
 struct Inner {
@@ -141,10 +127,10 @@ struct Inner {
 
 /// Seals and messages that streams can reuse, newest at the end, at most [`KEPT`] of each kind.
 #[derive(Default)]
-struct Signed {
+struct SignedCache {
     seals: VecDeque<(SealPoint, Bytes)>,
-    frames: VecDeque<(Run, Arc<[SubscribeDown]>)>,
-    checkpoints: VecDeque<(UnixMillis, Arc<SubscribeDown>)>,
+    batches: VecDeque<(Run, Arc<[proto::Batch]>)>,
+    checkpoints: VecDeque<(UnixMillis, proto::Checkpoint)>,
 }
 
 /// The position before the first change set of a run, and the position of the last.
@@ -158,26 +144,13 @@ const KEPT: usize = 32;
 /// longer, because it holds replaced records in memory.
 const CUT_KEPT: Duration = Duration::from_secs(600);
 
-/// The next step for a subscriber, which depends on its position.
-pub(crate) enum Next {
-    /// Send these messages. The subscriber then stands at this point.
-    Frames(Arc<[SubscribeDown]>, SealPoint),
-    /// Send nothing: the subscriber has everything.
-    Current,
-    /// Send a snapshot, because the window no longer has what follows.
-    Behind,
-    /// Refuse the subscriber for now: it is ahead of this node.
-    Ahead,
-    /// Refuse the subscriber: it has another history.
-    Fork,
-    /// Announce this node's generation and send a snapshot, because the subscriber is in another generation.
-    OtherGeneration,
-}
-
 /// This node cannot seal: its key is not in the signer set in force, or the node is revoked.
 #[derive(Debug, thiserror::Error)]
 #[error("this control node may not sign changes yet, or it was revoked: use another control node")]
 pub(crate) struct NoSigner;
+
+/// This node signs no checkpoint for a tick that is further than this from its own clock.
+const SKEW_MAX: Duration = Duration::from_secs(1);
 
 /// A node that starts or joins replays old ticks, which is no fault. It is done within this time.
 const REPLAY_MAX: Duration = Duration::from_secs(10);
@@ -209,8 +182,8 @@ impl Publisher {
             cuts: Mutex::default(),
             planning: Arc::default(),
             streams: AtomicUsize::new(0),
-            wake: Changing::new(Wake::default()),
-            registry: Changing::new(0),
+            wake: Changing::new(0),
+            registry: Changing::new(()),
         })
     }
 
@@ -218,14 +191,14 @@ impl Publisher {
     pub fn replaced(&self, state: &State) {
         let mut inner = self.lock();
         // This keeps the marks. A subscriber with another history must still be noticed after a replacement.
-        inner.window.push(&[], seal_point(state.propagated()));
+        inner.window.push(&[], seal_point(state.propagated()), true);
         inner.window.restore_marks(beginning_of(state.propagated()));
         inner.may_sign = is_signer(&self.options, &self.key, state.propagated());
         inner.state = state.clone();
         inner.ticks.clear();
         drop(inner);
-        self.registry.change(|version| *version += 1);
-        self.woke(1, 0);
+        self.registry.change(|()| ());
+        self.wake.change(|round| *round += 1);
     }
 
     /// Takes change sets that were applied. `state` is the state after the last of them. Never waits for a stream.
@@ -239,7 +212,7 @@ impl Publisher {
             let mut changes = sets.iter().flat_map(|set| &set.changes);
             changes.any(|change| change.key.as_bytes().first().is_some_and(|first| keyspaces.iter().any(|k| k.number() == *first)))
         };
-        let keys = u64::from(touches(&[Keyspace::KekEpoch]));
+        let keys = touches(&[Keyspace::KekEpoch]);
         let nodes = touches(&[Keyspace::Node, Keyspace::Settings]);
         let signers = touches(&[Keyspace::Settings, Keyspace::SignerSet, Keyspace::Node]);
         let mut inner = self.lock();
@@ -248,13 +221,13 @@ impl Publisher {
             inner.may_sign = is_signer(&self.options, &self.key, state.propagated());
         }
         let may_sign = inner.may_sign;
-        inner.window.push_run(sets, seal_point(state.propagated()), may_sign);
+        inner.window.push(sets, seal_point(state.propagated()), may_sign);
         metrics::gauge!("cinnabar_feed_window_bytes").set(inner.window.bytes() as f64);
         drop(inner);
         if nodes {
-            self.registry.change(|version| *version += 1);
+            self.registry.change(|()| ());
         }
-        self.woke(keys, 0);
+        self.wake.change(|round| *round += u64::from(keys));
     }
 
     /// Takes a tick that was applied. `state` is the state after it. If this node's clock differs from `time` by more than a second, no
@@ -262,7 +235,7 @@ impl Publisher {
     pub fn ticked(&self, state: &State, time: UnixMillis) {
         let wall = self.parts.clock.wall();
         let skew = wall.since(time).max(time.since(wall));
-        if skew > self.options.skew_max {
+        if skew > SKEW_MAX {
             metrics::counter!("cinnabar_feed_checkpoints_unsigned_total").increment(1);
             let now = self.parts.clock.monotonic();
             let since = *self.lock().unsigned_since.get_or_insert(now);
@@ -286,7 +259,7 @@ impl Publisher {
         if let Ok(mut cuts) = self.cuts.try_lock() {
             self.forget_old(&mut cuts);
         }
-        self.woke(0, 1);
+        self.wake.change(|round| *round += 1);
     }
 
     /// Returns the newest position that this node has applied.
@@ -340,21 +313,6 @@ impl Publisher {
         self.streams.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn woken(&self) -> Changes<Wake> {
-        self.wake.changes()
-    }
-
-    /// Returns a receiver for changes of the node registry and the settings.
-    pub(crate) fn registry(&self) -> Changes<u64> {
-        self.registry.changes()
-    }
-
-    fn woke(&self, keys: u64, ticks: u64) {
-        self.wake.change(|wake| {
-            *wake = Wake { version: wake.version + 1, keys: wake.keys + keys, ticks: wake.ticks + ticks };
-        });
-    }
-
     pub(crate) fn state(&self) -> State {
         self.lock().state.clone()
     }
@@ -367,29 +325,18 @@ impl Publisher {
         Some(StreamPlace(self.clone()))
     }
 
-    /// Returns the next step for a subscriber that stands at `position` and has `hash` as its chain hash there.
-    pub(crate) fn next(&self, position: Position, hash: Hash) -> Result<Next, NoSigner> {
+    /// Tells what follows for a subscriber that stands at `position` and has `hash` as its chain hash there.
+    pub(crate) fn find_next(&self, position: Position, hash: Hash) -> Result<After, NoSigner> {
         let inner = self.lock();
-        let after = inner.window.after(position, hash, self.options.batch_bytes_max);
-        let may_sign = inner.may_sign;
-        drop(inner);
-        Ok(match after {
-            After::Tail(_) | After::Current | After::Behind if !may_sign => return Err(NoSigner),
-            After::Tail(tail) => {
-                let end = tail.end;
-                Next::Frames(self.frames(position, &tail), end)
-            }
-            After::Current => Next::Current,
-            After::Behind => Next::Behind,
-            After::Ahead => Next::Ahead,
-            After::Fork { .. } => Next::Fork,
-            After::OtherGeneration => Next::OtherGeneration,
-        })
+        match inner.window.after(position, hash, self.options.batch_bytes_max) {
+            After::Tail(_) | After::Current | After::Behind if !inner.may_sign => Err(NoSigner),
+            after => Ok(after),
+        }
     }
 
     /// Tells if this node has another hash than `hash` for a position.
     pub(crate) fn contradicts(&self, position: Position, hash: Hash) -> bool {
-        matches!(self.lock().window.after(position, hash, 0), After::Fork { .. })
+        matches!(self.lock().window.after(position, hash, 0), After::Fork)
     }
 
     /// Fails if this node cannot seal what it would serve.
@@ -409,7 +356,7 @@ impl Publisher {
     }
 
     /// Returns the newest checkpoint that is later than `after` and does not go beyond `position`.
-    pub(crate) fn checkpoint(&self, position: Position, after: UnixMillis) -> Option<(UnixMillis, Arc<SubscribeDown>)> {
+    pub(crate) fn checkpoint(&self, position: Position, after: UnixMillis) -> Option<(UnixMillis, proto::Checkpoint)> {
         let inner = self.lock();
         // After a change of the signer set, wait for the next tick: edges refuse a signature under the old set.
         let in_force = inner.window.tip().signer_set;
@@ -417,17 +364,13 @@ impl Publisher {
         let newer = inner.ticks.iter().rev().take_while(|(_, time)| inner.may_sign && *time > after);
         let (point, time) = newer.copied().find(|(point, _)| fits(point))?;
         drop(inner);
-        let mut signed = self.signed();
-        if let Some((_, message)) = signed.checkpoints.iter().rev().find(|(made, _)| *made == time) {
-            return Some((time, message.clone()));
-        }
-        let SealStatement { cluster, chain, position, chain_hash, state_root } = self.statement(point);
-        let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time };
-        let checkpoint_encoded = self.key.sign(statement, self.options.node, point.signer_set).encode();
-        let message = Arc::new(down(Message::Checkpoint(proto::Checkpoint { checkpoint_encoded })));
-        metrics::counter!("cinnabar_feed_checkpoints_signed_total").increment(1);
-        keep(&mut signed.checkpoints, (time, message.clone()));
-        Some((time, message))
+        let checkpoint = get_or_make(&mut self.signed().checkpoints, time, || {
+            let SealStatement { cluster, chain, position, chain_hash, state_root } = self.statement(point);
+            let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time };
+            metrics::counter!("cinnabar_feed_checkpoints_signed_total").increment(1);
+            proto::Checkpoint { checkpoint_encoded: self.key.sign(statement, self.options.node, point.signer_set).encode() }
+        });
+        Some((time, checkpoint))
     }
 
     /// Returns a snapshot to send. It takes the one to be resumed if that is still kept, else one whose position the window still reaches,
@@ -454,7 +397,7 @@ impl Publisher {
         if let Some(cut) = kept.find(|cut| cut.base() == at && reached.contains(&cut.position())) {
             return Ok(cut.clone());
         }
-        let seal = self.seal(seal_point(&state));
+        let seal = self.sign_seal(&mut self.signed().seals, seal_point(&state));
         let cut = Arc::new(Cut::new(state, seal, base.as_ref().map(|base| (base.position(), base.state())), self.options.chunk_bytes));
         metrics::counter!("cinnabar_feed_snapshots_cut_total").increment(1);
         if cuts.len() >= self.options.cuts_max.max(1) {
@@ -471,46 +414,29 @@ impl Publisher {
 
     /// Returns the messages for a run of change sets, each with about [`PublisherOptions::batch_bytes_max`] bytes. The last one has the
     /// seal. All streams share them.
-    fn frames(&self, from: Position, tail: &Tail) -> Arc<[SubscribeDown]> {
-        let run = (from, tail.end.position);
-        let mut signed = self.signed();
-        if let Some((_, frames)) = signed.frames.iter().rev().find(|(kept, _)| *kept == run) {
-            return frames.clone();
-        }
-        let seal_encoded = self.seal_with(&mut signed, tail.end);
-        let mut batches = vec![proto::Batch::default()];
-        let mut bytes = 0;
-        for set in &tail.sets {
-            let encoded = set.encoded.clone();
-            if bytes > 0 && bytes + encoded.len() > self.options.batch_bytes_max {
-                batches.push(proto::Batch::default());
-                bytes = 0;
+    pub(crate) fn seal_batches(&self, from: Position, tail: Tail) -> Arc<[proto::Batch]> {
+        let signed = &mut *self.signed();
+        get_or_make(&mut signed.batches, (from, tail.end.position), || {
+            let (mut batches, mut batch, mut bytes) = (Vec::new(), proto::Batch::default(), 0);
+            for set in tail.sets {
+                if bytes > 0 && bytes + set.len() > self.options.batch_bytes_max {
+                    batches.push(std::mem::take(&mut batch));
+                    bytes = 0;
+                }
+                bytes += set.len();
+                batch.change_sets_encoded.push(set);
             }
-            bytes += encoded.len();
-            if let Some(batch) = batches.last_mut() {
-                batch.change_sets_encoded.push(encoded);
-            }
-        }
-        if let Some(last) = batches.last_mut() {
-            last.seal_encoded = seal_encoded;
-        }
-        let frames: Arc<[SubscribeDown]> = batches.into_iter().map(|batch| down(Message::Batch(batch))).collect();
-        keep(&mut signed.frames, (run, frames.clone()));
-        frames
+            batch.seal_encoded = self.sign_seal(&mut signed.seals, tail.end);
+            batches.push(batch);
+            batches.into()
+        })
     }
 
-    fn seal(&self, point: SealPoint) -> Bytes {
-        self.seal_with(&mut self.signed(), point)
-    }
-
-    fn seal_with(&self, signed: &mut Signed, point: SealPoint) -> Bytes {
-        if let Some((_, seal)) = signed.seals.iter().rev().find(|(kept, _)| *kept == point) {
-            return seal.clone();
-        }
-        let seal = self.key.sign(self.statement(point), self.options.node, point.signer_set).encode();
-        metrics::counter!("cinnabar_feed_seals_signed_total").increment(1);
-        keep(&mut signed.seals, (point, seal.clone()));
-        seal
+    fn sign_seal(&self, seals: &mut VecDeque<(SealPoint, Bytes)>, point: SealPoint) -> Bytes {
+        get_or_make(seals, point, || {
+            metrics::counter!("cinnabar_feed_seals_signed_total").increment(1);
+            self.key.sign(self.statement(point), self.options.node, point.signer_set).encode()
+        })
     }
 
     fn statement(&self, point: SealPoint) -> SealStatement {
@@ -527,7 +453,7 @@ impl Publisher {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn signed(&self) -> MutexGuard<'_, Signed> {
+    fn signed(&self) -> MutexGuard<'_, SignedCache> {
         self.signed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -542,7 +468,7 @@ impl Drop for StreamPlace {
     }
 }
 
-pub(crate) fn seal_point(state: &Propagated) -> SealPoint {
+fn seal_point(state: &Propagated) -> SealPoint {
     SealPoint {
         position: state.position(),
         chain_hash: state.chain_hash(),
@@ -567,4 +493,13 @@ fn keep<T>(kept: &mut VecDeque<T>, new: T) {
         kept.pop_front();
     }
     kept.push_back(new);
+}
+
+fn get_or_make<K: PartialEq, V: Clone>(cache: &mut VecDeque<(K, V)>, key: K, make: impl FnOnce() -> V) -> V {
+    if let Some((_, value)) = cache.iter().rev().find(|(cached, _)| *cached == key) {
+        return value.clone();
+    }
+    let value = make();
+    keep(cache, (key, value.clone()));
+    value
 }

@@ -6,7 +6,7 @@
 //!
 //! **Concurrency**: each stream is one task and spawns no others. Dropping the future closes the stream.
 
-use std::{sync::Arc, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use seams::{
     Link, LinkClosed, RecvHalf, SendHalf,
@@ -18,12 +18,13 @@ use wire::internal::{self as proto, RefusedKind, SubscribeDown, SubscribeUp, sub
 use crate::{
     Cut, Publisher,
     acks::StreamClaim,
+    blocking::run_blocking,
     changes::Changes,
-    follower::run_blocking,
-    messages::{CHAIN, ChainMark, MARKS_MAX, down, hash_in, marks_in, marks_out, position_in, position_out},
-    publisher::{Next, Wake},
+    messages::{CHAIN, ChainMark, MARKS_MAX, hash_in, marks_in, marks_out},
+    publisher::NoSigner,
     sign::{generation_of, level_in_force},
     snapshot::Begun,
+    window::After,
 };
 
 /// The subscriber, and the time that it gets for each step.
@@ -62,15 +63,18 @@ pub enum ServeEnd {
     },
 }
 
+impl From<NoSigner> for ServeEnd {
+    fn from(error: NoSigner) -> Self {
+        refuse(RefusedKind::Unavailable, error.to_string())
+    }
+}
+
 /// Serves one subscriber until it leaves, is refused or is cut. To stop earlier, drop the future: the subscriber sees that the stream has
 /// ended, and dials again.
 pub async fn serve_subscriber(link: Link<SubscribeDown, SubscribeUp>, publisher: Arc<Publisher>, session: Session) -> ServeEnd {
     let Link { sender, mut receiver, peer } = link;
     let mut sender = Sender { half: sender, publisher: publisher.clone(), within: session.send_within, is_stuck: false };
-    let end = match serve(&mut sender, &mut *receiver, &publisher, &session).await {
-        Ok(never) => match never {},
-        Err(end) => end,
-    };
+    let Err(end) = serve(&mut sender, &mut *receiver, &publisher, &session).await;
     if let ServeEnd::Refused { kind, message } = &end {
         let proof = if *kind == RefusedKind::Revoked { publisher.revocation(session.node) } else { proto::Refused::default() };
         let refused = proto::Refused { kind: (*kind).into(), message: message.clone(), retry_after_ms: retry_after(*kind), ..proof };
@@ -78,15 +82,13 @@ pub async fn serve_subscriber(link: Link<SubscribeDown, SubscribeUp>, publisher:
         // the refusal.
         sender.within = REFUSAL_WITHIN;
         if !sender.is_stuck {
-            let _ = sender.send(down(Message::Refused(refused))).await;
+            let _ = sender.send(Message::Refused(refused)).await;
         }
         metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
     }
     tracing::info!(node = %session.node, %peer, end = %end, "a feed stream ended");
     end
 }
-
-enum Never {}
 
 /// The position and history that a subscriber presents in its hello.
 struct Greeting {
@@ -104,11 +106,11 @@ async fn serve(
     receiver: &mut dyn RecvHalf<SubscribeUp>,
     publisher: &Arc<Publisher>,
     session: &Session,
-) -> Result<Never, ServeEnd> {
+) -> Result<Infallible, ServeEnd> {
     let _place = publisher.enter().ok_or_else(|| refuse(RefusedKind::Busy, "no room for another stream here"))?;
     let greeting = greet(receiver, publisher, session).await?;
     // Subscribe before the check, so that no revocation is missed in between.
-    let registry = publisher.registry();
+    let registry = publisher.registry.changes();
     if let Err(refused) = admit(publisher, session.node) {
         // Announce a newer generation first: the node needs its signers to check the proof of the revocation.
         if let Some((held, _)) = greeting.held.filter(|(held, _)| held.generation < publisher.head().generation) {
@@ -118,20 +120,19 @@ async fn serve(
     }
     follows(publisher, greeting.level)?;
     same_history(publisher, &greeting)?;
-    publisher.may_serve().map_err(|error| refuse(RefusedKind::Unavailable, error.to_string()))?;
+    publisher.may_serve()?;
     let (claim, duplicate) = publisher.acks().claim(session.node, greeting.level);
     if duplicate {
         metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
         tracing::error!(node = %session.node, "one node id opened a second stream, so this node closed the first one. If this repeats, two machines use the same identity");
     }
-    let state = publisher.state();
     let welcome = proto::Welcome {
         cluster: publisher.options.cluster.as_bytes().to_vec().into(),
         node: publisher.options.node.get(),
-        head: Some(position_out(publisher.head())),
-        feature_level: level_in_force(state.propagated()).get(),
+        head: Some(publisher.head().into()),
+        feature_level: level_in_force(publisher.state().propagated()).get(),
     };
-    sender.send(down(Message::Welcome(welcome))).await?;
+    sender.send(Message::Welcome(welcome)).await?;
     tokio::select! {
         biased;
         () = claim.superseded() => Err(refuse(RefusedKind::Duplicate, "the node opened another stream; this one is cut")),
@@ -142,7 +143,7 @@ async fn serve(
 }
 
 /// Receives the hello and checks its cluster, node, chain and feature level.
-async fn greet(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Arc<Publisher>, session: &Session) -> Result<Greeting, ServeEnd> {
+async fn greet(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Publisher, session: &Session) -> Result<Greeting, ServeEnd> {
     let first = tokio::select! {
         biased;
         first = receiver.recv() => first.map_err(ServeEnd::Closed)?,
@@ -165,20 +166,18 @@ async fn greet(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Arc<Publish
     follows(publisher, level)?;
     let bad = |_| refuse(RefusedKind::Protocol, "the hello's hash has not 32 bytes");
     let held = match hello.position {
-        Some(position) => Some((position_in(position), hash_in(&hello.chain_hash).map_err(bad)?)),
+        Some(position) => Some((position.into(), hash_in(&hello.chain_hash).map_err(bad)?)),
         None => None,
     };
     let resume = match hello.resume {
         Some(proto::SnapshotResume { position: Some(position), state_root, next_chunk, chunks }) => {
-            Some(Begun { position: position_in(position), state_root: hash_in(&state_root).map_err(bad)?, next_chunk, chunks })
+            Some(Begun { position: position.into(), state_root: hash_in(&state_root).map_err(bad)?, next_chunk, chunks })
         }
         _ => None,
     };
     if hello.marks.len() > MARKS_MAX {
-        return Err(refuse(
-            RefusedKind::Protocol,
-            format!("the hello has {} marks of the chain, at most {MARKS_MAX} may be sent", hello.marks.len()),
-        ));
+        let message = format!("the hello has {} marks of the chain, at most {MARKS_MAX} may be sent", hello.marks.len());
+        return Err(refuse(RefusedKind::Protocol, message));
     }
     let marks = marks_in(&hello.marks, Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX)));
     Ok(Greeting { held, marks, shown: !hello.held_back, resume, level })
@@ -193,10 +192,8 @@ fn same_history(publisher: &Publisher, greeting: &Greeting) -> Result<(), ServeE
     let held = greeting.held.iter().chain(&greeting.marks).map(|(position, _)| *position).max();
     let newer = held.filter(|held| held.generation > head.generation);
     if let Some(held) = newer.filter(|_| !publisher.is_current()) {
-        return Err(refuse(
-            RefusedKind::Behind,
-            format!("this control node has just started and is still at {head}, while the edge is at {held}"),
-        ));
+        let message = format!("this control node has just started and is still at {head}, while the edge is at {held}");
+        return Err(refuse(RefusedKind::Behind, message));
     }
     if let Some(held) = newer {
         metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);
@@ -232,7 +229,7 @@ fn follows(publisher: &Publisher, level: FeatureLevel) -> Result<(), ServeEnd> {
 }
 
 /// Ends the stream when its node is revoked or no longer knows the feature level. This also works while a send waits.
-async fn revoked(mut registry: Changes<u64>, publisher: &Publisher, node: NodeId, level: FeatureLevel) -> Result<Never, ServeEnd> {
+async fn revoked(mut registry: Changes<()>, publisher: &Publisher, node: NodeId, level: FeatureLevel) -> Result<Infallible, ServeEnd> {
     loop {
         registry.changed().await;
         admit(publisher, node)?;
@@ -243,17 +240,15 @@ async fn revoked(mut registry: Changes<u64>, publisher: &Publisher, node: NodeId
 /// Receives acknowledgements until the stream ends, or until the node has a newer stream.
 async fn receive_acks(
     receiver: &mut dyn RecvHalf<SubscribeUp>,
-    publisher: &Arc<Publisher>,
+    publisher: &Publisher,
     claim: &StreamClaim,
-) -> Result<Never, ServeEnd> {
+) -> Result<Infallible, ServeEnd> {
     loop {
         let message = receiver.recv().await.map_err(ServeEnd::Closed)?;
         let Some(Up::Ack(ack)) = message.message else {
             return Err(refuse(RefusedKind::Protocol, "only acknowledgements follow the hello"));
         };
-        let Some(position) = ack.position.map(position_in) else {
-            return Err(refuse(RefusedKind::Protocol, "an acknowledgement without a position"));
-        };
+        let position: Position = ack.position.ok_or_else(|| refuse(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
         let hash = hash_in(&ack.chain_hash).map_err(|_| refuse(RefusedKind::Protocol, "an acknowledgement's hash has not 32 bytes"))?;
         if position > publisher.head() {
             return Err(refuse(RefusedKind::Protocol, format!("{position} is acknowledged, but was never sent")));
@@ -269,73 +264,65 @@ async fn receive_acks(
 }
 
 /// Sends what follows the subscriber's position until the stream ends.
-async fn stream_down(sender: &mut Sender, publisher: &Arc<Publisher>, claim: &StreamClaim, greeting: Greeting) -> Result<Never, ServeEnd> {
-    let mut woken = publisher.woken();
-    let mut handed = Wake { keys: u64::MAX, ..Wake::default() };
-    // A subscriber that holds nothing starts before the first change set, where the chain hash is zero.
-    let (mut position, mut hash) = greeting.held.unwrap_or((Position::default(), Hash::ZERO));
-    let mut held = greeting.held;
-    let mut resume = greeting.resume;
+async fn stream_down(
+    sender: &mut Sender,
+    publisher: &Arc<Publisher>,
+    claim: &StreamClaim,
+    greeting: Greeting,
+) -> Result<Infallible, ServeEnd> {
+    let mut wake = publisher.wake.changes();
+    let (mut held, mut resume) = (greeting.held, greeting.resume);
     let mut last_checkpoint = UnixMillis::new(0);
-    let mut last_envelopes = Vec::new();
+    let (mut last_round, mut last_envelopes) = (None, Vec::new());
     let mut presented = false;
     loop {
-        let wake = woken.look();
-        if (wake.keys, wake.ticks) != (handed.keys, handed.ticks) {
-            let envelopes = publisher.parts.handover.envelopes(&publisher.state(), claim.node()).map_err(|error| {
-                tracing::error!(node = %claim.node(), error = types::with_causes(&error), "cannot read the key envelopes of a subscriber");
+        let round = wake.look();
+        if last_round.replace(round) != Some(round) {
+            let envelopes = publisher.parts.handover.envelopes(&publisher.state(), claim.node).map_err(|error| {
+                tracing::error!(node = %claim.node, error = types::with_causes(&error), "cannot read the key envelopes of a subscriber");
                 refuse(RefusedKind::Unavailable, "this control node cannot read its key envelopes: use another one")
             })?;
             if envelopes != last_envelopes {
                 last_envelopes.clone_from(&envelopes);
-                sender.send(down(Message::Envelopes(proto::Envelopes { envelopes }))).await?;
+                sender.send(Message::Envelopes(proto::Envelopes { envelopes })).await?;
             }
         }
-        handed = wake;
-        let next = publisher.next(position, hash).map_err(|error| refuse(RefusedKind::Unavailable, error.to_string()))?;
-        match next {
-            Next::Fork => return Err(fork(position)),
-            Next::OtherGeneration if held.is_some() => announce(sender, publisher, position).await?,
-            Next::Ahead => {
-                return Err(refuse(
-                    RefusedKind::Behind,
-                    format!("this control node is still at {}, behind the edge at {position}", publisher.head()),
-                ));
-            }
-            _ if !presented => {
-                // The subscriber's history agrees with this node's, so the position that it presents counts from now on.
-                presented = true;
-                present(claim, &greeting);
-            }
-            _ => {}
+        // A subscriber that holds nothing starts before the first change set, where the chain hash is zero.
+        let (position, hash) = held.unwrap_or((Position::default(), Hash::ZERO));
+        let next = publisher.find_next(position, hash)?;
+        if !presented && matches!(next, After::Tail(_) | After::Current | After::Behind) {
+            // The subscriber's history agrees with this node's, so the position that it presents counts from now on.
+            presented = true;
+            present(claim, &greeting);
         }
         match next {
-            Next::Frames(frames, end) => {
-                for frame in &*frames {
-                    sender.send(frame.clone()).await?;
+            After::Tail(tail) => {
+                let end = tail.end;
+                for batch in &*publisher.seal_batches(position, tail) {
+                    sender.send(Message::Batch(batch.clone())).await?;
                 }
                 if mutation::is_on(Mutation::ReceiptEarly) {
                     claim.acknowledge(end.position, greeting.level);
                 }
-                (position, hash) = (end.position, end.chain_hash);
-                held = Some((position, hash));
+                held = Some((end.position, end.chain_hash));
                 // Send checkpoints also while writes never pause, because an edge knows the age of its copy only from them.
-                send_checkpoint(sender, publisher, position, &mut last_checkpoint).await?;
-                continue;
+                send_checkpoint(sender, publisher, end.position, &mut last_checkpoint).await?;
             }
-            Next::Current => {
+            After::Current => {
                 send_checkpoint(sender, publisher, position, &mut last_checkpoint).await?;
-                woken.changed().await;
-                continue;
+                wake.changed().await;
             }
-            Next::Behind | Next::OtherGeneration | Next::Fork | Next::Ahead => {}
+            After::Behind => held = Some(send_snapshot(sender, publisher, resume.take(), held).await?),
+            After::OtherGeneration => {
+                announce(sender, publisher, position).await?;
+                held = Some(send_snapshot(sender, publisher, resume.take(), held).await?);
+            }
+            After::Ahead => {
+                let message = format!("this control node is still at {}, behind the edge at {position}", publisher.head());
+                return Err(refuse(RefusedKind::Behind, message));
+            }
+            After::Fork => return Err(fork(position)),
         }
-        let cut = plan(publisher, resume, held).await?;
-        let first_chunk = resume.filter(|begun| cut.continues(begun)).map_or(0, |begun| begun.next_chunk);
-        send_snapshot(sender, publisher, &cut, first_chunk).await?;
-        (position, hash) = (cut.position(), cut.chain_hash());
-        held = Some((position, hash));
-        resume = None;
     }
 }
 
@@ -347,16 +334,16 @@ fn present(claim: &StreamClaim, greeting: &Greeting) {
     }
     if let Some(from) = claim.present(held, greeting.shown) {
         metrics::counter!("cinnabar_feed_went_back_total").increment(1);
-        tracing::error!(node = %claim.node(), acknowledged = %from, presents = ?held.map(|position| position.to_string()),
+        tracing::error!(node = %claim.node, acknowledged = %from, presents = ?held.map(|position| position.to_string()),
             "an edge presents less than it once acknowledged, so its disk was lost or restored from an old copy");
     }
 }
 
 /// Sends the newest checkpoint that is later than `last` and does not go beyond the subscriber's position.
 async fn send_checkpoint(sender: &mut Sender, publisher: &Publisher, position: Position, last: &mut UnixMillis) -> Result<(), ServeEnd> {
-    if let Some((time, message)) = publisher.checkpoint(position, *last) {
+    if let Some((time, checkpoint)) = publisher.checkpoint(position, *last) {
         *last = time;
-        sender.send((*message).clone()).await?;
+        sender.send(Message::Checkpoint(checkpoint)).await?;
     }
     Ok(())
 }
@@ -370,11 +357,7 @@ async fn plan(publisher: &Arc<Publisher>, resume: Option<Begun>, base: Option<(P
         planner.cut(resume, base)
     };
     let cut = run_blocking(&*publisher.parts.offload, work).await;
-    match cut {
-        Ok(Ok(cut)) => Ok(cut),
-        Ok(Err(error)) => Err(refuse(RefusedKind::Unavailable, error.to_string())),
-        Err(_) => Err(refuse(RefusedKind::Unavailable, "the snapshot could not be cut")),
-    }
+    Ok(cut.map_err(|_| refuse(RefusedKind::Unavailable, "the snapshot could not be cut"))??)
 }
 
 /// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would refuse the snapshot
@@ -387,7 +370,7 @@ async fn announce(sender: &mut Sender, publisher: &Publisher, held: Position) ->
         match generation_of(state.propagated(), generation) {
             Ok(Some(signed)) => {
                 let begun = proto::GenerationBegun { signed_encoded: signed.encode() };
-                sender.send(down(Message::Generation(begun))).await?;
+                sender.send(Message::Generation(begun)).await?;
             }
             // Only the newest statement is needed, so older ones may be missing.
             Ok(None) if generation < newest => {}
@@ -404,15 +387,24 @@ async fn announce(sender: &mut Sender, publisher: &Publisher, held: Position) ->
     Ok(())
 }
 
-async fn send_snapshot(sender: &mut Sender, publisher: &Publisher, cut: &Arc<Cut>, first_chunk: u32) -> Result<(), ServeEnd> {
+/// Sends a snapshot, or the rest of one, and returns where the subscriber then stands.
+async fn send_snapshot(
+    sender: &mut Sender,
+    publisher: &Arc<Publisher>,
+    resume: Option<Begun>,
+    held: Option<ChainMark>,
+) -> Result<ChainMark, ServeEnd> {
+    let cut = plan(publisher, resume, held).await?;
+    let first_chunk = resume.filter(|begun| cut.continues(begun)).map_or(0, |begun| begun.next_chunk);
     let marks = marks_out(&publisher.marks_until(cut.position()));
-    sender.send(down(Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) }))).await?;
+    sender.send(Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) })).await?;
     for index in first_chunk..cut.chunks() {
         let chunk = cut.chunk(index).ok_or_else(|| refuse(RefusedKind::Unavailable, "a snapshot's chunk cannot be made"))?;
         metrics::counter!("cinnabar_feed_snapshot_sent_bytes_total").increment(chunk.records.len() as u64);
-        sender.send(down(Message::SnapshotChunk(chunk))).await?;
+        sender.send(Message::SnapshotChunk(chunk)).await?;
     }
-    sender.send(down(Message::SnapshotEnd(proto::SnapshotEnd {}))).await
+    sender.send(Message::SnapshotEnd(proto::SnapshotEnd {})).await?;
+    Ok((cut.position(), cut.chain_hash()))
 }
 
 /// The sending half, with a deadline for each send.
@@ -426,10 +418,10 @@ struct Sender {
 
 impl Sender {
     /// Sends a message, or gives up after the deadline. Nobody then knows if the message was sent, so the stream must end.
-    async fn send(&mut self, message: SubscribeDown) -> Result<(), ServeEnd> {
+    async fn send(&mut self, message: Message) -> Result<(), ServeEnd> {
         tokio::select! {
             biased;
-            sent = self.half.send(message) => sent.map_err(ServeEnd::Closed),
+            sent = self.half.send(SubscribeDown { message: Some(message) }) => sent.map_err(ServeEnd::Closed),
             () = self.publisher.parts.clock.sleep(self.within) => {
                 self.is_stuck = true;
                 Err(refuse(RefusedKind::TooSlow, "the subscriber does not read"))

@@ -9,7 +9,7 @@
 //!
 //! **Not built**: threshold signatures over seals and checkpoints. One signer of the set is enough for them.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use ed25519_dalek::{Signature, Signer as _, VerifyingKey};
 use seams::{
@@ -100,14 +100,14 @@ impl SigningKey {
 
     /// Signs a statement as `node`, a member of the signer set with this version.
     pub fn sign<T: Statement>(&self, statement: T, node: NodeId, signer_set: u32) -> Signed<T> {
-        let signature = self.0.sign(&statement.signing_bytes()).to_bytes();
+        let signature = self.sign_bytes(&statement.signing_bytes());
         Signed { statement, signer: node, signer_set, signature }
     }
 }
 
 /// Signs the next signer set as a member of the one in force.
 pub fn sign_signer_set(key: &SigningKey, node: NodeId, cluster: ClusterId, next: &SignerSetRecord) -> SetSignature {
-    SetSignature { signer: node, signature: key.0.sign(&next.signing_bytes(cluster)).to_bytes().to_vec() }
+    SetSignature { signer: node, signature: key.sign_bytes(&next.signing_bytes(cluster)).to_vec() }
 }
 
 /// Checks that `next` may follow `set`: its version is one higher, its threshold can be reached, and enough members of `set` have signed
@@ -124,14 +124,8 @@ pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &Signer
         return Err(refuse(format!("a threshold of {} with {} members", next.threshold, next.keys.len())));
     }
     let bytes = next.signing_bytes(cluster);
-    let mut signers: Vec<NodeId> = next
-        .signatures
-        .iter()
-        .filter(|one| set.key_of(one.signer).is_some_and(|key| verifies(key, &bytes, &one.signature)))
-        .map(|one| one.signer)
-        .collect();
-    signers.sort_unstable();
-    signers.dedup();
+    let is_valid = |signed: &&SetSignature| set.key_of(signed.signer).is_some_and(|key| verifies(key, &bytes, &signed.signature));
+    let signers: BTreeSet<NodeId> = next.signatures.iter().filter(is_valid).map(|signed| signed.signer).collect();
     if signers.len() < set.threshold.max(1) as usize {
         return Err(refuse(format!("{} of the {} signatures that set {} demands", signers.len(), set.threshold, set.version)));
     }
@@ -166,7 +160,7 @@ impl Anchor {
 ///
 /// # Errors
 /// [`Fault::UntrustedGeneration`], which says what is wrong.
-pub fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGeneration) -> Result<(), Fault> {
+fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGeneration) -> Result<(), Fault> {
     let statement = &signed.statement;
     let refuse = |detail: String| Err(Fault::UntrustedGeneration { generation: statement.generation(), detail });
     if statement.cluster != cluster {
@@ -200,7 +194,7 @@ pub(crate) fn generation_of(state: &Propagated, generation: Generation) -> Resul
 /// The signers that a follower believes at one point of the chain.
 #[derive(Clone)]
 pub(crate) struct Trust {
-    cluster: ClusterId,
+    pub(crate) cluster: ClusterId,
     anchor: Anchor,
     /// The newest set that descends from the anchor, or none before the first state was verified. Revoked members stay in it: they may have
     /// signed the next set while they were trusted, and an edge that joins later must be able to check that.
@@ -350,9 +344,7 @@ impl Trust {
             Err(Fault::BadSignature { what, at, signer })
         }
     }
-}
 
-impl Trust {
     /// Returns the node whose revocation a refusal proves, or none if it proves nothing. A member of a trusted signer set must have signed
     /// the revocation. The set must descend from the one believed here, or from the first set of an announced generation.
     pub(crate) fn revoked_by(&self, refused: &proto::Refused) -> Option<NodeId> {

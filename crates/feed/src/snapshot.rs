@@ -32,10 +32,8 @@ use types::{ClusterId, Hash, Position, UnixMillis};
 use wire::internal as proto;
 
 use crate::{
-    Fault,
-    follower::Held,
-    head,
-    messages::{CHAIN, ChainMark, marks_in, position_in, position_out},
+    Fault, head,
+    messages::{CHAIN, ChainMark, marks_in},
     sign::{Anchor, Trust},
 };
 
@@ -112,7 +110,7 @@ impl Cut {
     /// Returns the message that announces the chunks from `first_chunk` on. The caller adds the chain marks.
     pub fn begin(&self, first_chunk: u32) -> proto::SnapshotBegin {
         proto::SnapshotBegin {
-            position: Some(position_out(self.position())),
+            position: Some(self.position().into()),
             meta: self.meta.clone(),
             chunks: self.chunks(),
             first_chunk,
@@ -188,25 +186,23 @@ impl SnapshotBuilder {
     /// signature only if the signer set is known already. The caller always checks the signature at the end, when the signer set inside the
     /// snapshot is proven too. Records may take at most `bytes_max` of memory.
     pub(crate) fn begin(
-        cluster: ClusterId,
         begin: &proto::SnapshotBegin,
-        held: &Held,
+        held: &Propagated,
+        trust: &Trust,
         bytes_max: u64,
         before: Option<Self>,
     ) -> Result<Self, Fault> {
-        let (trust, held) = (&held.trust, &held.state);
-        let malformed = |error: state::StatementError| Fault::Malformed { what: "seal", detail: error.to_string() };
-        let signed = Signed::<SealStatement>::decode(&begin.seal_encoded).map_err(malformed)?;
+        let signed = Signed::<SealStatement>::decode(&begin.seal_encoded).map_err(|error| Fault::malformed("seal", error))?;
         let seal = signed.statement;
         let (head, hashes) = decode_meta(&begin.meta)?;
         let at = seal.position;
-        if seal.cluster != cluster {
-            return Err(Fault::WrongCluster { got: seal.cluster, want: cluster });
+        if seal.cluster != trust.cluster {
+            return Err(Fault::WrongCluster { got: seal.cluster, want: trust.cluster });
         }
         if (seal.chain, head.chain) != (CHAIN, CHAIN) {
             return Err(Fault::WrongChain { got: seal.chain, want: CHAIN });
         }
-        if head.position != at || begin.position.map(position_in) != Some(at) || head.hash != seal.chain_hash {
+        if head.position != at || begin.position.map(Position::from) != Some(at) || head.hash != seal.chain_hash {
             return Err(Fault::SnapshotWhole { at, detail: "its head is not the sealed one".into() });
         }
         if !trust.may_move(held.position(), at) {
@@ -253,8 +249,7 @@ impl SnapshotBuilder {
     /// [`Fault`] if the first message contradicts itself or belongs to another cluster.
     pub fn apart(cluster: ClusterId, begin: &proto::SnapshotBegin, bytes_max: u64) -> Result<Self, Fault> {
         let anchor = Anchor { first_signer_set: Hash::ZERO, recovery: None };
-        let held = Held { state: Propagated::empty(), trust: Trust::new(cluster, anchor), seal: None };
-        Self::begin(cluster, begin, &held, bytes_max, None)
+        Self::begin(begin, &Propagated::empty(), &Trust::new(cluster, anchor), bytes_max, None)
     }
 
     pub const fn position(&self) -> Position {
@@ -269,7 +264,7 @@ impl SnapshotBuilder {
     /// Returns the request to continue this snapshot over another stream.
     pub(crate) fn resume(&self) -> proto::SnapshotResume {
         proto::SnapshotResume {
-            position: Some(position_out(self.head.position)),
+            position: Some(self.head.position.into()),
             state_root: Bytes::copy_from_slice(self.state_root.as_bytes()),
             next_chunk: self.next,
             chunks: self.chunks,
@@ -360,10 +355,8 @@ impl SnapshotBuilder {
 /// Takes the next record. It is copied, because a slice would keep the whole message in memory.
 fn take_record(rest: &mut &[u8]) -> Option<(Key, Bytes)> {
     let key_len = usize::from(rest.try_get_u16_le().ok()?);
-    let (key, after) = rest.split_at_checked(key_len)?;
-    *rest = after;
+    let key = rest.split_off(..key_len)?;
     let value_len = rest.try_get_u32_le().ok()? as usize;
-    let (value, after) = rest.split_at_checked(value_len)?;
-    *rest = after;
+    let value = rest.split_off(..value_len)?;
     Some((Key::from_bytes(key), Bytes::copy_from_slice(value)))
 }

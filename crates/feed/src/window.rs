@@ -15,13 +15,12 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    fmt,
     sync::Arc,
 };
 
 use bytes::Bytes;
 use state::ChangeSet;
-use types::{Generation, Hash, Position, Revision};
+use types::{Hash, Position, Revision};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowLimits {
@@ -47,8 +46,7 @@ impl Default for WindowLimits {
 }
 
 /// The answer to a subscriber that stands at some position.
-#[derive(Clone, Debug)]
-pub enum After {
+pub(crate) enum After {
     /// The change sets that follow. They end at the newest point where a seal can be made and that the byte limit allows.
     Tail(Tail),
     /// The position is the tip, so nothing follows.
@@ -58,63 +56,42 @@ pub enum After {
     /// The position is newer than the tip. That is no fault of the subscriber: this node is behind.
     Ahead,
     /// This node has another hash for the position, so two histories exist.
-    Fork {
-        /// The hash that this node has.
-        ours: Hash,
-    },
+    Fork,
     OtherGeneration,
 }
 
 /// Consecutive change sets that end where a seal can be made.
-#[derive(Clone, Debug)]
-pub struct Tail {
-    /// The change sets in order, without a gap; at least one.
-    pub sets: Vec<EncodedSet>,
+pub(crate) struct Tail {
+    /// The encoded change sets in order, without a gap; at least one.
+    pub(crate) sets: Vec<Bytes>,
     /// The point that the seal covers.
-    pub end: SealPoint,
+    pub(crate) end: SealPoint,
 }
 
 /// A point of the chain at which a seal can be made, with the values that the seal covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SealPoint {
-    pub position: Position,
-    pub chain_hash: Hash,
-    pub state_root: Hash,
+pub(crate) struct SealPoint {
+    pub(crate) position: Position,
+    pub(crate) chain_hash: Hash,
+    pub(crate) state_root: Hash,
     /// The version of the signer set in force there.
-    pub signer_set: u32,
+    pub(crate) signer_set: u32,
 }
 
 /// A change set as bytes, with the header fields that the window needs.
-#[derive(Clone)]
-pub struct EncodedSet {
-    pub position: Position,
-    /// The hash of the change set before it.
-    pub previous: Hash,
-    pub hash: Hash,
-    pub encoded: Bytes,
-}
-
-impl From<&ChangeSet> for EncodedSet {
-    fn from(set: &ChangeSet) -> Self {
-        Self { position: set.header.position, previous: set.header.previous, hash: set.hash, encoded: set.encoded().clone() }
-    }
-}
-
-impl fmt::Debug for EncodedSet {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "EncodedSet({}, {} bytes)", self.position, self.encoded.len())
-    }
-}
-
 struct Entry {
-    set: EncodedSet,
+    position: Position,
+    /// The hash of the change set before it.
+    previous: Hash,
+    hash: Hash,
+    encoded: Bytes,
     /// The state root and the signer set version after this change set. Only the last change set of an applied run has them, and only if
     /// this node may seal.
     sealable: Option<(Hash, u32)>,
 }
 
 /// The window. It has no lock of its own; [`Publisher`](crate::Publisher) holds one around it.
-pub struct Window {
+pub(crate) struct Window {
     limits: WindowLimits,
     entries: VecDeque<Entry>,
     bytes: usize,
@@ -126,7 +103,7 @@ pub struct Window {
 
 impl Window {
     /// An empty window at the tip of a chain.
-    pub fn new(limits: WindowLimits, tip: SealPoint) -> Self {
+    pub(crate) fn new(limits: WindowLimits, tip: SealPoint) -> Self {
         let mut window = Self { limits, entries: VecDeque::new(), bytes: 0, tip, marks: BTreeMap::new(), dense_until: 0 };
         window.begin_at_tip();
         window
@@ -134,27 +111,18 @@ impl Window {
 
     /// Adds applied change sets. `tip` describes the state after the last of them. If they do not continue the window, it starts anew with
     /// them. That happens after a snapshot was installed, or when consensus replays its log.
-    pub fn push(&mut self, sets: &[Arc<ChangeSet>], tip: SealPoint) {
-        self.push_run(sets, tip, true);
-    }
-
-    /// Like [`Window::push`]. If this node may not seal (`may_seal` is false), no batch will end at the end of this run.
-    pub fn push_run(&mut self, sets: &[Arc<ChangeSet>], tip: SealPoint, may_seal: bool) {
-        let mut sets = sets;
-        // A replay may repeat change sets that the window has already.
-        while let Some((first, rest)) = sets.split_first() {
-            if first.header.position > self.tip.position {
-                break;
-            }
-            sets = rest;
-        }
+    ///
+    /// If this node may not seal, no batch will end at the end of this run.
+    pub(crate) fn push(&mut self, sets: &[Arc<ChangeSet>], tip: SealPoint, may_seal: bool) {
         if tip.position.generation != self.tip.position.generation {
             // The marks belong to the old generation, and its revisions name other change sets.
             self.marks.clear();
         }
-        for set in sets {
-            let position = set.header.position;
-            if set.header.previous != self.tip.chain_hash {
+        // A replay may repeat change sets that the window has already.
+        let old_tip = self.tip.position;
+        for set in sets.iter().skip_while(|set| set.header.position <= old_tip) {
+            let (position, previous) = (set.header.position, set.header.previous);
+            if previous != self.tip.chain_hash {
                 self.entries.clear();
                 self.bytes = 0;
             }
@@ -162,7 +130,7 @@ impl Window {
             self.mark(position, set.hash);
             self.tip.position = position;
             self.tip.chain_hash = set.hash;
-            self.entries.push_back(Entry { set: EncodedSet::from(&**set), sealable: None });
+            self.entries.push_back(Entry { position, previous, hash: set.hash, encoded: set.encoded().clone(), sealable: None });
         }
         if tip.chain_hash != self.tip.chain_hash {
             // No change set leads to `tip`: the whole state was replaced.
@@ -194,31 +162,23 @@ impl Window {
     }
 
     /// Returns the newest position and the values that a seal there covers.
-    pub fn tip(&self) -> SealPoint {
+    pub(crate) fn tip(&self) -> SealPoint {
         self.tip
     }
 
     /// Returns the size of all change sets in the window.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    pub fn len(&self) -> usize {
-        self.entries.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.entries.is_empty()
-    }
-
     /// Returns all marks, oldest first. The owner keeps them across restarts.
-    pub fn marks(&self) -> impl Iterator<Item = (Position, Hash)> {
+    pub(crate) fn marks(&self) -> impl Iterator<Item = (Position, Hash)> {
         let generation = self.tip.position.generation;
         self.marks.iter().map(move |(revision, hash)| (Position::new(generation, *revision), *hash))
     }
 
     /// Adds marks from before a restart. It ignores those of another generation or beyond the tip.
-    pub fn restore_marks(&mut self, marks: impl IntoIterator<Item = (Position, Hash)>) {
+    pub(crate) fn restore_marks(&mut self, marks: impl IntoIterator<Item = (Position, Hash)>) {
         let tip = self.tip.position;
         let ours = marks.into_iter().filter(|(position, _)| position.generation == tip.generation && *position <= tip);
         for (position, hash) in ours {
@@ -228,54 +188,44 @@ impl Window {
 
     /// Returns what follows `position`, if `hash` is the chain hash there. The change sets have about `bytes_max` bytes at most, but always
     /// reach at least the first point where a seal can be made.
-    pub fn after(&self, position: Position, hash: Hash, bytes_max: usize) -> After {
+    pub(crate) fn after(&self, position: Position, hash: Hash, bytes_max: usize) -> After {
         // A subscriber that holds nothing may start in any generation.
         let nothing = position.revision == Revision::new(0) && hash == Hash::ZERO;
-        let position = if nothing { origin(self.tip.position.generation) } else { position };
+        let position = if nothing { Position::new(self.tip.position.generation, Revision::new(0)) } else { position };
         if position.generation != self.tip.position.generation {
             return After::OtherGeneration;
         }
         if position > self.tip.position {
             return After::Ahead;
         }
-        if let Some(ours) = self.hash_at(position.revision)
-            && ours != hash
-        {
-            return After::Fork { ours };
+        if self.hash_at(position.revision).is_some_and(|ours| ours != hash) {
+            return After::Fork;
         }
         if position == self.tip.position {
             return After::Current;
         }
-        let Some(first) = self.entries.front().map(|entry| entry.set.position.revision.get()) else {
-            return After::Behind;
-        };
-        let Some(skip) = (position.revision.get() + 1).checked_sub(first) else {
-            return After::Behind;
-        };
-        match self.tail(skip as usize, bytes_max) {
-            Some(tail) => After::Tail(tail),
-            None => After::Behind,
-        }
+        let skip = self.entries.front().and_then(|first| (position.revision.get() + 1).checked_sub(first.position.revision.get()));
+        skip.and_then(|skip| self.tail(skip as usize, bytes_max)).map_or(After::Behind, After::Tail)
     }
 
     /// Tells if the window still has everything that follows `position`.
-    pub fn reaches(&self, position: Position, hash: Hash) -> bool {
+    pub(crate) fn reaches(&self, position: Position, hash: Hash) -> bool {
         matches!(self.after(position, hash, 0), After::Tail(_) | After::Current)
     }
 
     fn tail(&self, skip: usize, bytes_max: usize) -> Option<Tail> {
         let (mut bytes, mut take, mut end) = (0, 0, None);
         for (place, entry) in self.entries.iter().enumerate().skip(skip) {
-            bytes += entry.set.encoded.len();
+            bytes += entry.encoded.len();
             if end.is_some() && bytes > bytes_max {
                 break;
             }
             if let Some((state_root, signer_set)) = entry.sealable {
                 take = place + 1;
-                end = Some(SealPoint { position: entry.set.position, chain_hash: entry.set.hash, state_root, signer_set });
+                end = Some(SealPoint { position: entry.position, chain_hash: entry.hash, state_root, signer_set });
             }
         }
-        let sets = self.entries.iter().take(take).skip(skip).map(|entry| entry.set.clone()).collect();
+        let sets = self.entries.iter().take(take).skip(skip).map(|entry| entry.encoded.clone()).collect();
         end.map(|end| Tail { sets, end })
     }
 
@@ -285,10 +235,10 @@ impl Window {
             return Some(self.tip.chain_hash);
         }
         let in_window = self.entries.front().and_then(|front| {
-            let first = front.set.position.revision.get();
+            let first = front.position.revision.get();
             match revision.get().checked_sub(first) {
-                Some(place) => self.entries.get(usize::try_from(place).ok()?).map(|entry| entry.set.hash),
-                None if revision.get() + 1 == first => Some(front.set.previous),
+                Some(place) => self.entries.get(usize::try_from(place).ok()?).map(|entry| entry.hash),
+                None if revision.get() + 1 == first => Some(front.previous),
                 None => None,
             }
         });
@@ -327,17 +277,11 @@ impl Window {
             if run >= self.entries.len() {
                 break;
             }
-            let cut: usize = self.entries.drain(..run).map(|entry| entry.set.encoded.len()).sum();
+            let cut: usize = self.entries.drain(..run).map(|entry| entry.encoded.len()).sum();
             self.bytes -= cut;
         }
     }
 }
 
-/// Returns the position before the first change set of a generation.
-const fn origin(generation: Generation) -> Position {
-    Position::new(generation, Revision::new(0))
-}
-
 #[cfg(test)]
-#[path = "window_tests.rs"]
 mod tests;

@@ -23,7 +23,7 @@ pub(super) fn moment(now: Duration) -> Moment {
 }
 
 pub(super) fn ago(now: Moment, duration: Duration) -> Moment {
-    now.saturating_sub(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX))
+    now.saturating_sub(moment(duration))
 }
 
 pub(super) fn since(now: Moment, then: Moment) -> Duration {
@@ -43,16 +43,11 @@ pub(super) struct Said {
 /// The newest stream of the node at this process.
 pub(super) struct Own {
     pub(super) said: Said,
-    pub(super) stream: Option<Stream>,
-    /// Increases with each change in any row, so that other control nodes can ask for what is new.
-    pub(super) version: u64,
-}
-
-/// The open stream that counts at this process.
-pub(super) struct Stream {
     pub(super) number: u64,
     /// Each stream has its own `Notify`, so that an acknowledgement from one node does not wake the streams of others.
     pub(super) superseded: Arc<Notify>,
+    /// Increases with each change in any row, so that other control nodes can ask for what is new.
+    pub(super) version: u64,
 }
 
 #[derive(Default)]
@@ -71,19 +66,10 @@ pub(super) struct Row {
 }
 
 impl Row {
-    /// Returns the own part of the row, if `number` is still the stream that counts.
-    pub(super) fn own_of(&mut self, number: u64) -> Option<&mut Own> {
-        self.own.as_mut().filter(|own| own.stream.as_ref().is_some_and(|stream| stream.number == number))
-    }
-
-    pub(super) fn is_of(&self, number: u64) -> bool {
-        self.own.as_ref().and_then(|own| own.stream.as_ref()).is_some_and(|stream| stream.number == number)
-    }
-
     /// Tells the stream at this process that it no longer counts. `notify_one` keeps the signal if the stream does not listen yet.
     pub(super) fn supersede(&self) {
-        if let Some(stream) = self.own.as_ref().and_then(|own| own.stream.as_ref()) {
-            stream.superseded.notify_one();
+        if let Some(own) = &self.own {
+            own.superseded.notify_one();
         }
     }
 

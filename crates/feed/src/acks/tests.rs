@@ -12,6 +12,11 @@ fn at(revision: u64) -> Position {
 
 const LEVEL: FeatureLevel = FeatureLevel::new(1);
 
+/// The highest position that any edge is known to hold.
+fn highest(acks: &Acks) -> Option<Position> {
+    acks.lock().rows.values().filter_map(|row| row.highest).max()
+}
+
 fn table() -> (Arc<ManualClock>, Arc<Acks>) {
     let clock = Arc::new(ManualClock::at(UnixMillis::new(0)));
     (clock.clone(), Acks::new(AcksOptions { nodes_max: 3, ..AcksOptions::default() }, clock))
@@ -98,7 +103,7 @@ fn acks_presenting_less_or_twice_is_told_and_the_newest_stream_counts() {
     assert_eq!(acks.live(at(1), |_| true), Liveness { live: 0, of: 1 }, "the lost disk counts as lost");
     drop(old);
     assert!(new.stands(), "the old stream's end does not end the new one's claim");
-    assert_eq!(acks.highest(), Some(at(9)));
+    assert_eq!(highest(&acks), Some(at(9)));
 }
 
 #[test]
@@ -199,7 +204,7 @@ fn acks_of_an_edge_that_changed_its_upstream_count_once_by_the_newest_stream() {
     a.merge(B, &told(&b));
     b.merge(A, &told(&a));
     assert_eq!((a.live(at(9), |_| true), b.live(at(9), |_| true)), (Liveness { live: 1, of: 1 }, Liveness { live: 1, of: 1 }));
-    assert_eq!((a.highest(), b.highest()), (Some(at(9)), Some(at(9))));
+    assert_eq!((highest(&a), highest(&b)), (Some(at(9)), Some(at(9))));
 }
 
 #[test]

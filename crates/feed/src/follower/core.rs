@@ -16,34 +16,29 @@
 //! [`FeedError::Snapshot`], nobody knows what is durable, so this core must be dropped and opened again. A table that fails is replaced at
 //! once. If large values were lost with it, the error is [`FeedError::Table`], and the core must be opened again too.
 
-use std::{sync::Arc, time::Duration};
+use std::{mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use seams::{
     TableError,
     mutation::{self, Mutation},
 };
-use state::{ChangeSet, CheckpointStatement, Propagated, Root, SealStatement, Signed};
-use store::{LogReader, LogWriter, SnapshotFolder};
+use state::{ChangeSet, CheckpointStatement, Propagated, Root, Signed};
+use store::{Done, LogError, LogReader, LogWriter, SnapshotFolder};
 use types::{Hash, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::Message};
 
 use super::{
-    CheckpointSeen,
+    CheckpointSeen, CoreOptions, CoreParts,
     mark::{Mark, MarkFile, STRIDE},
-    parts::{CoreOptions, CoreParts},
+    mutated,
     past::{Past, PastFile},
     record,
     table::TableBehind,
     values::Values,
-    verify,
+    verify::{Held, Staged, read_change_set, verify_batch, verify_checkpoint},
 };
-use crate::{
-    Fault, FeedError, SnapshotBuilder,
-    block::block_on,
-    messages::is_cluster,
-    sign::{Trust, generation_of, level_in_force},
-};
+use crate::{Fault, FeedError, SnapshotBuilder, blocking::block_on, sign::level_in_force};
 
 /// Each change set counts for this much memory on top of its bytes, so that empty ones count too.
 pub(super) const SET_OVERHEAD: usize = 64;
@@ -71,15 +66,6 @@ pub struct Handled {
     pub fresh: bool,
     /// Faults that did not end the stream: checkpoints that are not newer than the last one.
     pub passed_over: Vec<Fault>,
-}
-
-/// A verified state, with the signers that are believed there, and its seal.
-#[derive(Clone)]
-pub(crate) struct Held {
-    pub(crate) state: Propagated,
-    pub(crate) trust: Trust,
-    /// None while the edge holds nothing.
-    pub(crate) seal: Option<Signed<SealStatement>>,
 }
 
 /// The state and the files of a follower.
@@ -127,14 +113,6 @@ pub enum Base {
     Snapshot(Position),
 }
 
-/// Changes that are verified in memory but not yet durable.
-pub(super) struct Staged {
-    pub(super) held: Held,
-    pub(super) sets: Vec<Arc<ChangeSet>>,
-    pub(super) entries: Vec<Bytes>,
-    checkpoint: Option<Signed<CheckpointStatement>>,
-}
-
 impl Core {
     /// Handles the waiting messages in order. If one of them fails, all that was good before it is still made durable and published.
     ///
@@ -144,18 +122,263 @@ impl Core {
         self.is_whole()?;
         let began = self.parts.clock.monotonic();
         let mut handled = Handled::default();
-        let mut staged = Staged { held: self.held.clone(), sets: Vec::new(), entries: Vec::new(), checkpoint: None };
-        let mut result = Ok(());
-        for message in messages {
-            result = self.handle_message(message, &mut staged, &mut handled);
-            if result.is_err() {
-                self.unsealed.clear();
-                break;
-            }
+        let mut staged = Staged::new(self.held.clone());
+        let result = messages.into_iter().try_for_each(|message| self.handle_message(message, &mut staged, &mut handled));
+        if result.is_err() {
+            self.unsealed.clear();
         }
         self.make_durable(staged, &mut handled, began)?;
         self.is_whole()?;
         result.map(|()| handled)
+    }
+
+    fn handle_message(&mut self, message: SubscribeDown, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
+        let message = message.message.ok_or(Fault::Protocol("a message without content"))?;
+        if !self.unsealed.is_empty() && !may_divide_a_batch(&message) {
+            return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
+        }
+        match message {
+            Message::Welcome(welcome) if welcome.cluster[..] == self.options.cluster.as_bytes()[..] => Ok(()),
+            Message::Welcome(_) => Err(Fault::Protocol("the server is of another cluster").into()),
+            Message::Batch(batch) => self.batch(batch, staged, handled),
+            Message::Checkpoint(checkpoint) => self.checkpoint(&checkpoint.checkpoint_encoded, staged, handled),
+            Message::SnapshotBegin(begin) => {
+                self.settle_now(staged, handled)?;
+                self.snapshot_begin(&begin)
+            }
+            Message::SnapshotChunk(chunk) => self.receive_chunk(&chunk, handled),
+            Message::SnapshotEnd(_) => {
+                self.settle_now(staged, handled)?;
+                self.snapshot_end(handled)?;
+                staged.held = self.held.clone();
+                Ok(())
+            }
+            Message::Envelopes(envelopes) => {
+                self.parts.keys.received(envelopes.envelopes);
+                Ok(())
+            }
+            // No control node sends this yet.
+            Message::AckWanted(_) => Ok(()),
+            Message::Generation(begun) => {
+                self.settle_now(staged, handled)?;
+                self.announced(&begun)?;
+                staged.held = self.held.clone();
+                Ok(())
+            }
+            Message::Refused(refused) => Err(match self.held.trust.revoked_by(&refused) {
+                Some(node) => FeedError::Revoked { peer: String::new(), node, retry_after_ms: refused.retry_after_ms },
+                None => refusal(&refused, self.held.state.position()),
+            }),
+        }
+    }
+
+    /// Takes a batch or a part of one. The batch is verified when its seal comes.
+    fn batch(&mut self, batch: proto::Batch, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
+        let have = staged.held.state.position();
+        // Change sets continue the held state. An unfinished snapshot might now lead back behind them.
+        self.builder = None;
+        if batch.change_sets_encoded.is_empty() {
+            return Err(Fault::Protocol("a batch without change sets").into());
+        }
+        let bytes: usize = self.unsealed.iter().chain(&batch.change_sets_encoded).map(|set| set.len() + SET_OVERHEAD).sum();
+        if bytes > self.options.unsealed_bytes_max {
+            let max = self.options.unsealed_bytes_max as u64;
+            return Err(Fault::TooLarge { what: "change sets without a seal", got: bytes as u64, max }.into());
+        }
+        // Copy the change sets, because a slice of one small record would keep the large receive buffer in memory.
+        self.unsealed.extend(batch.change_sets_encoded.iter().map(|set| Bytes::copy_from_slice(set)));
+        if mutation::is_on(Mutation::SealUnchecked) {
+            handled.fresh = true;
+            return Ok(mutated::stage_unverified(mem::take(&mut self.unsealed), &batch.seal_encoded, staged)?);
+        }
+        if batch.seal_encoded.is_empty() {
+            return Ok(());
+        }
+        let sets = mem::take(&mut self.unsealed).into_iter().map(read_change_set).collect::<Result<Vec<_>, _>>()?;
+        let verified = verify_batch(&staged.held, &sets, &batch.seal_encoded)?;
+        self.fits(&staged.held.state, &verified.state)?;
+        for (place, set) in sets.iter().enumerate() {
+            let seal = (place + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
+            staged.entries.push(record::encode(set.encoded(), seal));
+        }
+        staged.sets.extend(sets);
+        staged.held = verified;
+        handled.fresh = true;
+        self.parts.publish.verified(staged.held.state.position());
+        tracing::trace!(from = %have, to = %staged.held.state.position(), "batch verified");
+        Ok(())
+    }
+
+    /// Refuses a state whose feature level this node does not know, and one that needs too much memory. A state that is smaller than the
+    /// one before passes in any case, so that a delete can free memory.
+    pub(super) fn fits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
+        let (level, known) = (level_in_force(after), self.options.level_max);
+        if level > known {
+            let detail = format!("it is of feature level {level}, this node knows up to {known}: update this node");
+            return Err(Fault::BadChangeSet { at: after.position(), detail });
+        }
+        // Without a table, large values stay in memory too.
+        let large = if self.table.is_gone() { self.values.memory_bytes() } else { 0 };
+        let (got, max) = (after.bytes() + large, self.options.index_bytes_max);
+        metrics::gauge!("cinnabar_feed_index_bytes").set(got as f64);
+        if got <= max || after.bytes() < before.bytes() {
+            return Ok(());
+        }
+        Err(Fault::IndexFull { at: after.position(), got, max })
+    }
+
+    fn checkpoint(&mut self, encoded: &Bytes, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
+        // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
+        self.builder = None;
+        if staged.held.seal.is_none() {
+            return Err(Fault::Protocol("a checkpoint before anything is held").into());
+        }
+        let newest = staged.checkpoint.as_ref().or(self.checkpoint.as_ref());
+        let last = newest.map(|checkpoint| checkpoint.statement.time).unwrap_or_default();
+        match verify_checkpoint(&staged.held, last, encoded) {
+            Ok(checkpoint) => {
+                staged.checkpoint = Some(checkpoint);
+                handled.fresh = true;
+            }
+            // The control node may be a tick behind the last one. Its checkpoint is then old, but not wrong.
+            Err(fault @ Fault::OldCheckpoint { .. }) => {
+                fault.count_refusal();
+                handled.passed_over.push(fault);
+            }
+            Err(fault) => return Err(fault.into()),
+        }
+        Ok(())
+    }
+
+    /// Makes staged changes durable and publishes them before the next message is handled.
+    fn settle_now(&mut self, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
+        let so_far = mem::replace(staged, Staged::new(staged.held.clone()));
+        self.make_durable(so_far, handled, self.parts.clock.monotonic())
+    }
+
+    /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the mark, swap the root,
+    /// and only then update the table.
+    fn make_durable(&mut self, staged: Staged, handled: &mut Handled, began: Duration) -> Result<(), FeedError> {
+        let moved = !staged.sets.is_empty();
+        if moved {
+            if mutation::is_on(Mutation::PublishedBeforeDurable) {
+                self.swap_root(&staged.held);
+            }
+            if mutation::is_on(Mutation::HalfShown)
+                && let Some(torn) = mutated::apply_half(&self.held, &staged.sets)
+            {
+                self.swap_root(&torn);
+            }
+            let verified = self.parts.clock.monotonic();
+            metrics::histogram!("cinnabar_feed_verify_seconds").record(verified.saturating_sub(began).as_secs_f64());
+            self.append(staged.entries)?;
+            let durable = self.parts.clock.monotonic();
+            metrics::histogram!("cinnabar_feed_append_seconds").record(durable.saturating_sub(verified).as_secs_f64());
+            self.advance_held(staged.held, &staged.sets);
+            self.keep_past()?;
+        }
+        let checkpointed = staged.checkpoint.is_some();
+        if let Some(checkpoint) = staged.checkpoint {
+            self.proven_time = self.proven_time.max(checkpoint.statement.time);
+            // The control plane has signed this time, so it has surely passed, even if the wall clock here shows less.
+            let (signed, now) = (less_skew(checkpoint.statement.time), self.parts.clock.monotonic());
+            self.wall_floor = (self.parts.clock.wall().max(signed), now);
+            self.passed_floor = (self.passed().max(signed), now);
+            self.checkpoint = Some(checkpoint);
+        }
+        if !moved && !checkpointed {
+            return Ok(());
+        }
+        handled.acknowledge = self.show(checkpointed)?.or(handled.acknowledge);
+        if moved {
+            self.table.push(&staged.sets, &self.held, &mut *self.parts.tables);
+        } else {
+            self.table.remove_values();
+        }
+        metrics::gauge!("cinnabar_feed_values_waiting_bytes").set(self.values.memory_bytes() as f64);
+        Ok(())
+    }
+
+    fn append(&mut self, entries: Vec<Bytes>) -> Result<(), FeedError> {
+        if mutation::is_on(Mutation::AcknowledgedBeforeDurable) {
+            return Ok(());
+        }
+        self.log_bytes += entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
+        wait_for_log("appended change sets", |done| self.log.append_here(self.reader.next_index(), entries, done))
+    }
+
+    /// Holds `next` from now on. The change sets that led to it must be verified and durable.
+    pub(super) fn advance_held(&mut self, next: Held, sets: &[Arc<ChangeSet>]) {
+        self.held = next;
+        // The seal covers these change sets through their chain of hashes, so their times are those of the control plane.
+        self.proven_time = sets.last().map_or(self.proven_time, |set| set.header.time.max(self.proven_time));
+        self.past.mark_change_sets(sets, self.options.mark_every);
+    }
+
+    /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was damaged.
+    pub(super) fn show(&mut self, checkpointed: bool) -> Result<Option<Synced>, FeedError> {
+        if self.held.seal.is_none() {
+            return Ok(None);
+        }
+        let released = match self.mark.hold {
+            Some(until) if self.proven_time <= until || self.held.state.position() < self.mark.position => {
+                tracing::warn!(position = %self.held.state.position(), "the disk was damaged, so this edge does not use its copy until the control plane confirms that the copy is complete");
+                return Ok(None);
+            }
+            hold => hold.is_some(),
+        };
+        self.mark.hold = None;
+        // Write the first checkpoint at once. Without one, an edge that restarts alone does not know the age of its copy, and may not
+        // serve.
+        let first_checkpoint = checkpointed && self.mark.checkpoint.is_none();
+        // Write the mark first: nothing may be published that is later than the mark plus the stride.
+        if released || first_checkpoint || self.published.is_none() || self.newest_time() > self.mark.time.plus(STRIDE) {
+            self.write_mark()?;
+        }
+        let position = self.held.state.position();
+        if self.published < Some(position) {
+            self.swap_root(&self.held);
+            self.published = Some(position);
+            metrics::gauge!("cinnabar_feed_revision").set(position.revision.get() as f64);
+        }
+        if checkpointed && let Some(checkpoint) = &self.checkpoint {
+            let (position, time) = (checkpoint.statement.position, checkpoint.statement.time);
+            self.parts.publish.checkpoint(CheckpointSeen { position, time, restored_wall: None, passed: time });
+        }
+        Ok(self.synced())
+    }
+
+    fn swap_root(&self, held: &Held) {
+        if let Some(seal) = held.seal {
+            self.parts.publish.publish(Arc::new(Root { state: held.state.clone(), seal }));
+        }
+    }
+
+    /// Returns the latest log time that is known for the held state.
+    pub(super) fn newest_time(&self) -> UnixMillis {
+        self.held.state.head().time.max(self.proven_time)
+    }
+
+    /// Returns the latest time that has surely passed, whatever the wall clock here has shown.
+    pub(super) fn passed(&self) -> UnixMillis {
+        let (floor, since) = self.passed_floor;
+        floor.plus(self.parts.clock.monotonic().saturating_sub(since))
+    }
+
+    pub(super) fn write_mark(&mut self) -> Result<(), FeedError> {
+        let now = self.parts.clock.monotonic();
+        let (floor, since) = self.wall_floor;
+        // After damage, the mark keeps its higher position until the edge holds that again.
+        if self.mark.hold.is_none() || self.mark.position <= self.held.state.position() {
+            self.mark.position = self.held.state.position();
+            self.mark.chain_hash = Some(self.held.state.chain_hash());
+        }
+        self.mark.time = self.newest_time().max(self.mark.time);
+        self.mark.wall = self.parts.clock.wall().max(floor.plus(now.saturating_sub(since)));
+        self.mark.passed = Some(self.passed());
+        self.mark.checkpoint = self.checkpoint.as_ref().map(Signed::encode);
+        self.marked = now;
+        self.mark_file.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))
     }
 
     /// Checks that all large values can still be read. If not, opening the core again finds them in the snapshot file and the log, or gets
@@ -200,11 +423,6 @@ impl Core {
         self.held.trust.forget_announced();
     }
 
-    /// Tells if the log has grown enough for a new snapshot file.
-    pub fn snapshot_due(&self) -> bool {
-        self.log_bytes >= self.options.snapshot_every_bytes && self.held.seal.is_some()
-    }
-
     /// Tells if the mark is a minute old, or if [`Core::keep_mark`] has a failure to report.
     pub fn mark_due(&self) -> bool {
         self.is_whole().is_err() || self.held.seal.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_EVERY
@@ -229,331 +447,17 @@ impl Core {
             self.write_mark()?;
         }
         self.table.close();
-        self.log.close().map_err(|source| FeedError::Log { operation: "closed", source: Box::new(source) })
+        self.log.close().map_err(FeedError::log("closed"))
     }
+}
 
-    fn handle_message(&mut self, message: SubscribeDown, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
-        let message = message.message.ok_or(Fault::Protocol("a message without content"))?;
-        if !self.unsealed.is_empty() && !may_divide_a_batch(&message) {
-            return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
-        }
-        match message {
-            Message::Welcome(welcome) if is_cluster(&welcome.cluster, self.options.cluster) => Ok(()),
-            Message::Welcome(_) => Err(Fault::Protocol("the server is of another cluster").into()),
-            Message::Batch(batch) => self.batch(batch, staged, handled),
-            Message::Checkpoint(checkpoint) => self.checkpoint(&checkpoint.checkpoint_encoded, staged, handled),
-            Message::SnapshotBegin(begin) => {
-                self.settle_now(staged, handled)?;
-                self.snapshot_begin(&begin)
-            }
-            Message::SnapshotChunk(chunk) => {
-                let builder = self.builder.as_mut().ok_or(Fault::Protocol("a snapshot's chunk without its beginning"))?;
-                // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
-                builder.chunk(&chunk).inspect_err(|_| self.builder = None)?;
-                self.table.relieve();
-                handled.fresh = true;
-                Ok(())
-            }
-            Message::SnapshotEnd(_) => {
-                self.settle_now(staged, handled)?;
-                self.snapshot_end(handled)?;
-                staged.held = self.held.clone();
-                Ok(())
-            }
-            Message::Envelopes(envelopes) => {
-                self.parts.keys.received(envelopes.envelopes);
-                Ok(())
-            }
-            // No control node sends this yet.
-            Message::AckWanted(_) => Ok(()),
-            Message::Generation(begun) => {
-                self.settle_now(staged, handled)?;
-                self.announced(&begun)?;
-                staged.held = self.held.clone();
-                Ok(())
-            }
-            Message::Refused(refused) => Err(match self.held.trust.revoked_by(&refused) {
-                Some(node) => FeedError::Revoked { peer: String::new(), node, retry_after_ms: refused.retry_after_ms },
-                None => refusal(&refused, self.held.state.position()),
-            }),
-        }
-    }
-
-    /// Takes a batch or a part of one. The batch is verified when its seal comes.
-    fn batch(&mut self, batch: proto::Batch, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
-        let have = staged.held.state.position();
-        // Change sets continue the held state. An unfinished snapshot might now lead back behind them.
-        self.builder = None;
-        if batch.change_sets_encoded.is_empty() {
-            return Err(Fault::Protocol("a batch without change sets").into());
-        }
-        let bytes: usize = self.unsealed.iter().chain(&batch.change_sets_encoded).map(|set| set.len() + SET_OVERHEAD).sum();
-        if bytes > self.options.unsealed_bytes_max {
-            let max = self.options.unsealed_bytes_max as u64;
-            return Err(Fault::TooLarge { what: "change sets without a seal", got: bytes as u64, max }.into());
-        }
-        // Copy the change sets, because a slice of one small record would keep the large receive buffer in memory.
-        self.unsealed.extend(batch.change_sets_encoded.iter().map(|set| Bytes::copy_from_slice(set)));
-        if mutation::is_on(Mutation::SealUnchecked) {
-            handled.fresh = true;
-            return self.take_unsealed(&batch.seal_encoded, staged);
-        }
-        if batch.seal_encoded.is_empty() {
-            return Ok(());
-        }
-        let encoded = std::mem::take(&mut self.unsealed);
-        let sets = encoded.into_iter().map(verify::change_set).collect::<Result<Vec<_>, _>>()?;
-        let verified = verify::batch(self.options.cluster, &staged.held.state, &staged.held.trust, &sets, &batch.seal_encoded)?;
-        self.fits(&staged.held.state, &verified.state)?;
-        for (place, set) in sets.iter().enumerate() {
-            let seal = (place + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
-            staged.entries.push(record::encode(set.encoded(), seal));
-        }
-        staged.sets.extend(sets);
-        staged.held = Held { state: verified.state, trust: verified.trust, seal: Some(verified.seal) };
-        handled.fresh = true;
-        self.parts.publish.verified(staged.held.state.position());
-        tracing::trace!(from = %have, to = %staged.held.state.position(), "batch verified");
-        Ok(())
-    }
-
-    /// Refuses a state whose feature level this node does not know, and one that needs too much memory. A state that is smaller than the
-    /// one before passes in any case, so that a delete can free memory.
-    fn fits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
-        let (level, known) = (level_in_force(after), self.options.level_max);
-        if level > known {
-            let detail = format!("it is of feature level {level}, this node knows up to {known}: update this node");
-            return Err(Fault::BadChangeSet { at: after.position(), detail });
-        }
-        // Without a table, large values stay in memory too.
-        let large = if self.table.is_gone() { self.values.memory_bytes() } else { 0 };
-        let (got, max) = (after.bytes() + large, self.options.index_bytes_max);
-        metrics::gauge!("cinnabar_feed_index_bytes").set(got as f64);
-        if got <= max || after.bytes() < before.bytes() {
-            return Ok(());
-        }
-        Err(Fault::IndexFull { at: after.position(), got, max })
-    }
-
-    fn checkpoint(&mut self, encoded: &Bytes, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
-        // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
-        self.builder = None;
-        if staged.held.seal.is_none() {
-            return Err(Fault::Protocol("a checkpoint before anything is held").into());
-        }
-        let newest = staged.checkpoint.as_ref().or(self.checkpoint.as_ref());
-        let last = newest.map(|checkpoint| checkpoint.statement.time).unwrap_or_default();
-        match verify::checkpoint(self.options.cluster, &staged.held.state, &staged.held.trust, last, encoded) {
-            Ok(checkpoint) => {
-                staged.checkpoint = Some(checkpoint);
-                handled.fresh = true;
-                Ok(())
-            }
-            // The control node may be a tick behind the last one. Its checkpoint is then old, but not wrong.
-            Err(fault @ Fault::OldCheckpoint { .. }) => {
-                metrics::counter!("cinnabar_feed_refused_total", "fault" => fault.name()).increment(1);
-                handled.passed_over.push(fault);
-                Ok(())
-            }
-            Err(fault) => Err(fault.into()),
-        }
-    }
-
-    /// Makes staged changes durable and publishes them before the next message is handled.
-    fn settle_now(&mut self, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
-        let held = staged.held.clone();
-        let now = std::mem::replace(staged, Staged { held, sets: Vec::new(), entries: Vec::new(), checkpoint: None });
-        let began = self.parts.clock.monotonic();
-        self.make_durable(now, handled, began)
-    }
-
-    /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the mark, swap the root,
-    /// and only then update the table.
-    fn make_durable(&mut self, staged: Staged, handled: &mut Handled, began: Duration) -> Result<(), FeedError> {
-        let moved = !staged.sets.is_empty();
-        if moved && mutation::is_on(Mutation::PublishedBeforeDurable) {
-            self.publish_unheld(&staged.held);
-        }
-        if moved && mutation::is_on(Mutation::HalfShown) {
-            self.publish_half(&staged.sets);
-        }
-        if moved {
-            let verified = self.parts.clock.monotonic();
-            metrics::histogram!("cinnabar_feed_verify_seconds").record(verified.saturating_sub(began).as_secs_f64());
-            self.append(staged.entries)?;
-            let durable = self.parts.clock.monotonic();
-            metrics::histogram!("cinnabar_feed_append_seconds").record(durable.saturating_sub(verified).as_secs_f64());
-            self.held = staged.held;
-            // The seal covers these change sets through their chain of hashes, so their times are those of the control plane.
-            self.proven_time = staged.sets.last().map_or(self.proven_time, |set| set.header.time.max(self.proven_time));
-            self.past.passed(&staged.sets, self.options.mark_every);
-            self.keep_past()?;
-        }
-        let checkpointed = staged.checkpoint.is_some();
-        if let Some(checkpoint) = staged.checkpoint {
-            self.proven_time = self.proven_time.max(checkpoint.statement.time);
-            // The control plane has signed this time, so it has surely passed, even if the wall clock here shows less.
-            let (signed, now) = (less_skew(checkpoint.statement.time), self.parts.clock.monotonic());
-            self.wall_floor = (self.parts.clock.wall().max(signed), now);
-            self.passed_floor = (self.passed().max(signed), now);
-            self.checkpoint = Some(checkpoint);
-        }
-        if !moved && !checkpointed {
-            return Ok(());
-        }
-        let shown = self.show(checkpointed)?;
-        if let Some(shown) = shown {
-            handled.acknowledge = Some(shown);
-        }
-        if moved {
-            self.table.push(&staged.sets, &self.held, &mut *self.parts.tables);
-        } else {
-            self.table.sweep();
-        }
-        metrics::gauge!("cinnabar_feed_values_waiting_bytes").set(self.values.memory_bytes() as f64);
-        Ok(())
-    }
-
-    fn append(&mut self, entries: Vec<Bytes>) -> Result<(), FeedError> {
-        if mutation::is_on(Mutation::AcknowledgedBeforeDurable) {
-            return Ok(());
-        }
-        self.log_bytes += entries.iter().map(|entry| entry.len() as u64).sum::<u64>();
-        let first = self.reader.next_index();
-        let (done, durable) = store::completion();
-        let failed = |source| FeedError::Log { operation: "appended change sets", source: Box::new(source) };
-        block_on(self.log.append_here(first, entries, done)).map_err(failed)?;
-        block_on(durable).map_err(failed)
-    }
-
-    /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was damaged.
-    pub(super) fn show(&mut self, checkpointed: bool) -> Result<Option<Synced>, FeedError> {
-        let Some(seal) = self.held.seal else {
-            return Ok(None);
-        };
-        let released = match self.mark.hold {
-            Some(until) if self.proven_time <= until || self.held.state.position() < self.mark.position => {
-                tracing::warn!(position = %self.held.state.position(), "the disk was damaged, so this edge does not use its copy until the control plane confirms that the copy is complete");
-                return Ok(None);
-            }
-            hold => hold.is_some(),
-        };
-        self.mark.hold = None;
-        // Write the first checkpoint at once. Without one, an edge that restarts alone does not know the age of its copy, and may not
-        // serve.
-        let first_checkpoint = checkpointed && self.mark.checkpoint.is_none();
-        // Write the mark first: nothing may be published that is later than the mark plus the stride.
-        if released || first_checkpoint || self.published.is_none() || self.newest_time() > self.mark.time.plus(STRIDE) {
-            self.write_mark()?;
-        }
-        let position = self.held.state.position();
-        if self.published < Some(position) {
-            self.parts.publish.publish(Arc::new(Root { state: self.held.state.clone(), seal }));
-            self.published = Some(position);
-            metrics::gauge!("cinnabar_feed_revision").set(position.revision.get() as f64);
-        }
-        if checkpointed && let Some(checkpoint) = &self.checkpoint {
-            let (position, time) = (checkpoint.statement.position, checkpoint.statement.time);
-            self.parts.publish.checkpoint(CheckpointSeen { position, time, restored_wall: None, passed: time });
-        }
-        Ok(self.synced())
-    }
-
-    /// Returns the latest log time that is known for the held state.
-    fn newest_time(&self) -> UnixMillis {
-        self.held.state.head().time.max(self.proven_time)
-    }
-
-    /// Returns the latest time that has surely passed, whatever the wall clock here has shown.
-    pub(super) fn passed(&self) -> UnixMillis {
-        let (floor, since) = self.passed_floor;
-        floor.plus(self.parts.clock.monotonic().saturating_sub(since))
-    }
-
-    pub(super) fn write_mark(&mut self) -> Result<(), FeedError> {
-        let now = self.parts.clock.monotonic();
-        let (floor, since) = self.wall_floor;
-        let mut at = (self.held.state.position(), Some(self.held.state.chain_hash()));
-        if self.mark.hold.is_some() && self.mark.position > at.0 {
-            // After damage, the mark keeps its higher position until the edge holds that again.
-            at = (self.mark.position, self.mark.chain_hash);
-        }
-        self.marked = now;
-        self.mark = Mark {
-            position: at.0,
-            chain_hash: at.1,
-            time: self.newest_time().max(self.mark.time),
-            wall: self.parts.clock.wall().max(floor.plus(now.saturating_sub(since))),
-            passed: Some(self.passed()),
-            hold: self.mark.hold,
-            checkpoint: self.checkpoint.as_ref().map(Signed::encode),
-        };
-        self.mark_file.write(&self.mark).map_err(|source| FeedError::Disk { operation: "writing the high-water mark", source })
-    }
-
-    fn snapshot_begin(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
-        // A snapshot that is smaller than the held state passes even if memory is full. See `fits`.
-        let bytes_max = self.options.index_bytes_max.max(self.held.state.bytes());
-        let builder = SnapshotBuilder::begin(self.options.cluster, begin, &self.held, bytes_max, self.builder.take())?;
-        self.leads_on(builder.position())?;
-        self.builder = Some(builder);
-        Ok(())
-    }
-
-    /// Refuses a snapshot that is not newer than the held state.
-    fn leads_on(&self, got: Position) -> Result<(), Fault> {
-        let have = self.held.state.position();
-        if self.held.seal.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }
-    }
-
-    /// Installs a complete snapshot: make its file durable, restart the log behind it, then publish it.
-    fn snapshot_end(&mut self, handled: &mut Handled) -> Result<(), FeedError> {
-        let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot's end without its beginning"))?;
-        // The held state may have moved on since the snapshot began.
-        self.leads_on(builder.position())?;
-        let marks = builder.marks();
-        let (state, seal) = builder.finish(self.newest_time())?;
-        let verified = verify::sealed(self.options.cluster, state, &self.held.trust, &seal)?;
-        let verified = if mutation::is_on(Mutation::SnapshotPutOnTop) { self.laid_on_top(verified) } else { verified };
-        self.fits(&self.held.state, &verified.state)?;
-        let begun = generation_of(&verified.state, verified.state.generation())?;
-        let before = std::mem::replace(&mut self.held, Held { state: verified.state, trust: verified.trust, seal: Some(verified.seal) });
-        let kept = self.write_snapshot().and_then(|()| self.restart_log());
-        if let Err(error) = kept {
-            self.held = before;
-            return Err(error);
-        }
-        if let Some(begun) = begun {
-            self.past.began(begun);
-        }
-        self.past.mark(marks);
-        self.keep_past()?;
-        handled.fresh = true;
-        self.parts.publish.verified(self.held.state.position());
-        // The mark needs the new position before this is published. Nobody signs a snapshot's time, so after damage only the position tells
-        // if the content of the snapshot is back.
-        self.write_mark()?;
-        handled.acknowledge = self.show(false)?.or(handled.acknowledge);
-        self.table.replace(&before.state, &self.held, &mut *self.parts.tables);
-        tracing::info!(position = %self.held.state.position(), "snapshot installed");
-        Ok(())
-    }
-
-    /// Empties the log, which then continues behind the held state.
-    pub(super) fn restart_log(&mut self) -> Result<(), FeedError> {
-        // One durable operation empties the log and moves it to its new index. After a crash, the log is either unchanged or continues
-        // behind the held state. It is never empty at an index that connects to nothing.
-        self.purge_before(self.held.state.position().revision.get() + 1)?;
-        self.log_bytes = 0;
-        Ok(())
-    }
-
-    pub(super) fn purge_before(&mut self, index: u64) -> Result<(), FeedError> {
-        let failed = |source| FeedError::Log { operation: "was cut", source: Box::new(source) };
-        let (done, durable) = store::completion();
-        block_on(self.log.purge_before(index, Bytes::new(), done)).map_err(failed)?;
-        block_on(durable).map_err(failed)
-    }
+/// Starts an operation on the edge log, and blocks until it is durable. `operation` names it in the error.
+pub(super) fn wait_for_log<F>(operation: &'static str, start: impl FnOnce(Done) -> F) -> Result<(), FeedError>
+where
+    F: Future<Output = Result<(), Arc<LogError>>>,
+{
+    let (done, durable) = store::completion();
+    block_on(start(done)).and_then(|()| block_on(durable)).map_err(FeedError::log(operation))
 }
 
 /// Subtracts from a time of the control plane what a correct clock here may be behind.

@@ -37,11 +37,13 @@
 //! 94+c    4      CRC-32C of all before
 //! ```
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use seams::{Disk, DiskFile, OpenMode};
-use types::{Generation, Hash, Position, Revision, UnixMillis};
+use types::{Hash, Position, UnixMillis};
+
+use crate::head::{next_hash, next_position};
 
 /// Published state may be this much later than the durable mark, in log time. This costs one small fdatasync per five seconds of log time,
 /// and after damage the edge waits at most that much longer.
@@ -95,8 +97,8 @@ impl MarkFile {
     ///
     /// # Errors
     /// The error of the disk.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, folder: &std::path::Path) -> io::Result<(Self, Found)> {
-        let path: PathBuf = folder.join(NAME);
+    pub(crate) fn open(disk: &Arc<dyn Disk>, folder: &Path) -> io::Result<(Self, Found)> {
+        let path = folder.join(NAME);
         let file = match disk.open(&path, OpenMode::Write) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -169,37 +171,32 @@ pub(super) fn encode(sequence: u64, mark: &Mark) -> Vec<u8> {
 }
 
 pub(super) fn decode(block: &[u8]) -> Option<(u64, Mark)> {
-    let length = usize::from(u16::from_le_bytes(*block.get(HEAD - 2..)?.first_chunk()?));
-    let (body, rest) = block.split_at_checked(HEAD + length)?;
-    let crc = u32::from_le_bytes(*rest.first_chunk()?);
-    if !body.starts_with(MAGIC) || crc != crc32c::crc32c(body) {
-        return None;
-    }
-    let number = |at: usize| Some(u64::from_le_bytes(*block.get(at..)?.first_chunk()?));
-    let end = HEAD + length + 12;
-    let is_whole = |end: &u32| crc32c::crc32c(&block[..HEAD + length + 12]) == *end;
-    let passed =
-        block.get(end..).and_then(|rest| Some(u32::from_le_bytes(*rest.first_chunk()?))).filter(is_whole).and_then(|_| number(end - 8));
-    let generation = Generation::new(u32::from_le_bytes(*body.get(12..)?.first_chunk()?));
-    let chain_hash = Hash::from_bytes(*body.get(24..)?.first_chunk()?);
-    let checkpoint = &body[HEAD..];
-    let mark = Mark {
-        position: Position::new(generation, Revision::new(number(16)?)),
-        chain_hash: (chain_hash != Hash::ZERO).then_some(chain_hash),
-        time: UnixMillis::new(number(56)?),
-        wall: UnixMillis::new(number(64)?),
-        passed: passed.map(UnixMillis::new),
-        hold: Some(UnixMillis::new(number(72)?)).filter(|hold| *hold != UnixMillis::default()),
-        checkpoint: (!checkpoint.is_empty()).then(|| Bytes::copy_from_slice(checkpoint)),
+    // Returns the bytes before `end`, if their checksum follows them.
+    let checked_until = |end: usize| {
+        let (body, mut rest) = block.split_at_checked(end)?;
+        (rest.try_get_u32_le() == Ok(crc32c::crc32c(body))).then_some(body)
     };
-    Some((number(4)?, mark))
+    let end = HEAD + usize::from(block.get(HEAD - 2..)?.try_get_u16_le().ok()?);
+    let (head, checkpoint) = checked_until(end)?.split_at(HEAD);
+    let mut fields = head.strip_prefix(MAGIC)?;
+    let sequence = fields.get_u64_le();
+    let mark = Mark {
+        position: next_position(&mut fields),
+        chain_hash: Some(next_hash(&mut fields)).filter(|hash| *hash != Hash::ZERO),
+        time: UnixMillis::new(fields.get_u64_le()),
+        wall: UnixMillis::new(fields.get_u64_le()),
+        hold: Some(UnixMillis::new(fields.get_u64_le())).filter(|hold| *hold != UnixMillis::default()),
+        checkpoint: (!checkpoint.is_empty()).then(|| Bytes::copy_from_slice(checkpoint)),
+        passed: checked_until(end + 12).map(|body| UnixMillis::new((&body[end + 4..]).get_u64_le())),
+    };
+    Some((sequence, mark))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use seams::sim::{Loss, SimDisk, SimEntropy};
+    use types::{Generation, Revision};
 
     use super::*;
 

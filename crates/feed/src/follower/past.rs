@@ -32,11 +32,15 @@ use std::{
 
 use seams::{Disk, OpenMode};
 use state::{ChangeSet, Propagated, SignedGeneration};
-use types::{Generation, Hash, Position, Revision};
+use types::{Generation, Hash, Position};
 use wire::internal as proto;
 
 use super::Core;
-use crate::{Fault, FeedError, messages::ChainMark};
+use crate::{
+    Fault, FeedError,
+    marks::{MARK_BYTES, put_marks, read_marks},
+    messages::ChainMark,
+};
 
 /// The edge keeps this many marks. The newest one is enough, unless the control node has not come that far yet.
 pub(crate) const MARKS_KEPT: usize = 4;
@@ -55,8 +59,7 @@ impl Core {
     /// Verifies the statement that begins a new generation. Without it, the edge accepts nothing of that generation. An edge that holds
     /// nothing needs no statement, because its pinned signer set decides.
     pub(super) fn announced(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
-        let malformed = |error: state::StatementError| Fault::Malformed { what: "generation", detail: error.to_string() };
-        let signed = state::SignedGeneration::decode(&begun.signed_encoded).map_err(malformed)?;
+        let signed = SignedGeneration::decode(&begun.signed_encoded).map_err(|error| Fault::malformed("generation", error))?;
         if self.held.seal.is_some() {
             self.held.trust.announce(self.held.state.position(), signed)?;
             tracing::warn!(begins = %signed.statement.begins, restored = %signed.statement.restored,
@@ -68,9 +71,8 @@ impl Core {
     /// Records the facts about the held state, and makes them durable if they have changed.
     pub(super) fn keep_past(&mut self) -> Result<(), FeedError> {
         self.past.verified(&self.held.state);
-        let followed = self.past.generation.map(|signed| signed.statement.generation()).unwrap_or_default();
-        self.held.trust.pin(self.past.recovery, followed);
-        self.past_file.keep(&self.past).map_err(|source| FeedError::Disk { operation: "writing the files `past` and `past.copy`", source })
+        self.held.trust.pin(self.past.recovery, self.past.followed_generation());
+        self.past_file.keep(&self.past).map_err(FeedError::disk("writing the files `past` and `past.copy`"))
     }
 }
 
@@ -84,10 +86,14 @@ pub(crate) struct Past {
 }
 
 impl Past {
+    pub(crate) fn followed_generation(&self) -> Generation {
+        self.generation.map(|signed| signed.statement.generation()).unwrap_or_default()
+    }
+
     /// Adds the marks from change sets that were verified.
-    pub(crate) fn passed(&mut self, sets: &[Arc<ChangeSet>], every: u64) {
+    pub(crate) fn mark_change_sets(&mut self, sets: &[Arc<ChangeSet>], every: u64) {
         let marks = sets.iter().map(|set| (set.position(), set.hash));
-        self.mark(marks.filter(|(position, _)| is_mark(*position, every)));
+        self.mark(marks.filter(|(position, _)| position.revision.get() > 0 && position.revision.get().is_multiple_of(every)));
     }
 
     /// Adds marks, and keeps only the newest ones of the newest generation.
@@ -126,11 +132,7 @@ impl Past {
         bytes.extend_from_slice(&(generation.len() as u16).to_le_bytes());
         bytes.extend_from_slice(&generation);
         bytes.push(self.marks.len() as u8);
-        for (position, hash) in &self.marks {
-            bytes.extend_from_slice(&position.generation.get().to_le_bytes());
-            bytes.extend_from_slice(&position.revision.get().to_le_bytes());
-            bytes.extend_from_slice(hash.as_bytes());
-        }
+        put_marks(&mut bytes, &self.marks);
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
@@ -146,29 +148,15 @@ impl Past {
         let (length, rest) = rest.split_first_chunk::<2>()?;
         let (generation, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)))?;
         let (count, rest) = rest.split_first()?;
-        if rest.len() != 44 * usize::from(*count) {
+        if rest.len() != MARK_BYTES * usize::from(*count) {
             return None;
         }
         let generation = match generation {
             [] => None,
             bytes => Some(SignedGeneration::decode(bytes).ok()?),
         };
-        let marks = rest.chunks_exact(44).map(mark).collect::<Option<_>>()?;
-        Some(Self { recovery: (*known == 1).then_some(*recovery), generation, marks })
+        Some(Self { recovery: (*known == 1).then_some(*recovery), generation, marks: read_marks(rest) })
     }
-}
-
-/// Tells if a mark is kept at this position.
-pub(crate) const fn is_mark(position: Position, every: u64) -> bool {
-    let revision = position.revision.get();
-    revision > 0 && every > 0 && revision.is_multiple_of(every)
-}
-
-fn mark(bytes: &[u8]) -> Option<ChainMark> {
-    let (generation, rest) = bytes.split_first_chunk::<4>()?;
-    let (revision, hash) = rest.split_first_chunk::<8>()?;
-    let position = Position::new(Generation::new(u32::from_le_bytes(*generation)), Revision::new(u64::from_le_bytes(*revision)));
-    Some((position, Hash::from_bytes(hash.try_into().ok()?)))
 }
 
 /// The two files, and their current content.
@@ -233,6 +221,7 @@ fn read(disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Option<Vec<u8>>> {
 #[cfg(test)]
 mod tests {
     use seams::sim::{SimDisk, SimEntropy};
+    use types::Revision;
 
     use super::*;
 

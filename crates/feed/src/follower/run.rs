@@ -18,22 +18,23 @@ use tokio_util::sync::CancellationToken;
 use types::{ClusterId, FeatureLevel, NodeId, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
-use super::{Core, Handled, KeyReceiver, Offload, Synced, core::SET_OVERHEAD, run_blocking, turns::Turns};
+use super::{Core, KeyReceiver, Synced, core::SET_OVERHEAD, turns::Turns};
 use crate::{
-    FeedError,
-    messages::{CHAIN, marks_out, position_out},
+    FeedError, Offload,
+    blocking::run_blocking,
+    messages::{CHAIN, marks_out},
 };
 
 /// The follower sleeps for at most this long before it checks the mark.
 const PAUSE: Duration = Duration::from_secs(30);
+/// Messages that wait are handled together, up to this many bytes.
+const MERGE_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub struct FollowerOptions {
     pub cluster: ClusterId,
     /// The id of this node in the registry.
     pub node: NodeId,
-    /// The version of the binary, for status pages.
-    pub software: String,
     /// The highest feature level that this node knows.
     pub level: FeatureLevel,
     /// A stream that brings nothing new for this long is dropped. A healthy control plane sends a checkpoint each second.
@@ -45,23 +46,18 @@ pub struct FollowerOptions {
     pub backoff_min: Duration,
     /// No wait is longer than this, unless a peer asks for it.
     pub backoff_max: Duration,
-    /// Messages that wait are handled together, up to this many bytes.
-    pub merge_bytes_max: usize,
 }
 
 impl FollowerOptions {
-    /// The defaults: 10 s of silence, or 3 s with several peers; waits from 100 ms to 10 s; 4 MiB of messages at once.
     pub fn new(cluster: ClusterId, node: NodeId) -> Self {
         Self {
             cluster,
             node,
-            software: env!("CARGO_PKG_VERSION").into(),
             level: state::FEATURE_LEVEL_MAX,
             silence_max: Duration::from_secs(10),
             quiet_max: Duration::from_secs(3),
             backoff_min: Duration::from_millis(100),
             backoff_max: Duration::from_secs(10),
-            merge_bytes_max: 4 << 20,
         }
     }
 }
@@ -112,6 +108,8 @@ pub struct FollowerStatus {
     /// The number of streams that a fault has ended.
     pub faults: u64,
 }
+
+type ControlLink = Link<SubscribeUp, SubscribeDown>;
 
 /// Follows the chain until it is told to stop.
 pub struct Follower {
@@ -169,15 +167,13 @@ impl Follower {
         loop {
             self.keep_mark().await.inspect_err(|error| self.lost(error))?;
             let mut fresh = false;
-            let error = match self.follow(&stop, &turns, &mut fresh).await {
-                Ok(()) => FeedError::Stopping,
-                Err(error) => error,
-            };
+            let error = self.follow(&stop, &turns, &mut fresh).await.err().unwrap_or(FeedError::Stopping);
             if let Some(core) = &mut self.core {
                 core.disconnected();
             }
             if stop.is_cancelled() {
-                return self.close().await;
+                let core = self.core.take().ok_or(FeedError::Lost)?;
+                return run_blocking(&*self.parts.offload, move || core.close()).await.map_err(|_| FeedError::Lost)?;
             }
             self.lost(&error);
             if !error.retryable() {
@@ -209,14 +205,7 @@ impl Follower {
 
     /// Writes the mark if it is due. With the default deadlines, the loops call this about every 30 seconds.
     async fn keep_mark(&mut self) -> Result<(), FeedError> {
-        let Some(mut core) = self.core.take_if(|core| core.mark_due()) else { return Ok(()) };
-        let work = move || {
-            let kept = core.keep_mark();
-            (core, kept)
-        };
-        let (core, kept) = run_blocking(&*self.parts.offload, work).await?;
-        self.core = Some(core);
-        kept
+        if self.core.as_ref().is_some_and(Core::mark_due) { self.run_on_core(Core::keep_mark).await } else { Ok(()) }
     }
 
     /// Runs one stream, from dialling to its end.
@@ -232,8 +221,7 @@ impl Follower {
         };
         let mut link = dialled.map_err(FeedError::Dial)?;
         self.peer = Some(link.peer.clone());
-        let hello = self.hello()?;
-        self.send(&mut link, Up::Hello(hello)).await?;
+        self.send(&mut link, Up::Hello(self.hello()?)).await?;
         self.report(|status| status.peer = Some(link.peer.clone()));
         let mut last_fresh = self.parts.clock.monotonic();
         let mut silence = self.parts.clock.sleep(silence_max);
@@ -243,7 +231,11 @@ impl Follower {
                 Event::Message(first) => {
                     let first = first.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
                     let (messages, closed) = self.collect(&mut link, first);
-                    let handled = self.handle(messages).await.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+                    let handled = self.run_on_core(|core| core.handle(messages)).await;
+                    let handled = handled.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+                    for fault in &handled.passed_over {
+                        tracing::debug!(fault = fault.name(), "passed over: {fault}");
+                    }
                     if handled.fresh {
                         *fresh = true;
                         last_fresh = self.parts.clock.monotonic();
@@ -274,12 +266,7 @@ impl Follower {
 
     /// Waits for the next event. No message is lost if another event wins, because receiving is safe to cancel, and the timer is kept
     /// outside.
-    async fn choose(
-        &mut self,
-        link: &mut Link<SubscribeUp, SubscribeDown>,
-        stop: &CancellationToken,
-        silence: &mut BoxFuture<'static, ()>,
-    ) -> Event {
+    async fn choose(&mut self, link: &mut ControlLink, stop: &CancellationToken, silence: &mut BoxFuture<'static, ()>) -> Event {
         let snapshot = async {
             match &mut self.snapshot {
                 Some(running) => running.await.unwrap_or(Err(FeedError::Lost)),
@@ -297,10 +284,10 @@ impl Follower {
 
     /// Collects all messages that wait already, so that they cost one append and one swap. Also returns the end of the stream, if that
     /// waits too.
-    fn collect(&self, link: &mut Link<SubscribeUp, SubscribeDown>, first: SubscribeDown) -> (Vec<SubscribeDown>, Option<LinkClosed>) {
+    fn collect(&self, link: &mut ControlLink, first: SubscribeDown) -> (Vec<SubscribeDown>, Option<LinkClosed>) {
         let mut bytes = size(&first);
         let mut messages = vec![first];
-        while bytes < self.options.merge_bytes_max {
+        while bytes < MERGE_BYTES_MAX {
             match link.receiver.recv().now_or_never() {
                 Some(Ok(message)) => {
                     bytes += size(&message);
@@ -313,19 +300,15 @@ impl Follower {
         (messages, None)
     }
 
-    async fn handle(&mut self, messages: Vec<SubscribeDown>) -> Result<Handled, FeedError> {
+    /// Moves the core to a thread that may block, runs `work` there, and takes the core back.
+    async fn run_on_core<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut Core) -> Result<T, FeedError> + Send + 'static,
+    ) -> Result<T, FeedError> {
         let mut core = self.core.take().ok_or(FeedError::Lost)?;
-        let work = move || {
-            let handled = core.handle(messages);
-            (core, handled)
-        };
-        let (core, handled) = run_blocking(&*self.parts.offload, work).await?;
+        let (result, core) = run_blocking(&*self.parts.offload, move || (work(&mut core), core)).await.map_err(|_| FeedError::Lost)?;
         self.core = Some(core);
-        let handled = handled?;
-        for fault in &handled.passed_over {
-            tracing::debug!(fault = fault.name(), "passed over: {fault}");
-        }
-        Ok(handled)
+        result
     }
 
     fn hello(&self) -> Result<proto::Hello, FeedError> {
@@ -334,12 +317,12 @@ impl Follower {
         Ok(proto::Hello {
             cluster: Bytes::copy_from_slice(self.options.cluster.as_bytes()),
             node: self.options.node.get(),
-            position: synced.map(|synced| position_out(synced.position)),
+            position: synced.map(|synced| synced.position.into()),
             chain_hash: synced.map(|synced| Bytes::copy_from_slice(synced.chain_hash.as_bytes())).unwrap_or_default(),
             chain: CHAIN.get(),
             feature_level: self.options.level.get(),
             resume: core.resume(),
-            software: self.options.software.clone(),
+            software: env!("CARGO_PKG_VERSION").into(),
             holds: self.parts.keys.holds(),
             held_back: synced.is_some() && core.published().is_none(),
             marks: marks_out(core.marks()),
@@ -348,14 +331,14 @@ impl Follower {
 
     fn ack(&self, synced: Synced) -> proto::Ack {
         proto::Ack {
-            position: Some(position_out(synced.position)),
+            position: Some(synced.position.into()),
             chain_hash: Bytes::copy_from_slice(synced.chain_hash.as_bytes()),
             signature: Bytes::new(),
             feature_level: self.options.level.get(),
         }
     }
 
-    async fn send(&self, link: &mut Link<SubscribeUp, SubscribeDown>, message: Up) -> Result<(), FeedError> {
+    async fn send(&self, link: &mut ControlLink, message: Up) -> Result<(), FeedError> {
         let peer = link.peer.clone();
         tokio::select! {
             biased;
@@ -372,12 +355,7 @@ impl Follower {
     fn snapshot_when_due(&mut self) {
         let due = self.core.as_mut().filter(|core| self.snapshot.is_none() && core.snapshot_due());
         let Some(job) = due.and_then(Core::begin_snapshot) else { return };
-        let (done, written) = oneshot::channel();
-        self.parts.offload.run(Box::new(move || {
-            // If the follower was dropped, nobody waits for this. The file is still good.
-            let _ = done.send(job.run());
-        }));
-        self.snapshot = Some(written);
+        self.snapshot = Some(run_blocking(&*self.parts.offload, move || job.run()));
     }
 
     async fn snapshot_done(&mut self, written: Result<Position, FeedError>) -> Result<(), FeedError> {
@@ -392,26 +370,14 @@ impl Follower {
             }
         };
         tracing::info!(%position, "snapshot file written");
-        let mut core = self.core.take().ok_or(FeedError::Lost)?;
-        let work = move || {
-            let cut = core.snapshot_written();
-            (core, cut)
-        };
-        let (core, cut) = run_blocking(&*self.parts.offload, work).await?;
-        self.core = Some(core);
-        cut
-    }
-
-    async fn close(&mut self) -> Result<(), FeedError> {
-        let Some(core) = self.core.take() else { return Err(FeedError::Lost) };
-        run_blocking(&*self.parts.offload, move || core.close()).await?
+        self.run_on_core(Core::snapshot_written).await
     }
 
     fn lost(&self, error: &FeedError) {
         let chain = types::with_causes(error);
         let fault = if let FeedError::Fault(fault) = error { Some(fault) } else { None };
         if let Some(fault) = fault {
-            metrics::counter!("cinnabar_feed_refused_total", "fault" => fault.name()).increment(1);
+            fault.count_refusal();
         }
         match fault {
             Some(fault) if fault.alarms() => tracing::error!(fault = fault.name(), "refused, the last good state stays: {chain}"),
@@ -453,7 +419,7 @@ impl Follower {
 }
 
 /// Opens a stream to the next peer that has not asked the follower to stay away. If all have asked, it takes the next one anyway.
-async fn next_peer(parts: &FollowerParts, turns: &Turns) -> Result<Link<SubscribeUp, SubscribeDown>, DialError> {
+async fn next_peer(parts: &FollowerParts, turns: &Turns) -> Result<ControlLink, DialError> {
     let mut dialled = parts.dial.dial().await;
     for _ in 1..parts.dial.peers() {
         let away = dialled.as_ref().is_ok_and(|link| turns.is_away(&link.peer, parts.clock.monotonic()));

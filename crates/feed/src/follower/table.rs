@@ -14,17 +14,17 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use seams::{Table, TableBatch, TableError};
-use state::{BUCKETS, ChainHead, ChangeSet, Content, Key, Loading, Propagated, Signed, record_hash};
+use seams::{Table, TableBatch, TableError, TableRead};
+use state::{BUCKETS, ChainHead, ChangeSet, Content, Key, Loading, Propagated, record_hash};
 use store::{Drive, WriteBehind, WriteBehindOptions};
 use types::Hash;
 
 use super::{
     Tables,
-    core::Held,
     values::{LARGE_VALUE_KEY, Values},
+    verify::{Held, verify_seal},
 };
-use crate::{Fault, block::block_on, head};
+use crate::{FeedError, blocking::block_on, head, sign::Trust};
 
 const HEAD_KEY: &[u8] = &[0];
 const RECORD: u8 = 1;
@@ -33,7 +33,6 @@ const RECORD: u8 = 1;
 const INLINE: u8 = 0;
 /// This byte comes before the hash and length of a record whose bytes are stored under that hash.
 const LARGE: u8 = 1;
-const LARGE_BYTES: usize = 37;
 
 /// One batch of a rewrite has about this many bytes.
 const REWRITE_BYTES: usize = 4 << 20;
@@ -45,14 +44,13 @@ const RELIEVE_BYTES: usize = 1 << 20;
 /// written.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// The content of a table.
-pub(super) enum Found {
-    /// The table is empty.
+/// The content of the table at a start.
+pub(super) enum InTable {
     Empty,
     /// The table has records but no head, because a rewrite was interrupted.
     Unfinished,
-    /// The table has a state. The caller must check it against the seal.
-    Copy { state: Box<Propagated>, seal: Bytes },
+    /// The table has a state that matches its seal.
+    Proven(Box<Held>),
 }
 
 /// Reads a whole table, entry by entry.
@@ -67,9 +65,10 @@ pub(super) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// Begins to load a table into a state like `empty`. The table's large values are added to `values`.
-    pub(super) fn new(values: &'a Arc<Values>, empty: &Propagated) -> Self {
-        Self { values, head: None, loading: empty.emptied().load(), records: 0, named: BTreeMap::new(), unnamed: Vec::new() }
+    /// The table's large values are added to `values`.
+    pub(super) fn new(values: &'a Arc<Values>) -> Self {
+        let loading = Propagated::empty_with(values.clone()).load();
+        Self { values, head: None, loading, records: 0, named: BTreeMap::new(), unnamed: Vec::new() }
     }
 
     /// Takes the next entry. Entries come in the order of their keys, so a large value comes after the record that names it.
@@ -112,16 +111,17 @@ impl<'a> Load<'a> {
         }
     }
 
-    /// Returns the content of the table after its last entry.
-    pub(super) fn end(self) -> Result<Found, TableError> {
+    /// Checks the table against its seal, after its last entry was visited.
+    pub(super) fn verify_content(self, trust: &Trust) -> Result<InTable, FeedError> {
         if !self.named.is_empty() {
-            return Err(damaged(format!("{} large values are missing", self.named.len())));
+            let source = damaged(format!("{} large values are missing", self.named.len()));
+            return Err(FeedError::Table { operation: "was read at start", source });
         }
         self.unnamed.into_iter().for_each(|leaf| self.values.unnamed(leaf));
         Ok(match self.head {
-            Some((head, seal)) => Found::Copy { state: Box::new(self.loading.finish(head)), seal },
-            None if self.records == 0 => Found::Empty,
-            None => Found::Unfinished,
+            Some((head, seal)) => InTable::Proven(Box::new(verify_seal(self.loading.finish(head), trust, &seal)?)),
+            None if self.records == 0 => InTable::Empty,
+            None => InTable::Unfinished,
         })
     }
 }
@@ -145,9 +145,8 @@ impl TableBehind {
     /// Takes a table that was opened, or none.
     pub(super) fn new(table: Option<Box<dyn Table>>, values: Arc<Values>, drive: Drive) -> Self {
         let mut behind = Self { behind: None, values, drive, number: 0, lost: false };
-        let reader = table.as_ref().map(|table| table.reader());
-        behind.start(table);
-        behind.values.attach(reader.filter(|_| behind.behind.is_some()));
+        let reader = table.and_then(|table| behind.start_writer(table));
+        behind.values.attach(reader);
         behind
     }
 
@@ -178,8 +177,8 @@ impl TableBehind {
 
     /// Removes large values that nobody uses any more. The writer must already have all changes of records, because a value may go only
     /// after the record that names it.
-    pub(super) fn sweep(&mut self) {
-        self.remove_values();
+    pub(super) fn remove_values(&mut self) -> bool {
+        self.values.take_unnamed().is_none_or(|batch| self.hand_over(batch))
     }
 
     /// Tells if there is no table, because none could be opened.
@@ -220,10 +219,8 @@ impl TableBehind {
         let table = tables.reset().inspect_err(|error| {
             tracing::error!(error = error as &dyn std::error::Error, "no table can be opened: running on log and snapshot files");
         });
-        let table = table.ok();
-        let reader = table.as_ref().map(|table| table.reader());
-        self.start(table);
-        self.values.begin_anew(reader.filter(|_| self.behind.is_some()))
+        let reader = table.ok().and_then(|table| self.start_writer(table));
+        self.values.begin_anew(reader)
     }
 
     /// Writes everything that waits, and drops the table.
@@ -236,21 +233,21 @@ impl TableBehind {
         }
     }
 
-    fn start(&mut self, table: Option<Box<dyn Table>>) {
-        self.behind = table.and_then(|table| {
-            let options =
-                WriteBehindOptions { queue_bytes_max: QUEUE_BYTES_MAX, merge_bytes_max: QUEUE_BYTES_MAX / 2, ..Default::default() };
-            let started = WriteBehind::start(table, options, self.drive);
-            started.inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the table's writer cannot start")).ok()
+    /// Returns a reader of the table, or none if its writer cannot start.
+    fn start_writer(&mut self, table: Box<dyn Table>) -> Option<Arc<dyn TableRead>> {
+        let reader = table.reader();
+        let options = WriteBehindOptions { queue_bytes_max: QUEUE_BYTES_MAX, merge_bytes_max: QUEUE_BYTES_MAX / 2, ..Default::default() };
+        let behind = WriteBehind::start(table, options, self.drive)
+            .inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the table's writer cannot start"))
+            .ok()?;
+        let values = Arc::downgrade(&self.values);
+        behind.on_written(move |number| {
+            if let Some(values) = values.upgrade() {
+                values.written(number);
+            }
         });
-        if let Some(behind) = &self.behind {
-            let values = Arc::downgrade(&self.values);
-            behind.on_written(move |number| {
-                if let Some(values) = values.upgrade() {
-                    values.written(number);
-                }
-            });
-        }
+        self.behind = Some(behind);
+        Some(reader)
     }
 
     /// Hands new large values to the writer. Without a table, they stay in memory.
@@ -265,23 +262,11 @@ impl TableBehind {
         true
     }
 
-    fn remove_values(&mut self) -> bool {
-        match self.values.take_unnamed() {
-            Some(batch) => self.hand_over(batch),
-            None => true,
-        }
-    }
-
     fn hand_over(&mut self, batch: TableBatch) -> bool {
         self.number += 1;
         let Some(behind) = &self.behind else { return true };
-        match block_on(behind.push(self.number, batch)) {
-            Ok(()) => true,
-            Err(error) => {
-                tracing::error!(error = &error as &dyn std::error::Error, "the table refused a batch");
-                false
-            }
-        }
+        let queued = block_on(behind.push(self.number, batch));
+        queued.inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the table refused a batch")).is_ok()
     }
 
     /// Writes the differences between two states, bucket by bucket.
@@ -324,43 +309,19 @@ impl Drop for TableBehind {
 }
 
 fn record_key(key: &Key) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(1 + key.as_bytes().len());
-    bytes.push(RECORD);
-    bytes.extend_from_slice(key.as_bytes());
-    bytes
+    [&[RECORD], key.as_bytes()].concat()
 }
 
 /// Encodes the table's value for a record.
 fn encode_content(content: &Content) -> Vec<u8> {
     match content {
-        Content::Inline(bytes) => {
-            let mut value = Vec::with_capacity(1 + bytes.len());
-            value.push(INLINE);
-            value.extend_from_slice(bytes);
-            value
-        }
-        Content::Large(large) => {
-            let mut value = Vec::with_capacity(LARGE_BYTES);
-            value.push(LARGE);
-            value.extend_from_slice(large.leaf().as_bytes());
-            value.extend_from_slice(&large.len().to_le_bytes());
-            value
-        }
+        Content::Inline(bytes) => [&[INLINE], &bytes[..]].concat(),
+        Content::Large(large) => [&[LARGE][..], large.leaf().as_bytes(), &large.len().to_le_bytes()].concat(),
     }
 }
 
 fn put_head(batch: &mut TableBatch, held: &Held) {
     if let Some(seal) = &held.seal {
-        batch.put(HEAD_KEY, encode_head(&held.state, &Signed::encode(seal)).to_vec());
+        batch.put(HEAD_KEY, head::encode(&held.state.head(), [&seal.encode()[..]]).to_vec());
     }
-}
-
-/// Encodes the head of the chain and a seal, for the table and for snapshot files.
-pub(super) fn encode_head(state: &Propagated, seal: &[u8]) -> Bytes {
-    head::encode(&state.head(), [seal])
-}
-
-/// Decodes the head and the seal of a snapshot file.
-pub(super) fn decode_head(meta: &Bytes) -> Result<(ChainHead, Bytes), Fault> {
-    head::decode("snapshot file", meta.clone())
 }

@@ -104,8 +104,7 @@ impl Values {
 
     /// Returns the next batch of new values for the table, or none. The batch will have this number.
     pub(super) fn take_fresh(&self, number: u64) -> Option<TableBatch> {
-        let mut guard = self.lock();
-        let inner = &mut *guard;
+        let inner = &mut *self.lock();
         let (mut batch, mut bytes) = (TableBatch::default(), 0);
         while bytes < BATCH_BYTES
             && let Some((_, leaf)) = inner.fresh.pop_first()
@@ -134,8 +133,7 @@ impl Values {
 
     /// Drops the values of all batches up to this number from memory, because the table has them now.
     pub(super) fn written(&self, number: u64) {
-        let mut guard = self.lock();
-        let inner = &mut *guard;
+        let inner = &mut *self.lock();
         while let Some((batch, leaf)) = inner.waiting.pop_front_if(|(batch, _)| *batch <= number) {
             if let Some(entry) = inner.entries.get_mut(&leaf).filter(|entry| entry.on_its_way == Way::Handed(batch)) {
                 inner.memory_bytes -= entry.bytes.take().map_or(0, |bytes| bytes.len());
@@ -145,8 +143,7 @@ impl Values {
 
     /// Changes to a new, empty table. Returns false if the old one had the only copy of a value that still has a handle.
     pub(super) fn begin_anew(&self, table: Option<Arc<dyn TableRead>>) -> bool {
-        let mut guard = self.lock();
-        let inner = &mut *guard;
+        let inner = &mut *self.lock();
         (inner.waiting, inner.fresh, inner.unnamed) = (VecDeque::new(), BTreeMap::new(), Vec::new());
         (inner.table, inner.ended) = (table, false);
         let mut whole = true;
@@ -181,8 +178,7 @@ impl Values {
 
     /// Returns the handle of a value, or makes a new one. `fill` completes the entry if nothing of the value is there yet.
     fn name(self: &Arc<Self>, leaf: Hash, len: u32, fill: impl FnOnce(&mut Entry, &mut Inner)) -> Arc<LargeValue> {
-        let mut guard = self.lock();
-        let inner = &mut *guard;
+        let inner = &mut *self.lock();
         let entry = inner.entries.remove(&leaf);
         // This is also none while another thread drops the last handle. The entry is still correct then.
         let lives = entry.as_ref().and_then(|entry| entry.handle.upgrade());
@@ -248,8 +244,7 @@ impl LargeValues for Values {
     }
 
     fn released(&self, leaf: &Hash) {
-        let mut guard = self.lock();
-        let inner = &mut *guard;
+        let inner = &mut *self.lock();
         // The value may have got a new handle since this one was dropped.
         if inner.entries.get(leaf).is_none_or(|entry| entry.handle.strong_count() > 0) {
             return;
@@ -274,12 +269,8 @@ fn for_lack_of_files(error: &TableError) -> bool {
     source.downcast_ref::<std::io::Error>().is_some_and(|error| matches!(error.raw_os_error(), Some(24 | 23)))
 }
 
-/// Returns the key of a value in the table.
-pub(super) fn table_key(leaf: &Hash) -> Vec<u8> {
-    let mut key = Vec::with_capacity(1 + leaf.as_bytes().len());
-    key.push(LARGE_VALUE_KEY);
-    key.extend_from_slice(leaf.as_bytes());
-    key
+fn table_key(leaf: &Hash) -> Vec<u8> {
+    [&[LARGE_VALUE_KEY][..], leaf.as_bytes()].concat()
 }
 
 #[cfg(test)]

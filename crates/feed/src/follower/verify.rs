@@ -10,27 +10,39 @@ use types::{ClusterId, Position, UnixMillis};
 
 use crate::{Fault, messages::CHAIN, sign::Trust};
 
-pub(crate) struct Verified {
-    pub(crate) state: Propagated,
-    pub(crate) trust: Trust,
-    pub(crate) seal: Signed<SealStatement>,
+/// A verified state, with the signers that are believed there, and its seal.
+#[derive(Clone)]
+pub(super) struct Held {
+    pub(super) state: Propagated,
+    pub(super) trust: Trust,
+    /// None while the edge holds nothing.
+    pub(super) seal: Option<Signed<SealStatement>>,
 }
 
-pub(crate) fn change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, Fault> {
-    let set = ChangeSet::decode(encoded).map_err(|error| Fault::Malformed { what: "change set", detail: error.to_string() })?;
+/// Changes that are verified in memory but not yet durable.
+pub(super) struct Staged {
+    pub(super) held: Held,
+    pub(super) sets: Vec<Arc<ChangeSet>>,
+    /// The same change sets with their seals, encoded for the log.
+    pub(super) entries: Vec<Bytes>,
+    pub(super) checkpoint: Option<Signed<CheckpointStatement>>,
+}
+
+impl Staged {
+    pub(super) fn new(held: Held) -> Self {
+        Self { held, sets: Vec::new(), entries: Vec::new(), checkpoint: None }
+    }
+}
+
+pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, Fault> {
+    let set = ChangeSet::decode(encoded).map_err(|error| Fault::malformed("change set", error))?;
     Ok(Arc::new(set))
 }
 
-/// Applies change sets to a copy of `state` and compares the result with the seal. It checks the chain, the signers, the signature, and
-/// then both hashes. Either everything passes or nothing changes.
-pub(crate) fn batch(
-    cluster: ClusterId,
-    state: &Propagated,
-    trust: &Trust,
-    sets: &[Arc<ChangeSet>],
-    seal: &Bytes,
-) -> Result<Verified, Fault> {
-    let mut next = state.clone();
+/// Applies change sets to a copy of the held state and compares the result with the seal. It checks the chain, the signers, the
+/// signature, and then both hashes. Either everything passes or nothing changes.
+pub(super) fn verify_batch(held: &Held, sets: &[Arc<ChangeSet>], seal: &Bytes) -> Result<Held, Fault> {
+    let mut next = held.state.clone();
     for set in sets {
         let position = set.header.position;
         if set.header.chain != CHAIN {
@@ -39,15 +51,15 @@ pub(crate) fn batch(
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
     next.settle();
-    sealed(cluster, next, trust, seal)
+    verify_seal(next, &held.trust, seal)
 }
 
 /// Checks a state against its seal. The signer set in force comes from that state itself, so it must descend from the trusted one.
-pub(crate) fn sealed(cluster: ClusterId, state: Propagated, trust: &Trust, seal: &Bytes) -> Result<Verified, Fault> {
-    let seal = Signed::<SealStatement>::decode(seal).map_err(|error| Fault::Malformed { what: "seal", detail: error.to_string() })?;
+pub(super) fn verify_seal(state: Propagated, trust: &Trust, seal: &Bytes) -> Result<Held, Fault> {
+    let seal = Signed::<SealStatement>::decode(seal).map_err(|error| Fault::malformed("seal", error))?;
     let statement = &seal.statement;
     let at = statement.position;
-    place(cluster, statement)?;
+    check_cluster_and_chain(trust.cluster, statement)?;
     if at != state.position() {
         return Err(Fault::SealElsewhere { sealed: at, have: state.position() });
     }
@@ -56,30 +68,22 @@ pub(crate) fn sealed(cluster: ClusterId, state: Propagated, trust: &Trust, seal:
     if statement.chain_hash != state.chain_hash() && !mutation::is_on(Mutation::ChainUnchecked) {
         return Err(Fault::SealedChainHash { at });
     }
-    if statement.state_root != state.state_root() && !is_unproven() {
+    if statement.state_root != state.state_root()
+        && !mutation::is_on(Mutation::ChainUnchecked)
+        && !mutation::is_on(Mutation::SnapshotUnproven)
+    {
         return Err(Fault::SealedStateRoot { at });
     }
-    Ok(Verified { state, trust, seal })
+    Ok(Held { state, trust, seal: Some(seal) })
 }
 
-/// Tells if a test has switched off the check of the state root.
-fn is_unproven() -> bool {
-    mutation::is_on(Mutation::ChainUnchecked) || mutation::is_on(Mutation::SnapshotUnproven)
-}
-
-/// Verifies a checkpoint. It must not go beyond the position of `state`.
-pub(crate) fn checkpoint(
-    cluster: ClusterId,
-    state: &Propagated,
-    trust: &Trust,
-    last: UnixMillis,
-    encoded: &Bytes,
-) -> Result<Signed<CheckpointStatement>, Fault> {
-    let signed = Signed::<CheckpointStatement>::decode(encoded)
-        .map_err(|error| Fault::Malformed { what: "checkpoint", detail: error.to_string() })?;
+/// Verifies a checkpoint. It must be later than `last`, and must not go beyond the held position.
+pub(super) fn verify_checkpoint(held: &Held, last: UnixMillis, encoded: &Bytes) -> Result<Signed<CheckpointStatement>, Fault> {
+    let Held { state, trust, .. } = held;
+    let signed = Signed::<CheckpointStatement>::decode(encoded).map_err(|error| Fault::malformed("checkpoint", error))?;
     let seal = &signed.statement.seal();
     let (at, have) = (seal.position, state.position());
-    place(cluster, seal)?;
+    check_cluster_and_chain(trust.cluster, seal)?;
     if at.generation != have.generation {
         return Err(Fault::WrongGeneration { got: at, have });
     }
@@ -109,7 +113,7 @@ fn chain_fault(error: ChainError, have: Position, got: Position) -> Fault {
     }
 }
 
-fn place(cluster: ClusterId, statement: &SealStatement) -> Result<(), Fault> {
+fn check_cluster_and_chain(cluster: ClusterId, statement: &SealStatement) -> Result<(), Fault> {
     if statement.cluster != cluster {
         return Err(Fault::WrongCluster { got: statement.cluster, want: cluster });
     }

@@ -1,5 +1,5 @@
 use state::{Change, Key, TypedKey};
-use types::{AccountId, ChainId, UnixMillis};
+use types::{AccountId, ChainId, Generation, UnixMillis};
 
 use super::*;
 
@@ -45,7 +45,7 @@ fn window(limits: WindowLimits, sets: &[Arc<ChangeSet>], runs: &[usize]) -> Wind
     let mut rest = sets;
     for run in runs {
         let (now, later) = rest.split_at(*run);
-        window.push(now, point(&now[run - 1]));
+        window.push(now, point(&now[run - 1]), true);
         rest = later;
     }
     window
@@ -55,15 +55,16 @@ fn window(limits: WindowLimits, sets: &[Arc<ChangeSet>], runs: &[usize]) -> Wind
 fn short(after: &After) -> String {
     match after {
         After::Tail(tail) => {
-            let revisions: Vec<String> = tail.sets.iter().map(|set| set.position.revision.to_string()).collect();
+            let sets: Vec<_> = tail.sets.iter().map(|set| ChangeSet::decode(set.clone()).unwrap()).collect();
+            let revisions: Vec<String> = sets.iter().map(|set| set.position().revision.to_string()).collect();
             assert_eq!(tail.end.state_root, root(tail.end.position.revision.get()), "the end is where a root is known");
-            assert_eq!(tail.sets.last().map(|set| set.hash), Some(tail.end.chain_hash));
+            assert_eq!(sets.last().map(|set| set.hash), Some(tail.end.chain_hash));
             revisions.join(",")
         }
         After::Current => "current".into(),
         After::Behind => "behind".into(),
         After::Ahead => "ahead".into(),
-        After::Fork { .. } => "fork".into(),
+        After::Fork => "fork".into(),
         After::OtherGeneration => "other generation".into(),
     }
 }
@@ -95,7 +96,7 @@ fn window_after_tells_what_follows_each_position() {
     for (case, position, hash, expected) in cases {
         assert_eq!(short(&window.after(position, hash, usize::MAX)), expected, "{case}");
     }
-    assert_eq!(window.len(), 5);
+    assert_eq!(window.entries.len(), 5);
 }
 
 #[test]
@@ -118,7 +119,7 @@ fn window_is_bounded_by_bytes_and_keeps_the_newest_run() {
     let one = sets[0].encoded().len();
     let limits = WindowLimits { bytes_max: 3 * one, ..WindowLimits::default() };
     let window = window(limits, &sets, &[2, 2, 4]);
-    assert_eq!((window.len(), window.bytes()), (4, 4 * one), "one run is never cut");
+    assert_eq!((window.entries.len(), window.bytes()), (4, 4 * one), "one run is never cut");
     assert!(window.reaches(at(4), sets[3].hash));
     assert!(!window.reaches(at(3), sets[2].hash));
 }
@@ -127,11 +128,11 @@ fn window_is_bounded_by_bytes_and_keeps_the_newest_run() {
 fn window_begins_anew_when_the_state_was_replaced_and_passes_over_what_comes_again() {
     let sets = chain(6, 10);
     let mut window = window(WindowLimits::default(), &sets[..4], &[4]);
-    window.push(&sets[2..5], point(&sets[4]));
-    assert_eq!((window.len(), window.tip()), (5, point(&sets[4])), "what was there already is passed over");
+    window.push(&sets[2..5], point(&sets[4]), true);
+    assert_eq!((window.entries.len(), window.tip()), (5, point(&sets[4])), "what was there already is passed over");
     let far = SealPoint { position: at(50), chain_hash: Hash::from_bytes([5; 32]), state_root: root(50), signer_set: 1 };
-    window.push(&[], far);
-    assert!(window.is_empty());
+    window.push(&[], far, true);
+    assert!(window.entries.is_empty());
     assert_eq!(short(&window.after(at(5), sets[4].hash, 0)), "behind");
     assert_eq!(short(&window.after(at(50), far.chain_hash, 0)), "current");
 }

@@ -1,0 +1,64 @@
+//! Crosses between async and blocking code. Streams are async and hand disk work to [`Offload`]. That work waits for the store's async
+//! writers with [`block_on`].
+
+use std::{
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+    thread::{self, Thread},
+};
+
+use tokio::{runtime::Handle, sync::oneshot};
+
+/// Runs blocking work on threads that may block. A simulation runs it at once.
+pub trait Offload: Send + Sync + 'static {
+    /// Runs `work` once, or drops it if the process stops.
+    fn run(&self, work: Box<dyn FnOnce() + Send>);
+}
+
+/// Runs work in the caller's thread, for simulation and tests.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Inline;
+
+impl Offload for Inline {
+    fn run(&self, work: Box<dyn FnOnce() + Send>) {
+        work();
+    }
+}
+
+impl Offload for Handle {
+    fn run(&self, work: Box<dyn FnOnce() + Send>) {
+        drop(self.spawn_blocking(work));
+    }
+}
+
+/// Starts `work` on a thread that may block. The receiver fails if the work panicked or was dropped.
+pub(crate) fn run_blocking<T: Send + 'static>(offload: &dyn Offload, work: impl FnOnce() -> T + Send + 'static) -> oneshot::Receiver<T> {
+    let (sender, result) = oneshot::channel();
+    offload.run(Box::new(move || {
+        // If the caller was dropped, nobody needs the result.
+        let _ = sender.send(work());
+    }));
+    result
+}
+
+struct Unpark(Thread);
+
+impl Wake for Unpark {
+    fn wake(self: Arc<Self>) {
+        self.0.unpark();
+    }
+}
+
+/// Blocks this thread until `future` completes. If the store works inline, the first poll completes it.
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
+    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let mut context = Context::from_waker(&waker);
+    let mut future = pin!(future);
+    loop {
+        if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
+            return value;
+        }
+        thread::park();
+    }
+}

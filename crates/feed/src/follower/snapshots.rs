@@ -1,0 +1,220 @@
+//! Whole copies of the state on an edge: snapshots that a control node sends, and the snapshot files below which the log is cut.
+
+use std::{mem, sync::Arc};
+
+use bytes::Bytes;
+use seams::{
+    Disk,
+    mutation::{self, Mutation},
+};
+use state::{Key, Propagated};
+use store::{SnapshotError, SnapshotFolder, SnapshotReader};
+use types::Position;
+use wire::internal as proto;
+
+use super::{
+    core::{Core, Handled, wait_for_log},
+    mutated,
+    verify::{Held, verify_seal},
+};
+use crate::{
+    Fault, FeedError, SnapshotBuilder, head,
+    sign::{Trust, generation_of},
+};
+
+/// The newest snapshot file, and one in case that is damaged.
+const SNAPSHOTS_KEPT: usize = 2;
+
+impl Core {
+    pub(super) fn snapshot_begin(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
+        // A snapshot that is smaller than the held state passes even if memory is full. See `fits`.
+        let bytes_max = self.options.index_bytes_max.max(self.held.state.bytes());
+        let builder = SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, self.builder.take())?;
+        self.leads_on(builder.position())?;
+        self.builder = Some(builder);
+        Ok(())
+    }
+
+    /// Refuses a snapshot that is not newer than the held state.
+    fn leads_on(&self, got: Position) -> Result<(), Fault> {
+        let have = self.held.state.position();
+        if self.held.seal.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }
+    }
+
+    pub(super) fn receive_chunk(&mut self, chunk: &proto::SnapshotChunk, handled: &mut Handled) -> Result<(), FeedError> {
+        let builder = self.builder.as_mut().ok_or(Fault::Protocol("a snapshot's chunk without its beginning"))?;
+        // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
+        builder.chunk(chunk).inspect_err(|_| self.builder = None)?;
+        self.table.relieve();
+        handled.fresh = true;
+        Ok(())
+    }
+
+    /// Installs a complete snapshot: make its file durable, restart the log behind it, then publish it.
+    pub(super) fn snapshot_end(&mut self, handled: &mut Handled) -> Result<(), FeedError> {
+        let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot's end without its beginning"))?;
+        // The held state may have moved on since the snapshot began.
+        self.leads_on(builder.position())?;
+        let marks = builder.marks();
+        let (state, seal) = builder.finish(self.newest_time())?;
+        let mut verified = verify_seal(state, &self.held.trust, &seal)?;
+        if mutation::is_on(Mutation::SnapshotPutOnTop) {
+            verified.state = mutated::merge_snapshot(&self.held.state, &verified.state);
+        }
+        self.fits(&self.held.state, &verified.state)?;
+        let begun = generation_of(&verified.state, verified.state.generation())?;
+        let before = mem::replace(&mut self.held, verified);
+        if let Err(error) = self.write_snapshot().and_then(|()| self.restart_log()) {
+            self.held = before;
+            return Err(error);
+        }
+        if let Some(begun) = begun {
+            self.past.began(begun);
+        }
+        self.past.mark(marks);
+        self.keep_past()?;
+        handled.fresh = true;
+        self.parts.publish.verified(self.held.state.position());
+        // The mark needs the new position before this is published. Nobody signs a snapshot's time, so after damage only the position tells
+        // if the content of the snapshot is back.
+        self.write_mark()?;
+        handled.acknowledge = self.show(false)?.or(handled.acknowledge);
+        self.table.replace(&before.state, &self.held, &mut *self.parts.tables);
+        tracing::info!(position = %self.held.state.position(), "snapshot installed");
+        Ok(())
+    }
+
+    /// Returns the state of the newest snapshot file whose records have the state root of its seal.
+    pub(super) fn newest_snapshot(&mut self) -> Result<Option<Held>, FeedError> {
+        for order in self.snapshots.orders().map_err(FeedError::snapshot("listing"))? {
+            let opened = match self.snapshots.read(order) {
+                // This file is not damaged. To go back to an older one would silently drop what the newer Cinnabar has received.
+                Err(source @ SnapshotError::Newer { .. }) => return Err(FeedError::snapshot("reading")(source)),
+                opened => opened.map_err(FeedError::snapshot("reading")),
+            };
+            match opened.and_then(|reader| self.load_snapshot(reader)) {
+                Ok(held) => return Ok(Some(held)),
+                Err(error) => {
+                    metrics::counter!("cinnabar_feed_damaged_total", "what" => "snapshot").increment(1);
+                    tracing::error!(error = &error as &dyn std::error::Error, order, "a snapshot file is damaged: falling back");
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn load_snapshot(&mut self, mut reader: SnapshotReader) -> Result<Held, FeedError> {
+        let failed = FeedError::snapshot("reading");
+        let (head, seal) = head::decode("snapshot file", reader.meta().clone())?;
+        let mut loading = self.held.state.emptied().load();
+        while let Some(chunk) = reader.next_chunk().map_err(failed)? {
+            for (key, value) in chunk {
+                // Copy the record, because a slice would keep the whole chunk in memory.
+                loading.put(Key::from_bytes(&key[..]), Bytes::copy_from_slice(&value).into());
+            }
+            self.table.relieve();
+        }
+        Ok(verify_seal(loading.finish(head), &Trust::new(self.options.cluster, self.options.anchor), &seal)?)
+    }
+
+    /// Writes a snapshot file of the held state, if there is none yet, and removes the oldest.
+    pub(super) fn write_snapshot(&self) -> Result<(), FeedError> {
+        let Some(job) = self.snapshot_job() else { return Ok(()) };
+        let order = order_of(job.run()?);
+        let failed = FeedError::snapshot("removing old files");
+        // Files of later positions cannot be used, or this one would not be needed. They must not push it out.
+        let later = self.snapshots.orders().map_err(failed)?.iter().filter(|other| **other > order).count();
+        self.snapshots.keep_newest(later + SNAPSHOTS_KEPT).map_err(failed)
+    }
+
+    /// Tells if the log has grown enough for a new snapshot file.
+    pub fn snapshot_due(&self) -> bool {
+        self.log_bytes >= self.options.snapshot_every_bytes && self.held.seal.is_some()
+    }
+
+    /// Returns the work that writes a snapshot file of the held state. It may run while the core goes on. None if nothing is held.
+    pub fn snapshot_job(&self) -> Option<SnapshotJob> {
+        let seal = self.held.seal.as_ref()?.encode();
+        Some(SnapshotJob { disk: self.parts.disk.clone(), folder: self.snapshots.clone(), state: self.held.state.clone(), seal })
+    }
+
+    /// Like [`Core::snapshot_job`], for a snapshot that is due. The next one is due after as much new log again.
+    pub fn begin_snapshot(&mut self) -> Option<SnapshotJob> {
+        self.log_bytes = 0;
+        self.snapshot_job()
+    }
+
+    /// Cuts the log after a snapshot file was written. The log goes back to the older of the two files, so that a start still works if the
+    /// newer one is damaged.
+    ///
+    /// # Errors
+    /// [`FeedError`] of the log or of the folder.
+    pub fn snapshot_written(&mut self) -> Result<(), FeedError> {
+        let failed = FeedError::snapshot("listing");
+        self.snapshots.keep_newest(SNAPSHOTS_KEPT).map_err(failed)?;
+        let orders = self.snapshots.orders().map_err(failed)?;
+        let generation = u128::from(self.held.state.generation().get());
+        let kept: Vec<u128> = orders.into_iter().filter(|order| order >> 64 == generation).collect();
+        match kept.last() {
+            Some(oldest) if kept.len() == SNAPSHOTS_KEPT => self.purge_before(*oldest as u64 + 1),
+            _ => Ok(()),
+        }
+    }
+
+    /// Empties the log, which then continues behind the held state.
+    pub(super) fn restart_log(&mut self) -> Result<(), FeedError> {
+        // One durable operation empties the log and moves it to its new index. After a crash, the log is either unchanged or continues
+        // behind the held state. It is never empty at an index that connects to nothing.
+        self.purge_before(self.held.state.position().revision.get() + 1)?;
+        self.log_bytes = 0;
+        Ok(())
+    }
+
+    fn purge_before(&self, index: u64) -> Result<(), FeedError> {
+        wait_for_log("was cut", |done| self.log.purge_before(index, Bytes::new(), done))
+    }
+}
+
+/// Returns the number that names a snapshot file. Later positions have higher numbers.
+fn order_of(position: Position) -> u128 {
+    u128::from(position.generation.get()) << 64 | u128::from(position.revision.get())
+}
+
+/// The work of writing one snapshot file and reading it back.
+pub struct SnapshotJob {
+    disk: Arc<dyn Disk>,
+    folder: SnapshotFolder,
+    state: Propagated,
+    seal: Bytes,
+}
+
+impl SnapshotJob {
+    /// Blocks until the file is durable and verified, and returns its position.
+    ///
+    /// # Errors
+    /// [`FeedError::Snapshot`], or [`FeedError::Disk`] if a damaged file cannot be removed.
+    pub fn run(self) -> Result<Position, FeedError> {
+        let position = self.state.position();
+        let order = order_of(position);
+        if self.folder.orders().map_err(FeedError::snapshot("listing"))?.contains(&order) {
+            if self.verify(order).is_ok() {
+                return Ok(position);
+            }
+            // The file of this position is damaged. It is useless, and the new one needs its name.
+            self.disk.remove_file(&self.folder.path(order)).map_err(FeedError::disk("removing a damaged snapshot file"))?;
+        }
+        let meta = head::encode(&self.state.head(), [&self.seal[..]]);
+        let mut writer = self.folder.create(order, &meta).map_err(FeedError::snapshot("creating"))?;
+        for (key, content) in self.state.records() {
+            let unread = FeedError::snapshot("reading a large value for one");
+            writer.put(key.as_bytes(), &content.bytes(key).map_err(unread)?).map_err(FeedError::snapshot("writing"))?;
+        }
+        writer.finish().map_err(FeedError::snapshot("writing"))?;
+        self.verify(order).map_err(FeedError::snapshot("verifying"))?;
+        Ok(position)
+    }
+
+    fn verify(&self, order: u128) -> Result<(), SnapshotError> {
+        self.folder.read(order).and_then(SnapshotReader::verify).map(drop)
+    }
+}
