@@ -23,17 +23,12 @@ use crate::EdgeError;
 ///
 /// # Errors
 /// [`EdgeError::Disk`], [`EdgeError::Signers`].
-pub fn load_anchor(path: &Path, cluster: ClusterId) -> Result<Anchor, EdgeError> {
-    let bytes = runtime::read_checked_file(path).map_err(|source| EdgeError::Disk {
-        operation: "read the first signer set (keys.signers)",
-        path: path.to_owned(),
-        source,
-    })?;
-    let refused = |detail: String| EdgeError::Signers { path: path.to_owned(), detail };
+pub(crate) fn load_anchor(path: &Path, cluster: ClusterId) -> Result<Anchor, EdgeError> {
+    let bytes = runtime::read_checked_file(path).map_err(EdgeError::disk("read the first signer set (keys.signers)", path))?;
     if let Some(anchor) = std::str::from_utf8(&bytes).ok().and_then(in_hex) {
         return Ok(anchor);
     }
-    let set = SignerSetRecord::decode(&bytes).map_err(|error| refused(error.to_string()))?;
+    let set = SignerSetRecord::decode(&bytes).map_err(|error| EdgeError::Signers { path: path.to_owned(), detail: error.to_string() })?;
     Ok(Anchor::of(cluster, &set))
 }
 

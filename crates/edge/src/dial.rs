@@ -93,7 +93,7 @@ impl Down {
         *self = Self::Ended;
         let error = PublicError::from_status(status);
         if error.kind != ErrorKind::Revoked {
-            return Err(closed(status));
+            return Err(LinkClosed { reason: types::and_causes(error.to_string(), status) });
         }
         let refused =
             Refused { kind: RefusedKind::Revoked.into(), message: error.message, retry_after_ms: REVOKED_RETRY_MS, ..Refused::default() };
@@ -120,9 +120,4 @@ impl RecvHalf<SubscribeDown> for Down {
             }
         })
     }
-}
-
-/// Describes why the call ended, with all causes.
-fn closed(status: &Status) -> LinkClosed {
-    LinkClosed { reason: types::and_causes(PublicError::from_status(status).to_string(), status) }
 }

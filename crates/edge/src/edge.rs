@@ -3,26 +3,27 @@
 use std::{
     net::SocketAddr,
     os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
+    path::PathBuf,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
-use ::doors::{LookupLimits, Offer};
+use doors::{Doors, LookupLimits, Offer, bind_tcp};
 use enrol::{Layout, Peers, Remote, Renewal, Trust};
 use feed::{CoreOptions, FollowerOptions};
-use futures::future::BoxFuture;
+use futures::{TryFutureExt, future::BoxFuture};
 use lookup::{Lookup, Served, Serving};
 use runtime::{
     TokioSpawn, Undrained,
     config::EdgeConfig,
-    health::Readiness,
+    health::{self, Readiness},
     tls::{ClientCertificates, ClientTls, Expect, PeerIdentity, ServerTls},
 };
 use seal::KeyRing;
 use seams::Spawn;
 use state::FEATURE_LEVEL_MAX;
-use tokio::runtime::Handle;
+use store::scripts::ScriptFiles;
+use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 use types::{ClusterId, NodeId};
 use wire::v1::status_server::StatusServer;
@@ -31,8 +32,7 @@ use crate::{
     EdgeError, EdgeOptions, EdgeStatus,
     anchor::load_anchor,
     dial::ControlDial,
-    doors::Doors,
-    follow::{Blocking, Following, Seen},
+    follow::Following,
     glue::Glue,
     keys::{EdgeKeys, ensure_node_key},
     reads::{self, Reporter},
@@ -60,7 +60,6 @@ pub struct Addresses {
 pub struct Edge {
     addresses: Addresses,
     lookup: Arc<Lookup>,
-    readiness: Readiness,
     checks: Arc<Checks>,
     source: Arc<StatusSource>,
     tasks: TokioSpawn,
@@ -88,12 +87,15 @@ impl Edge {
         let anchor = load_anchor(&config.keys.signers, cluster)?;
         let pair = ensure_node_key(&config.keys.node, &*entropy)?;
         let data = &config.node.data_dir;
-        disk.create_dir_all(data).map_err(failed("create the folder (node.data_dir)", data))?;
-        let owner = std::fs::metadata(data).map_err(failed("look at the folder (node.data_dir)", data))?.uid();
+        disk.create_dir_all(data).map_err(EdgeError::disk("create the folder (node.data_dir)", data))?;
+        let owner = std::fs::metadata(data).map_err(EdgeError::disk("look at the folder (node.data_dir)", data))?.uid();
         let lock = runtime::DataLock::acquire(data)?;
         runtime::prepare_room(data);
-        let doors = Doors::bind(&config).await?;
-        let addresses = Addresses { unix: config.listen.unix.path.clone(), grpc: doors.grpc_address, health: doors.health_address };
+        let listen = &config.listen;
+        let doors = Doors::bind(Some(("listen.unix.path", &listen.unix)), Some(("listen.grpc", listen.grpc))).await?;
+        let doors = doors.with_credentials("listen.credentials.path", &listen.credentials, &config.unit)?;
+        let (health_listener, health) = bind_tcp("listen.health", listen.health).await?;
+        let addresses = Addresses { unix: listen.unix.path.clone(), grpc: doors.address().unwrap_or(listen.grpc), health };
 
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
         let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)));
@@ -111,43 +113,40 @@ impl Edge {
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let readiness = Readiness::new();
         let checks = Arc::new(Checks::new(&readiness));
-        let seen = Seen::default();
+        let follower_health = watch::Sender::default();
         let source = Arc::new(StatusSource {
             cluster,
             node,
             name: config.node.name.clone(),
             owner,
             lookup: Arc::clone(&lookup),
-            keys: Arc::clone(&keys),
+            keys,
             mark,
-            seen: seen.clone(),
+            follower: follower_health.subscribe(),
             entrance: doors.entrance(),
         });
 
         let users = (server_tls.clone(), client_tls.clone(), renewing_tls);
         let doubted = Arc::new(AtomicBool::new(false));
-        let told = (Arc::clone(lookup.serving()), Arc::clone(&doubted), readiness.clone());
-        let renewal = renewal(&config, users, told, Arc::clone(&clock), Arc::clone(&entropy));
+        let shared = (Arc::clone(lookup.serving()), Arc::clone(&doubted), readiness.clone());
+        let renewal = renewal(&config, users, shared, Arc::clone(&clock), Arc::clone(&entropy));
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
-        let (timer, reporting_tls, fetching_tls) = (Arc::clone(&clock), client_tls.clone(), client_tls.clone());
-        let script_files = Workers::files(Arc::clone(&disk), data);
+        let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
         let following = Following {
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
             options: FollowerOptions { level: level_max, ..follower_options(&config, cluster, node) },
-            clock,
+            clock: Arc::clone(&clock),
             entropy,
             disk,
-            dial: Arc::new(ControlDial::new(config.control.endpoints.clone(), client_tls, doubted)),
+            dial: Arc::new(ControlDial::new(config.control.endpoints.clone(), client_tls.clone(), doubted)),
             glue: Arc::new(glue),
-            keys,
             data: data.clone(),
             table_cache_bytes: config.limits.table_cache_bytes.bytes(),
-            blocking: Blocking(Handle::current()),
-            seen,
+            health: follower_health,
         };
         if let Some(every) = config.control.reads_every.duration() {
             let (served, endpoints) = (Arc::clone(lookup.served()), config.control.endpoints.clone());
-            let reporter = Reporter { served, endpoints, tls: reporting_tls, every, clock: Arc::clone(&timer) };
+            let reporter = Reporter { served, endpoints, tls: client_tls.clone(), every, clock: Arc::clone(&clock) };
             tasks.spawn("report reads", Box::pin(reporter.run(tasks.token().child_token())));
         }
         let follower = following.open().await?;
@@ -155,16 +154,18 @@ impl Edge {
 
         let workers = Workers {
             serving: Arc::clone(lookup.serving()),
-            authenticator: ::doors::authenticator(&config.peer),
+            authenticator: doors::authenticator(&config.peer),
             files: script_files,
             endpoints: config.control.endpoints.clone(),
-            tls: fetching_tls,
+            tls: client_tls,
             stop: tasks.token().child_token(),
         };
         let offer = offer(&config, &lookup, &source, &tasks).await.with_http(Arc::new(workers).router());
-        doors.open(offer, &config.connections, server_tls, readiness.clone(), metrics, (&tasks, &timer));
+        doors.open(offer, &config.connections, server_tls, &tasks, &clock);
+        let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
+        tasks.spawn("health", Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health door ended"))));
         tasks.spawn("status", Box::pin(status::watch(Arc::clone(&source), Arc::clone(&checks), tasks.token().child_token())));
-        let edge = Self { addresses, lookup, readiness, checks, source, tasks, _lock: lock };
+        let edge = Self { addresses, lookup, checks, source, tasks, _lock: lock };
         let status = edge.status();
         tracing::info!(node = %config.node.name, id = %node, position = ?status.position, age_ms = status.age_ms, grpc = %edge.addresses.grpc, health = %edge.addresses.health, "edge started");
         Ok(edge)
@@ -183,11 +184,6 @@ impl Edge {
     /// Returns the lookup path, to measure it inside the process.
     pub fn lookup(&self) -> &Arc<Lookup> {
         &self.lookup
-    }
-
-    /// Returns the checks behind `/readyz`.
-    pub fn readiness(&self) -> &Readiness {
-        &self.readiness
     }
 
     /// Returns the current status.
@@ -238,7 +234,7 @@ fn renewal(
 
 /// Makes the services for lookups, and adds the status service.
 async fn offer(config: &EdgeConfig, lookup: &Arc<Lookup>, source: &Arc<StatusSource>, tasks: &TokioSpawn) -> Offer {
-    let authenticator = ::doors::authenticator(&config.peer);
+    let authenticator = doors::authenticator(&config.peer);
     let limits = LookupLimits {
         watches_max: config.limits.watches_max,
         pipelined_max: config.limits.lookups_pipelined_max,
@@ -246,9 +242,8 @@ async fn offer(config: &EdgeConfig, lookup: &Arc<Lookup>, source: &Arc<StatusSou
     };
     let (lookup, name) = (Arc::clone(lookup), config.node.name.clone());
     let offer = Offer::lookups(lookup, authenticator.clone(), name, limits, tasks.token().child_token()).await;
-    let status =
-        StatusServer::new(StatusService::new(Arc::clone(source), authenticator)).max_decoding_message_size(STATUS_REQUEST_BYTES_MAX);
-    offer.with(|routes| routes.add_service(status))
+    let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });
+    offer.with(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
 }
 
 /// Takes the cluster and the node id from the certificate. If the configuration names them too, they must be the same.
@@ -287,11 +282,6 @@ fn follower_options(config: &EdgeConfig, cluster: ClusterId, node: NodeId) -> Fo
         silence_max: usual.silence_max.max(config.control.silence_max),
         ..usual
     }
-}
-
-fn failed(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> EdgeError {
-    let path = path.to_owned();
-    move |source| EdgeError::Disk { operation, path, source }
 }
 
 #[cfg(test)]

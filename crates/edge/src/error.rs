@@ -78,6 +78,12 @@ pub enum EdgeError {
     Lock(#[from] runtime::DataLockError),
 }
 
+impl EdgeError {
+    pub(crate) fn disk(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Disk { operation, path: path.into(), source }
+    }
+}
+
 impl From<doors::BindError> for EdgeError {
     fn from(error: doors::BindError) -> Self {
         let doors::BindError { key, address, source } = error;

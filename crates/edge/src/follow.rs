@@ -4,18 +4,15 @@
 //! This module opens it again after a pause, which grows with each failure. So an edge with a full disk tries again until there is room.
 //! Readers keep the last published state meanwhile.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use feed::{Core, CoreOptions, CoreParts, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, Offload, SyncState};
+use feed::{Core, CoreOptions, CoreParts, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, SyncState};
 use seams::{Clock, Dial, Disk, Entropy};
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 use wire::internal::{SubscribeDown, SubscribeUp};
 
-use crate::{glue::Glue, keys::EdgeKeys, table::SledTables};
+use crate::{glue::Glue, table::SledTables};
 
 /// The first pause after the disk has failed. It doubles with each failure.
 const REOPEN_MIN: Duration = Duration::from_secs(1);
@@ -31,33 +28,10 @@ pub(crate) struct Following {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dial: Arc<dyn Dial<SubscribeUp, SubscribeDown>>,
     pub(crate) glue: Arc<Glue>,
-    pub(crate) keys: Arc<EdgeKeys>,
     /// The folder that contains the table.
     pub(crate) data: std::path::PathBuf,
     pub(crate) table_cache_bytes: u64,
-    pub(crate) blocking: Blocking,
-    pub(crate) seen: Seen,
-}
-
-/// The follower's state, for status and readiness. Clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct Seen(Arc<Mutex<SeenInner>>);
-
-#[derive(Default)]
-struct SeenInner {
-    status: Option<watch::Receiver<FollowerStatus>>,
-    /// The error that ended the follower, or none while a follower runs.
-    ended: Option<String>,
-}
-
-/// Runs blocking work on tokio's threads for it.
-#[derive(Clone)]
-pub(crate) struct Blocking(pub(crate) Handle);
-
-impl Offload for Blocking {
-    fn run(&self, work: Box<dyn FnOnce() + Send>) {
-        drop(self.0.spawn_blocking(work));
-    }
+    pub(crate) health: watch::Sender<FollowerHealth>,
 }
 
 impl Following {
@@ -72,51 +46,31 @@ impl Following {
             disk: Arc::clone(&self.disk),
             tables: Box::new(SledTables::new(Arc::clone(&self.disk), &self.data, self.table_cache_bytes)),
             publish: Arc::clone(&self.glue) as _,
-            keys: Arc::clone(&self.keys) as _,
+            keys: Arc::clone(&self.glue.keys) as _,
         };
-        let opened = self.blocking.0.spawn_blocking(move || Core::open(options, parts)).await;
+        let opened = tokio::task::spawn_blocking(move || Core::open(options, parts)).await;
         let core = opened.map_err(|_| FeedError::Lost)??;
         let parts = FollowerParts {
             dial: Arc::clone(&self.dial),
             clock: Arc::clone(&self.clock),
             entropy: Arc::clone(&self.entropy),
-            offload: Arc::new(self.blocking.clone()),
-            keys: Arc::clone(&self.keys) as _,
+            offload: Arc::new(Handle::current()),
+            keys: Arc::clone(&self.glue.keys) as _,
         };
         let follower = Follower::new(core, self.options.clone(), parts);
-        self.seen.follows(follower.status());
+        self.health.send_replace(FollowerHealth::Running(follower.status()));
         Ok(follower)
     }
 
     /// Follows until `stop` is cancelled. If a control node proves that this node was revoked, the edge stops serving. Only control nodes
     /// can send such a proof, because this edge accepts no other certificate (`upstream.rs`).
     pub(crate) async fn run(self, first: Follower, stop: CancellationToken) {
-        let mut follower = Some(first);
+        let mut opened = Ok(first);
         let mut pauses = Pauses::default();
         while !stop.is_cancelled() {
-            let ended = match follower.take() {
-                Some(follower) => {
-                    let status = follower.status();
-                    let durable = status.borrow().durable;
-                    let refused = self.until_revoked(follower.status());
-                    let mut running = std::pin::pin!(follower.run(stop.clone()));
-                    let ended = tokio::select! {
-                        biased;
-                        ended = &mut running => ended,
-                        () = refused => running.await,
-                    };
-                    if status.borrow().durable > durable {
-                        pauses.worked();
-                    }
-                    ended
-                }
-                None => match self.open().await {
-                    Ok(opened) => {
-                        follower = Some(opened);
-                        continue;
-                    }
-                    Err(error) => Err(error),
-                },
+            let ended = match opened {
+                Ok(follower) => self.run_follower(follower, &mut pauses, &stop).await,
+                Err(error) => Err(error),
             };
             let Err(error) = ended else { return };
             let (chain, pause) = (types::with_causes(&error), pauses.next());
@@ -126,17 +80,32 @@ impl Following {
                 retry_in_ms = pause.as_millis() as u64,
                 "following has failed; this edge keeps serving its last good state, and tries again after a pause"
             );
-            self.seen.ended(chain);
+            self.health.send_replace(FollowerHealth::Failed(chain));
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
                 () = self.clock.sleep(pause) => {}
             }
+            opened = self.open().await;
         }
     }
-}
 
-impl Following {
+    async fn run_follower(&self, follower: Follower, pauses: &mut Pauses, stop: &CancellationToken) -> Result<(), FeedError> {
+        let status = follower.status();
+        let durable = status.borrow().durable;
+        let revoked = self.until_revoked(follower.status());
+        let mut running = std::pin::pin!(follower.run(stop.clone()));
+        let ended = tokio::select! {
+            biased;
+            ended = &mut running => ended,
+            () = revoked => running.await,
+        };
+        if status.borrow().durable > durable {
+            pauses.worked();
+        }
+        ended
+    }
+
     /// Completes when a control node has proved that this node was revoked, and the edge has recorded that on its disk. The chain says it
     /// too, but a revoked node is cut off before it can read that (P7).
     async fn until_revoked(&self, mut status: watch::Receiver<FollowerStatus>) {
@@ -150,42 +119,28 @@ impl Following {
     }
 }
 
-impl Seen {
-    /// Tells if a stream to the control plane is open and its changes are applied.
-    pub(crate) fn connected(&self) -> bool {
-        let inner = self.lock();
-        inner.ended.is_none() && inner.status.as_ref().is_some_and(|status| status.borrow().sync == SyncState::Following)
-    }
+/// The condition of the follower, for status and readiness.
+#[derive(Default)]
+pub(crate) enum FollowerHealth {
+    #[default]
+    Opening,
+    Running(watch::Receiver<FollowerStatus>),
+    /// The follower ended with this error, and was not opened again yet.
+    Failed(String),
+}
 
-    /// Tells if a follower is running, which means that its disk works.
-    pub(crate) fn keeping(&self) -> bool {
-        self.lock().ended.is_none()
-    }
-
-    /// Describes each problem in one sentence.
-    pub(crate) fn problems(&self) -> Vec<String> {
-        let inner = self.lock();
-        let mut problems: Vec<String> = inner.ended.iter().map(|ended| format!("not following: {ended}")).collect();
-        if let (None, Some(status)) = (&inner.ended, &inner.status) {
-            let status = status.borrow();
-            if status.sync != SyncState::Following {
+impl FollowerHealth {
+    /// Describes why no changes arrive, if that is so.
+    pub(crate) fn problem(&self) -> Option<String> {
+        match self {
+            Self::Opening => None,
+            Self::Running(status) => {
+                let status = status.borrow();
                 let why = status.last_error.as_deref().unwrap_or("connecting");
-                problems.push(format!("no stream to the control plane: {why}"));
+                (status.sync != SyncState::Following).then(|| format!("no stream to the control plane: {why}"))
             }
+            Self::Failed(error) => Some(format!("not following: {error}")),
         }
-        problems
-    }
-
-    fn follows(&self, status: watch::Receiver<FollowerStatus>) {
-        *self.lock() = SeenInner { status: Some(status), ended: None };
-    }
-
-    fn ended(&self, why: String) {
-        self.lock().ended = Some(why);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SeenInner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -103,13 +103,9 @@ impl EdgeKeys {
         disk: Arc<dyn Disk>,
         folder: PathBuf,
     ) -> Result<Self, EdgeError> {
-        let failed = |operation| {
-            let path = folder.clone();
-            move |source| EdgeError::Disk { operation, path, source }
-        };
-        disk.create_dir_all(&folder).map_err(failed("create the folder"))?;
+        disk.create_dir_all(&folder).map_err(EdgeError::disk("create the folder", &folder))?;
         let mut inner = Inner::default();
-        for name in disk.list(&folder).map_err(failed("list"))? {
+        for name in disk.list(&folder).map_err(EdgeError::disk("list", &folder))? {
             if name.ends_with(".new") {
                 // A crash came before the file got its name. The control plane sends the envelope again.
                 if let Err(error) = remove(&*disk, &folder.join(&name)) {

@@ -2,7 +2,7 @@
 //!
 //! [`Edge::start`] builds the parts and returns when they run. [`feed::Follower`] recovers the last good state from disk and then follows
 //! the control plane. Each state that it publishes goes to [`lookup::Serving`], and the keys from the stream go to the key ring
-//! (`keys.rs`). Services ask on a UNIX socket or over TLS, and probes read health and metrics over HTTP (`doors.rs`). There is no global
+//! (`keys.rs`). Services ask on a UNIX socket or over TLS (crate `doors`). Health and metrics are plain HTTP. There is no global
 //! state, so several edges can share a process in `cinnabar dev` and in tests.
 //!
 //! An edge learns from the chain or from a control node that it was revoked. It then drops its keys, deletes their envelopes, and marks its
@@ -20,7 +20,6 @@
 
 mod anchor;
 mod dial;
-mod doors;
 mod edge;
 mod error;
 mod follow;
@@ -34,7 +33,6 @@ mod table;
 mod upstream;
 mod workers;
 
-pub use anchor::load_anchor;
 pub use edge::{Addresses, Edge};
 pub use error::EdgeError;
 pub use keys::ensure_node_key;

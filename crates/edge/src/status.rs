@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use types::{ClusterId, NodeId, NodeName, Position, roughly};
 use wire::v1;
 
-use crate::{follow::Seen, keys::EdgeKeys, revoked::Mark};
+use crate::{follow::FollowerHealth, keys::EdgeKeys, revoked::Mark};
 
 /// Readiness and gauges are updated this often, which is as often as checkpoints come.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ pub(crate) struct StatusSource {
     pub(crate) lookup: Arc<Lookup>,
     pub(crate) keys: Arc<EdgeKeys>,
     pub(crate) mark: Arc<Mark>,
-    pub(crate) seen: Seen,
+    pub(crate) follower: tokio::sync::watch::Receiver<FollowerHealth>,
     pub(crate) entrance: Entrance,
 }
 
@@ -73,7 +73,9 @@ impl StatusSource {
         let serving = self.lookup.serving();
         let missing = self.keys.missing();
         let synced = serving.position().is_some();
-        let mut problems = self.seen.problems();
+        let follower = self.follower.borrow();
+        let mut problems = Vec::from_iter(follower.problem());
+        let connected = matches!(*follower, FollowerHealth::Running(_)) && problems.is_empty();
         if serving.is_revoked() {
             problems.push(format!("this node has been revoked: {}", self.mark.remedy()));
         }
@@ -91,8 +93,8 @@ impl StatusSource {
             position: serving.position(),
             age_ms: serving.age().millis(),
             serving: serving.fresh_enough() && !serving.is_revoked(),
-            connected: self.seen.connected(),
-            keeping: self.seen.keeping(),
+            connected,
+            keeping: !matches!(*follower, FollowerHealth::Failed(_)),
             clock_behind,
             crowded,
             lost: self.entrance.is_lost(),
@@ -201,17 +203,12 @@ fn gauges(node: &NodeName, status: &EdgeStatus) {
 }
 
 /// The gRPC service `Status` of an edge.
-#[derive(Clone)]
 pub(crate) struct StatusService {
-    source: Arc<StatusSource>,
-    authenticator: Arc<Authenticator>,
+    pub(crate) source: Arc<StatusSource>,
+    pub(crate) authenticator: Authenticator,
 }
 
 impl StatusService {
-    pub(crate) fn new(source: Arc<StatusSource>, authenticator: Authenticator) -> Self {
-        Self { source, authenticator: Arc::new(authenticator) }
-    }
-
     /// Allows consumers in the served state, nodes of the cluster, root, and the user who runs this edge.
     fn may_see<T>(&self, request: &Request<T>) -> Result<(), LookupError> {
         let peer = request.extensions().get::<Peer>();

@@ -8,7 +8,7 @@ use std::{
 
 use feed::OpenTable;
 use seams::{Disk, Table, TableError};
-use store::{SledOptions, ValueFiles, open_split_anew, open_split_or_set_aside, table::Visit};
+use store::{SledOptions, SplitTable, ValueFiles, open_anew, open_or_set_aside, table::Visit};
 
 /// Opens the table in `data/table` and `data/values`. If the table is damaged, or the process died twice while opening it, the files move
 /// to `data/table.damaged-N` for a person to look at. An empty table takes their place.
@@ -31,12 +31,14 @@ impl SledTables {
 impl feed::Tables for SledTables {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
         // This reads the whole table. It finds damage, and it counts the live bytes, which decide if the folder is copied to save space.
-        let opened = open_split_or_set_aside(&self.folder, self.options.clone(), &self.values, visit)?;
-        Ok(OpenTable { table: Box::new(opened.table), damage: opened.set_aside.map(|aside| aside.cause) })
+        let opened = open_or_set_aside(&self.folder, self.options.clone(), Some(&self.values), visit)?;
+        let table = Box::new(SplitTable::new(Box::new(opened.table), self.values.clone()));
+        Ok(OpenTable { table, damage: opened.set_aside.map(|aside| aside.cause) })
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
-        Ok(Box::new(open_split_anew(&self.folder, self.options.clone(), &self.values)?))
+        let records = open_anew(&self.folder, self.options.clone(), Some(&self.values))?;
+        Ok(Box::new(SplitTable::new(Box::new(records), self.values.clone())))
     }
 }
 

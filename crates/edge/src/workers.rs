@@ -8,20 +8,19 @@
 //! The plan follows from the signed state alone, so it is there after a restart without the control plane. So are the modules that were fetched
 //! before: this edge keeps them on its disk, and checks each against the hash in the state.
 
-use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 use axum::{
     Router,
     body::Body,
-    extract::{Path as InPath, Request, State},
-    http::{HeaderMap, HeaderValue, StatusCode, header},
+    extract::{Path, Request, State},
+    http::{StatusCode, header},
     response::{IntoResponse, Response},
     routing::get,
 };
 use bytes::Bytes;
 use lookup::{Authenticator, Serving};
 use runtime::{config::HostPort, listen::Peer, tls::ClientTls};
-use seams::{Clock, Disk};
 use state::{
     Propagated, ReadError, Root,
     limits::{PAGE_MAX, WORKER_VERSION_BYTES_MAX},
@@ -52,11 +51,6 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// The folder of scripts in the edge's data folder.
-    pub(crate) fn files(disk: Arc<dyn Disk>, data: &Path) -> ScriptFiles {
-        ScriptFiles::new(disk, data.join("scripts"))
-    }
-
     /// The paths that it answers.
     pub(crate) fn router(self: Arc<Self>) -> Router {
         Router::new().route("/v1/workers", get(plan)).route("/v1/workers/modules/{hash}", get(module)).with_state(self)
@@ -153,7 +147,7 @@ async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<R
     let accounts = workers.accounts(&request)?;
     let known = request.headers().get(header::IF_NONE_MATCH).cloned();
     let wait = wait_of(request.uri().query().unwrap_or_default())?;
-    let clock: Arc<dyn Clock> = Arc::clone(workers.serving.clock());
+    let clock = workers.serving.clock();
     let end = clock.monotonic().saturating_add(wait);
     let mut positions = workers.serving.watch_position();
     loop {
@@ -188,17 +182,12 @@ fn wait_of(query: &str) -> Result<Duration, PublicError> {
 }
 
 fn tagged(tag: &str, status: StatusCode, body: Vec<u8>) -> Response {
-    let mut headers = HeaderMap::new();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    if let Ok(tag) = HeaderValue::from_str(tag) {
-        headers.insert(header::ETAG, tag);
-    }
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store"), (header::ETAG, tag)];
     (status, headers, Body::from(body)).into_response()
 }
 
 /// Answers with the bytes of a module.
-async fn module(State(workers): State<Arc<Workers>>, InPath(hash): InPath<String>, request: Request) -> Result<Response, Refused> {
+async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, request: Request) -> Result<Response, Refused> {
     let accounts = workers.accounts(&request)?;
     let plan = workers.current_plan(&accounts)?;
     let unknown = || PublicError::new(ErrorKind::NotFound, "no worker that you may run has this module");
@@ -214,9 +203,7 @@ async fn module(State(workers): State<Arc<Workers>>, InPath(hash): InPath<String
 fn account_plan(state: &Propagated, account: AccountId) -> Result<AccountPlan, ReadError> {
     let mut workers = Vec::new();
     for (name, record) in state.workers(account)? {
-        if let Some(worker) = worker_plan(state, account, &name, &record)? {
-            workers.push(worker);
-        }
+        workers.extend(worker_plan(state, account, &name, &record)?);
     }
     Ok(AccountPlan { id: account.to_string(), workers })
 }

@@ -19,10 +19,9 @@ pub mod snapshot;
 pub mod table;
 pub mod values;
 
-pub use log::{Completion, Cut, Done, Drive, LogError, LogOptions, LogReader, LogWriter, SegmentLog, Slot, completion};
+pub use log::{Cut, Done, Drive, LogError, LogOptions, LogReader, LogWriter, Slot, completion};
 pub use snapshot::{SnapshotError, SnapshotFolder, SnapshotInfo, SnapshotReader, SnapshotWriter};
 pub use table::{
-    Durable, MemTable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_or_set_aside,
-    open_split_anew, open_split_or_set_aside,
+    Durable, MemTable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_anew, open_or_set_aside,
 };
 pub use values::{SplitTable, ValueFiles};

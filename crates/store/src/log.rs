@@ -2,7 +2,7 @@
 //! change sets in one.
 //!
 //! [`LogWriter`] makes each operation visible to readers at once, and puts it in a queue. The driver of the log (see [`Drive`]) takes a
-//! group of operations from the queue and hands it to [`SegmentLog`], which writes the group as one block with one fdatasync. Then the
+//! group of operations from the queue and hands it to `SegmentLog`, which writes the group as one block with one fdatasync. Then the
 //! driver calls [`Done`] for each operation. [`LogReader`] reads every visible entry, from memory or from disk.
 //!
 //! # The files of a log's folder
@@ -92,19 +92,12 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    future::Future,
-    path::PathBuf,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::{path::PathBuf, sync::Arc};
 
 pub use error::LogError;
 pub use reader::LogReader;
-pub use recover::{Cut, Recovered};
-pub use segments::{Located, Operation, SegmentLog};
-pub use writer::LogWriter;
+pub use recover::Cut;
+pub use writer::{LogWriter, completion};
 
 /// The longest value of a slot, and the longest purge note.
 pub const SMALL_BYTES_MAX: usize = 1024;
@@ -115,48 +108,20 @@ pub const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// Called once, on the thread that writes, when an operation is durable or has failed. It must not block.
 pub type Done = Box<dyn FnOnce(Result<(), Arc<LogError>>) + Send>;
 
-/// Makes a [`Done`] and the future that it completes.
-pub fn completion() -> (Done, Completion) {
-    let (sender, receiver) = tokio::sync::oneshot::channel();
-    let done: Done = Box::new(move |result| {
-        let _ = sender.send(result);
-    });
-    (done, Completion(receiver))
-}
-
-/// Completes when the operation is durable or has failed. Dropping it does not cancel the operation.
-#[derive(Debug)]
-pub struct Completion(tokio::sync::oneshot::Receiver<Result<(), Arc<LogError>>>);
-
-impl Future for Completion {
-    type Output = Result<(), Arc<LogError>>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.0).poll(context).map(|received| received.unwrap_or_else(|_| Err(Arc::new(LogError::Closed))))
-    }
-}
-
-/// A small value that the log keeps beside its entries. Only the newest value of each slot counts.
+/// A small value that the log keeps beside its entries. Only the newest value of each slot counts. The numbers are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     /// The Raft vote. It is durable when its `done` is called.
-    Vote,
+    Vote = 0,
     /// A hint: the index up to which the log was known to be committed. It may lie past the last entry.
     ///
     /// To save a sync, `done` is called as soon as the hint would survive the end of the process. It survives a power loss from the next
     /// group on.
-    Committed,
+    Committed = 1,
 }
 
 impl Slot {
     const ALL: [Self; 2] = [Self::Vote, Self::Committed];
-
-    const fn number(self) -> usize {
-        match self {
-            Self::Vote => 0,
-            Self::Committed => 1,
-        }
-    }
 }
 
 /// Decides which thread writes the queued operations.

@@ -31,11 +31,9 @@ mod sled;
 #[cfg(test)]
 mod tests;
 
-use std::borrow::Cow;
-
 pub use behind::{Durable, WriteBehind, WriteBehindError, WriteBehindOptions};
 pub use memory::MemTable;
-pub use open::{OpenedTable, SetAside, Visit, open_or_set_aside, open_split_anew, open_split_or_set_aside};
+pub use open::{OpenedTable, SetAside, Visit, open_anew, open_or_set_aside};
 use seams::{TableBatch, TableError};
 
 pub(crate) use self::sled::crc;
@@ -46,12 +44,12 @@ pub const KEY_BYTES_MAX: usize = 1024;
 /// The longest value. sled stores anything larger than 128 KiB in separate files, which it never syncs.
 pub const VALUE_BYTES_MAX: usize = 100 << 10;
 
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-struct Reason(Cow<'static, str>);
+pub(crate) fn failed(operation: &'static str, cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> TableError {
+    TableError::Failed { operation, source: cause.into() }
+}
 
-pub(crate) fn failed(operation: &'static str, reason: impl Into<Cow<'static, str>>) -> TableError {
-    TableError::Failed { operation, source: Box::new(Reason(reason.into())) }
+pub(crate) fn io_failed(operation: &'static str) -> impl Fn(std::io::Error) -> TableError + Copy {
+    move |error| failed(operation, error)
 }
 
 /// Refuses a batch that contains a record too large for a table, before any of the batch is applied.

@@ -39,7 +39,7 @@ use std::{
 use seams::{Disk, DiskFile, OpenMode, TableError};
 
 pub use self::split::SplitTable;
-use crate::table::{VALUE_BYTES_MAX, Visit, crc, failed};
+use crate::table::{VALUE_BYTES_MAX, Visit, crc, failed, io_failed};
 
 const FORMAT: u8 = 1;
 const PREFIX_BYTES: usize = 9;
@@ -83,12 +83,9 @@ impl ValueFiles {
     fn read(&self, operation: &'static str, path: &Path, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
         let file = match self.disk.open(path, OpenMode::Read) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(io(operation))?,
+            opened => opened.map_err(io_failed(operation))?,
         };
-        decode(&*file, key).map(Some).map_err(|error| match error {
-            Unread::Io(error) => io(operation)(error),
-            Unread::Damaged(detail) => TableError::Damaged { operation, detail: detail.to_owned() },
-        })
+        decode(operation, &*file, key).map(Some)
     }
 
     /// Writes the value to a temporary file, then renames it. So a file with its final name is complete, unless there was a power loss.
@@ -96,7 +93,7 @@ impl ValueFiles {
         let path = self.path("write", key)?;
         let fresh = path.with_extension("new");
         let written = self.create(&fresh).and_then(|file| file.write_all_at(&encode(key, value), 0));
-        written.and_then(|()| self.disk.rename(&fresh, &path)).map_err(io("write"))
+        written.and_then(|()| self.disk.rename(&fresh, &path)).map_err(io_failed("write"))
     }
 
     fn create(&self, fresh: &Path) -> io::Result<Box<dyn DiskFile>> {
@@ -115,7 +112,7 @@ impl ValueFiles {
 
     fn remove_file(&self, path: &Path) -> Result<(), TableError> {
         match self.disk.remove_file(path) {
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(io("remove")(error)),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(failed("remove", error)),
             _ => Ok(()),
         }
     }
@@ -150,7 +147,7 @@ impl ValueFiles {
     fn list(&self, folder: &Path) -> Result<Vec<String>, TableError> {
         match self.disk.list(folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            listed => listed.map_err(io("scan")),
+            listed => listed.map_err(io_failed("scan")),
         }
     }
 
@@ -161,50 +158,34 @@ impl ValueFiles {
             return Ok(());
         }
         let moved = self.disk.create_dir_all(aside).and_then(|()| self.disk.rename(&self.folder, &aside.join("values")));
-        moved.map_err(io("move aside"))
+        moved.map_err(io_failed("move aside"))
     }
-}
-
-fn io(operation: &'static str) -> impl FnOnce(io::Error) -> TableError {
-    move |error| TableError::Failed { operation, source: Box::new(error) }
 }
 
 fn encode(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(PREFIX_BYTES + value.len());
-    bytes.push(FORMAT);
-    bytes.extend_from_slice(&(value.len() as u32).to_le_bytes());
-    bytes.extend_from_slice(&crc(key, value).to_le_bytes());
-    bytes.extend_from_slice(value);
-    bytes
+    [&[FORMAT][..], &(value.len() as u32).to_le_bytes(), &crc(key, value).to_le_bytes(), value].concat()
 }
 
-enum Unread {
-    Io(io::Error),
-    Damaged(&'static str),
-}
-
-impl From<io::Error> for Unread {
-    fn from(error: io::Error) -> Self {
-        // The file became shorter after it was measured.
-        if error.kind() == ErrorKind::UnexpectedEof { Self::Damaged("a value is cut off") } else { Self::Io(error) }
-    }
-}
-
-fn decode(file: &dyn DiskFile, key: &[u8]) -> Result<Vec<u8>, Unread> {
+fn decode(operation: &'static str, file: &dyn DiskFile, key: &[u8]) -> Result<Vec<u8>, TableError> {
+    let damaged = |detail: &str| TableError::Damaged { operation, detail: detail.to_owned() };
+    let unreadable = |error: io::Error| match error.kind() {
+        ErrorKind::UnexpectedEof => damaged("a value is cut off"),
+        _ => failed(operation, error),
+    };
     let mut prefix = [0; PREFIX_BYTES];
-    file.read_exact_at(&mut prefix, 0)?;
+    file.read_exact_at(&mut prefix, 0).map_err(unreadable)?;
     let [format, len @ .., c0, c1, c2, c3] = prefix;
     if format != FORMAT {
-        return Err(Unread::Damaged("a value has an unknown format"));
+        return Err(damaged("a value has an unknown format"));
     }
     let len = u32::from_le_bytes(len) as usize;
-    if len > VALUE_BYTES_MAX || file.len()? != (PREFIX_BYTES + len) as u64 {
-        return Err(Unread::Damaged("a value does not have the length in its header"));
+    if len > VALUE_BYTES_MAX || file.len().map_err(unreadable)? != (PREFIX_BYTES + len) as u64 {
+        return Err(damaged("a value does not have the length in its header"));
     }
     let mut value = vec![0; len];
-    file.read_exact_at(&mut value, PREFIX_BYTES as u64)?;
+    file.read_exact_at(&mut value, PREFIX_BYTES as u64).map_err(unreadable)?;
     if crc(key, &value) != u32::from_le_bytes([c0, c1, c2, c3]) {
-        return Err(Unread::Damaged("a value fails its checksum"));
+        return Err(damaged("a value fails its checksum"));
     }
     Ok(value)
 }

@@ -10,7 +10,7 @@ use feed::{CheckpointSeen, Core, CoreOptions, CoreParts, LARGE_VALUE_KEY, NoKeys
 use runtime::RealDisk;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
 use state::{Content, Root};
-use store::{SledOptions, ValueFiles, open_split_or_set_aside, table::Visit};
+use store::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Visit};
 
 use crate::harness::{self, CLUSTER, CONTROL, Plane, anchor, batch, next_set, put, signing_key, take};
 
@@ -36,8 +36,9 @@ impl Sled {
 
 impl Tables for Sled {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        let opened = open_split_or_set_aside(&self.0.join("table"), Self::options(), &self.values(), visit)?;
-        Ok(OpenTable { table: Box::new(opened.table), damage: opened.set_aside.map(|aside| aside.cause) })
+        let opened = open_or_set_aside(&self.0.join("table"), Self::options(), Some(&self.values()), visit)?;
+        let table = Box::new(SplitTable::new(Box::new(opened.table), self.values()));
+        Ok(OpenTable { table, damage: opened.set_aside.map(|aside| aside.cause) })
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {

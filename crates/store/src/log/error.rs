@@ -76,6 +76,14 @@ pub enum LogError {
 }
 
 impl LogError {
+    pub(super) fn damaged(file: impl Into<PathBuf>, offset: u64, detail: impl Into<String>) -> Self {
+        Self::Damaged { file: file.into(), offset, detail: detail.into() }
+    }
+
+    pub(super) fn stopped(cause: Self) -> Self {
+        Self::Stopped(Arc::new(cause))
+    }
+
     pub(super) fn io(operation: &'static str, file: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let file = file.into();
         move |source| match source.kind() {

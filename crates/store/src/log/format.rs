@@ -1,6 +1,8 @@
 //! Encodes and decodes the bytes of segments, without I/O. The header of [`crate::log`] describes the format.
 
-use bytes::Bytes;
+use std::io::Cursor;
+
+use bytes::{Buf, BufMut, Bytes};
 
 use super::Slot;
 
@@ -19,48 +21,6 @@ const TRUNCATE: u8 = 2;
 const PURGE: u8 = 3;
 const SLOT: u8 = 4;
 const CARRY: u8 = 5;
-
-/// Reads numbers from the front of a byte slice, and returns `None` when too few bytes are left.
-pub(super) struct Cursor<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Cursor<'a> {
-    pub(super) const fn new(bytes: &'a [u8]) -> Self {
-        Self { bytes, at: 0 }
-    }
-
-    pub(super) const fn position(&self) -> usize {
-        self.at
-    }
-
-    pub(super) fn take(&mut self, count: usize) -> Option<&'a [u8]> {
-        let taken = self.bytes.get(self.at..self.at.checked_add(count)?)?;
-        self.at += count;
-        Some(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.take(N)?.try_into().ok()
-    }
-
-    pub(super) fn u8(&mut self) -> Option<u8> {
-        self.array::<1>().map(|[byte]| byte)
-    }
-
-    pub(super) fn u16(&mut self) -> Option<u16> {
-        self.array().map(u16::from_le_bytes)
-    }
-
-    pub(super) fn u32(&mut self) -> Option<u32> {
-        self.array().map(u32::from_le_bytes)
-    }
-
-    pub(super) fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
-    }
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
@@ -93,19 +53,20 @@ impl SegmentHeader {
     /// Checks everything except the chain, which the caller must check.
     pub(super) fn decode(bytes: &[u8]) -> Result<(Self, u32), HeaderFault> {
         let end = SEGMENT_HEADER_BYTES as usize - 4;
-        let stored =
-            bytes.get(end..).and_then(|rest| Cursor::new(rest).u32()).ok_or(HeaderFault::Damaged("the segment header is cut short"))?;
+        if bytes.len() < end + 4 {
+            return Err(HeaderFault::Damaged("the segment header is cut short"));
+        }
+        let stored = (&bytes[end..]).get_u32_le();
         if !bytes.starts_with(SEGMENT_MAGIC) {
             return Err(HeaderFault::Damaged("not a segment file"));
         }
         if crc32c::crc32c(&bytes[..end]) != stored {
             return Err(HeaderFault::Damaged("the segment header fails its checksum"));
         }
-        let mut fields = Cursor::new(&bytes[8..end]);
-        let read = (fields.u32(), fields.u32(), fields.u64(), fields.u64());
-        match read {
-            (Some(FORMAT), Some(chain), Some(number), Some(len)) => Ok((Self { chain, number, len }, stored)),
-            (Some(format), ..) if format > FORMAT => Err(HeaderFault::Newer(format)),
+        let mut fields = &bytes[8..end];
+        match fields.get_u32_le() {
+            FORMAT => Ok((Self { chain: fields.get_u32_le(), number: fields.get_u64_le(), len: fields.get_u64_le() }, stored)),
+            format if format > FORMAT => Err(HeaderFault::Newer(format)),
             _ => Err(HeaderFault::Damaged("the segment header names an unknown format")),
         }
     }
@@ -134,16 +95,13 @@ impl BlockHeader {
 
     /// Decodes a header, and checks that it was written at this place. The caller must check the payload and the chain.
     pub(super) fn decode(bytes: &[u8], segment: u64, offset: u64) -> Option<Self> {
-        if !bytes.starts_with(BLOCK_MAGIC) {
-            return None;
-        }
-        let mut fields = Cursor::new(bytes.get(4..BLOCK_HEADER_BYTES)?);
+        let mut fields = bytes.get(..BLOCK_HEADER_BYTES)?.strip_prefix(BLOCK_MAGIC)?;
         let header = Self {
-            payload_len: fields.u32()?,
-            records: fields.u32()?,
-            chain: fields.u32()?,
-            payload_crc: fields.u32()?,
-            crc: fields.u32()?,
+            payload_len: fields.get_u32_le(),
+            records: fields.get_u32_le(),
+            chain: fields.get_u32_le(),
+            payload_crc: fields.get_u32_le(),
+            crc: fields.get_u32_le(),
         };
         (Self::header_crc(segment, offset, &bytes[..BLOCK_HEADER_BYTES - 4]) == header.crc).then_some(header)
     }
@@ -176,19 +134,10 @@ impl BlockBuilder {
         self.bytes.push(kind);
     }
 
-    fn u64(&mut self, number: u64) {
-        self.bytes.extend_from_slice(&number.to_le_bytes());
-    }
-
-    fn small(&mut self, bytes: &[u8]) {
-        self.bytes.extend_from_slice(&(bytes.len() as u16).to_le_bytes());
-        self.bytes.extend_from_slice(bytes);
-    }
-
     /// Adds an entry, and returns the offset of its bytes in the block.
     pub(super) fn entry(&mut self, index: u64, entry: &[u8]) -> u64 {
         self.start(ENTRY);
-        self.u64(index);
+        self.bytes.put_u64_le(index);
         self.bytes.extend_from_slice(&(entry.len() as u32).to_le_bytes());
         self.bytes.extend_from_slice(&entry_crc(index, entry).to_le_bytes());
         let at = self.bytes.len() as u64;
@@ -198,27 +147,27 @@ impl BlockBuilder {
 
     pub(super) fn truncate(&mut self, from: u64) {
         self.start(TRUNCATE);
-        self.u64(from);
+        self.bytes.put_u64_le(from);
     }
 
     pub(super) fn purge(&mut self, before: u64, note: &[u8]) {
         self.start(PURGE);
-        self.u64(before);
-        self.small(note);
+        self.bytes.put_u64_le(before);
+        put_small(&mut self.bytes, note);
     }
 
     pub(super) fn slot(&mut self, slot: Slot, sequence: u64, bytes: &[u8]) {
         self.start(SLOT);
-        self.bytes.push(slot.number() as u8);
-        self.u64(sequence);
-        self.small(bytes);
+        self.bytes.push(slot as u8);
+        self.bytes.put_u64_le(sequence);
+        put_small(&mut self.bytes, bytes);
     }
 
     pub(super) fn carry(&mut self, next: u64, first: u64, note: &[u8]) {
         self.start(CARRY);
-        self.u64(next);
-        self.u64(first);
-        self.small(note);
+        self.bytes.put_u64_le(next);
+        self.bytes.put_u64_le(first);
+        put_small(&mut self.bytes, note);
     }
 
     /// Fills in the header and the padding. Returns the bytes to write, and the chain for the next block.
@@ -242,57 +191,47 @@ pub(super) fn entry_crc(index: u64, entry: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&index.to_le_bytes()), entry)
 }
 
+/// A record of a block. `at` is the position of an entry's bytes in the payload.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Record {
-    /// `at` is the position of the entry's bytes in the payload.
-    Entry {
-        index: u64,
-        at: usize,
-        len: u32,
-    },
-    Truncate {
-        from: u64,
-    },
-    Purge {
-        before: u64,
-        note: Bytes,
-    },
-    Slot {
-        slot: Slot,
-        sequence: u64,
-        bytes: Bytes,
-    },
-    Carry {
-        next: u64,
-        first: u64,
-        note: Bytes,
-    },
+    Entry { index: u64, at: usize, len: u32 },
+    Truncate { from: u64 },
+    Purge { before: u64, note: Bytes },
+    Slot { slot: Slot, sequence: u64, bytes: Bytes },
+    Carry { next: u64, first: u64, note: Bytes },
 }
 
-fn small(fields: &mut Cursor<'_>) -> Option<Bytes> {
-    let len = fields.u16()?;
-    fields.take(usize::from(len)).map(Bytes::copy_from_slice)
+/// Writes a note or the value of a slot behind its length.
+pub(super) fn put_small(bytes: &mut Vec<u8>, small: &[u8]) {
+    bytes.put_u16_le(small.len() as u16);
+    bytes.put_slice(small);
+}
+
+pub(super) fn take_small(fields: &mut impl Buf) -> Option<Bytes> {
+    let len = usize::from(fields.try_get_u16_le().ok()?);
+    (len <= fields.remaining()).then(|| fields.copy_to_bytes(len))
 }
 
 impl Record {
     /// Decodes the next record of a payload. Returns `None` if its kind is unknown or its bytes are incomplete.
-    pub(super) fn decode(fields: &mut Cursor<'_>) -> Option<Self> {
-        Some(match fields.u8()? {
+    pub(super) fn decode(fields: &mut Cursor<&[u8]>) -> Option<Self> {
+        Some(match fields.try_get_u8().ok()? {
             ENTRY => {
-                let index = fields.u64()?;
-                let len = fields.u32()?;
-                let crc = fields.u32()?;
-                let at = fields.position();
-                let entry = fields.take(len as usize)?;
+                let index = fields.try_get_u64_le().ok()?;
+                let len = fields.try_get_u32_le().ok()?;
+                let crc = fields.try_get_u32_le().ok()?;
+                let at = fields.position() as usize;
+                let entry = fields.get_ref().get(at..)?.get(..len as usize)?;
+                fields.advance(entry.len());
                 (entry_crc(index, entry) == crc).then_some(Self::Entry { index, at, len })?
             }
-            TRUNCATE => Self::Truncate { from: fields.u64()? },
-            PURGE => Self::Purge { before: fields.u64()?, note: small(fields)? },
+            TRUNCATE => Self::Truncate { from: fields.try_get_u64_le().ok()? },
+            PURGE => Self::Purge { before: fields.try_get_u64_le().ok()?, note: take_small(fields)? },
             SLOT => {
-                let slot = *Slot::ALL.get(usize::from(fields.u8()?))?;
-                Self::Slot { slot, sequence: fields.u64()?, bytes: small(fields)? }
+                let slot = *Slot::ALL.get(usize::from(fields.try_get_u8().ok()?))?;
+                Self::Slot { slot, sequence: fields.try_get_u64_le().ok()?, bytes: take_small(fields)? }
             }
-            CARRY => Self::Carry { next: fields.u64()?, first: fields.u64()?, note: small(fields)? },
+            CARRY => Self::Carry { next: fields.try_get_u64_le().ok()?, first: fields.try_get_u64_le().ok()?, note: take_small(fields)? },
             _ => return None,
         })
     }

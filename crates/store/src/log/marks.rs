@@ -1,15 +1,15 @@
 //! The marks file says up to where the log is known to be durable, and holds the slots. It has two places. Only one of them is written
 //! between two syncs, so that the other one is always complete.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::{Path, PathBuf};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use seams::{Disk, DiskFile, OpenMode};
 
-use super::{LogError, format::Cursor};
+use super::{
+    LogError,
+    format::{put_small, take_small},
+};
 
 const MAGIC: &[u8; 4] = b"CNBM";
 const FORMAT: u32 = 1;
@@ -42,8 +42,7 @@ impl Mark {
         bytes.extend_from_slice(&self.chain.to_le_bytes());
         for slot in &self.slots {
             bytes.extend_from_slice(&slot.sequence.to_le_bytes());
-            bytes.extend_from_slice(&(slot.bytes.len() as u16).to_le_bytes());
-            bytes.extend_from_slice(&slot.bytes);
+            put_small(&mut bytes, &slot.bytes);
         }
         bytes.resize(PLACE_BYTES - 4, 0);
         let crc = place_crc(place, &bytes);
@@ -54,24 +53,23 @@ impl Mark {
     /// Returns the sequence and the mark of a valid place, `Ok(None)` for invalid bytes, and the format as the error if it is newer.
     pub(super) fn decode(bytes: &[u8], place: u64) -> Result<Option<(u64, Self)>, u32> {
         let Some((body, crc)) = bytes.split_at_checked(PLACE_BYTES - 4) else { return Ok(None) };
-        if Cursor::new(crc).u32() != Some(place_crc(place, body)) || !body.starts_with(MAGIC) {
+        if !crc.starts_with(&place_crc(place, body).to_le_bytes()) || !body.starts_with(MAGIC) {
             return Ok(None);
         }
-        let mut fields = Cursor::new(&body[4..]);
-        match fields.u32() {
-            Some(FORMAT) => Ok(Self::fields(&mut fields)),
-            Some(newer) if newer > FORMAT => Err(newer),
+        let mut fields = &body[4..];
+        match fields.get_u32_le() {
+            FORMAT => Ok(Self::decode_fields(fields)),
+            newer if newer > FORMAT => Err(newer),
             _ => Ok(None),
         }
     }
 
-    fn fields(fields: &mut Cursor<'_>) -> Option<(u64, Self)> {
-        let sequence = fields.u64()?;
-        let mut mark = Self { segment: fields.u64()?, offset: fields.u64()?, chain: fields.u32()?, slots: Default::default() };
+    fn decode_fields(mut fields: &[u8]) -> Option<(u64, Self)> {
+        let sequence = fields.get_u64_le();
+        let mut mark =
+            Self { segment: fields.get_u64_le(), offset: fields.get_u64_le(), chain: fields.get_u32_le(), slots: Default::default() };
         for slot in &mut mark.slots {
-            slot.sequence = fields.u64()?;
-            let len = fields.u16()?;
-            slot.bytes = Bytes::copy_from_slice(fields.take(usize::from(len))?);
+            *slot = SlotValue { sequence: fields.try_get_u64_le().ok()?, bytes: take_small(&mut fields)? };
         }
         Some((sequence, mark))
     }
@@ -84,12 +82,12 @@ fn place_crc(place: u64, body: &[u8]) -> u32 {
 /// The open marks file. One place is synced, and is not written again before the other place is synced. So at least one is always whole.
 pub(super) struct Marks {
     path: PathBuf,
-    file: Arc<dyn DiskFile>,
+    file: Box<dyn DiskFile>,
     sequence: u64,
     /// The place for the next write. The other place is durable.
     place: u64,
     /// True if that place was written and not synced yet.
-    pub(super) pending: bool,
+    pending: bool,
 }
 
 impl Marks {
@@ -97,10 +95,11 @@ impl Marks {
     pub(super) fn open(disk: &dyn Disk, folder: &Path, exists: bool) -> Result<(Self, Mark), LogError> {
         let path = folder.join(NAME);
         if !exists {
-            Self::create(disk, &path)?;
+            let bytes = [Mark::default().encode(1, 0), Mark::default().encode(2, 1)].concat();
+            disk.replace(&path, &bytes).map_err(LogError::io("create", &path))?;
         }
-        let file: Arc<dyn DiskFile> = Arc::from(disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?);
-        let damaged = |detail: &str| LogError::Damaged { file: path.clone(), offset: 0, detail: detail.into() };
+        let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
+        let damaged = |detail: &str| LogError::damaged(&path, 0, detail);
         if file.len().map_err(LogError::io("measure", &path))? != 2 * PLACE_BYTES as u64 {
             return Err(damaged("not 8,192 bytes long"));
         }
@@ -124,13 +123,6 @@ impl Marks {
         }
         file.sync_data().map_err(LogError::io("sync", &path))?;
         Ok((Self { path, file, sequence, place: 1 - place, pending: false }, mark))
-    }
-
-    fn create(disk: &dyn Disk, path: &Path) -> Result<(), LogError> {
-        let mut bytes = Mark::default().encode(1, 0);
-        bytes.resize(PLACE_BYTES, 0);
-        bytes.extend(Mark::default().encode(2, 1));
-        disk.replace(path, &bytes).map_err(LogError::io("create", path))
     }
 
     /// Writes a mark without a sync. The mark survives the end of the process, but possibly not a power loss.

@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::{
     LogError, Slot,
-    format::{Cursor, entry_crc},
-    segments::Located,
-    view::{Place, ReadFile},
+    format::entry_crc,
+    segments::{Located, Segment},
+    view::Place,
     writer::Shared,
 };
 
@@ -24,7 +24,7 @@ pub struct LogReader {
 impl LogReader {
     /// The index of the first entry that the log holds, or the next index if the log is empty.
     pub fn first_index(&self) -> u64 {
-        self.shared.lock().view.first()
+        self.shared.lock().view.first
     }
 
     /// The index that the next entry gets. It is 0 in a new log.
@@ -39,17 +39,17 @@ impl LogReader {
 
     /// The note of the last purge. It is empty if there was none.
     pub fn purge_note(&self) -> Bytes {
-        self.shared.lock().view.note()
+        self.shared.lock().view.note.clone()
     }
 
     /// First index, next index and purge note, all from the same moment.
     pub fn bounds(&self) -> (Range<u64>, Bytes) {
         let inner = self.shared.lock();
-        (inner.view.first()..inner.view.next(), inner.view.note())
+        (inner.view.first..inner.view.next(), inner.view.note.clone())
     }
 
     pub fn slot(&self, slot: Slot) -> Option<Bytes> {
-        self.shared.lock().view.slot(slot)
+        self.shared.lock().view.slots[slot as usize].clone()
     }
 
     /// Reads the entries of `range` in order and without gaps, up to `bytes_max` bytes but at least one entry if there is one. Entries that
@@ -88,7 +88,7 @@ impl LogReader {
 fn fetch(start: u64, places: Vec<Place>) -> Result<Vec<(u64, Bytes)>, LogError> {
     let mut entries = Vec::with_capacity(places.len());
     let mut run: Vec<(u64, Located)> = Vec::new();
-    let mut run_file: Option<ReadFile> = None;
+    let mut run_file: Option<Segment> = None;
     for (index, place) in (start..).zip(places) {
         let joins = match (&place, run.first()) {
             (Place::Disk(_, located), Some((_, first))) => {
@@ -118,7 +118,7 @@ fn fetch(start: u64, places: Vec<Place>) -> Result<Vec<(u64, Bytes)>, LogError> 
 /// The size of the checksum that precedes the entry in its record.
 const CRC_BYTES: u32 = 4;
 
-fn read_run(file: &ReadFile, run: &[(u64, Located)], entries: &mut Vec<(u64, Bytes)>) -> Result<(), LogError> {
+fn read_run(file: &Segment, run: &[(u64, Located)], entries: &mut Vec<(u64, Bytes)>) -> Result<(), LogError> {
     let (Some((_, first)), Some((_, last))) = (run.first(), run.last()) else { return Ok(()) };
     let base = first.offset - CRC_BYTES;
     let mut bytes = vec![0; (last.offset - base) as usize + last.len as usize];
@@ -127,10 +127,8 @@ fn read_run(file: &ReadFile, run: &[(u64, Located)], entries: &mut Vec<(u64, Byt
     for (index, located) in run {
         let at = (located.offset - base) as usize;
         let entry = bytes.slice(at..at + located.len as usize);
-        let stored = Cursor::new(&bytes[at - CRC_BYTES as usize..]).u32();
-        if stored != Some(entry_crc(*index, &entry)) {
-            let detail = format!("entry {index} fails its checksum");
-            return Err(LogError::Damaged { file: file.path.clone(), offset: u64::from(located.offset), detail });
+        if bytes[at - CRC_BYTES as usize..at] != entry_crc(*index, &entry).to_le_bytes() {
+            return Err(LogError::damaged(&file.path, u64::from(located.offset), format!("entry {index} fails its checksum")));
         }
         entries.push((*index, entry));
     }

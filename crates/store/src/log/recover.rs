@@ -2,11 +2,11 @@
 
 use std::{
     collections::VecDeque,
+    io::Cursor,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
-use bytes::Bytes;
 use seams::{
     Disk, OpenMode,
     mutation::{self, Mutation},
@@ -14,7 +14,7 @@ use seams::{
 
 use super::{
     LogError, LogOptions, Slot,
-    format::{ALIGN, BLOCK_HEADER_BYTES, BlockHeader, Cursor, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader, block_len},
+    format::{ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader, block_len},
     marks::{Mark, Marks},
     segments::{Located, Segment, SegmentLog, Summary, segment_name},
 };
@@ -30,51 +30,42 @@ pub struct Cut {
     pub bytes: u64,
 }
 
-/// The content of a log when it was opened.
-#[derive(Clone, Debug, Default)]
-pub struct Recovered {
-    pub first: u64,
-    /// The index that the next entry gets.
-    pub next: u64,
-    /// The places of the entries, from `first` on.
-    pub entries: VecDeque<Located>,
-    /// The note of the last purge. It is empty if there was none.
-    pub note: Bytes,
-    /// The values of the slots: vote, then committed.
-    pub slots: [Option<Bytes>; 2],
-    pub cut: Option<Cut>,
+/// A log that was just opened.
+pub(super) struct Recovered {
+    pub(super) log: SegmentLog,
+    /// The places of all its entries, in order.
+    pub(super) entries: VecDeque<Located>,
+    pub(super) cut: Option<Cut>,
 }
 
-pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<(SegmentLog, Recovered), LogError> {
-    let folder = options.folder.as_path();
-    let found = Found::list(&*disk, folder)?;
-    if !found.marks && !found.segments.is_empty() {
-        return Err(LogError::Damaged {
-            file: folder.join("marks"),
-            offset: 0,
-            detail: "the file is missing, but there are segments".into(),
-        });
+pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovered, LogError> {
+    if !(4096..=1 << 31).contains(&options.segment_bytes) {
+        return Err(LogError::Option { option: "segment_bytes", expected: "4 KiB to 2 GiB", got: options.segment_bytes });
     }
-    if !found.marks
-        && let Some(parent) = folder.parent()
-    {
+    let folder = options.folder.as_path();
+    let (segments, has_marks) = list_files(&*disk, folder)?;
+    if !has_marks && !segments.is_empty() {
+        return Err(LogError::damaged(folder.join("marks"), 0, "the file is missing, but there are segments"));
+    }
+    if !has_marks && let Some(parent) = folder.parent() {
         disk.sync_dir(parent).map_err(LogError::io("sync", parent))?;
     }
-    let (marks, mark) = Marks::open(&*disk, folder, found.marks)?;
+    let (marks, mark) = Marks::open(&*disk, folder, has_marks)?;
     // The last process may have died before it synced the name of a segment. Sync the folder now, before anything is written to that
     // segment.
     disk.sync_dir(folder).map_err(LogError::io("sync", folder))?;
-    let (leftover, numbers) = found.suffix();
+    // Segments before the last gap in the numbers were purged, but a crash undid the removal of their names.
+    let gap = segments.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
+    let (leftover, numbers) = segments.split_at(gap);
     if mark.segment > numbers.last().copied().unwrap_or(0) {
-        let file = folder.join(segment_name(mark.segment));
-        return Err(LogError::Damaged { file, offset: 0, detail: "the file is missing, but the marks name it".into() });
+        return Err(LogError::damaged(folder.join(segment_name(mark.segment)), 0, "the file is missing, but the marks name it"));
     }
     let confirmed = (mark.segment, mark.offset);
-    let mut replay = Replay::new(&*disk, folder, mark);
+    let mut replay = Replay { folder: folder.to_owned(), mark, ..Replay::default() };
     for (at, number) in numbers.iter().enumerate() {
-        replay.segment(*number, at + 1 == numbers.len())?;
+        replay.read_segment(&*disk, *number, at + 1 == numbers.len())?;
     }
-    let mut recovered = replay.finish()?;
+    replay.check_front()?;
     let mut log = SegmentLog {
         disk: disk.clone(),
         folder: folder.to_owned(),
@@ -89,10 +80,9 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<(Segment
         spare: None,
         spare_failed: 0,
         block: Default::default(),
-        stopped: None,
     };
-    log.adopt_hint(replay.mark, &mut recovered)?;
-    for number in leftover {
+    log.adopt_hint(replay.mark)?;
+    for &number in leftover {
         let path = folder.join(segment_name(number));
         disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
     }
@@ -105,11 +95,11 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<(Segment
     if !log.segments.is_empty() && log.offset == SEGMENT_HEADER_BYTES {
         // The last process died between creating this segment and writing its first block. That block repeats the state of the log. Write
         // it before any older segment is removed and before a newer one starts.
-        log.begin_segment()?;
+        log.append_block(&[]).map_err(LogError::stopped)?;
     }
-    log.finish()?;
+    log.finish().map_err(LogError::stopped)?;
     log.unlink_purged()?;
-    Ok((log, recovered))
+    Ok(Recovered { log, entries: replay.entries, cut: replay.cut })
 }
 
 /// Writes the bytes again that no mark confirms. After a failed sync, the kernel may treat pages as clean that never reached the disk. It
@@ -126,66 +116,43 @@ fn write_again(segment: &Segment, from: u64, end: u64) -> Result<(), LogError> {
 impl SegmentLog {
     /// Takes the committed hint from the marks if it is newer than the one in the blocks. A vote must not be newer in the marks, because it
     /// is written to a block first.
-    fn adopt_hint(&mut self, mark: Mark, recovered: &mut Recovered) -> Result<(), LogError> {
+    fn adopt_hint(&mut self, mark: Mark) -> Result<(), LogError> {
         let [vote, hint] = mark.slots;
-        if vote.sequence > self.summary.slots[Slot::Vote.number()].sequence {
-            let (file, offset) = (self.folder.join(segment_name(mark.segment)), self.offset);
-            return Err(LogError::Damaged { file, offset, detail: "the last vote is missing".into() });
+        if vote.sequence > self.summary.slots[Slot::Vote as usize].sequence {
+            return Err(LogError::damaged(self.folder.join(segment_name(mark.segment)), self.offset, "the last vote is missing"));
         }
-        let slot = &mut self.summary.slots[Slot::Committed.number()];
+        let slot = &mut self.summary.slots[Slot::Committed as usize];
         if hint.sequence > slot.sequence {
             *slot = hint;
             self.hint_pending = true;
-        }
-        for (value, slot) in recovered.slots.iter_mut().zip(&self.summary.slots) {
-            *value = (slot.sequence > 0).then(|| slot.bytes.clone());
         }
         Ok(())
     }
 }
 
-struct Found {
-    marks: bool,
-    segments: Vec<u64>,
-}
-
-impl Found {
-    /// Lists the folder. Creates it if it is missing, and removes unfinished files.
-    fn list(disk: &dyn Disk, folder: &Path) -> Result<Self, LogError> {
-        disk.create_dir_all(folder).map_err(LogError::io("create", folder))?;
-        let mut found = Self { marks: false, segments: Vec::new() };
-        for name in disk.list(folder).map_err(LogError::io("list", folder))? {
-            if name == "marks" {
-                found.marks = true;
-            } else if name.ends_with(".new") {
-                let path = folder.join(&name);
-                disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
-            } else if let Some(digits) = name.strip_suffix(".seg") {
-                let number = u64::from_str_radix(digits, 16).ok().filter(|number| *number > 0 && segment_name(*number) == name);
-                found.segments.push(number.ok_or_else(|| LogError::Damaged {
-                    file: folder.join(&name),
-                    offset: 0,
-                    detail: "the file's name is not that of a segment".into(),
-                })?);
-            }
+/// Returns the numbers of the segments in order, and tells if the marks file exists. Creates the folder if it is missing, and removes
+/// unfinished files.
+fn list_files(disk: &dyn Disk, folder: &Path) -> Result<(Vec<u64>, bool), LogError> {
+    disk.create_dir_all(folder).map_err(LogError::io("create", folder))?;
+    let (mut segments, mut has_marks) = (Vec::new(), false);
+    for name in disk.list(folder).map_err(LogError::io("list", folder))? {
+        let path = folder.join(&name);
+        if name == "marks" {
+            has_marks = true;
+        } else if name.ends_with(".new") {
+            disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
+        } else if let Some(digits) = name.strip_suffix(".seg") {
+            let number = u64::from_str_radix(digits, 16).ok().filter(|number| *number > 0 && segment_name(*number) == name);
+            segments.push(number.ok_or_else(|| LogError::damaged(path, 0, "the file's name is not that of a segment"))?);
         }
-        found.segments.sort_unstable();
-        Ok(found)
     }
-
-    /// Splits the segments at the last gap in their numbers. Those before the gap were purged, but a crash undid the removal of their
-    /// names.
-    fn suffix(self) -> (Vec<u64>, Vec<u64>) {
-        let start = self.segments.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
-        let mut older = self.segments;
-        let newer = older.split_off(start);
-        (older, newer)
-    }
+    segments.sort_unstable();
+    Ok((segments, has_marks))
 }
 
-struct Replay<'a> {
-    disk: &'a dyn Disk,
-    folder: &'a Path,
+#[derive(Default)]
+struct Replay {
+    folder: PathBuf,
     mark: Mark,
     mark_seen: bool,
     /// True after the first carry record, which holds the state before the first segment.
@@ -200,38 +167,19 @@ struct Replay<'a> {
     cut: Option<Cut>,
 }
 
-impl<'a> Replay<'a> {
-    fn new(disk: &'a dyn Disk, folder: &'a Path, mark: Mark) -> Self {
-        Self {
-            disk,
-            folder,
-            mark,
-            mark_seen: false,
-            begun: false,
-            segments: VecDeque::new(),
-            offset: 0,
-            chain: 0,
-            summary: Summary::default(),
-            start: 0,
-            entries: VecDeque::new(),
-            cut: None,
-        }
-    }
-
+impl Replay {
     fn damaged(&self, offset: u64, detail: impl Into<String>) -> LogError {
-        let file = self.segments.back().map_or_else(|| self.folder.to_owned(), |segment| segment.path.clone());
-        LogError::Damaged { file, offset, detail: detail.into() }
+        LogError::damaged(self.segments.back().map_or(&self.folder, |segment| &segment.path), offset, detail)
     }
 
-    fn segment(&mut self, number: u64, last: bool) -> Result<(), LogError> {
+    fn read_segment(&mut self, disk: &dyn Disk, number: u64, last: bool) -> Result<(), LogError> {
         let path = self.folder.join(segment_name(number));
-        let file = self.disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
+        let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
         let len = file.len().map_err(LogError::io("measure", &path))?;
         let previous = self.segments.back().map(|_| self.chain);
-        self.segments.push_back(Segment { number, path: path.clone(), file: Arc::from(file), len, last: None });
-        let Some(segment) = self.segments.back() else { return Ok(()) };
         let mut bytes = vec![0; len as usize];
-        segment.file.read_exact_at(&mut bytes, 0).map_err(LogError::io("read", &path))?;
+        file.read_exact_at(&mut bytes, 0).map_err(LogError::io("read", &path))?;
+        self.segments.push_back(Segment { number, path: path.clone(), file: Arc::from(file), len, last: None });
         let (header, chain) = match SegmentHeader::decode(bytes.get(..SEGMENT_HEADER_BYTES as usize).unwrap_or(&[])) {
             Ok(decoded) => decoded,
             Err(HeaderFault::Newer(found)) => return Err(LogError::Newer { file: path, found, known: FORMAT }),
@@ -246,7 +194,7 @@ impl<'a> Replay<'a> {
         }
         self.offset = SEGMENT_HEADER_BYTES;
         self.chain = chain;
-        self.blocks(&bytes, last)?;
+        self.blocks(&bytes, number, last)?;
         if self.mark.segment == number && !self.mark_seen {
             return Err(self.damaged(self.offset, format!("the log was durable up to offset {}, but ends here", self.mark.offset)));
         }
@@ -257,8 +205,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Replays the blocks of one segment, and handles the bytes behind the last good block.
-    fn blocks(&mut self, bytes: &[u8], last: bool) -> Result<(), LogError> {
-        let number = self.segments.back().map_or(0, |segment| segment.number);
+    fn blocks(&mut self, bytes: &[u8], number: u64, last: bool) -> Result<(), LogError> {
         loop {
             if number == self.mark.segment && self.offset == self.mark.offset {
                 if self.chain != self.mark.chain {
@@ -335,7 +282,7 @@ impl<'a> Replay<'a> {
             }
             self.record(record).map_err(|detail| self.damaged(self.offset, detail))?;
         }
-        if fields.position() != payload.len() {
+        if fields.position() != payload.len() as u64 {
             return Err(self.damaged(self.offset, "the block is longer than its records"));
         }
         Ok(())
@@ -382,7 +329,7 @@ impl<'a> Replay<'a> {
                 self.summary.note = note;
             }
             Record::Slot { slot, sequence, bytes } => {
-                let value = &mut self.summary.slots[slot.number()];
+                let value = &mut self.summary.slots[slot as usize];
                 if sequence < value.sequence {
                     return Err(format!("slot {slot:?} goes back from write {} to {sequence}", value.sequence));
                 }
@@ -394,7 +341,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Checks that no segment is missing at the front.
-    fn finish(&mut self) -> Result<Recovered, LogError> {
+    fn check_front(&self) -> Result<(), LogError> {
         if !self.begun && self.segments.back().is_some_and(|segment| segment.number > 1) {
             return Err(self.damaged(self.offset, "the segments before it are missing"));
         }
@@ -402,13 +349,6 @@ impl<'a> Replay<'a> {
             let detail = format!("entries {} to {} are missing: older segment files are gone", self.summary.first, self.start - 1);
             return Err(self.damaged(0, detail));
         }
-        Ok(Recovered {
-            first: self.summary.first,
-            next: self.summary.next,
-            entries: std::mem::take(&mut self.entries),
-            note: self.summary.note.clone(),
-            slots: Default::default(),
-            cut: self.cut.take(),
-        })
+        Ok(())
     }
 }

@@ -6,40 +6,23 @@ use bytes::Bytes;
 use seams::{Disk, DiskFile, OpenMode};
 
 use super::{
-    LogError, LogOptions, Slot,
+    LogError, Slot,
     format::{ALIGN, BlockBuilder, ENTRY_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, block_len},
     marks::{Mark, Marks, SlotValue},
-    recover,
 };
 
 /// The log preallocates a segment in parts of this size.
 const PART_BYTES: u64 = 1 << 20;
 
-#[derive(Clone)]
-pub enum Operation {
-    /// Adds entries.
-    Append {
-        /// The index of the first entry. It must be the next index of the log.
-        first: u64,
-        entries: Vec<Bytes>,
-    },
-    /// Removes entries at the end.
-    Truncate {
-        /// The first index that is removed.
-        from: u64,
-    },
-    /// Removes the entries before `before`, which may lie past the end.
-    Purge {
-        before: u64,
-        /// The log keeps the note until the next purge. At most [`super::SMALL_BYTES_MAX`] bytes.
-        note: Bytes,
-    },
+pub(super) enum Operation {
+    /// Adds entries. `first` must be the next index of the log.
+    Append { first: u64, entries: Vec<Bytes> },
+    /// Removes the entries from this index on.
+    Truncate { from: u64 },
+    /// Removes the entries before an index, which may lie past the end. The log keeps the note until the next purge.
+    Purge { before: u64, note: Bytes },
     /// Replaces the value of a slot.
-    Slot {
-        slot: Slot,
-        /// The value, at most [`super::SMALL_BYTES_MAX`] bytes.
-        bytes: Bytes,
-    },
+    Slot { slot: Slot, bytes: Bytes },
 }
 
 impl Operation {
@@ -54,25 +37,14 @@ impl Operation {
     }
 }
 
-impl std::fmt::Debug for Operation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Append { first, entries } => write!(f, "Append({} at {first})", entries.len()),
-            Self::Truncate { from } => write!(f, "Truncate(from {from})"),
-            Self::Purge { before, .. } => write!(f, "Purge(before {before})"),
-            Self::Slot { slot, bytes } => write!(f, "Slot({slot:?}, {} bytes)", bytes.len()),
-        }
-    }
-}
-
 /// The place of an entry on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Located {
-    pub segment: u64,
+pub(super) struct Located {
+    pub(super) segment: u64,
     /// The position in the file of the entry's first byte.
-    pub offset: u32,
+    pub(super) offset: u32,
     /// The length of the entry in bytes.
-    pub len: u32,
+    pub(super) len: u32,
 }
 
 /// The state of the log after all blocks so far. Each new segment starts with it.
@@ -84,6 +56,7 @@ pub(super) struct Summary {
     pub(super) slots: [SlotValue; 2],
 }
 
+#[derive(Clone)]
 pub(super) struct Segment {
     pub(super) number: u64,
     pub(super) path: PathBuf,
@@ -93,8 +66,8 @@ pub(super) struct Segment {
     pub(super) last: Option<u64>,
 }
 
-/// The files of a log, open for writing. The caller must serialise all calls; see [`super::LogWriter`].
-pub struct SegmentLog {
+/// The files of a log, open for writing. After an error nobody knows what is durable, so the caller must drop it.
+pub(super) struct SegmentLog {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) folder: PathBuf,
     /// The value of the label `log` in metrics.
@@ -113,7 +86,6 @@ pub struct SegmentLog {
     /// The number of the active segment for which preallocating the next one failed. The log does not try again for it.
     pub(super) spare_failed: u64,
     pub(super) block: BlockBuilder,
-    pub(super) stopped: Option<Arc<LogError>>,
 }
 
 impl Segment {
@@ -128,53 +100,17 @@ pub(super) fn segment_name(number: u64) -> String {
 }
 
 impl SegmentLog {
-    /// Opens or creates the log, and returns what its blocks hold.
-    ///
-    /// # Errors
-    /// [`LogError::Damaged`], [`LogError::Newer`], [`LogError::Io`], [`LogError::Full`], [`LogError::Option`].
-    pub fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<(Self, recover::Recovered), LogError> {
-        if !(4096..=1 << 31).contains(&options.segment_bytes) {
-            return Err(LogError::Option { option: "segment_bytes", expected: "4 KiB to 2 GiB", got: options.segment_bytes });
+    /// Marks the end of the log as durable. After that, damage to the last block cannot be taken for a torn write.
+    pub(super) fn finish(&mut self) -> Result<(), LogError> {
+        if self.hint_pending {
+            self.append_block(&[])?;
         }
-        recover::open(disk, options)
+        self.marks.write(&self.mark())?;
+        self.marks.sync()
     }
 
     /// Makes a group of operations durable with one block, one write and one sync. Returns the place of each entry, in order.
-    ///
-    /// # Errors
-    /// The error that stopped the log. Every later call fails with [`LogError::Stopped`].
-    pub fn commit(&mut self, operations: &[Operation]) -> Result<Vec<Located>, LogError> {
-        if let Some(cause) = &self.stopped {
-            return Err(LogError::Stopped(cause.clone()));
-        }
-        self.try_commit(operations).map_err(|error| self.stop(error))
-    }
-
-    /// Marks the end of the log as durable. After that, damage to the last block cannot be taken for a torn write.
-    ///
-    /// # Errors
-    /// The same as for [`SegmentLog::commit`].
-    pub fn finish(&mut self) -> Result<(), LogError> {
-        if self.stopped.is_some() {
-            return Ok(());
-        }
-        let done = if self.hint_pending { self.try_block(&[]).map(|_| ()) } else { Ok(()) };
-        done.and_then(|()| self.marks.write(&self.mark())).and_then(|()| self.marks.sync()).map_err(|error| self.stop(error))
-    }
-
-    /// Writes the first block of a segment that has none yet.
-    pub(super) fn begin_segment(&mut self) -> Result<(), LogError> {
-        self.try_block(&[]).map(|_| ()).map_err(|error| self.stop(error))
-    }
-
-    /// Stops the log, and returns an error that carries the cause.
-    fn stop(&mut self, error: LogError) -> LogError {
-        let cause = Arc::new(error);
-        self.stopped = Some(cause.clone());
-        LogError::Stopped(cause)
-    }
-
-    fn try_commit(&mut self, operations: &[Operation]) -> Result<Vec<Located>, LogError> {
+    pub(super) fn commit(&mut self, operations: &[Operation]) -> Result<Vec<Located>, LogError> {
         for operation in operations {
             if let Operation::Slot { slot: Slot::Committed, bytes } = operation {
                 self.set_slot(Slot::Committed, bytes);
@@ -182,7 +118,7 @@ impl SegmentLog {
             }
         }
         let is_hint = |operation: &Operation| matches!(operation, Operation::Slot { slot: Slot::Committed, .. });
-        let located = if operations.iter().all(is_hint) { Vec::new() } else { self.try_block(operations)? };
+        let located = if operations.iter().all(is_hint) { Vec::new() } else { self.append_block(operations)? };
         self.marks.write(&self.mark())?;
         let marked = |operation: &Operation| matches!(operation, Operation::Slot { slot: Slot::Vote, .. } | Operation::Purge { .. });
         if operations.iter().any(marked) {
@@ -192,8 +128,8 @@ impl SegmentLog {
         Ok(located)
     }
 
-    fn try_block(&mut self, operations: &[Operation]) -> Result<Vec<Located>, LogError> {
-        let hint = 12 + self.summary.slots[Slot::Committed.number()].bytes.len();
+    pub(super) fn append_block(&mut self, operations: &[Operation]) -> Result<Vec<Located>, LogError> {
+        let hint = 12 + self.summary.slots[Slot::Committed as usize].bytes.len();
         let payload = hint as u64 + operations.iter().map(|operation| operation.encoded_len() as u64).sum::<u64>();
         self.block.clear();
         // The first block of a segment repeats the state of the log so far, so that older segments can be removed.
@@ -210,7 +146,7 @@ impl SegmentLog {
             self.push(operation, &mut located);
         }
         if self.hint_pending {
-            let hint = &self.summary.slots[Slot::Committed.number()];
+            let hint = &self.summary.slots[Slot::Committed as usize];
             self.block.slot(Slot::Committed, hint.sequence, &hint.bytes);
             self.hint_pending = false;
         }
@@ -223,7 +159,7 @@ impl SegmentLog {
     fn push_carry(&mut self) {
         self.block.carry(self.summary.next, self.summary.first, &self.summary.note);
         for slot in Slot::ALL {
-            let value = &self.summary.slots[slot.number()];
+            let value = &self.summary.slots[slot as usize];
             if value.sequence > 0 {
                 self.block.slot(slot, value.sequence, &value.bytes);
             }
@@ -260,13 +196,13 @@ impl SegmentLog {
                 let sequence = self.set_slot(Slot::Vote, bytes);
                 self.block.slot(Slot::Vote, sequence, bytes);
             }
-            // `try_block` adds the hint once, at the end of the block.
+            // `append_block` adds the hint once, at the end of the block.
             Operation::Slot { slot: Slot::Committed, .. } => {}
         }
     }
 
     fn set_slot(&mut self, slot: Slot, bytes: &Bytes) -> u64 {
-        let value = &mut self.summary.slots[slot.number()];
+        let value = &mut self.summary.slots[slot as usize];
         value.sequence += 1;
         value.bytes = bytes.clone();
         value.sequence
@@ -321,15 +257,14 @@ impl SegmentLog {
     }
 
     /// True if [`SegmentLog::prepare_spare`] has work to do.
-    pub fn wants_spare(&self) -> bool {
-        self.stopped.is_none()
-            && self.spare.as_ref().is_none_or(|spare| spare.filled < spare.len)
+    pub(super) fn wants_spare(&self) -> bool {
+        self.spare.as_ref().is_none_or(|spare| spare.filled < spare.len)
             && self.active().is_some_and(|segment| self.offset > segment.len / 2 && self.spare_failed != segment.number)
     }
 
     /// Preallocates a part of the next segment early, so that no group has to wait for a whole segment. If this fails, for example on a
     /// full disk, the log continues: it fails only when it needs the segment.
-    pub fn prepare_spare(&mut self) {
+    pub(super) fn prepare_spare(&mut self) {
         let Some(active) = self.active().map(|segment| segment.number) else { return };
         let path = self.folder.join(format!("{:016x}.new", active + 1));
         let len = self.segment_bytes.next_multiple_of(ALIGN);
@@ -360,17 +295,6 @@ impl SegmentLog {
             self.disk.sync_dir(&self.folder).map_err(LogError::io("sync", &self.folder))?;
         }
         Ok(())
-    }
-
-    /// The numbers of the oldest and the newest segment. Both are 0 if there is none.
-    pub(super) fn numbers(&self) -> (u64, u64) {
-        let number = |segment: Option<&Segment>| segment.map_or(0, |segment| segment.number);
-        (number(self.segments.front()), number(self.segments.back()))
-    }
-
-    /// The open segment files, with their numbers, for readers.
-    pub(super) fn files(&self) -> impl Iterator<Item = (u64, &PathBuf, &Arc<dyn DiskFile>)> {
-        self.segments.iter().map(|segment| (segment.number, &segment.path, &segment.file))
     }
 }
 

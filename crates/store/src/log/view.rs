@@ -3,31 +3,24 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
-    path::PathBuf,
-    sync::Arc,
 };
 
 use bytes::Bytes;
-use seams::DiskFile;
 
-use super::{LogError, Operation, recover::Recovered, segments::Located};
-
-/// A segment file as readers hold it. If the file is removed, it stays readable until they drop it.
-#[derive(Clone)]
-pub(super) struct ReadFile {
-    pub(super) path: PathBuf,
-    pub(super) file: Arc<dyn DiskFile>,
-}
+use super::{
+    LogError,
+    segments::{Located, Operation, Segment, SegmentLog, Summary},
+};
 
 pub(super) enum Place {
     Memory(Bytes),
-    Disk(ReadFile, Located),
+    Disk(Segment, Located),
 }
 
 /// The visible log: first the durable entries, then those that wait for the disk.
 #[derive(Default)]
 pub(super) struct View {
-    first: u64,
+    pub(super) first: u64,
     located: VecDeque<Located>,
     /// The newest durable entries, up to `cache_bytes_max`.
     cache: VecDeque<Bytes>,
@@ -36,25 +29,19 @@ pub(super) struct View {
     /// Entries that are not durable yet, each with the id of its operation. The id is needed because a truncation may remove an entry, and
     /// another one may take its index, before the first one is durable.
     pending: VecDeque<(u64, Bytes)>,
-    note: Bytes,
-    slots: [Option<Bytes>; 2],
-    files: BTreeMap<u64, ReadFile>,
+    pub(super) note: Bytes,
+    pub(super) slots: [Option<Bytes>; 2],
+    /// A file that is removed stays readable until its readers drop it.
+    files: BTreeMap<u64, Segment>,
 }
 
 impl View {
-    pub(super) fn new(recovered: Recovered, cache_bytes_max: usize) -> Self {
-        Self {
-            first: recovered.first,
-            located: recovered.entries,
-            cache_bytes_max,
-            note: recovered.note,
-            slots: recovered.slots,
-            ..Self::default()
-        }
-    }
-
-    pub(super) const fn first(&self) -> u64 {
-        self.first
+    pub(super) fn new(log: &SegmentLog, located: VecDeque<Located>, cache_bytes_max: usize) -> Self {
+        let Summary { first, note, slots, .. } = log.summary.clone();
+        let slots = slots.map(|slot| (slot.sequence > 0).then_some(slot.bytes));
+        let mut view = Self { first, located, cache_bytes_max, note, slots, ..Self::default() };
+        view.set_files(&log.segments);
+        view
     }
 
     pub(super) fn durable(&self) -> u64 {
@@ -65,20 +52,11 @@ impl View {
         self.durable() + self.pending.len() as u64
     }
 
-    pub(super) fn note(&self) -> Bytes {
-        self.note.clone()
-    }
-
-    pub(super) fn slot(&self, slot: super::Slot) -> Option<Bytes> {
-        self.slots[slot.number()].clone()
-    }
-
-    /// Replaces the segment files. `first` and `last` are the numbers of the oldest and the newest one. If they are unchanged, there is
-    /// nothing to do.
-    pub(super) fn set_files(&mut self, (first, last): (u64, u64), files: impl Iterator<Item = (u64, ReadFile)>) {
-        let held = |entry: Option<(&u64, &ReadFile)>| entry.map_or(0, |(number, _)| *number);
-        if (held(self.files.first_key_value()), held(self.files.last_key_value())) != (first, last) {
-            self.files = files.collect();
+    /// Replaces the segment files, unless the oldest and the newest one are unchanged.
+    pub(super) fn set_files(&mut self, segments: &VecDeque<Segment>) {
+        let ends = [segments.front(), segments.back()].map(|end| end.map(|segment| &segment.number));
+        if ends != [self.files.keys().next(), self.files.keys().next_back()] {
+            self.files = segments.iter().map(|segment| (segment.number, segment.clone())).collect();
         }
     }
 
@@ -120,7 +98,7 @@ impl View {
                 self.first = *before;
                 self.note = note.clone();
             }
-            Operation::Slot { slot, bytes } => self.slots[slot.number()] = Some(bytes.clone()),
+            Operation::Slot { slot, bytes } => self.slots[*slot as usize] = Some(bytes.clone()),
         }
     }
 

@@ -8,12 +8,14 @@ use std::{
 
 use bytes::Bytes;
 use seams::Disk;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{
-    Cut, Done, Drive, ENTRY_BYTES_MAX, LogError, LogOptions, LogReader, Operation, SMALL_BYTES_MAX, SegmentLog, Slot,
+    Cut, Done, Drive, ENTRY_BYTES_MAX, LogError, LogOptions, LogReader, SMALL_BYTES_MAX, Slot,
     format::ENTRY_HEADER_BYTES,
-    view::{ReadFile, View},
+    recover::{self, Recovered},
+    segments::{Operation, SegmentLog},
+    view::View,
 };
 
 /// The most bytes in one append, because an append goes into one block.
@@ -21,6 +23,13 @@ const APPEND_BYTES_MAX: usize = 64 << 20;
 
 /// The least that an operation counts for in the queue, in bytes.
 const SMALL_WEIGHT: usize = 256;
+
+/// Makes a [`Done`] and the future that it completes. Dropping the future does not cancel the operation.
+pub fn completion() -> (Done, impl Future<Output = Result<(), Arc<LogError>>>) {
+    let (sender, receiver) = oneshot::channel();
+    let done: Done = Box::new(move |result| drop(sender.send(result)));
+    (done, async { receiver.await.unwrap_or_else(|_| Err(Arc::new(LogError::Closed))) })
+}
 
 /// A handle for writing. Clones share the log. When the last one is dropped, the thread writes the queued operations and ends.
 #[derive(Clone)]
@@ -52,7 +61,7 @@ pub(super) struct Inner {
     pub(super) view: View,
     queue: VecDeque<Queued>,
     next_id: u64,
-    /// `None` while a thread writes with it, and after the log was closed.
+    /// `None` while a thread writes with it, and for ever after a failed write or after the log was closed.
     log: Option<Box<SegmentLog>>,
     failed: Option<Arc<LogError>>,
     closing: bool,
@@ -67,13 +76,9 @@ struct Queued {
 }
 
 impl Inner {
-    /// # Errors
-    /// The failure that stopped the log.
+    /// Returns the failure that stopped the log, if there was one.
     pub(super) fn running(&self) -> Result<(), Arc<LogError>> {
-        match &self.failed {
-            Some(cause) => Err(cause.clone()),
-            None => Ok(()),
-        }
+        self.failed.clone().map_or(Ok(()), Err)
     }
 }
 
@@ -95,7 +100,7 @@ impl Shared {
 
         let (operations, waiting): (Vec<_>, Vec<_>) =
             group.into_iter().map(|queued| (queued.operation, (queued.id, queued.done, queued._permit))).unzip();
-        let result = log.commit(&operations).map_err(Arc::new);
+        let result = log.commit(&operations).map_err(LogError::stopped).map_err(Arc::new);
 
         let mut inner = self.lock();
         let mut dropped = VecDeque::new();
@@ -109,7 +114,8 @@ impl Shared {
                         rest = others;
                     }
                 }
-                inner.view.set_files(log.numbers(), read_files(&log));
+                inner.view.set_files(&log.segments);
+                inner.log = Some(log);
             }
             Err(error) => {
                 inner.failed = Some(error.clone());
@@ -120,7 +126,6 @@ impl Shared {
                 );
             }
         }
-        inner.log = Some(log);
         drop(inner);
 
         metrics::counter!("cinnabar_log_operations_total", "log" => self.options.name).increment(operations.len() as u64);
@@ -154,7 +159,7 @@ impl Shared {
     fn finish(&self) {
         let Some(mut log) = self.lock().log.take() else { return };
         if let Err(error) = log.finish() {
-            self.lock().failed.get_or_insert(Arc::new(error));
+            self.lock().failed.get_or_insert(Arc::new(LogError::stopped(error)));
         }
     }
 
@@ -193,10 +198,6 @@ impl Shared {
     }
 }
 
-fn read_files(log: &SegmentLog) -> impl Iterator<Item = (u64, ReadFile)> {
-    log.files().map(|(number, path, file)| (number, ReadFile { path: path.clone(), file: file.clone() }))
-}
-
 /// Stops the log if the thread that writes panics. Without this, callers would wait for ever.
 struct DiedGuard<'a>(&'a Shared);
 
@@ -220,10 +221,8 @@ impl LogWriter {
     /// # Errors
     /// [`LogError::Damaged`], [`LogError::Newer`], [`LogError::Io`], [`LogError::Full`], [`LogError::Option`].
     pub fn open(disk: Arc<dyn Disk>, options: LogOptions, drive: Drive) -> Result<(Self, LogReader), LogError> {
-        let (log, mut recovered) = SegmentLog::open(disk, &options)?;
-        let cut = recovered.cut.take();
-        let mut view = View::new(recovered, options.cache_bytes_max);
-        view.set_files(log.numbers(), read_files(&log));
+        let Recovered { log, entries, cut } = recover::open(disk, &options)?;
+        let view = View::new(&log, entries, options.cache_bytes_max);
         let inner = Inner { view, queue: VecDeque::new(), next_id: 1, log: Some(Box::new(log)), failed: None, closing: false };
         let shared = Arc::new(Shared {
             inner: Mutex::new(inner),
@@ -340,10 +339,6 @@ impl LogWriter {
     /// Writes one group, or prepares the next segment. Returns false if there was nothing to do. For [`Drive::Manual`].
     pub fn run_pending(&self) -> bool {
         self.shared.turn()
-    }
-
-    pub fn reader(&self) -> LogReader {
-        LogReader { shared: self.shared.clone() }
     }
 
     /// The torn end that was cut when the log was opened.

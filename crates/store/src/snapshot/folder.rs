@@ -5,7 +5,7 @@ use std::{
 
 use seams::Disk;
 
-use super::{SnapshotError, SnapshotInfo, SnapshotReader, SnapshotWriter};
+use super::{SnapshotError, SnapshotReader, SnapshotWriter};
 
 pub(super) fn name(order: u128) -> String {
     format!("{order:032x}.snap")
@@ -106,14 +106,6 @@ impl SnapshotFolder {
             }
         }
         Ok((None, passed_over))
-    }
-
-    /// Returns the newest complete file, and the errors of the files that were skipped.
-    ///
-    /// # Errors
-    /// The same as for [`SnapshotFolder::newest`].
-    pub fn newest_valid(&self) -> Result<(Option<SnapshotInfo>, Vec<SnapshotError>), SnapshotError> {
-        self.newest(SnapshotReader::verify)
     }
 
     /// Removes all files except the newest `keep`, without checking them. Call it right after writing a snapshot, and keep two.

@@ -1,6 +1,6 @@
 //! Encodes and decodes the bytes of a snapshot file, without I/O. The header of [`crate::snapshot`] describes the format.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 
 pub const META_BYTES_MAX: usize = 1 << 20;
 pub const KEY_BYTES_MAX: usize = 4096;
@@ -18,14 +18,6 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = CHUNK_BYTES + 8 + KEY_BYTES_MAX + VA
 const MAGIC: &[u8; 8] = b"CNBSNAP\0";
 const CHUNK_MAGIC: &[u8; 4] = b"CNBC";
 const FOOTER_MAGIC: &[u8; 4] = b"CNBF";
-
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    bytes.get(at..at + 4)?.try_into().ok().map(u32::from_le_bytes)
-}
-
-fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
-    bytes.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes)
-}
 
 /// The fixed part of the header. It is decoded before meta is read and the checksum is checked.
 pub(super) struct Header {
@@ -49,10 +41,9 @@ impl Header {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let meta_len = u32_at(bytes, 12)? as usize;
-        let order = u128::from_le_bytes(bytes.get(16..32)?.try_into().ok()?);
-        let header = Self { format: u32_at(bytes, 8)?, meta_len, order, crc: u32_at(bytes, 32)? };
-        (bytes.starts_with(MAGIC) && meta_len <= META_BYTES_MAX).then_some(header)
+        let mut fields = bytes.get(..HEADER_BYTES)?.strip_prefix(MAGIC)?;
+        let (format, meta_len) = (fields.get_u32_le(), fields.get_u32_le() as usize);
+        (meta_len <= META_BYTES_MAX).then(|| Self { format, meta_len, order: fields.get_u128_le(), crc: fields.get_u32_le() })
     }
 
     pub(super) fn checks(&self, bytes: &[u8], meta: &[u8]) -> bool {
@@ -113,13 +104,9 @@ pub(super) struct ChunkHeader {
 
 impl ChunkHeader {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let header = Self {
-            number: u32_at(bytes, 4)?,
-            payload_len: u32_at(bytes, 8)? as usize,
-            records: u32_at(bytes, 12)?,
-            crc: u32_at(bytes, 16)?,
-        };
-        (bytes.starts_with(CHUNK_MAGIC) && header.payload_len <= PAYLOAD_BYTES_MAX).then_some(header)
+        let mut fields = bytes.get(..CHUNK_HEADER_BYTES)?.strip_prefix(CHUNK_MAGIC)?;
+        let (number, payload_len) = (fields.get_u32_le(), fields.get_u32_le() as usize);
+        (payload_len <= PAYLOAD_BYTES_MAX).then(|| Self { number, payload_len, records: fields.get_u32_le(), crc: fields.get_u32_le() })
     }
 
     /// Decodes the records of a payload. Returns `None` if the payload is damaged.
@@ -127,15 +114,13 @@ impl ChunkHeader {
         if crc32c::crc32c_append(crc32c::crc32c(bytes.get(..16)?), payload) != self.crc {
             return None;
         }
-        let (mut records, mut at) = (Vec::new(), 0);
-        while at < payload.len() {
-            let key_end = (at + 8).checked_add(u32_at(payload, at)? as usize)?;
-            let value_end = key_end.checked_add(u32_at(payload, at + 4)? as usize)?;
-            if value_end > payload.len() {
+        let (mut records, mut rest) = (Vec::new(), payload.clone());
+        while !rest.is_empty() {
+            let (key_len, value_len) = (rest.try_get_u32_le().ok()? as usize, rest.try_get_u32_le().ok()? as usize);
+            if key_len.checked_add(value_len)? > rest.len() {
                 return None;
             }
-            records.push((payload.slice(at + 8..key_end), payload.slice(key_end..value_end)));
-            at = value_end;
+            records.push((rest.split_to(key_len), rest.split_to(value_len)));
         }
         (records.len() == self.records as usize).then_some(records)
     }
@@ -163,12 +148,8 @@ impl Footer {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let footer = Self {
-            chunks: u32_at(bytes, 4)?,
-            records: u64_at(bytes, 8)?,
-            len: u64_at(bytes, 16)?,
-            hash: bytes.get(24..56)?.try_into().ok()?,
-        };
-        (bytes.starts_with(FOOTER_MAGIC) && crc32c::crc32c(&bytes[..56]) == u32_at(bytes, 56)?).then_some(footer)
+        let (body, mut crc) = bytes.get(..FOOTER_BYTES)?.split_at(FOOTER_BYTES - 4);
+        let mut fields = body.strip_prefix(FOOTER_MAGIC).filter(|_| crc.get_u32_le() == crc32c::crc32c(body))?;
+        Some(Self { chunks: fields.get_u32_le(), records: fields.get_u64_le(), len: fields.get_u64_le(), hash: fields.try_into().ok()? })
     }
 }

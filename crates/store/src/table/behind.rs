@@ -66,20 +66,17 @@ pub enum WriteBehindError {
     Closed,
 }
 
-/// Applies batches to a table in their order, on another thread. Waiting batches are merged into one, with one flush. Clones share the
-/// table. When the last clone is dropped, the waiting batches are still written, and the thread ends.
-#[derive(Clone)]
+/// Applies batches to a table in their order, on another thread. Waiting batches are merged into one, with one flush. When this is dropped,
+/// the waiting batches are still written, and the thread ends.
 pub struct WriteBehind {
     shared: Arc<Shared>,
-    _open: Arc<Open>,
+    thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-struct Open(Arc<Shared>);
-
-impl Drop for Open {
+impl Drop for WriteBehind {
     fn drop(&mut self) {
-        self.0.lock().closing = true;
-        self.0.wake.notify_all();
+        self.shared.lock().closing = true;
+        self.shared.wake.notify_all();
     }
 }
 
@@ -90,7 +87,6 @@ struct Shared {
     durable: watch::Sender<Durable>,
     options: WriteBehindOptions,
     drive: Drive,
-    thread: Mutex<Option<JoinHandle<()>>>,
     written: OnceLock<Written>,
 }
 
@@ -127,9 +123,8 @@ impl Shared {
             return false;
         }
         let Some(mut table) = inner.table.take() else { return false };
-        let merged = self.merge(&mut inner);
+        let (mark, batch, permits) = self.merge(&mut inner);
         drop(inner);
-        let (mark, batch, permits) = merged;
         let written = if batch.writes.is_empty() { Ok(()) } else { write_and_flush(&mut *table, &batch) };
         match written {
             Ok(()) => {
@@ -242,16 +237,11 @@ impl WriteBehind {
             durable: watch::Sender::new(Durable::default()),
             options,
             drive,
-            thread: Mutex::new(None),
             written: OnceLock::new(),
         });
-        if drive == Drive::Thread {
-            let runner = shared.clone();
-            let spawned = std::thread::Builder::new().name("table".into()).spawn(move || runner.run());
-            let thread = spawned.map_err(|error| TableError::Failed { operation: "start", source: Box::new(error) })?;
-            *shared.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
-        }
-        Ok(Self { _open: Arc::new(Open(shared.clone())), shared })
+        let runner = shared.clone();
+        let thread = (drive == Drive::Thread).then(|| std::thread::Builder::new().name("table".into()).spawn(move || runner.run()));
+        Ok(Self { shared, thread: Mutex::new(thread.transpose().map_err(super::io_failed("start"))?) })
     }
 
     /// Sets a callback for the mark of each batch that is readable and durable in the table. It runs on the thread that writes, in order.
@@ -291,9 +281,8 @@ impl WriteBehind {
         match self.shared.drive {
             // Wake the thread for the first batch, and again when enough bytes have come. In between, let it wait.
             Drive::Thread if wakes => self.shared.wake.notify_all(),
-            Drive::Thread => {}
             Drive::Inline => while self.shared.turn() {},
-            Drive::Manual => {}
+            Drive::Thread | Drive::Manual => {}
         }
         Ok(())
     }
@@ -319,7 +308,7 @@ impl WriteBehind {
     pub fn close(&self) -> Result<(), WriteBehindError> {
         self.shared.lock().closing = true;
         self.shared.wake.notify_all();
-        let thread = self.shared.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         match thread {
             Some(thread) => {
                 let _ = thread.join();

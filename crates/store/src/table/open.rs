@@ -9,10 +9,10 @@ use std::{
 use seams::{Table, TableError};
 
 use super::{
-    SledOptions, SledTable, failed,
-    sled::{beside, live_bytes_of, remove_folder, sync_parent, wait_until_free},
+    SledOptions, SledTable, failed, io_failed,
+    sled::{beside, is_held, live_bytes_of, remove_folder, sync_parent, wait_until_free},
 };
-use crate::values::{SplitTable, ValueFiles};
+use crate::values::ValueFiles;
 
 /// If the process died this many times in a row while opening the folder, the folder is moved aside.
 const UNENDED_OPENINGS_MAX: usize = 2;
@@ -31,15 +31,15 @@ pub struct SetAside {
 }
 
 /// The result of [`open_or_set_aside`].
-pub struct OpenedTable<T = SledTable> {
+pub struct OpenedTable {
     /// The table as it was, or a new and empty one.
-    pub table: T,
+    pub table: SledTable,
     /// Present if the table was damaged. The caller must then discard everything that `visit` has seen, and rebuild the table.
     pub set_aside: Option<SetAside>,
 }
 
 /// Opens a table and reads all of it. If anything fails, including `visit`, the folder is moved aside and an empty table takes its place.
-/// The newest two such folders are kept.
+/// The newest two such folders are kept. Large `values` are read after the records, and moved aside together with them.
 ///
 /// sled may take damage for a torn end, and go back to an earlier state without an error. So the opened table may be older than the last
 /// write. Therefore callers store their log position with each batch. They replay the log from there, or rebuild the table if the log no
@@ -48,43 +48,32 @@ pub struct OpenedTable<T = SledTable> {
 /// # Errors
 /// [`TableError`] if not even an empty table can be opened, or if another process has the folder open. In the second case nothing was
 /// moved.
-pub fn open_or_set_aside(folder: &Path, options: SledOptions, visit: &mut Visit<'_>) -> Result<OpenedTable, TableError> {
-    open(folder, options, None, visit)
-}
-
-/// Like [`open_or_set_aside`], for a table whose large values are in `values`. They are read after the records, and moved aside together
-/// with them.
-///
-/// # Errors
-/// The same as for [`open_or_set_aside`].
-pub fn open_split_or_set_aside(
+pub fn open_or_set_aside(
     folder: &Path,
     options: SledOptions,
-    values: &ValueFiles,
+    values: Option<&ValueFiles>,
     visit: &mut Visit<'_>,
-) -> Result<OpenedTable<SplitTable>, TableError> {
-    let OpenedTable { table, set_aside } = open(folder, options, Some(values), visit)?;
-    Ok(OpenedTable { table: SplitTable::new(Box::new(table), values.clone()), set_aside })
-}
-
-fn open(folder: &Path, options: SledOptions, values: Option<&ValueFiles>, visit: &mut Visit<'_>) -> Result<OpenedTable, TableError> {
+) -> Result<OpenedTable, TableError> {
     let marker = beside(folder, "opening");
     let unended = std::fs::read(&marker).map_or(0, |content| content.len());
     let cause = if unended >= UNENDED_OPENINGS_MAX {
         failed("open", format!("the process died {unended} times while it opened the table"))
     } else {
         mark(&marker, unended + 1)?;
-        match open_and_scan(folder, options.clone(), values, visit) {
+        // This process may have dropped the table a moment ago, and sled may still be closing it.
+        let _ = wait_until_free(folder);
+        let held = is_held(folder);
+        if matches!(held, Ok(true)) {
+            // The folder is not damaged, so this opening must not count against it.
+            unmark(&marker)?;
+            return Err(failed("open", format!("another process holds {}", folder.display())));
+        }
+        match held.and_then(|_| open_and_scan(folder, options.clone(), values, visit)) {
             Ok(table) => {
                 unmark(&marker)?;
                 return Ok(OpenedTable { table, set_aside: None });
             }
-            Err(Opening::Held(error)) => {
-                // The folder is not damaged, so this opening must not count against it.
-                unmark(&marker)?;
-                return Err(error);
-            }
-            Err(Opening::Bad(cause)) => cause,
+            Err(cause) => cause,
         }
     };
     let aside = set_aside(folder, values)?;
@@ -95,16 +84,8 @@ fn open(folder: &Path, options: SledOptions, values: Option<&ValueFiles>, visit:
     Ok(OpenedTable { table, set_aside: Some(SetAside { folder: aside, cause }) })
 }
 
-/// Moves the folder aside, whatever it holds, and opens an empty table in its place, whose large values are in `values`. The caller must
-/// have dropped the table that was open there.
-///
-/// # Errors
-/// [`TableError`] if no empty table can be opened.
-pub fn open_split_anew(folder: &Path, options: SledOptions, values: &ValueFiles) -> Result<SplitTable, TableError> {
-    Ok(SplitTable::new(Box::new(anew(folder, options, Some(values))?), values.clone()))
-}
-
-fn anew(folder: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
+/// Moves the folder aside, whatever it holds, and opens an empty table in its place. The caller must have dropped the old table.
+pub fn open_anew(folder: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
     let aside = set_aside(folder, values)?;
     tracing::error!(folder = %aside.display(), "moved the table aside; this node builds a new one by itself");
     let mut table = SledTable::open(folder, options)?;
@@ -112,30 +93,17 @@ fn anew(folder: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Res
     Ok(table)
 }
 
-enum Opening {
-    Held(TableError),
-    Bad(TableError),
-}
-
-fn open_and_scan(folder: &Path, options: SledOptions, values: Option<&ValueFiles>, visit: &mut Visit<'_>) -> Result<SledTable, Opening> {
-    // This process may have dropped the table a moment ago, and sled may still be closing it.
-    let _ = wait_until_free(folder);
-    match super::sled::is_held(folder) {
-        Ok(false) => {}
-        Ok(true) => return Err(Opening::Held(failed("open", format!("another process holds {}", folder.display())))),
-        Err(error) => return Err(Opening::Bad(error)),
-    }
-    let mut table = SledTable::open(folder, options).map_err(Opening::Bad)?;
+fn open_and_scan(folder: &Path, options: SledOptions, values: Option<&ValueFiles>, visit: &mut Visit<'_>) -> Result<SledTable, TableError> {
+    let mut table = SledTable::open(folder, options)?;
     let mut live = 0;
-    let counted = table.scan(&mut |key, value| {
+    table.scan(&mut |key, value| {
         live += live_bytes_of(key, value);
         if values.is_some_and(|values| values.owns(key)) {
             return Err(failed("open", "a large value lies among the records"));
         }
         visit(key, value)
-    });
-    counted.map_err(Opening::Bad)?;
-    values.map_or(Ok(()), |values| values.scan(visit)).map_err(Opening::Bad)?;
+    })?;
+    values.map_or(Ok(()), |values| values.scan(visit))?;
     table.set_live_bytes(live);
     Ok(table)
 }
@@ -150,22 +118,20 @@ fn mark(marker: &Path, count: usize) -> Result<(), TableError> {
         file.write_all(&vec![b'x'; count])?;
         file.sync_all()
     };
-    write().map_err(|error: std::io::Error| TableError::Failed { operation: "mark the opening", source: Box::new(error) })?;
+    write().map_err(io_failed("mark the opening"))?;
     sync_parent(marker)
 }
 
 fn unmark(marker: &Path) -> Result<(), TableError> {
     match std::fs::remove_file(marker) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(TableError::Failed { operation: "end the opening", source: Box::new(error) })
-        }
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed("end the opening", error)),
         _ => Ok(()),
     }
 }
 
 /// Moves the folder and its large values aside, and removes the oldest folders that were moved before.
 fn set_aside(folder: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, TableError> {
-    let failed_io = |error: std::io::Error| TableError::Failed { operation: "move aside", source: Box::new(error) };
+    let failed_io = io_failed("move aside");
     let prefix = beside(folder, "damaged-").file_name().unwrap_or_default().to_string_lossy().into_owned();
     let parent = folder.parent().unwrap_or(Path::new("."));
     let mut numbers = Vec::new();

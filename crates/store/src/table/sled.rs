@@ -12,7 +12,7 @@ use std::{
 
 use seams::{Table, TableBatch, TableError, TableRead};
 
-use super::{check_sizes, failed};
+use super::{check_sizes, failed, io_failed};
 
 const FORMAT: u8 = 1;
 const PREFIX_BYTES: usize = 5;
@@ -59,13 +59,9 @@ fn guarded<T>(operation: &'static str, call: impl FnOnce() -> sled::Result<T>) -
         Ok(Err(sled::Error::Corruption { at, .. })) => {
             Err(TableError::Damaged { operation, detail: format!("sled reports corruption at {at:?}") })
         }
-        Ok(Err(error)) => Err(TableError::Failed { operation, source: Box::new(error) }),
+        Ok(Err(error)) => Err(failed(operation, error)),
         Err(_) => Err(failed(operation, "sled panicked")),
     }
-}
-
-fn io(operation: &'static str) -> impl FnOnce(std::io::Error) -> TableError {
-    move |error| TableError::Failed { operation, source: Box::new(error) }
 }
 
 pub(crate) fn crc(key: &[u8], value: &[u8]) -> u32 {
@@ -75,11 +71,7 @@ pub(crate) fn crc(key: &[u8], value: &[u8]) -> u32 {
 
 /// Encodes a value as it is stored under `key`.
 pub fn encode_record(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let mut stored = Vec::with_capacity(PREFIX_BYTES + value.len());
-    stored.push(FORMAT);
-    stored.extend_from_slice(&crc(key, value).to_le_bytes());
-    stored.extend_from_slice(value);
-    stored
+    [&[FORMAT][..], &crc(key, value).to_le_bytes(), value].concat()
 }
 
 /// Decodes what is stored under `key`. `operation` appears in the error.
@@ -100,27 +92,35 @@ pub fn decode_record<'a>(operation: &'static str, key: &[u8], stored: &'a [u8]) 
     Ok(value)
 }
 
-/// The open database. It is `None` while a compact copy replaces it, and after that has failed.
-type Shared = Arc<RwLock<Option<sled::Db>>>;
+/// The open database, shared with readers. It is `None` while a compact copy replaces it, and after that has failed. Readers wait while it
+/// is replaced.
+struct Database(RwLock<Option<sled::Db>>);
 
-fn with<T>(shared: &Shared, operation: &'static str, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, TableError> {
-    let db = shared.read().unwrap_or_else(PoisonError::into_inner);
-    match &*db {
-        Some(db) => guarded(operation, || call(db)),
-        None => Err(failed(operation, "the table is closed")),
+impl Database {
+    fn call<T>(&self, operation: &'static str, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, TableError> {
+        let db = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let db = db.as_ref().ok_or_else(|| failed(operation, "the table is closed"))?;
+        guarded(operation, || call(db))
     }
 }
 
-fn read(shared: &Shared, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-    let stored = with(shared, "get", |db| db.get(key))?;
-    stored.map(|stored| decode_record("get", key, &stored).map(<[u8]>::to_vec)).transpose()
+impl TableRead for Database {
+    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
+        let stored = self.call("get", |db| db.get(key))?;
+        stored.map(|stored| decode_record("get", key, &stored).map(<[u8]>::to_vec)).transpose()
+    }
+}
+
+/// Dropping the last handle makes sled flush the database, which may fail or panic.
+fn close_db(db: Option<sled::Db>) -> Result<(), TableError> {
+    seams::contained(|| drop(db)).map_err(|_| failed("close", "sled panicked"))
 }
 
 /// A table in sled. Only one process may open it, and only one thread writes.
 pub struct SledTable {
     folder: PathBuf,
     options: SledOptions,
-    db: Shared,
+    db: Arc<Database>,
     /// sled's data file. We sync it ourselves, because sled's flush does not make the file's length durable or empty the disk's cache.
     file: File,
     /// The bytes of live records at the last count. `None` before the first scan.
@@ -151,11 +151,11 @@ const COPY_SLICES: u64 = 128;
 
 impl Copying {
     /// Copies the next slice. Returns true if it was the last.
-    fn slice(&mut self, table: &Shared) -> Result<bool, TableError> {
+    fn slice(&mut self, table: &Database) -> Result<bool, TableError> {
         /// The most bytes of records in one batch of the copy.
         const BATCH_BYTES: u64 = 1 << 20;
         let from = self.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut records = with(table, "copy", |db| Ok(db.range::<&[u8], _>((from, Bound::Unbounded))))?;
+        let mut records = table.call("copy", |db| Ok(db.range::<&[u8], _>((from, Bound::Unbounded))))?;
         let mut copied = 0;
         loop {
             let (mut batch, mut bytes, mut count) = (sled::Batch::default(), 0, 0);
@@ -184,16 +184,6 @@ impl Copying {
     }
 }
 
-/// Reads a table while another thread writes it. Clones share the table. Calls block, also while a compact copy replaces the table.
-#[derive(Clone)]
-struct SledReader(Shared);
-
-impl TableRead for SledReader {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        read(&self.0, key)
-    }
-}
-
 impl SledTable {
     /// Opens or creates the table. If a compaction was interrupted, it is undone.
     ///
@@ -206,7 +196,7 @@ impl SledTable {
         }
         let (db, file) = open_db(folder, &options)?;
         let compact_above = options.compact_bytes_min;
-        let db = Arc::new(RwLock::new(Some(db)));
+        let db = Arc::new(Database(RwLock::new(Some(db))));
         Ok(Self { folder: folder.to_owned(), options, db, file, live_bytes: None, compact_above, copying: None })
     }
 
@@ -243,43 +233,34 @@ impl SledTable {
         // The end of an earlier copy may have left these folders. The swap needs both names.
         let cleared = remove_folder(&fresh).and_then(|()| remove_folder(&beside(&self.folder, "old")));
         match cleared.and_then(|()| Self::open(&fresh, options)) {
-            Ok(copy) => self.go_on(Copying { copy: Box::new(copy), after: None, slice, before }),
-            Err(error) => {
-                self.give_copy_up(before, &error);
-                Ok(())
-            }
+            Ok(copy) => self.go_on(Copying { copy: Box::new(copy), after: None, slice, before })?,
+            Err(error) => self.give_copy_up(before, None, &error),
         }
+        Ok(())
     }
 
     /// Copies a slice. After the last slice, the copy replaces the table.
     fn go_on(&mut self, mut copying: Copying) -> Result<(), TableError> {
         match copying.slice(&self.db) {
-            Ok(true) => self.swap(copying),
-            Ok(false) => {
-                self.copying = Some(copying);
-                Ok(())
-            }
-            Err(error) => {
-                let before = copying.before;
-                drop(copying);
-                self.give_copy_up(before, &error);
-                Ok(())
-            }
+            Ok(true) => self.swap(copying)?,
+            Ok(false) => self.copying = Some(copying),
+            Err(error) => self.give_copy_up(copying.before, Some(copying), &error),
         }
+        Ok(())
     }
 
     /// Gives up a copy that failed, for example on a full disk. The table stays as it was.
-    fn give_copy_up(&mut self, before: u64, error: &TableError) {
+    fn give_copy_up(&mut self, before: u64, copying: Option<Copying>, error: &TableError) {
+        // Close the copy before its folder is removed.
+        drop(copying);
         tracing::warn!(error = error as &dyn std::error::Error, "cannot copy the table to save space");
         self.compact_above = before.saturating_mul(2);
         remove_leftover(&beside(&self.folder, "compact"));
     }
 
     /// Copies all records into a new folder at once, which then replaces the old one.
-    ///
-    /// # Errors
-    /// [`TableError`] if replacing the folder fails. The table must not be used after that.
-    pub fn compact(&mut self) -> Result<(), TableError> {
+    #[cfg(test)]
+    pub(super) fn compact(&mut self) -> Result<(), TableError> {
         if self.copying.is_none() {
             self.begin_copy()?;
         }
@@ -297,19 +278,14 @@ impl SledTable {
         let fresh = copying.copy.folder.clone();
         let before = copying.before;
         drop(copying);
-        File::open(&fresh).and_then(|folder| folder.sync_all()).map_err(io("sync"))?;
-        let mut slot = self.db.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(db) = slot.take() {
-            guarded("close", move || {
-                drop(db);
-                Ok(())
-            })?;
-        }
+        File::open(&fresh).and_then(|folder| folder.sync_all()).map_err(io_failed("sync"))?;
+        let mut slot = self.db.0.write().unwrap_or_else(PoisonError::into_inner);
+        close_db(slot.take())?;
         wait_until_free(&self.folder)?;
         wait_until_free(&fresh)?;
         let old = beside(&self.folder, "old");
-        std::fs::rename(&self.folder, &old).map_err(io("swap"))?;
-        std::fs::rename(&fresh, &self.folder).map_err(io("swap"))?;
+        std::fs::rename(&self.folder, &old).map_err(io_failed("swap"))?;
+        std::fs::rename(&fresh, &self.folder).map_err(io_failed("swap"))?;
         sync_parent(&self.folder)?;
         let (db, file) = open_db(&self.folder, &self.options)?;
         *slot = Some(db);
@@ -323,7 +299,7 @@ impl SledTable {
     }
 
     fn apply(&self, batch: sled::Batch, records: usize) -> Result<(), TableError> {
-        with(&self.db, "write", |db| {
+        self.db.call("write", |db| {
             db.apply_batch(batch)?;
             free_replaced(records);
             Ok(())
@@ -331,8 +307,8 @@ impl SledTable {
     }
 
     fn sync(&self) -> Result<(), TableError> {
-        with(&self.db, "flush", |db| db.flush())?;
-        self.file.sync_data().map_err(io("sync"))
+        self.db.call("flush", |db| db.flush())?;
+        self.file.sync_data().map_err(io_failed("sync"))
     }
 }
 
@@ -343,7 +319,7 @@ pub(super) const fn live_bytes_of(key: &[u8], value: &[u8]) -> u64 {
 
 impl Table for SledTable {
     fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), TableError>) -> Result<(), TableError> {
-        let mut records = with(&self.db, "scan", |db| Ok(db.iter()))?;
+        let mut records = self.db.call("scan", |db| Ok(db.iter()))?;
         while let Some((key, stored)) = guarded("scan", || records.next().transpose())? {
             visit(&key, decode_record("scan", &key, &stored)?)?;
         }
@@ -351,11 +327,11 @@ impl Table for SledTable {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        read(&self.db, key)
+        self.db.get(key)
     }
 
     fn reader(&self) -> Arc<dyn TableRead> {
-        Arc::new(SledReader(self.db.clone()))
+        self.db.clone()
     }
 
     fn write(&mut self, batch: &TableBatch) -> Result<(), TableError> {
@@ -370,21 +346,13 @@ impl Table for SledTable {
             }
         }
         let count = batch.writes.len();
-        match self.copying.take() {
-            None => self.apply(sled_batch, count),
-            Some(copying) => {
-                self.apply(sled_batch.clone(), count)?;
-                match copying.copy.apply(sled_batch, count) {
-                    Ok(()) => self.copying = Some(copying),
-                    Err(error) => {
-                        let before = copying.before;
-                        drop(copying);
-                        self.give_copy_up(before, &error);
-                    }
-                }
-                Ok(())
-            }
+        let Some(copying) = self.copying.take() else { return self.apply(sled_batch, count) };
+        self.apply(sled_batch.clone(), count)?;
+        match copying.copy.apply(sled_batch, count) {
+            Ok(()) => self.copying = Some(copying),
+            Err(error) => self.give_copy_up(copying.before, Some(copying), &error),
         }
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<(), TableError> {
@@ -396,27 +364,23 @@ impl Table for SledTable {
     }
 
     fn disk_bytes(&self) -> u64 {
-        with(&self.db, "measure", |db| db.size_on_disk()).unwrap_or(0)
+        self.db.call("measure", |db| db.size_on_disk()).unwrap_or(0)
     }
 }
 
 impl Drop for SledTable {
     fn drop(&mut self) {
-        // Dropping the last handle makes sled flush the database, which may fail or panic.
-        let db = self.db.write().unwrap_or_else(PoisonError::into_inner).take();
-        let _ = guarded("close", move || {
-            drop(db);
-            Ok(())
-        });
+        let db = self.db.0.write().unwrap_or_else(PoisonError::into_inner).take();
+        let _ = close_db(db);
     }
 }
 
 fn open_db(folder: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableError> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io("create"))?;
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io_failed("create"))?;
     let config = sled::Config::new().path(folder).cache_capacity(options.cache_bytes).use_compression(false).flush_every_ms(None);
     let db = guarded("open", || config.open())?;
-    let file = File::open(folder.join("db")).map_err(io("open"))?;
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io("sync"))?;
+    let file = File::open(folder.join("db")).map_err(io_failed("open"))?;
+    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_failed("sync"))?;
     sync_parent(folder)?;
     Ok((db, file))
 }
@@ -431,12 +395,12 @@ pub(super) fn beside(folder: &Path, suffix: &str) -> PathBuf {
 
 pub(super) fn sync_parent(folder: &Path) -> Result<(), TableError> {
     let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|parent| parent.sync_all()).map_err(io("sync"))
+    File::open(parent).and_then(|parent| parent.sync_all()).map_err(io_failed("sync"))
 }
 
 pub(super) fn remove_folder(folder: &Path) -> Result<(), TableError> {
     match std::fs::remove_dir_all(folder) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(io("remove")(error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed("remove", error)),
         _ => Ok(()),
     }
 }
@@ -453,7 +417,7 @@ fn remove_leftover(folder: &Path) {
 fn recover_swap(folder: &Path) -> Result<(), TableError> {
     let old = beside(folder, "old");
     if !folder.exists() && old.exists() {
-        std::fs::rename(&old, folder).map_err(io("undo a swap"))?;
+        std::fs::rename(&old, folder).map_err(io_failed("undo a swap"))?;
         sync_parent(folder)?;
     }
     remove_folder(&old)?;
@@ -464,11 +428,11 @@ fn recover_swap(folder: &Path) -> Result<(), TableError> {
 pub(super) fn is_held(folder: &Path) -> Result<bool, TableError> {
     match File::open(folder.join("db")) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(io("open")(error)),
+        Err(error) => Err(failed("open", error)),
         Ok(file) => match file.try_lock() {
             Ok(()) => Ok(false),
             Err(std::fs::TryLockError::WouldBlock) => Ok(true),
-            Err(std::fs::TryLockError::Error(error)) => Err(io("lock")(error)),
+            Err(std::fs::TryLockError::Error(error)) => Err(failed("lock", error)),
         },
     }
 }

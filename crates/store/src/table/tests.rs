@@ -163,7 +163,7 @@ fn table_opened_twice_refuses_and_moves_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("table");
     let table = sled(&path);
-    let error = open_or_set_aside(&path, options(), &mut |_, _| Ok(())).err().unwrap();
+    let error = open_or_set_aside(&path, options(), None, &mut |_, _| Ok(())).err().unwrap();
     assert!(std::error::Error::source(&error).unwrap().to_string().contains("another process holds"));
     assert!(path.exists());
     drop(table);
@@ -184,7 +184,7 @@ fn fill(path: &Path) -> usize {
 fn reopen(path: &Path) -> (OpenedTable, usize) {
     super::sled::wait_until_free(path).unwrap();
     let mut seen = 0;
-    let opened = open_or_set_aside(path, options(), &mut |key, value| {
+    let opened = open_or_set_aside(path, options(), None, &mut |key, value| {
         seen += 1;
         let number = u32::from_be_bytes(key.try_into().unwrap());
         assert_eq!(value, [number as u8; 500], "never silently wrong");
@@ -270,7 +270,7 @@ fn table_that_its_reader_refuses_is_set_aside() {
     let path = folder.path().join("table");
     fill(&path);
     super::sled::wait_until_free(&path).unwrap();
-    let opened = open_or_set_aside(&path, options(), &mut |_, _| Err(failed("read", "unknown kind"))).unwrap();
+    let opened = open_or_set_aside(&path, options(), None, &mut |_, _| Err(failed("read", "unknown kind"))).unwrap();
     assert_eq!(opened.set_aside.unwrap().cause.to_string(), "table read failed");
 }
 
@@ -292,7 +292,7 @@ fn table_overwritten_often_is_copied_and_stays_small() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("table");
     let options = SledOptions { compact_bytes_min: 2 << 20, ..options() };
-    let mut table = open_or_set_aside(&path, options, &mut |_, _| Ok(())).unwrap().table;
+    let mut table = open_or_set_aside(&path, options, None, &mut |_, _| Ok(())).unwrap().table;
     let reader = table.reader();
     let mut highest = 0;
     for round in 0..60u8 {
@@ -336,7 +336,7 @@ fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
     let path = folder.path().join("table");
     let entropy = SimEntropy::new(7);
     let options = SledOptions { compact_bytes_min: 1 << 20, copy_bytes: 48 << 10, ..options() };
-    let opened = |options: &SledOptions| open_or_set_aside(&path, options.clone(), &mut |_, _| Ok(())).unwrap().table;
+    let opened = |options: &SledOptions| open_or_set_aside(&path, options.clone(), None, &mut |_, _| Ok(())).unwrap().table;
     let (mut table, mut model) = (opened(&options), std::collections::BTreeMap::new());
     let copying = || folder.path().join("table.compact").exists();
     let (mut begun, mut swapped, mut longest, mut flushes) = (0, 0, 0, 0);
@@ -365,7 +365,7 @@ fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
 fn table_stays_in_use_if_a_copy_can_be_neither_made_nor_removed() {
     let folder = tempfile::tempdir().unwrap();
     let options = SledOptions { compact_bytes_min: 1, ..options() };
-    let mut table = open_or_set_aside(&folder.path().join("table"), options, &mut |_, _| Ok(())).unwrap().table;
+    let mut table = open_or_set_aside(&folder.path().join("table"), options, None, &mut |_, _| Ok(())).unwrap().table;
     // A file has the name that the copy needs.
     std::fs::write(folder.path().join("table.compact"), b"").unwrap();
     table.write(&batch(&[("key", Some("value"))])).unwrap();

@@ -13,8 +13,8 @@ use std::{
 use bytes::Bytes;
 use seams::{Disk, DiskFile, OpenMode, Table as _, TableBatch};
 use store::{
-    Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotFolder, WriteBehind, WriteBehindOptions, completion,
-    open_or_set_aside,
+    Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotFolder, SnapshotReader, WriteBehind, WriteBehindOptions,
+    completion, open_or_set_aside,
 };
 
 /// The file system itself. The product's `RealDisk` is in `runtime`, and `store` may not depend on that crate.
@@ -128,7 +128,7 @@ fn snapshot_on_real_files_is_found_again() {
     let info = writer.finish().unwrap();
     assert_eq!(std::fs::metadata(&info.path).unwrap().len(), info.bytes);
     let snapshots = SnapshotFolder::open(Arc::new(Files), folder.path().join("snapshots")).unwrap();
-    assert_eq!(snapshots.newest_valid().unwrap().0.unwrap(), info);
+    assert_eq!(snapshots.newest(SnapshotReader::verify).unwrap().0.unwrap(), info);
 }
 
 const CHILD: &str = "STORE_TEST_FOLDER";
@@ -141,7 +141,7 @@ fn child_that_writes_until_it_is_killed() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
         let (log, reader) = open(folder);
-        let table = open_or_set_aside(&folder.join("table"), SledOptions::default(), &mut |_, _| Ok(())).unwrap().table;
+        let table = open_or_set_aside(&folder.join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap().table;
         let behind = WriteBehind::start(
             Box::new(table),
             WriteBehindOptions { linger: Duration::ZERO, ..WriteBehindOptions::default() },
@@ -202,7 +202,7 @@ fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
         assert!(held.iter().all(|(index, bytes)| *bytes == entry(*index)));
         log.close().unwrap();
 
-        let opened = open_or_set_aside(&folder.path().join("table"), SledOptions::default(), &mut |_, _| Ok(())).unwrap();
+        let opened = open_or_set_aside(&folder.path().join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap();
         assert!(opened.set_aside.is_none(), "{:?}", opened.set_aside);
         let table: SledTable = opened.table;
         let number =

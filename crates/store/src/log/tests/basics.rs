@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::log::format::{BLOCK_HEADER_BYTES, BlockBuilder, BlockHeader, Cursor, Record};
+use crate::log::format::{BLOCK_HEADER_BYTES, BlockBuilder, BlockHeader, Record};
 
 #[test]
 fn log_reopened_holds_what_was_appended() {
@@ -272,9 +272,10 @@ fn log_empty_append_is_done_after_what_came_before() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Manual).unwrap();
     now(log.append(0, entries(0, 2, 10), ignore())).unwrap();
-    let (done, mut durable) = completion();
+    let (done, durable) = completion();
+    let mut durable = pin!(durable);
     now(log.append(2, Vec::new(), done)).unwrap();
-    assert!(std::pin::Pin::new(&mut durable).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    assert!(durable.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     while log.run_pending() {}
     now(durable).unwrap();
     assert_eq!(reader.next_index(), 2);
@@ -303,11 +304,11 @@ proptest! {
         prop_assert_eq!((header.crc, header.chain, header.records as usize), (crc, chain, records.len()));
         prop_assert!(BlockHeader::decode(bytes, segment, offset ^ 1).is_none());
         prop_assert!(BlockHeader::decode(bytes, segment ^ 1, offset).is_none());
-        let mut fields = Cursor::new(&bytes[BLOCK_HEADER_BYTES..][..header.payload_len as usize]);
+        let mut fields = std::io::Cursor::new(&bytes[BLOCK_HEADER_BYTES..][..header.payload_len as usize]);
         for (kind, number, bytes) in records {
             let bytes = Bytes::from(bytes);
             let expected = match kind {
-                0 => Record::Entry { index: number, at: fields.position() + 17, len: bytes.len() as u32 },
+                0 => Record::Entry { index: number, at: fields.position() as usize + 17, len: bytes.len() as u32 },
                 1 => Record::Truncate { from: number },
                 2 => Record::Purge { before: number, note: bytes },
                 3 => Record::Slot { slot: Slot::Committed, sequence: number, bytes },
@@ -315,12 +316,12 @@ proptest! {
             };
             prop_assert_eq!(Record::decode(&mut fields), Some(expected));
         }
-        prop_assert_eq!(fields.position(), header.payload_len as usize);
+        prop_assert_eq!(fields.position() as usize, header.payload_len as usize);
     }
 
     #[test]
     fn record_decode_survives_any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let mut fields = Cursor::new(&bytes);
+        let mut fields = std::io::Cursor::new(&bytes[..]);
         while Record::decode(&mut fields).is_some() {}
     }
 }
