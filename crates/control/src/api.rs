@@ -1,10 +1,8 @@
 //! gRPC and REST requests arrive here. Each call is identified, counted and limited before an operation sees it.
 
-pub(crate) mod arrival;
 pub(crate) mod call;
 pub(crate) mod caller;
 pub(crate) mod door;
-pub(crate) mod feed_link;
 pub(crate) mod handed_over;
 pub(crate) mod limits;
 pub(crate) mod permissions;

@@ -2,7 +2,6 @@
 //! scripts of workers at several nodes, and collects the positions of edges.
 
 pub(crate) mod bootstrap;
-pub(crate) mod contact;
 pub(crate) mod enrol;
 pub(crate) mod hand_over;
 pub(crate) mod live;

@@ -1,12 +1,15 @@
 //! [`Core`] holds the parts of a control node that all operations share, such as the log, the keys and the clock.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
 
 use consensus::{ClockStanding, Consensus};
 use feed::Publisher;
-use runtime::TokioSpawn;
+use runtime::{TokioSpawn, listen::Peer, tls::PeerCertificate};
 use seal::KeyRing;
-use seams::{Clock, Entropy};
+use seams::{Clock, Entropy, Spawn};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use types::{ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, UnixMillis};
@@ -14,8 +17,8 @@ use types::{ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, UnixMillis};
 use crate::{
     api::limits::Limits,
     audit::log::Audit,
-    cluster::{contact::Contact, enrol::enrolment::Enrolment, peers::Transport, scripts::Scripts, watermarks::Standings},
-    node::{lookups::Lookups, recent::Recent, snapshots::Saves},
+    cluster::{enrol::enrolment::Enrolment, peers::Transport, scripts::Scripts, watermarks::Standings},
+    node::{lookups::Lookups, recent::Recent, timing::timeout},
     operations::sorted::Sorted,
 };
 
@@ -37,8 +40,8 @@ pub(crate) struct Core {
     pub(crate) enrolment: Enrolment,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) recent: Arc<Recent>,
-    /// This remembers when a leader was last confirmed.
-    pub(crate) contact: Contact,
+    /// The time when a leader was last confirmed, in milliseconds of the monotonic clock. At first, it is the time when the node started.
+    pub(crate) leader_confirmed_ms: AtomicU64,
     /// This holds what other control nodes last reported about themselves.
     pub(crate) standings: Arc<Standings>,
     /// This is set if the configuration makes the node serve lookups.
@@ -54,8 +57,8 @@ pub(crate) struct Core {
     pub(crate) limits: Limits,
     /// These lists were sorted or searched last.
     pub(crate) sorted: Sorted,
-    /// This limits how many archives are made at once.
-    pub(crate) saves: Saves,
+    /// Each archive in progress holds a permit.
+    pub(crate) saves: Arc<Semaphore>,
     /// The node supports feature levels up to this one.
     pub(crate) level_max: FeatureLevel,
     /// No read takes longer than this.
@@ -72,6 +75,26 @@ impl Core {
             ClockStanding::Differs { ahead_ms } => UnixMillis::new(wall.get().saturating_add_signed(ahead_ms.saturating_neg())),
             ClockStanding::Agrees | ClockStanding::Split | ClockStanding::Unknown => wall,
         }
+    }
+
+    /// Returns the node of this cluster that a connection's certificate names. The certificate may have expired, and the registry may
+    /// have another key.
+    pub(crate) fn certified_node<'a>(&self, peer: Option<&'a Peer>) -> Option<(NodeId, &'a PeerCertificate)> {
+        let certificate = peer?.certificate().filter(|certificate| certificate.identity.cluster() == self.cluster)?;
+        Some((certificate.identity.node()?, certificate))
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.consensus.status().leader == Some(self.node)
+    }
+
+    pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(name, Box::pin(task));
+    }
+
+    /// Sleeps between two rounds of a background task. Returns false as soon as the node stops.
+    pub(crate) async fn pause(&self, duration: Duration) -> bool {
+        timeout(&*self.clock, duration, self.tasks.token().cancelled()).await.is_none()
     }
 
     /// Lets public services answer from now on.

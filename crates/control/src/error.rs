@@ -6,6 +6,8 @@ use seal::SealError;
 use state::{Refusal, RefusalKind};
 use wire::{ErrorKind, PublicError};
 
+const STOPPED: &str = "this control node has stopped: ask another, and look at its log";
+
 /// Converts a refusal by `apply`.
 pub(crate) fn from_refusal(refusal: Refusal) -> PublicError {
     let kind = match refusal.kind {
@@ -31,9 +33,7 @@ pub(crate) fn not_proposed(error: ProposeError) -> PublicError {
         ProposeError::Unavailable { .. } => PublicError::new(ErrorKind::Unavailable, error.to_string()),
         ProposeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, error.to_string()),
         ProposeError::TooLarge { .. } => PublicError::new(ErrorKind::TooLarge, error.to_string()),
-        ProposeError::Stopped(_) => {
-            PublicError::new(ErrorKind::Unavailable, "this control node has stopped: ask another, and look at its log")
-        }
+        ProposeError::Stopped(_) => PublicError::new(ErrorKind::Unavailable, STOPPED),
     }
 }
 
@@ -42,14 +42,12 @@ pub(crate) fn not_proposed(error: ProposeError) -> PublicError {
 pub(crate) fn not_read(error: ReadError) -> PublicError {
     match error {
         ReadError::Unavailable { .. } => PublicError::new(ErrorKind::Unavailable, error.to_string()),
-        ReadError::Stopped(_) => {
-            PublicError::new(ErrorKind::Unavailable, "this control node has stopped: ask another, and look at its log")
-        }
+        ReadError::Stopped(_) => PublicError::new(ErrorKind::Unavailable, STOPPED),
     }
 }
 
 /// Converts an error of sealing or opening a value. The log gets the details of the key hierarchy, and the caller does not.
-pub(crate) fn not_sealed(error: &SealError) -> PublicError {
+pub(crate) fn not_sealed(error: SealError) -> PublicError {
     match error {
         SealError::KeyUnavailable { .. } => PublicError::new(
             ErrorKind::Locked,

@@ -6,14 +6,14 @@ pub(crate) mod exposure;
 pub(crate) mod retire;
 
 use feed::Handover;
-use seal::{DekWrap, Kek, KekName, KeyRing, NodeKeyPair, NodePublicKey, RootProvider, SealError, ValueContext};
+use seal::{DekWrap, Kek, KekName, NodePublicKey, RootProvider, SealError, ValueContext};
 use seams::Entropy;
 use state::{
     NewDek, Recipient, SealedInput, SealingDek, State,
     limits::PAGE_MAX,
     record::{DekRecord, EnvelopeRecord, KekEpochRecord, KekState, NodeRole, WrappedDek},
 };
-use types::{AccountId, DekId, Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, UnixMillis, ValueId};
+use types::{AccountId, DekId, Hash, KekEpoch, NodeId, SecretId, SecretName, StoreId, UnixMillis, ValueId};
 use wire::{ErrorKind, PublicError, internal};
 
 use crate::{
@@ -21,14 +21,14 @@ use crate::{
     error::{damaged, not_sealed},
 };
 
-/// Seals values of an account under its current data key, or under a new one. The command must then carry the new key.
+/// Seals values of an account under its current data key, or under a new one.
 pub(crate) struct SealingKey {
     account: AccountId,
     id: DekId,
-    domain: KeyDomain,
     epoch: KekEpoch,
     wrapped: Vec<u8>,
-    new: Option<NewDek>,
+    /// The command must carry the data key if it is a new one.
+    pub(crate) new_dek: Option<NewDek>,
 }
 
 impl SealingKey {
@@ -50,23 +50,16 @@ impl SealingKey {
         let wrap = dek.wrap(&core.domain).ok_or_else(|| {
             PublicError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {}", dek.id, core.domain))
         })?;
-        Ok(Self {
-            account: dek.account,
-            id: dek.id,
-            domain: core.domain.clone(),
-            epoch: wrap.epoch,
-            wrapped: wrap.bytes.clone(),
-            new: None,
-        })
+        Ok(Self { account: dek.account, id: dek.id, epoch: wrap.epoch, wrapped: wrap.bytes.clone(), new_dek: None })
     }
 
     fn minted(core: &Core, state: &State, account: AccountId, replaces: Option<DekId>) -> Result<Self, PublicError> {
         let epoch = active_epoch(core, state)?;
-        let minted = core.ring.mint_dek(&*core.entropy, &core.domain, epoch, account).map_err(|error| not_sealed(&error))?;
+        let minted = core.ring.mint_dek(&*core.entropy, &core.domain, epoch, account).map_err(not_sealed)?;
         let wrapped = minted.wrapped.as_bytes().to_vec();
         let wrap = WrappedDek { domain: core.domain.clone(), epoch, bytes: wrapped.clone() };
         let new = NewDek { id: minted.id, wraps: vec![wrap], replaces };
-        Ok(Self { account, id: minted.id, domain: core.domain.clone(), epoch, wrapped, new: Some(new) })
+        Ok(Self { account, id: minted.id, epoch, wrapped, new_dek: Some(new) })
     }
 
     /// Seals one value for one secret. From here on there is only ciphertext.
@@ -77,15 +70,10 @@ impl SealingKey {
         value_id: ValueId,
         plaintext: &[u8],
     ) -> Result<SealedInput, PublicError> {
-        let context = ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &self.domain };
+        let context = ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &core.domain };
         let wrap = DekWrap { epoch: self.epoch, bytes: &self.wrapped };
-        let sealed = core.ring.seal_value(&*core.entropy, &context, wrap, plaintext).map_err(|error| not_sealed(&error))?;
-        Ok(SealedInput { value_id, dek: self.id, domain: self.domain.clone(), sealed })
-    }
-
-    /// Returns the data key that the command must carry, if it is a new one.
-    pub(crate) fn new_dek(self) -> Option<NewDek> {
-        self.new
+        let sealed = core.ring.seal_value(&*core.entropy, &context, wrap, plaintext).map_err(not_sealed)?;
+        Ok(SealedInput { value_id, dek: self.id, domain: core.domain.clone(), sealed })
     }
 }
 
@@ -100,15 +88,16 @@ pub(crate) fn active_epoch(core: &Core, state: &State) -> Result<KekEpoch, Publi
     Ok(active.n)
 }
 
+/// Returns true if this node lacks the key epoch that new values need.
+pub(crate) fn lacks_active_epoch(core: &Core) -> bool {
+    // If the cluster has no epoch, or its records cannot be read, the operation itself reports that.
+    active_epoch(core, &core.consensus.local()).is_ok_and(|epoch| !core.ring.holds(&core.domain, epoch))
+}
+
 /// Opens every epoch that this root key wraps, or that is sealed for this node, and puts it into the ring. If the active epoch is then
 /// still missing, the node is locked.
-pub(crate) fn unlock(
-    ring: &KeyRing,
-    root: Option<&dyn RootProvider>,
-    own: (NodeId, &NodeKeyPair),
-    domain: &KeyDomain,
-    state: &State,
-) -> Result<(), UnlockError> {
+pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(), UnlockError> {
+    let (ring, domain, state) = (&core.ring, &core.domain, &core.consensus.local());
     for epoch in all_epochs(state)? {
         if epoch.state == KekState::Destroyed || ring.holds(&epoch.domain, epoch.n) {
             continue;
@@ -118,8 +107,8 @@ pub(crate) fn unlock(
             && let Some(envelope) = state.envelope(&epoch.domain, epoch.n, Recipient::Root(root.root_key_id()))?
         {
             ring.unlock_kek(root, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
-        } else if let Some(envelope) = state.envelope(&epoch.domain, epoch.n, Recipient::Node(own.0))? {
-            ring.open_envelope(own.0, own.1, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
+        } else if let Some(envelope) = state.envelope(&epoch.domain, epoch.n, Recipient::Node(core.node))? {
+            ring.open_envelope(core.node, &core.enrolment.envelope_key, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
         }
     }
     match state.active_kek_epoch(domain)? {
@@ -226,7 +215,7 @@ pub(crate) fn open(
         dek: value.dek,
         domain: &value.domain,
     };
-    core.ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed).map_err(|error| not_sealed(&error))
+    core.ring.open_value(&context, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes }, &value.sealed).map_err(not_sealed)
 }
 
 /// A new key epoch, with the key in the clear and in its envelopes for the root key, the nodes and the recovery key.

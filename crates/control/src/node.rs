@@ -11,3 +11,4 @@ pub(crate) mod options;
 pub(crate) mod recent;
 pub(crate) mod server;
 pub(crate) mod snapshots;
+pub(crate) mod timing;

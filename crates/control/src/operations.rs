@@ -2,6 +2,8 @@
 //! result. Most requests and replies are the messages of gRPC.
 
 pub(crate) mod accounts;
+pub(crate) mod audit;
+pub(crate) mod authority;
 pub(crate) mod bindings;
 pub(crate) mod cluster;
 pub(crate) mod consumers;
@@ -29,11 +31,15 @@ pub(crate) mod write;
 use std::time::Duration;
 
 use state::Key;
+use tokio::sync::mpsc;
 use types::UnixMillis;
 use wire::{
     ErrorKind, PublicError,
     parse::{FieldError, PageTarget},
+    v1,
 };
+
+use crate::core::Core;
 
 /// A token that expires lives at most this long. A token that never expires is made without a lifetime.
 const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -47,28 +53,43 @@ fn compute_end(field: &str, now: UnixMillis, lifetime_ms: u64) -> Result<Option<
     Ok((lifetime_ms > 0).then(|| now.plus(lifetime)))
 }
 
-/// Reads the key after which a page starts from the token that the page before it returned.
-pub(crate) fn after(page: &PageTarget) -> Result<Option<Key>, PublicError> {
-    let Some(token) = &page.token else { return Ok(None) };
+/// Returns the key after which a page starts, and the size of the page. The key is in the token that the page before it returned.
+fn parse_page(page: Option<v1::Page>) -> Result<(Option<Key>, usize), PublicError> {
+    let PageTarget { size, token } = page.into();
+    let Some(token) = token else { return Ok((None, size)) };
     let bad = || PublicError::new(ErrorKind::InvalidArgument, "field `page.token`: must be the token that came with an earlier page");
     // Parse each digit by itself, because `u8::from_str_radix` would accept a sign.
     let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
     let (pairs, rest) = token.as_bytes().as_chunks::<2>();
     let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
     let key = Key::from_bytes(bytes.filter(|_| rest.is_empty()).ok_or_else(bad)?);
-    key.decode().map(|_| Some(key)).map_err(|_| bad())
+    key.decode().map(|_| (Some(key), size)).map_err(|_| bad())
 }
 
 /// Returns the token of the next page, or an empty text after the last one.
-pub(crate) fn next(key: Option<Key>) -> String {
-    key.map(|key| key.as_bytes().iter().map(|byte| format!("{byte:02x}")).collect()).unwrap_or_default()
+fn page_token(key: Option<Key>) -> String {
+    key.map(|key| to_hex(key.as_bytes())).unwrap_or_default()
 }
 
-/// Parses a field that the message must have.
-pub(crate) fn parse_required<T, M>(field: &str, message: Option<M>) -> Result<T, PublicError>
-where
-    T: TryFrom<M, Error = FieldError>,
-{
-    let message = wire::parse::required(field, message)?;
-    T::try_from(message).map_err(|error| error.under(field).into())
+fn to_hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// A receiver that leaves a part of a stream unread for this long loses the stream.
+const TAKE_WITHIN: Duration = Duration::from_secs(60);
+
+/// Sends a part of a stream from one of tokio's threads for blocking work. Returns false if the receiver has gone or is too slow, or if
+/// the node stops while the part waits.
+fn send_part<T>(core: &Core, stream: &mpsc::Sender<T>, part: T) -> bool {
+    let part = match stream.try_send(part) {
+        Err(mpsc::error::TrySendError::Full(part)) => part,
+        sent => return sent.is_ok(),
+    };
+    tokio::runtime::Handle::current().block_on(async {
+        tokio::select! {
+            biased;
+            sent = stream.send(part) => sent.is_ok(),
+            _ = core.pause(TAKE_WITHIN) => false,
+        }
+    })
 }

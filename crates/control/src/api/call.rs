@@ -1,22 +1,22 @@
 //! A [`Call`] says who calls, from where, how long the caller waits, and which label the answer gets. All of this is known before any state
 //! is read.
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
 
 use http::HeaderMap;
 use runtime::listen::Peer;
-use state::Origin;
-use tonic::Request;
+use state::{GrantScope, Origin};
 use types::{NodeId, RequestId};
 use wire::PublicError;
 use zeroize::Zeroizing;
 
-use crate::{audit::trace::Trace, core::Core};
+use crate::core::Core;
 
 /// A request label from a client may have this many bytes. A longer one is replaced.
 pub(crate) const LABEL_BYTES_MAX: usize = 64;
-/// A client may send this header, and every answer carries it.
-pub(crate) const LABEL_HEADER: &str = wire::REQUEST_ID_METADATA;
 
 /// The credential that a caller has shown. Nobody has compared it with the state yet.
 #[derive(Clone)]
@@ -54,31 +54,34 @@ pub(crate) struct Call {
     pub(crate) deadline: Option<Duration>,
     /// Another control node has handed this call over.
     pub(crate) handed_over: bool,
-    /// The operation records here what the call is about, for the audit log.
-    pub(crate) trace: Trace,
+    /// Clones of the call and its `Caller` share this.
+    pub(crate) trace: Arc<Mutex<Trace>>,
     /// This is known to be the first attempt. An answer that is recorded under its id then belongs to another request.
     pub(crate) first_try: bool,
 }
 
+/// The operation records here what the audit log needs to know about a call.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Trace {
+    /// The call is about this, or about something in it.
+    pub(crate) reach: Option<GrantScope>,
+    /// The call became a command or was handed over, so this node does not note it.
+    pub(crate) audited_elsewhere: bool,
+}
+
 impl Call {
     fn new(credential: Credential, origin: Origin) -> Self {
-        Self { credential, origin, sent: None, deadline: None, handed_over: false, trace: Trace::default(), first_try: false }
+        Self { credential, origin, sent: None, deadline: None, handed_over: false, trace: Arc::default(), first_try: false }
     }
 
-    /// Returns what the door has read about the sender, or reads it now if the request has passed no door.
-    pub(crate) fn of<M>(core: &Core, request: &Request<M>) -> Self {
-        request.extensions().get::<Self>().cloned().unwrap_or_else(|| Self::read(core, request))
-    }
-
-    fn read<M>(core: &Core, request: &Request<M>) -> Self {
-        let headers = request.metadata().as_ref();
-        let deadline = told_timeout(request.metadata()).map(|within| core.clock.monotonic().saturating_add(within));
-        Self { deadline, ..Self::of_headers(core, headers, request.extensions().get::<Peer>()) }
+    pub(crate) fn from_grpc(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
+        let deadline = read_timeout(headers).map(|within| core.clock.monotonic().saturating_add(within));
+        Self { deadline, ..Self::from_headers(core, headers, peer) }
     }
 
     /// Reads the sender of a request from its headers, for any protocol.
-    pub(crate) fn of_headers(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
-        let sent = headers.get(LABEL_HEADER).and_then(|label| label.to_str().ok());
+    pub(crate) fn from_headers(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
+        let sent = headers.get(wire::REQUEST_ID_METADATA).and_then(|label| label.to_str().ok());
         let usable = |label: &&str| {
             !label.is_empty() && label.len() <= LABEL_BYTES_MAX && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
         };
@@ -97,6 +100,10 @@ impl Call {
     #[cfg(test)]
     pub(crate) fn of_a_test(credential: Credential) -> Self {
         Self::new(credential, Origin { peer: "a test".to_owned(), request: "test".to_owned() })
+    }
+
+    pub(crate) fn lock_trace(&self) -> MutexGuard<'_, Trace> {
+        self.trace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts a change against the limit of its token. A call that was handed over was already counted at the node that received it.
@@ -119,8 +126,8 @@ const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(100);
 
 /// Reads how long the caller waits from the `grpc-timeout` header, which has up to eight digits and a unit. The time for the answer is
 /// subtracted.
-fn told_timeout(metadata: &tonic::metadata::MetadataMap) -> Option<Duration> {
-    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+fn read_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u64 = Some(digits).filter(|digits| digits.len() <= 8 && digits.bytes().all(|byte| byte.is_ascii_digit()))?.parse().ok()?;
     let told = match unit {
@@ -136,8 +143,8 @@ fn told_timeout(metadata: &tonic::metadata::MetadataMap) -> Option<Duration> {
 }
 
 fn credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Credential {
-    if let Some(token) = shown_token(headers) {
-        return token.map_or(Credential::Malformed, Credential::Token);
+    if let Some(token) = read_token(headers) {
+        return token;
     }
     let certificate = peer.and_then(Peer::certificate).filter(|certificate| certificate.identity.cluster() == core.cluster);
     // Check this at each call, because a connection may outlive the certificate that opened it.
@@ -150,21 +157,23 @@ fn credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Credenti
     }
 }
 
-/// Returns `None` if no token was sent, and `Some(None)` if the text does not have the form of a token. The token is in the `authorization`
-/// header, or in `x-auth-key`. Older clients send the latter together with an e-mail address, which is ignored.
-pub(crate) fn shown_token(headers: &HeaderMap) -> Option<Option<[u8; 32]>> {
-    let hash = |token: &str| seal::OperatorToken::parse(token.trim()).ok().map(|token| token.hash());
-    if let Some(header) = headers.get(http::header::AUTHORIZATION) {
-        let bearer = header.to_str().ok().and_then(|text| text.split_once(' '));
-        return Some(bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).and_then(|(_, token)| hash(token)));
-    }
-    headers.get("x-auth-key").map(|key| key.to_str().ok().and_then(hash))
+/// Returns `None` if no token was sent. The token is in the `authorization` header, or in `x-auth-key`. Older clients send the latter
+/// together with an e-mail address, which is ignored.
+pub(crate) fn read_token(headers: &HeaderMap) -> Option<Credential> {
+    let text = match headers.get(http::header::AUTHORIZATION) {
+        Some(header) => {
+            let bearer = header.to_str().ok().and_then(|text| text.split_once(' '));
+            bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token)
+        }
+        None => headers.get("x-auth-key")?.to_str().ok(),
+    };
+    let token = text.and_then(|text| seal::OperatorToken::parse(text.trim()).ok());
+    Some(token.map_or(Credential::Malformed, |token| Credential::Token(token.hash())))
 }
 
 /// Makes a call for work that this node starts itself.
 pub(crate) fn own_call(core: &Core) -> Call {
-    let origin = state::Origin { peer: "this node".to_owned(), request: types::RequestId::from_bytes(core.entropy.id()).to_string() };
-    Call { credential: Credential::None, origin, sent: None, deadline: None, handed_over: false, first_try: false, trace: Trace::default() }
+    Call::new(Credential::None, Origin { peer: "this node".to_owned(), request: RequestId::from_bytes(core.entropy.id()).to_string() })
 }
 
 #[cfg(test)]
@@ -174,9 +183,9 @@ mod tests {
     #[test]
     fn time_that_a_caller_gives_is_read_as_grpc_writes_it_and_a_little_less() {
         let told = |text: &str| {
-            let mut metadata = tonic::metadata::MetadataMap::new();
-            metadata.insert("grpc-timeout", text.parse().unwrap());
-            told_timeout(&metadata)
+            let mut headers = HeaderMap::new();
+            headers.insert("grpc-timeout", text.parse().unwrap());
+            read_timeout(&headers)
         };
         let ms = |ms| Some(Duration::from_millis(ms));
         for (text, expected) in
@@ -187,6 +196,6 @@ mod tests {
         for text in ["", "S", "1", "1s", "-1S", "+1S", "123456789S", "1 S"] {
             assert_eq!(told(text), None, "{text:?}");
         }
-        assert_eq!(told_timeout(&tonic::metadata::MetadataMap::new()), None);
+        assert_eq!(read_timeout(&HeaderMap::new()), None);
     }
 }

@@ -1,7 +1,11 @@
 //! Identifies callers, on a state that is new enough for the answer. Only [`Caller::identify`] makes a [`Caller`], so an operation that
 //! takes one knows that it was authenticated.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use seams::mutation::{self, Mutation};
@@ -9,14 +13,14 @@ use state::{
     Grant, GrantScope, Operation, Operator, Permission, Principal, Rights, State,
     record::{NodeRole, RequestOwner},
 };
-use types::{AccountId, NodeId, PrincipalName, TokenId, UnixMillis};
+use types::{AccountId, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
 use wire::{ErrorKind, PublicError};
 
 use crate::{
-    api::call::{Call, Credential},
-    audit::trace::Trace,
+    api::call::{Call, Credential, Trace},
     core::Core,
     error,
+    node::timing::timeout,
 };
 
 /// [`Core::identify_here`] waits this long for the newest state before it checks whether there is a leader.
@@ -27,7 +31,7 @@ pub(crate) struct Caller {
     principal: Principal,
     rights: Rights,
     who: Who,
-    trace: Trace,
+    trace: Arc<Mutex<Trace>>,
 }
 
 /// Looks up a token, and returns `None` if it is unknown or has expired. Both look the same, so that a caller cannot tell them apart.
@@ -95,6 +99,13 @@ impl Caller {
         &self.who
     }
 
+    pub(crate) fn name(&self) -> String {
+        match &self.who {
+            Who::Operator { name, .. } => name.to_string(),
+            Who::Node(node) => format!("node {node}"),
+        }
+    }
+
     /// Returns the rights that the caller's roles and the reach of its token have in common.
     pub(crate) fn grants(&self) -> &[Grant] {
         self.rights.grants()
@@ -158,12 +169,16 @@ impl Caller {
 
     /// Tells the audit log what the caller asks about.
     pub(crate) fn about(&self, reach: GrantScope) {
-        self.trace.about(reach);
+        self.trace.lock().unwrap_or_else(PoisonError::into_inner).reach = Some(reach);
     }
 
     /// Returns true if the caller may know that something in `account` exists.
     pub(crate) fn sees(&self, account: AccountId) -> bool {
         self.seen_accounts().is_none_or(|seen| seen.contains(&account)) || mutation::is_on(Mutation::ForeignAccountShown)
+    }
+
+    pub(crate) fn sees_store(&self, account: AccountId, store: StoreId) -> bool {
+        self.may(Operation::ReadMetadata, GrantScope::Store(account, store))
     }
 
     /// Returns the accounts that the caller may know about, or `None` if it may know about all of them.
@@ -199,17 +214,29 @@ impl Core {
         })
     }
 
-    /// Identifies the caller and runs `read` on the newest state. Metadata is always read this way.
+    /// Returns the caller and the newest state. Metadata is always read from this state.
+    pub(crate) fn identify_on_newest<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<(Caller, State), PublicError>> {
+        Box::pin(async move {
+            some_credential(call)?;
+            let state = self.newest_for(call).await?;
+            Ok((Caller::identify(&state, call, self.now())?, state))
+        })
+    }
+
+    /// Runs `read` on the newest state, and drops the state. While it exists, everything that later changes replace stays in memory.
     pub(crate) fn read<'a, T: Send + 'a>(
         &'a self,
         call: &'a Call,
         read: impl FnOnce(&State, &Caller) -> Result<T, PublicError> + Send + 'a,
     ) -> BoxFuture<'a, Result<T, PublicError>> {
-        Box::pin(async move {
-            some_credential(call)?;
-            let state = self.newest_for(call).await?;
-            read(&state, &Caller::identify(&state, call, self.now())?)
-        })
+        Box::pin(async move { self.identify_on_newest(call).await.and_then(|(caller, state)| read(&state, &caller)) })
+    }
+
+    /// Returns the caller and the newest state, if the caller may do `operation` in the whole cluster.
+    pub(crate) async fn require_everywhere(&self, call: &Call, operation: Operation) -> Result<(Caller, State), PublicError> {
+        let (caller, state) = self.identify_on_newest(call).await?;
+        caller.require(operation, GrantScope::Cluster)?;
+        Ok((caller, state))
     }
 
     /// Identifies a caller who asks about this node itself. If a leader with a majority is heard, this needs the newest state: while the
@@ -219,12 +246,7 @@ impl Core {
         some_credential(call)?;
         let mut newest = self.newest();
         let state = loop {
-            let found = tokio::select! {
-                biased;
-                found = &mut newest => Some(found),
-                () = self.clock.sleep(NEWEST_WITHIN) => None,
-            };
-            match found {
+            match timeout(&*self.clock, NEWEST_WITHIN, &mut newest).await {
                 Some(Ok(state)) => break state,
                 _ if !self.is_led().await => break self.heard_lately()?,
                 Some(Err(error)) => return Err(error),
@@ -241,14 +263,8 @@ impl Core {
 
     /// Returns the newest state, but waits no longer than the caller does.
     async fn newest_for(&self, call: &Call) -> Result<State, PublicError> {
-        tokio::select! {
-            biased;
-            newest = self.newest() => newest,
-            () = self.clock.sleep(call.left(self)) => {
-                let message = "too few control nodes answered in time, so nothing was done: try again with a longer timeout, and look at `cinnabar cluster status`";
-                Err(PublicError::new(ErrorKind::DeadlineExceeded, message))
-            }
-        }
+        let message = "too few control nodes answered in time, so nothing was done: try again with a longer timeout, and look at `cinnabar cluster status`";
+        timeout(&*self.clock, call.left(self), self.newest()).await.ok_or_else(|| PublicError::new(ErrorKind::DeadlineExceeded, message))?
     }
 }
 

@@ -1,194 +1,203 @@
-//! Every public call passes a door before its body is read. [`Door`] admits callers with a valid token or a control node's certificate.
-//! [`NodeDoor`] admits edges, and [`Opened`] only checks that this node is up.
+//! Every request passes the door before its body is read. [`admit`] takes three steps:
+//!
+//! 1. If this node does not know the request's token, it catches up with the cluster.
+//! 2. It refuses a sender to whom the service is not open ([`Access`]).
+//! 3. It limits the time in which the message must arrive.
 
-use std::{
-    net::IpAddr,
-    sync::Arc,
-    task::{Context, Poll},
+use std::{net::IpAddr, sync::Arc};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{Request, State},
+    middleware::{self, Next},
+    response::Response,
 };
-
-use futures::future::BoxFuture;
+use futures::stream;
+use http::{Extensions, HeaderMap, header::CONTENT_TYPE, request::Parts};
+use http_body_util::{BodyExt, StreamBody};
 use runtime::listen::Peer;
 use state::record::NodeRole;
-use tonic::{
-    Request, Status,
-    codegen::http,
-    service::{Interceptor, interceptor::InterceptedService},
-};
-use tonic_reflection::server::v1::{ServerReflection, ServerReflectionServer};
-use tower::{Layer, Service};
+use tonic::Status;
 use types::NodeId;
 use wire::{ErrorKind, PublicError};
 
 use crate::{
     api::{
-        call::{Call, shown_token},
+        call::{Call, Credential, read_token},
         caller::{Caller, token_in_force},
     },
-    audit::Notes,
+    audit,
     core::Core,
 };
 
-/// Builds the reflection service behind the same door. The schema is no secret, but strangers get no answers.
-pub(crate) fn reflection(
-    door: Door,
-) -> Result<InterceptedService<ServerReflectionServer<impl ServerReflection>, Door>, tonic_reflection::server::Error> {
-    let reflection = tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(wire::DESCRIPTORS).build_v1()?;
-    Ok(InterceptedService::new(reflection, door))
+/// These calls may go on sending for as long as they like. They notice a silent caller themselves.
+const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.internal.v1.Raft/Append"];
+
+/// The senders that the door lets through to a service.
+#[derive(Clone, Copy)]
+pub(crate) enum Access {
+    /// Callers with a valid token or a control node's certificate, once this node is up. The request gets a [`Call`].
+    Callers,
+    /// Nodes whose key is in the registry, once this node is up. The request gets a [`CallingNode`].
+    Nodes,
+    /// Everybody, once this node is up. The service identifies its callers itself.
+    AllOnceUp,
+    /// Everybody, at any time. The service identifies its callers itself, if it needs to.
+    All,
 }
 
-/// Handles a token that this node does not know, before anybody is identified. The token may have been made at another node a moment ago,
-/// and is then just as valid here. So this node first catches up with the cluster. [`Limits`](crate::api::limits::Limits) bound how often
-/// it does that, and a caller above the limit is told to wait.
+#[derive(Clone, Copy)]
+pub(crate) struct CallingNode {
+    pub(crate) id: NodeId,
+    pub(crate) role: NodeRole,
+}
+
+impl CallingNode {
+    pub(crate) fn from_request<M>(request: &tonic::Request<M>) -> Result<Self, Status> {
+        request.extensions().get().copied().ok_or_else(|| Status::internal("the caller was not identified, which is a bug in Cinnabar"))
+    }
+}
+
+/// Marks a request whose unknown token was over the rate limit. Services that need no token ignore this.
+#[derive(Clone)]
+struct OverLimit(PublicError);
+
+/// Puts the door in front of `routes`.
+pub(crate) fn guard_routes(core: &Arc<Core>, access: Access, routes: Router) -> Router {
+    routes.layer(middleware::from_fn_with_state((core.clone(), access), admit))
+}
+
+async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Request, next: Next) -> Response {
+    let (mut head, body) = request.into_parts();
+    if let Err(error) = catch_up_for_unknown_token(&core, &head).await {
+        head.extensions.insert(OverLimit(error));
+    }
+    if let Err(error) = check_access(&core, access, &mut head) {
+        return Status::from(error).into_http();
+    }
+    let body = limit_arrival(&core, &head, body);
+    next.run(Request::from_parts(head, body)).await
+}
+
+/// An unknown token may have been made at another node a moment ago, and is then just as valid here. [`Limits`](crate::api::limits::Limits)
+/// bound how often this node catches up for one, and a caller above the limit is told to wait.
 ///
 /// An expired token takes the same path as an unknown one, so that the time until the refusal does not tell them apart.
-pub(crate) async fn admit_stranger(core: &Core, headers: &http::HeaderMap, from: Option<IpAddr>) -> Result<(), PublicError> {
-    let Some(token) = stranger(core, headers) else { return Ok(()) };
-    core.limits.stranger(from)?;
-    let leads = core.consensus.status().leader == Some(core.node);
-    if !leads
-        && token.is_some()
+async fn catch_up_for_unknown_token(core: &Core, head: &Parts) -> Result<(), PublicError> {
+    let Some(token) = read_token(&head.headers).filter(|_| core.is_open()) else { return Ok(()) };
+    let is_unknown = || match &token {
+        Credential::Token(hash) => matches!(token_in_force(&core.consensus.local(), hash, core.now()), Ok(None)),
+        _ => true,
+    };
+    if !is_unknown() {
+        return Ok(());
+    }
+    core.limits.stranger(peer_ip(&head.extensions))?;
+    if !core.is_leader()
+        && matches!(token, Credential::Token(_))
         && let Some(_place) = core.limits.place_to_ask()
     {
         // Ignore an error: the door decides with the state that this node has then.
         let _ = core.newest().await;
     }
-    if stranger(core, headers).is_some() {
+    if is_unknown() {
         metrics::counter!("cinnabar_control_failed_logins_total").increment(1);
     }
     Ok(())
 }
 
-/// Returns `None` if no token was sent, if this node knows the token, or if the node is not up yet. Otherwise returns the hash of the
-/// unknown token, or `Some(None)` if it does not have the form of a token.
-fn stranger(core: &Core, headers: &http::HeaderMap) -> Option<Option<[u8; 32]>> {
-    let shown = shown_token(headers).filter(|_| core.is_open())?;
-    let known = |hash| !matches!(token_in_force(&core.consensus.local(), &hash, core.now()), Ok(None));
-    (!shown.is_some_and(known)).then_some(shown)
-}
-
-/// Runs [`admit_stranger`] before all services. Services that need no token ignore the result.
-#[derive(Clone)]
-pub(crate) struct CatchUp(pub(crate) Arc<Core>);
-
-/// The door refuses the call with this error of [`admit_stranger`].
-#[derive(Clone)]
-struct Refused(PublicError);
-
-impl<S> Layer<S> for CatchUp {
-    type Service = CatchingUp<S>;
-
-    fn layer(&self, inner: S) -> CatchingUp<S> {
-        CatchingUp { core: self.0.clone(), inner }
-    }
-}
-
-/// A service behind [`CatchUp`].
-#[derive(Clone)]
-pub(crate) struct CatchingUp<S> {
-    core: Arc<Core>,
-    inner: S,
-}
-
-impl<S, B> Service<http::Request<B>> for CatchingUp<S>
-where
-    S: Service<http::Request<B>> + Clone + Send + 'static,
-    S::Future: Send,
-    B: Send + 'static,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = BoxFuture<'static, Result<S::Response, S::Error>>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(context)
-    }
-
-    fn call(&mut self, mut request: http::Request<B>) -> Self::Future {
-        // The service that was polled ready must take this call. Its clone waits for the next one.
-        let waiting = self.inner.clone();
-        let mut ready = std::mem::replace(&mut self.inner, waiting);
-        let core = self.core.clone();
-        if stranger(&core, request.headers()).is_none() {
-            return Box::pin(ready.call(request));
+fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), PublicError> {
+    match access {
+        Access::Callers => {
+            let call = Call::from_grpc(core, &head.headers, head.extensions.get());
+            check_caller(core, &call, &head.extensions).map_err(|error| error.with_request_id(call.origin.request.clone()))?;
+            head.extensions.insert(call);
         }
-        let headers = request.headers().clone();
-        let from = request.extensions().get::<Peer>().and_then(Peer::address).map(|address| address.ip());
-        Box::pin(async move {
-            if let Err(error) = admit_stranger(&core, &headers, from).await {
-                request.extensions_mut().insert(Refused(error));
-            }
-            ready.call(request).await
-        })
+        Access::Nodes => {
+            check_open(core)?;
+            let unknown = || PublicError::new(ErrorKind::Unauthenticated, "only the nodes of this cluster may call this");
+            let node = identify_node(core, head.extensions.get()).ok_or_else(unknown)?;
+            head.extensions.insert(node);
+        }
+        Access::AllOnceUp => check_open(core)?,
+        Access::All => {}
     }
+    Ok(())
 }
 
-/// Admits callers whom this node's state knows. Each operation identifies its caller again, on the state that it works with.
-#[derive(Clone)]
-pub(crate) struct Door(pub(crate) Arc<Core>);
-
-impl Interceptor for Door {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let core = &self.0;
-        let call = Call::of(core, &request);
-        admit(core, &call, request.extensions()).map_err(|error| error.with_request_id(call.origin.request.clone()))?;
-        request.extensions_mut().insert(call);
-        Ok(request)
+fn check_open(core: &Core) -> Result<(), PublicError> {
+    if core.is_open() {
+        return Ok(());
     }
+    Err(PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet: ask another one, or read its /readyz"))
 }
 
-/// Admits a call if the node is up and its state knows the caller.
-pub(crate) fn admit(core: &Core, call: &Call, met: &http::Extensions) -> Result<(), PublicError> {
-    if !core.is_open() {
-        return Err(waiting());
-    }
-    if let Some(Refused(error)) = met.get::<Refused>() {
+/// Refuses a caller whom this node's state does not know. Each operation identifies its caller again, on the state that it works with.
+pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) -> Result<(), PublicError> {
+    check_open(core)?;
+    if let Some(OverLimit(error)) = extensions.get() {
         return Err(error.clone());
     }
     let known = Caller::identify(&core.consensus.local(), call, core.now()).map(drop);
     // Note refusals of expired tokens, because their owner is known. Unknown callers are not noted.
-    known.inspect_err(|error| Notes::refused(core, call, "door", error))
+    known.inspect_err(|error| audit::note_refusal(core, call, "door", error))
 }
 
-/// Admits everybody once the node is up. The service behind it identifies its callers itself.
-#[derive(Clone)]
-pub(crate) struct Opened(pub(crate) Arc<Core>);
+fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
+    let (id, certificate) = core.certified_node(peer)?;
+    let record = core.consensus.local().node(id).ok()??;
+    let is_valid = !certificate.is_expired(core.now()) && record.revoked.is_none() && record.public_key == certificate.public_key;
+    is_valid.then_some(CallingNode { id, role: record.role })
+}
 
-impl Interceptor for Opened {
-    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        if self.0.is_open() { Ok(request) } else { Err(waiting().into()) }
+/// A caller may announce a message and then send it late, or never. So a message has as long to arrive as a request may take. After that
+/// the call is refused, and its place and memory are free again. REST limits the time for its bodies itself.
+fn limit_arrival(core: &Core, head: &Parts, body: Body) -> Body {
+    if !is_grpc(&head.headers) || STREAMS.contains(&head.uri.path()) {
+        return body;
     }
-}
-
-/// Admits the edges and relays in the registry, each by its key, once the node is up.
-#[derive(Clone)]
-pub(crate) struct NodeDoor(pub(crate) Arc<Core>);
-
-/// [`NodeDoor`] has identified the caller as this node.
-#[derive(Clone, Copy)]
-pub(crate) struct KnownNode {
-    pub(crate) id: NodeId,
-    pub(crate) role: NodeRole,
-}
-
-impl Interceptor for NodeDoor {
-    fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let core = &self.0;
-        if !core.is_open() {
-            return Err(waiting().into());
+    let within = core.request_timeout;
+    let late = move || {
+        let message = format!("the request did not arrive within {within:?}, so nothing was done: try again");
+        axum::Error::new(Status::from(PublicError::new(ErrorKind::DeadlineExceeded, message)))
+    };
+    let frames = stream::unfold(Some((body, core.clock.sleep(within))), move |left| async move {
+        let (mut body, mut end) = left?;
+        tokio::select! {
+            biased;
+            frame = body.frame() => Some((frame?, Some((body, end)))),
+            () = &mut end => Some((Err(late()), None)),
         }
-        let certificate = request.extensions().get::<Peer>().and_then(Peer::certificate);
-        let certificate = certificate.filter(|shown| shown.identity.cluster() == core.cluster && !shown.is_expired(core.now()));
-        let node = certificate.and_then(|certificate| certificate.identity.node());
-        let record = node.and_then(|node| core.consensus.local().node(node).ok().flatten());
-        let known = record.zip(certificate).filter(|(record, shown)| record.revoked.is_none() && record.public_key == shown.public_key);
-        let known = node.zip(known).map(|(id, (record, _))| KnownNode { id, role: record.role });
-        let known = known.ok_or_else(|| PublicError::new(ErrorKind::Unauthenticated, "only the nodes of this cluster may call this"))?;
-        request.extensions_mut().insert(known);
-        Ok(request)
-    }
+    });
+    Body::new(StreamBody::new(frames))
 }
 
-fn waiting() -> PublicError {
-    PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet: ask another one, or read its /readyz")
+pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+}
+
+pub(crate) fn peer_ip(extensions: &Extensions) -> Option<IpAddr> {
+    extensions.get().and_then(Peer::address).map(|address| address.ip())
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn streams_are_all_calls_that_send_one_and_are_served_here() {
+        let files = prost_types::FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap().file;
+        let mut sending: Vec<_> = files
+            .iter()
+            .flat_map(|file| file.service.iter().map(move |service| (file, service)))
+            .flat_map(|(file, service)| service.method.iter().map(move |method| (file, service, method)))
+            .filter(|(_, service, method)| method.client_streaming() && service.name() != "Lookup")
+            .map(|(file, service, method)| format!("/{}.{}/{}", file.package(), service.name(), method.name()))
+            .collect();
+        sending.sort();
+        assert_eq!(sending, STREAMS);
+    }
 }

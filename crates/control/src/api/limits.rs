@@ -25,8 +25,10 @@ use seams::{
     Clock,
     mutation::{self, Mutation},
 };
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use wire::{ErrorKind, PublicError};
+
+use crate::node::timing::millis;
 
 /// The changes of this many tokens are remembered, at 64 bytes each. Fewer tokens than that write within the same seconds.
 const TOKENS_MAX: usize = 16_384;
@@ -87,19 +89,16 @@ impl Limits {
     /// [`ErrorKind::Busy`] says how long to wait.
     pub(crate) fn stranger(&self, from: Option<IpAddr>) -> Result<(), PublicError> {
         let from = from.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), network);
-        passes(
-            self.strangers.as_ref(),
-            &from,
-            "failed_logins",
-            "too many unknown tokens came from this address: check your token, wait, and try again",
-        )?;
-        passes(
-            self.all_strangers.as_ref(),
-            &(),
-            "failed_logins_in_all",
-            "this node has received too many unknown tokens: try again later, or use another control node",
-        )
+        let over = "too many unknown tokens came from this address: check your token, wait, and try again";
+        passes(self.strangers.as_ref(), &from, "failed_logins", over)?;
+        let over = "this node has received too many unknown tokens: try again later, or use another control node";
+        passes(self.all_strangers.as_ref(), &(), "failed_logins_in_all", over)
     }
+}
+
+/// Takes one of a limited number of places, or refuses the call as busy.
+pub(crate) fn take_place(places: &Arc<Semaphore>, busy: &str, retry_after: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
+    places.clone().try_acquire_owned().map_err(|_| PublicError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
 }
 
 fn passes<K: Ord + Clone + Hash>(limit: Option<&Limit<K>>, key: &K, name: &'static str, over: &str) -> Result<(), PublicError> {
@@ -125,7 +124,7 @@ impl<K: Ord + Clone + Hash> Limit<K> {
     fn count(&self, key: &K) -> Result<(), Duration> {
         self.0.check_key(key).map_err(|until| {
             let wait = until.wait_time_from(governor::clock::Clock::now(self.0.clock()));
-            Duration::from_millis(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).saturating_add(1))
+            Duration::from_millis(millis(wait).saturating_add(1))
         })
     }
 }

@@ -41,14 +41,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use http_body_util::{BodyExt, Collected};
-use tower::{Layer, ServiceExt};
+use tower::ServiceExt;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
 use self::answer::Failure;
 use crate::{
-    api::{call::Call, door::CatchUp},
+    api::{
+        call::Call,
+        door::{Access, guard_routes, is_grpc},
+    },
     core::Core,
 };
 
@@ -85,7 +87,7 @@ fn described() -> OpenApiRouter<Arc<Core>> {
 }
 
 /// Answers requests under [`ROOT`], and all others that no gRPC service takes.
-pub(crate) fn router(core: Arc<Core>) -> Router {
+pub(crate) fn router(core: &Arc<Core>) -> Router {
     let (routes, api) = described().split_for_parts();
     let api = openapi::completed(api);
     let routes = Router::new()
@@ -93,39 +95,25 @@ pub(crate) fn router(core: Arc<Core>) -> Router {
         .fallback(no_route)
         .method_not_allowed_fallback(no_method)
         .layer(middleware::from_fn_with_state(core.clone(), labelled))
-        .with_state(core);
-    let plain = routes.clone();
+        .with_state(core.clone());
     // Clients join a base URL and a path without checking their slashes.
-    Router::new().fallback(move |mut request: Request| {
-        let (routes, plain) = (routes.clone(), plain.clone());
-        async move {
-            match joined(request.uri()) {
-                Some(uri) => {
-                    *request.uri_mut() = uri;
-                    plain.oneshot(request).await
-                }
-                None => routes.oneshot(request).await,
-            }
+    let routes = Router::new().fallback(move |mut request: Request| {
+        if let Some(uri) = joined(request.uri()) {
+            *request.uri_mut() = uri;
         }
-    })
+        routes.clone().oneshot(request)
+    });
+    // `Ask` checks the caller, so that a refusal comes in an envelope.
+    guard_routes(core, Access::All, routes)
 }
 
 /// Answers a request that came by no connection.
-pub(crate) type Answering = Arc<dyn Fn(http::Request<Bytes>) -> BoxFuture<'static, http::Response<Bytes>> + Send + Sync>;
-
-/// Makes an [`Answering`] in which requests pass the same door as all others.
-pub(crate) fn answering(core: &Arc<Core>) -> Answering {
-    let service = CatchUp(core.clone()).layer(router(core.clone()));
-    Arc::new(move |request: http::Request<Bytes>| -> BoxFuture<'static, http::Response<Bytes>> {
-        let service = service.clone();
-        Box::pin(async move {
-            let Ok(answer) = service.oneshot(request.map(Body::from)).await;
-            let (head, body) = answer.into_parts();
-            // The whole body is in memory already, so reading it cannot fail.
-            let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
-            http::Response::from_parts(head, body)
-        })
-    })
+pub(crate) async fn answer_in_memory(router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
+    let Ok(answer) = router.oneshot(request.map(Body::from)).await;
+    let (head, body) = answer.into_parts();
+    // The whole body is in memory already, so reading it cannot fail.
+    let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
+    http::Response::from_parts(head, body)
 }
 
 /// Returns the address with single slashes and none at the end, or `None` if it has that form. A client that gets 404 because of a slash would
@@ -154,7 +142,7 @@ fn joined(uri: &Uri) -> Option<Uri> {
 
 /// Labels a request and its answer, and forbids caches to keep the answer.
 async fn labelled(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
-    let call = Call::of_rest(&core, &request);
+    let call = Call::from_headers(&core, request.headers(), request.extensions().get());
     let label = HeaderValue::from_str(&call.origin.request).ok();
     request.extensions_mut().insert(call);
     let mut response = next.run(request).await;
@@ -171,8 +159,7 @@ async fn labelled(State(core): State<Arc<Core>>, mut request: Request, next: Nex
 
 async fn no_route(State(core): State<Arc<Core>>, request: Request) -> Response {
     // Answer in the protocol that the caller speaks.
-    let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-    if kind.starts_with(b"application/grpc") {
+    if is_grpc(request.headers()) {
         return tonic::Status::unimplemented("").into_http::<axum::body::Body>();
     }
     let refusal = Failure::no_route(request.uri().path());

@@ -3,18 +3,23 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::{FutureExt, future::BoxFuture};
 use prost::Message;
 use seams::Spawn;
-use tonic::{Request, Response, Status};
+use types::RequestId;
 use wire::{ErrorKind, PublicError, parse};
 use zeroize::Zeroizing;
 
 use crate::{
-    api::call::{Call, LABEL_HEADER, Sent},
-    audit::Notes,
+    api::{
+        call::{Call, Sent},
+        limits::take_place,
+    },
+    audit,
     cluster::hand_over::hand_over,
     core::Core,
+    keys,
+    node::timing::timeout,
 };
 
 /// A message that asks for a change. It may carry an id, by which a retry is recognised.
@@ -53,54 +58,24 @@ changes! { false false:
     UploadWorkerRequest DeployWorkerRequest EditWorkerRequest DeleteWorkerRequest EditWorkerLimitsRequest
 }
 
-/// Runs a read that came over gRPC. It ends when the caller hangs up, or when its time is over.
-pub(crate) async fn read<M, R, F>(
-    core: &Arc<Core>,
-    operation: &'static str,
-    request: Request<M>,
-    run: impl FnOnce(Arc<Core>, Call, M) -> F,
-) -> Result<Response<R>, Status>
-where
-    F: Future<Output = Result<R, PublicError>> + Send,
-{
-    let call = Call::of(core, &request);
-    let label = call.origin.request.clone();
-    respond(core, label, run_read(core, operation, call, request.into_inner(), run).await)
-}
-
-/// Runs a read, whatever protocol it came by.
+/// Runs a read, whatever protocol it came by. It ends when the caller hangs up, or when its time is over.
 pub(crate) async fn run_read<M, R, F>(
     core: &Arc<Core>,
     operation: &'static str,
     call: Call,
-    asked: M,
+    message: M,
     run: impl FnOnce(Arc<Core>, Call, M) -> F,
 ) -> Result<R, PublicError>
 where
     F: Future<Output = Result<R, PublicError>> + Send,
 {
-    let (left, label) = (call.left(core), call.origin.request.clone());
-    let answer: BoxFuture<'_, Result<R, PublicError>> = Box::pin(run(core.clone(), call.clone(), asked));
-    let result = counted(core, operation, label, within(core, left, answer)).await;
-    Notes::read(core, &call, operation, &result);
+    let (started, limit) = (core.clock.monotonic(), call.left(core));
+    let work: BoxFuture<'_, Result<R, PublicError>> = Box::pin(run(core.clone(), call.clone(), message));
+    let late = || Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no answer within {limit:.1?}")));
+    let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(late);
+    let result = record_outcome(core, operation, &call, started, result);
+    audit::note_read(core, &call, operation, &result);
     result
-}
-
-/// Runs a change that came over gRPC.
-pub(crate) async fn change<M, R, F>(
-    core: &Arc<Core>,
-    operation: &'static str,
-    request: Request<M>,
-    run: impl FnOnce(Arc<Core>, Call, M) -> F,
-) -> Result<Response<R>, Status>
-where
-    M: Change + 'static,
-    R: Message + Default + 'static,
-    F: Future<Output = Result<R, PublicError>> + Send + 'static,
-{
-    let call = Call::of(core, &request);
-    let label = call.origin.request.clone();
-    respond(core, label, run_change(core, operation, call, request.into_inner(), run).await)
 }
 
 /// Runs a change, whatever protocol it came by. It runs in a task of its own, so a client that hangs up cannot stop it between proposal and
@@ -117,88 +92,63 @@ where
     R: Message + Default + 'static,
     F: Future<Output = Result<R, PublicError>> + Send + 'static,
 {
-    let label = call.origin.request.clone();
-    let asked = Call { sent: None, ..call.clone() };
-    let id = std::mem::take(message.request_id());
-    let answer = async {
+    let (started, received) = (core.clock.monotonic(), call.clone());
+    let result = async {
         call.count_change(core)?;
-        call.sent = parse::request_id(&id)?.map(|id| {
-            let mut content = Zeroizing::new(Vec::with_capacity(operation.len() + 1 + message.encoded_len()));
-            content.extend_from_slice(operation.as_bytes());
-            content.push(0);
-            // The buffer has room for the message. So this cannot fail, and no copy of a value is left behind.
-            let _ = message.encode(&mut *content);
-            Sent { id, content, holds_value: M::HOLDS_VALUE }
-        });
-        let place = core.changes.clone().try_acquire_owned().map_err(|_| {
-            PublicError::new(ErrorKind::Busy, "this node is busy with too many changes at once: try again in a moment")
-                .with_retry_after(Duration::from_millis(50))
-        })?;
-        let (send, answer) = tokio::sync::oneshot::channel();
+        let id = std::mem::take(message.request_id());
+        call.sent = parse::request_id(&id)?.map(|id| encode_request(id, operation, &message));
+        let busy = "this node is busy with too many changes at once: try again in a moment";
+        let place = take_place(&core.changes, busy, Duration::from_millis(50))?;
         // A call that was handed over is not handed on, so that it cannot go in circles.
-        let work: BoxFuture<'static, Result<R, PublicError>> = if M::TAKES_KEYS && !call.handed_over && core.lacks_keys() {
-            let again = call.sent.is_some();
+        let work: BoxFuture<'static, Result<R, PublicError>> = if M::TAKES_KEYS && !call.handed_over && keys::lacks_active_epoch(core) {
             // Send the id along, so that the other node recognises a retry as this one would.
             *message.request_id() = id;
-            Box::pin(hand_over(core.clone(), call, operation, message, again))
+            Box::pin(hand_over(core.clone(), call, operation, message))
         } else {
             Box::pin(run(core.clone(), call, message))
         };
-        core.tasks.spawn(
-            operation,
-            Box::pin(async move {
-                // The caller may have hung up. The work is done all the same.
-                let _ = send.send(work.await);
-                drop(place);
-            }),
-        );
-        answer.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another")))
-    };
-    let result = counted(core, operation, label, answer).await;
-    if let Err(error) = &result {
-        Notes::refused(core, &asked, operation, error);
+        run_detached(core, operation, work.inspect(|_| drop(place)).boxed()).await
     }
-    result
+    .await;
+    record_outcome(core, operation, &received, started, result).inspect_err(|error| audit::note_refusal(core, &received, operation, error))
 }
 
-async fn within<R>(core: &Core, limit: Duration, answer: impl Future<Output = Result<R, PublicError>>) -> Result<R, PublicError> {
-    tokio::select! {
-        biased;
-        answer = answer => answer,
-        () = core.clock.sleep(limit) => Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no answer within {limit:.1?}"))),
-    }
+fn encode_request<M: Change>(id: RequestId, operation: &str, message: &M) -> Sent {
+    let mut content = Zeroizing::new(Vec::with_capacity(operation.len() + 1 + message.encoded_len()));
+    content.extend_from_slice(operation.as_bytes());
+    content.push(0);
+    // The buffer has room for the message. So this cannot fail, and no copy of a value is left behind.
+    let _ = message.encode(&mut *content);
+    Sent { id, content, holds_value: M::HOLDS_VALUE }
+}
+
+/// Runs `work` in a tracked task and waits for its result. The work goes on if the caller hangs up.
+pub(crate) async fn run_detached<R: Send + 'static>(
+    core: &Core,
+    name: &'static str,
+    work: BoxFuture<'static, Result<R, PublicError>>,
+) -> Result<R, PublicError> {
+    let (send, answer) = tokio::sync::oneshot::channel();
+    core.tasks.spawn(name, Box::pin(async move { drop(send.send(work.await)) }));
+    answer.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another")))
 }
 
 /// Records the duration and the outcome of a call, and labels its error.
-async fn counted<R>(
+fn record_outcome<R>(
     core: &Core,
     operation: &'static str,
-    label: String,
-    answer: impl Future<Output = Result<R, PublicError>>,
+    call: &Call,
+    started: Duration,
+    result: Result<R, PublicError>,
 ) -> Result<R, PublicError> {
-    let started = core.clock.monotonic();
-    let result = answer.await;
     let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
     metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
     metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation).record((core.clock.monotonic() - started).as_secs_f64());
     result.map_err(|error| {
         // Log what a known caller was refused. Refusals of strangers are only counted, because they would fill the log.
         if error.kind == ErrorKind::Denied {
-            tracing::info!(operation, request = label, "refused: not granted");
+            tracing::info!(operation, request = call.origin.request, "refused: not granted");
         }
-        error.with_request_id(label)
+        error.with_request_id(call.origin.request.clone())
     })
-}
-
-/// Makes the gRPC answer, with its label.
-fn respond<R>(core: &Core, label: String, result: Result<R, PublicError>) -> Result<Response<R>, Status> {
-    let mut response = Response::new(result?);
-    if let Ok(label) = label.parse() {
-        response.metadata_mut().insert(LABEL_HEADER, label);
-    }
-    // A client with an older list of authorities fetches the new one while the old one is still valid.
-    if let Ok(Some(trust)) = core.consensus.local().trust() {
-        response.metadata_mut().insert(wire::TRUST_METADATA, trust.version.into());
-    }
-    Ok(response)
 }

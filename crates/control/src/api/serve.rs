@@ -1,20 +1,20 @@
-//! Serves every gRPC service and REST on one port, each behind its door.
+//! Serves every gRPC service and REST on one port, all behind the door.
 
 use std::{io, sync::Arc, time::Duration};
 
+use axum::{BoxError, Router};
 use runtime::{
     config::ConnectionLimits,
     listen::{KeepCallers, TlsConnection},
 };
-use seams::Spawn;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
-use tonic::{
-    server::NamedService,
-    service::{Routes, interceptor::InterceptedService},
+use tonic::{server::NamedService, service::Routes};
+use tonic_health::{
+    ServingStatus,
+    pb::health_server::{Health, HealthServer},
+    server::HealthReporter,
 };
-use tonic_health::{ServingStatus, server::HealthReporter};
-use tower::util::MapRequestLayer;
 use wire::{
     FEED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
     internal::{enrol_server::EnrolServer, feed_server::FeedServer, reads_server::ReadsServer, scripts_server::ScriptsServer},
@@ -23,17 +23,11 @@ use wire::{
 
 use crate::{
     api::{
-        arrival,
-        door::{self, CatchUp, Door, NodeDoor, Opened},
+        door::{Access, guard_routes},
         rest,
-        services::{FeedService, ReadsService, ScriptsService, Services},
+        services::Services,
     },
-    cluster::{
-        enrol::EnrolService,
-        peers::RaftService,
-        scripts,
-        watermarks::{Exchange, PeersService},
-    },
+    cluster::{peers::RaftService, scripts, watermarks::PeersService},
     core::Core,
 };
 
@@ -48,12 +42,6 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// A request to join may have this many bytes. A certificate request, two keys and some text need a quarter of that.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
-
-/// The services between control nodes need these parts beside [`Core`].
-pub(crate) struct Internal {
-    pub(crate) raft: RaftService,
-    pub(crate) exchange: Arc<Exchange>,
-}
 
 /// Tells callers of the health service whether this node answers the public.
 async fn report_health(core: Arc<Core>, health: HealthReporter) {
@@ -72,59 +60,67 @@ async fn set_health(health: &HealthReporter, status: ServingStatus) {
     }
 }
 
-pub(crate) async fn serve(
-    core: Arc<Core>,
-    internal: Internal,
-    connections: ReceiverStream<io::Result<TlsConnection>>,
-    limits: ConnectionLimits,
-) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let services = Services(core.clone());
-    let door = Door(core.clone());
-    let secrets = v1::secrets_server::SecretsServer::new(services.clone()).max_decoding_message_size(REQUEST_BYTES_MAX);
-    let feed = FeedServer::new(FeedService(core.clone()))
-        .max_decoding_message_size(FEED_MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(FEED_MESSAGE_BYTES_MAX);
-    let workers = v1::workers_server::WorkersServer::new(services.clone()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX);
-    let scripts = ScriptsServer::new(ScriptsService(core.clone()))
+/// Lists the services by the senders to whom they are open.
+fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health: HealthServer<impl Health>) -> Result<Router, BoxError> {
+    let services = || Services(core.clone());
+    // `Routes::default` has a fallback of its own, but REST answers all unknown paths.
+    let routes = || Routes::from(Router::new());
+    let for_callers = routes()
+        .add_service(v1::accounts_server::AccountsServer::new(services()))
+        .add_service(v1::stores_server::StoresServer::new(services()))
+        .add_service(v1::secrets_server::SecretsServer::new(services()).max_decoding_message_size(REQUEST_BYTES_MAX))
+        .add_service(v1::consumers_server::ConsumersServer::new(services()))
+        .add_service(v1::bindings_server::BindingsServer::new(services()))
+        .add_service(v1::audit_server::AuditServer::new(services()))
+        .add_service(v1::levels_server::LevelsServer::new(services()))
+        .add_service(v1::receipts_server::ReceiptsServer::new(services()))
+        .add_service(v1::snapshots_server::SnapshotsServer::new(services()))
+        .add_service(v1::fleet_server::FleetServer::new(services()))
+        .add_service(v1::cluster_server::ClusterServer::new(services()))
+        .add_service(v1::nodes_server::NodesServer::new(services()))
+        .add_service(v1::members_server::MembersServer::new(services()))
+        .add_service(v1::tokens_server::TokensServer::new(services()))
+        .add_service(v1::workers_server::WorkersServer::new(services()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX))
+        .add_service(v1::status_server::StatusServer::new(services()))
+        // The schema is no secret, but strangers get no answers.
+        .add_service(tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(wire::DESCRIPTORS).build_v1()?);
+    let scripts = ScriptsServer::new(services())
         .max_decoding_message_size(scripts::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(scripts::MESSAGE_BYTES_MAX);
+    let for_nodes = routes().add_service(ReadsServer::new(services())).add_service(scripts);
+    let feed =
+        FeedServer::new(services()).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX).max_encoding_message_size(FEED_MESSAGE_BYTES_MAX);
+    let for_all = routes()
+        .add_service(peers.into_server())
+        // Strangers with a join token or the recovery key come here, and nodes whose certificate has expired. This answers before the node
+        // is up, if there is a majority.
+        .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
+        // This answers before the node is up, because no majority can form without it.
+        .add_service(raft.into_server())
+        .add_service(health.max_decoding_message_size(doors::HEALTH_REQUEST_BYTES_MAX));
+    let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());
+    Ok(rest::router(core)
+        .merge(guard(Access::Callers, for_callers))
+        .merge(guard(Access::Nodes, for_nodes))
+        .merge(guard(Access::AllOnceUp, routes().add_service(feed)))
+        .merge(guard(Access::All, for_all)))
+}
+
+pub(crate) async fn serve(
+    core: Arc<Core>,
+    raft: RaftService,
+    peers: PeersService,
+    connections: ReceiverStream<io::Result<TlsConnection>>,
+    limits: ConnectionLimits,
+) -> Result<(), BoxError> {
     let (health, health_service) = tonic_health::server::health_reporter();
     set_health(&health, ServingStatus::NotServing).await;
-    core.tasks.spawn("report health", Box::pin(report_health(core.clone(), health)));
+    core.spawn("report health", report_health(core.clone(), health));
+    let routes = build_routes(&core, raft, peers, health_service)?;
     let cancelled = core.tasks.token().clone();
     let cut = CancellationToken::new();
     let cutting = cut.clone();
     let connections = connections.map(move |connection| connection.map(|connection| connection.cut_by(cutting.clone())));
-    let services_and_rest = Routes::from(rest::router(core.clone()))
-        .add_service(InterceptedService::new(v1::accounts_server::AccountsServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::stores_server::StoresServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(secrets, door.clone()))
-        .add_service(InterceptedService::new(v1::consumers_server::ConsumersServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::bindings_server::BindingsServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::audit_server::AuditServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::levels_server::LevelsServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::receipts_server::ReceiptsServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::snapshots_server::SnapshotsServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::fleet_server::FleetServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::cluster_server::ClusterServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::nodes_server::NodesServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::members_server::MembersServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(v1::tokens_server::TokensServer::new(services.clone()), door.clone()))
-        .add_service(InterceptedService::new(workers, door.clone()))
-        .add_service(InterceptedService::new(v1::status_server::StatusServer::new(services), door.clone()))
-        // These services are for nodes, and identify them by their keys in the registry.
-        .add_service(InterceptedService::new(feed, Opened(core.clone())))
-        .add_service(InterceptedService::new(ReadsServer::new(ReadsService(core.clone())), NodeDoor(core.clone())))
-        .add_service(InterceptedService::new(scripts, NodeDoor(core.clone())))
-        .add_service(PeersService { core: core.clone(), exchange: internal.exchange }.server())
-        // Strangers with a join token or the recovery key come here, and nodes whose certificate has expired. This answers before the node
-        // is up, if there is a majority.
-        .add_service(EnrolServer::new(EnrolService(core.clone())).max_decoding_message_size(JOIN_BYTES_MAX))
-        // This answers before the node is up, because no majority can form without it.
-        .add_service(internal.raft.server())
-        .add_service(health_service.max_decoding_message_size(doors::HEALTH_REQUEST_BYTES_MAX))
-        .add_service(door::reflection(door)?);
-    let arriving = core.clone();
     let server = tonic::transport::Server::builder()
         .accept_http1(true)
         .http2_keepalive_interval(Some(KEEPALIVE))
@@ -134,9 +130,7 @@ pub(crate) async fn serve(
         .max_concurrent_streams(limits.streams_max)
         .max_connection_age(limits.connection_age_max)
         .layer(KeepCallers { connection_age_max: limits.connection_age_max })
-        .layer(CatchUp(core.clone()))
-        .layer(MapRequestLayer::new(move |request| arrival::in_time(&arriving, request)))
-        .add_routes(services_and_rest)
+        .add_routes(routes.into())
         .serve_with_incoming_shutdown(connections, cancelled.clone().cancelled_owned());
     let mut server = std::pin::pin!(server);
     tokio::select! {

@@ -3,6 +3,7 @@
 //! A `change` runs in a task of its own, so a client that hangs up cannot stop it halfway. A `read` ends with its caller. Metrics and the
 //! audit log call an operation `SERVICE.METHOD`.
 
+mod enrol;
 mod feed;
 mod reads;
 mod scripts;
@@ -11,21 +12,42 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use tonic::{Request, Response, Status, async_trait};
-use wire::v1;
+use wire::{PublicError, v1};
 
-pub(crate) use self::{feed::FeedService, reads::ReadsService, scripts::ScriptsService};
 use crate::{
-    api::run::{change, read},
-    audit,
+    api::{
+        call::Call,
+        run::{run_change as change, run_read as read},
+    },
     core::Core,
     operations::{
-        accounts, bindings, cluster, consumers, deleted, fleet, levels, members, nodes, receipts, secrets, snapshots, status, stores,
-        tokens, workers,
+        accounts, audit, authority, bindings, cluster, consumers, deleted, fleet, levels, members, nodes, receipts, secrets, snapshots,
+        status, stores, tokens, workers,
     },
 };
 
 #[derive(Clone)]
 pub(crate) struct Services(pub(crate) Arc<Core>);
+
+/// Unpacks a gRPC request for `run`, and labels the answer.
+async fn answer_grpc<M, R, F>(core: &Core, mut request: Request<M>, run: impl FnOnce(Call, M) -> F) -> Result<Response<R>, Status>
+where
+    F: Future<Output = Result<R, PublicError>>,
+{
+    // The door has read the call, unless the service is open to strangers.
+    let call = request.extensions_mut().remove::<Call>();
+    let call = call.unwrap_or_else(|| Call::from_grpc(core, request.metadata().as_ref(), request.extensions().get()));
+    let label = call.origin.request.parse();
+    let mut response = Response::new(run(call, request.into_inner()).await?);
+    if let Ok(label) = label {
+        response.metadata_mut().insert(wire::REQUEST_ID_METADATA, label);
+    }
+    // A client with an older list of authorities fetches the new one while the old one is still valid.
+    if let Ok(Some(trust)) = core.consensus.local().trust() {
+        response.metadata_mut().insert(wire::TRUST_METADATA, trust.version.into());
+    }
+    Ok(response)
+}
 
 macro_rules! serve {
     ($name:literal $service:path $([$stream:ident = $parts:ty])? {
@@ -39,7 +61,8 @@ macro_rules! serve {
                 // The compiler has to prove that an operation can move between threads. In a function without lifetimes it does that once
                 // for all RPCs. In the method itself it would do it again for each one, and this crate would take longer to compile.
                 fn run(core: Arc<Core>, request: Request<$request>) -> BoxFuture<'static, Result<Response<$reply>, Status>> {
-                    Box::pin(async move { $run(&core, concat!($name, ".", stringify!($method)), request, $operation).await })
+                    const NAME: &str = concat!($name, ".", stringify!($method));
+                    Box::pin(async move { answer_grpc(&core, request, |call, message| $run(&core, NAME, call, message, $operation)).await })
                 }
                 run(self.0.clone(), request).await
             })*
@@ -129,9 +152,9 @@ serve! { "cluster" v1::cluster_server::Cluster {
     read add(v1::ClusterAddRequest) -> v1::ClusterChangeReply = cluster::add;
     read promote(v1::ClusterPromoteRequest) -> v1::ClusterChangeReply = cluster::promote;
     read remove(v1::ClusterRemoveRequest) -> v1::ClusterChangeReply = cluster::remove;
-    read show_authority(v1::ShowAuthorityRequest) -> v1::ShowAuthorityReply = cluster::show_authority;
-    change rotate_authority(v1::RotateAuthorityRequest) -> v1::ShowAuthorityReply = cluster::rotate_authority;
-    change finish_authority(v1::FinishAuthorityRequest) -> v1::ShowAuthorityReply = cluster::finish_authority;
+    read show_authority(v1::ShowAuthorityRequest) -> v1::ShowAuthorityReply = authority::show;
+    change rotate_authority(v1::RotateAuthorityRequest) -> v1::ShowAuthorityReply = authority::rotate;
+    change finish_authority(v1::FinishAuthorityRequest) -> v1::ShowAuthorityReply = authority::finish;
     read transfer(v1::ClusterTransferRequest) -> v1::ClusterChangeReply = cluster::transfer;
 }}
 
@@ -169,6 +192,6 @@ serve! { "audit" v1::audit_server::Audit [ExportStream = audit::Parts] {
     read export(v1::ExportAuditRequest) -> audit::Parts = audit::export;
 }}
 
-serve! { "snapshots" v1::snapshots_server::Snapshots [SaveStream = crate::node::snapshots::Parts] {
-    read save(v1::SaveSnapshotRequest) -> crate::node::snapshots::Parts = snapshots::save;
+serve! { "snapshots" v1::snapshots_server::Snapshots [SaveStream = snapshots::Parts] {
+    read save(v1::SaveSnapshotRequest) -> snapshots::Parts = snapshots::save;
 }}

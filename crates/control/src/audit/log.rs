@@ -14,9 +14,9 @@ const LONG_MAX: usize = 4;
 
 pub(crate) struct Audit {
     pub(crate) log: Arc<AuditLog>,
-    pub(super) signer: Arc<dyn CutSigner>,
-    pub(super) readers: Arc<Semaphore>,
-    pub(super) long: Arc<Semaphore>,
+    pub(crate) signer: Arc<dyn CutSigner>,
+    pub(crate) readers: Arc<Semaphore>,
+    pub(crate) long: Arc<Semaphore>,
     /// These calls wait to be noted.
     pub(crate) notes: Notes,
 }

@@ -15,11 +15,6 @@
 //!
 //! **Left out**: a crash loses the calls of the last minute.
 
-use crate::{
-    api::call::{Call, Credential},
-    audit::Notes,
-    core::Core,
-};
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -31,6 +26,11 @@ use state::{CallNotes, CallRow, Command, CommandBody, CommandKind, GrantScope, N
 use store::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, RequestId};
 use wire::{ErrorKind, PublicError};
+
+use crate::{
+    api::call::{Call, Credential, Trace},
+    core::Core,
+};
 
 /// The spool is this folder in the data folder.
 const FOLDER: &str = "notes";
@@ -70,38 +70,36 @@ fn principal(core: &Core, call: &Call) -> Option<NotedPrincipal> {
     }
 }
 
-impl Notes {
-    /// Notes the result of a read.
-    pub(crate) fn read<R>(core: &Core, call: &Call, operation: &'static str, result: &Result<R, PublicError>) {
-        match result {
-            Ok(_) if NOT_NOTED.contains(&operation) => {}
-            Ok(_) => core.audit.notes.add(core, call, operation, None),
-            Err(error) => Self::refused(core, call, operation, error),
-        }
+/// Notes the result of a read.
+pub(crate) fn note_read<R>(core: &Core, call: &Call, operation: &'static str, result: &Result<R, PublicError>) {
+    match result {
+        Ok(_) if NOT_NOTED.contains(&operation) => {}
+        Ok(_) => count_call(core, call, operation, None),
+        Err(error) => note_refusal(core, call, operation, error),
     }
+}
 
-    /// Notes a refusal, unless the call has made a command. A command has an entry of its own.
-    pub(crate) fn refused(core: &Core, call: &Call, operation: &'static str, error: &PublicError) {
-        if let Some(kind) = noted_refusal(error.kind)
-            && !mutation::is_on(Mutation::RefusalUnnoted)
-        {
-            core.audit.notes.add(core, call, operation, Some(kind));
-        }
+/// Notes a refusal, unless the call has made a command. A command has an entry of its own.
+pub(crate) fn note_refusal(core: &Core, call: &Call, operation: &'static str, error: &PublicError) {
+    if let Some(kind) = noted_refusal(error.kind)
+        && !mutation::is_on(Mutation::RefusalUnnoted)
+    {
+        count_call(core, call, operation, Some(kind));
     }
+}
 
-    fn add(&self, core: &Core, call: &Call, operation: &'static str, refused: Option<RefusalKind>) {
-        let (reach, commanded) = call.trace.seen();
-        if commanded {
-            return;
-        }
-        let Some(principal) = principal(core, call) else { return };
-        let (account, store) = match reach {
-            None | Some(GrantScope::Cluster) => (None, None),
-            Some(GrantScope::Account(account)) => (Some(account), None),
-            Some(GrantScope::Store(account, store)) => (Some(account), Some(store)),
-        };
-        self.count((principal, operation, account, store, refused), core.clock.wall(), &call.origin);
+fn count_call(core: &Core, call: &Call, operation: &'static str, refused: Option<RefusalKind>) {
+    let Trace { reach, audited_elsewhere } = *call.lock_trace();
+    if audited_elsewhere {
+        return;
     }
+    let Some(principal) = principal(core, call) else { return };
+    let (account, store) = match reach {
+        None | Some(GrantScope::Cluster) => (None, None),
+        Some(GrantScope::Account(account)) => (Some(account), None),
+        Some(GrantScope::Store(account, store)) => (Some(account), Some(store)),
+    };
+    core.audit.notes.count((principal, operation, account, store, refused), core.clock.wall(), &call.origin);
 }
 
 /// Notes that wait on this node's disk until the audit log takes them. Note `n` is at index `n - 1`.
@@ -175,11 +173,10 @@ pub(crate) async fn keep(core: Arc<Core>, mut spool: Spool) {
                 () = core.audit.notes.some.notified() => {}
             }
         }
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => break,
-            () = core.clock.sleep(NOTE_EVERY) => since_note += 1,
+        if !core.pause(NOTE_EVERY).await {
+            break;
         }
+        since_note += 1;
         let turn = async {
             if let Some((rows, left_out)) = core.audit.notes.take(since_note >= READS_WAIT) {
                 since_note = 0;
@@ -213,7 +210,7 @@ async fn hand_in(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>> {
         tracing::error!(index, "a note in the spool of the audit log cannot be read, and is left out");
         return spool.drop_before(index + 1, hash).await;
     };
-    let (id, _) = hash.as_bytes().split_first_chunk::<16>().map_or(([0; 16], &[][..]), |(id, rest)| (*id, rest));
+    let id = hash.as_bytes().first_chunk().copied().unwrap_or_default();
     let command = Command {
         level,
         principal: Principal::Node { node: core.node },

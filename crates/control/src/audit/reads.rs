@@ -3,7 +3,7 @@
 //! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports say nothing new, and these add nothing to the
 //! replicated log.
 
-use state::{CommandBody, CommandKind, Principal, SeenRead, limits::READS_NOTED_MAX};
+use state::{CommandBody, CommandKind, SeenRead, limits::READS_NOTED_MAX};
 use types::{ConsumerKind, ConsumerName, NodeId, SecretId, StoreId};
 use wire::{
     ErrorKind, PublicError,
@@ -11,7 +11,7 @@ use wire::{
     parse::FieldError,
 };
 
-use crate::{api::call::own_call, core::Core, error::damaged};
+use crate::{core::Core, error::damaged};
 
 /// A report may have this many reads.
 const REPORTED_MAX: usize = 1000;
@@ -45,7 +45,7 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<SeenRead>) -> Result<(), Pu
         new
     };
     for part in new.chunks(READS_NOTED_MAX) {
-        core.propose(&own_call(core), Principal::Node { node: core.node }, CommandBody::NoteReads { reads: part.to_vec() }).await?;
+        core.propose_own(CommandBody::NoteReads { reads: part.to_vec() }).await?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use state::{
     AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, ChangePhase, Grant, GrantScope, MemberChange, Permission,
     RefusalKind, State,
 };
-use types::{Hash, SecretId};
+use types::SecretId;
 use wire::v1;
 
 use super::filter::principal_of;
@@ -23,7 +23,7 @@ pub fn exported(stored: &Bytes) -> Result<v1::AuditEntry, state::FormatError> {
 }
 
 /// Converts an entry. If `with_stored` is set, the message also carries the stored bytes, of which the hash is made.
-pub(super) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1::AuditEntry {
+pub(crate) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1::AuditEntry {
     let mut shown = v1::AuditEntry {
         sequence: entry.sequence,
         hash: AuditEntry::hash_of(stored).to_string(),
@@ -101,7 +101,7 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
 
 /// Adds the present names of what an entry is about, because people know their secrets by name. A name that cannot be read is left out, as
 /// the entry has the ids too.
-pub(super) fn with_names(state: &State, target: &AuditTarget, mut shown: v1::AuditEntry) -> v1::AuditEntry {
+pub(crate) fn with_names(state: &State, target: &AuditTarget, mut shown: v1::AuditEntry) -> v1::AuditEntry {
     let Some(named) = &mut shown.target else { return shown };
     named.account_name = text(target.account.and_then(|id| state.account(id).ok()?).map(|account| account.name));
     if let Some(store) = target.store {
@@ -152,9 +152,4 @@ fn call(row: &CallRow) -> v1::AuditCall {
         peer: row.peer.clone(),
         label: row.request.clone(),
     }
-}
-
-/// Names the last of some entries by its sequence and hash.
-pub(super) fn head((sequence, hash): (u64, Hash)) -> v1::AuditHead {
-    v1::AuditHead { sequence, hash: hash.to_string() }
 }

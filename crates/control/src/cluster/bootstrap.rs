@@ -147,8 +147,8 @@ pub(crate) fn may_begin(data: &Path) -> Result<(), BootstrapError> {
 }
 
 /// Proposes the command that founds the cluster. It contains the settings, the signer set, the nodes, the certificate authority, key epoch
-/// 1 and the first operator. Once the log has it, the file from `cluster init` is removed. If the node crashes in between,
-/// [`finish_founding`] removes the file at the next start.
+/// 1 and the first operator. Once the log has it, the file from `cluster init` is removed, because it holds the certificate authority's
+/// private key in plaintext. If the node crashes in between, the next start removes the file.
 ///
 /// Without that file, an empty log never becomes a new cluster. The disk may be lost or not mounted, or the node should join an existing
 /// cluster. Otherwise two clusters with the same name could both accept writes.
@@ -190,7 +190,7 @@ pub(crate) async fn found_cluster(core: &Core, ground: Ground<'_>) -> Result<(),
     core.propose(&own_call(core), Principal::System, CommandBody::InitCluster(Box::new(init)))
         .await
         .map_err(refused_to("found the cluster"))?;
-    finish_founding(ground.data)?;
+    Founding::remove(ground.data)?;
     tracing::info!(cluster = %core.cluster, "founded a new cluster");
     Ok(())
 }
@@ -204,11 +204,6 @@ fn authority(core: &Core, founding: &Founding, recovery: &NodePublicKey) -> Resu
     let own = sealed(core.node.into(), core.enrolment.envelope_key.public())?;
     let envelopes = vec![own, sealed(seal::Recipient::Recovery, recovery)?];
     Ok(AuthorityRecord { certificate: founding.authority_certificate.clone(), envelopes })
-}
-
-/// Removes the file from `cluster init`, once the log has its content. The file holds the certificate authority's private key in plaintext.
-pub(crate) fn finish_founding(data: &Path) -> Result<(), BootstrapError> {
-    Ok(Founding::remove(data)?)
 }
 
 /// Registers the nodes that the log does not know yet. [`epochs`](crate::keys::epochs) adds the envelopes that they lack, as for every

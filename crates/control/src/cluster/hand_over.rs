@@ -29,7 +29,7 @@ use crate::{
     api::call::{Call, Credential},
     cluster::peers::failure,
     core::Core,
-    keys,
+    node::timing::timeout,
 };
 
 /// A request grows by at most this much when it is handed over.
@@ -40,30 +40,12 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 /// The name of the call that removes a node. Metrics and the audit log use it, too.
 pub(crate) const REMOVE: &str = "cluster.remove";
 
-impl Core {
-    /// Returns true if this node lacks the key epoch that new values need.
-    pub(crate) fn lacks_keys(&self) -> bool {
-        let state = self.consensus.local();
-        // If the cluster has no epoch, or its records cannot be read, the operation itself reports that.
-        keys::active_epoch(self, &state).is_ok_and(|epoch| !self.ring.holds(&self.domain, epoch))
-    }
-}
-
-/// The result of asking one node.
-enum Asked {
-    Answered(Bytes),
-    Refused(PublicError),
-    NotTaken,
-    Lost(String),
-}
-
-/// The reason why no node has done the request.
+/// The reason why a node, or every node, has not done the request.
 enum Undone {
-    /// A node refused it for a reason that holds at every node.
+    /// Unless the node is only locked, its reason holds at every node.
     Refused(PublicError),
     /// The answer of this node was lost, so the request may have been done there.
     Lost(NodeId, String),
-    /// No node accepted it.
     NotTaken,
 }
 
@@ -73,21 +55,17 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     call: Call,
     operation: &'static str,
     message: M,
-    again: bool,
 ) -> Result<R, PublicError> {
     let Credential::Token(token) = call.credential else {
         return Err(PublicError::new(ErrorKind::Locked, "this node is locked, and hands over only what an operator's token asks for"));
     };
     // This is the first check of the caller. The node that seals the value makes the second one.
     core.find(&call, |_, _| Ok(())).await?;
+    let again = call.sent.is_some();
     match in_turn(&core, &call, token, operation, message, again).await {
         Ok(reply) => {
             // Let the caller read its own write here, unless that takes too long. Reads ask the leader anyway.
-            tokio::select! {
-                biased;
-                _ = core.newest() => {}
-                () = core.clock.sleep(APPLIED_WITHIN.min(call.left(&core))) => {}
-            }
+            timeout(&*core.clock, APPLIED_WITHIN.min(call.left(&core)), core.newest()).await;
             Ok(reply)
         }
         Err(Undone::Refused(error)) => Err(error),
@@ -137,7 +115,7 @@ async fn in_turn<M: Message, R: Message + Default>(
     again: bool,
 ) -> Result<R, Undone> {
     // The node that does the request also writes its audit entry.
-    call.trace.commanded();
+    call.lock_trace().audited_elsewhere = true;
     let content = Bytes::from_owner(Zeroizing::new(message.encode_to_vec()));
     drop(message);
     let mut undone = Undone::NotTaken;
@@ -163,20 +141,14 @@ async fn in_turn<M: Message, R: Message + Default>(
             first_try: call.first_try && !matches!(undone, Undone::Lost(..)),
         };
         match ask(core, node, &address, request, within).await {
-            Asked::Answered(reply) => {
+            Ok(reply) => {
                 metrics::counter!("cinnabar_control_handed_over_total").increment(1);
-                return R::decode(reply).map_err(|_| {
-                    Undone::Refused(PublicError::new(
-                        ErrorKind::Internal,
-                        "this node cannot read the other node's answer: update both to the same version",
-                    ))
-                });
+                return R::decode(reply).map_err(|_| Undone::Refused(unreadable("answer")));
             }
-            Asked::Refused(error) if error.kind == ErrorKind::Locked => {}
-            Asked::Refused(error) => return Err(Undone::Refused(error)),
-            Asked::NotTaken => {}
-            Asked::Lost(reason) if !again => return Err(Undone::Lost(node, reason)),
-            Asked::Lost(reason) => undone = Undone::Lost(node, reason),
+            Err(Undone::Refused(error)) if error.kind == ErrorKind::Locked => {}
+            Err(Undone::NotTaken) => {}
+            Err(lost @ Undone::Lost(..)) if again => undone = lost,
+            Err(last) => return Err(last),
         }
     }
     Err(undone)
@@ -192,32 +164,30 @@ fn unlocked(core: &Core) -> Vec<(NodeId, String)> {
         Some(known) if known.standing.unlocked => 1,
         _ => 2,
     };
-    let mut ranked: Vec<_> = all.map(|(node, address)| (rank(node), node, address)).collect();
-    ranked.sort();
-    ranked.into_iter().map(|(_, node, address)| (node, address)).collect()
+    let mut nodes: Vec<_> = all.collect();
+    nodes.sort_by_cached_key(|(node, _)| (rank(*node), *node));
+    nodes
 }
 
-async fn ask(core: &Core, node: NodeId, address: &str, request: HandOverRequest, within: Duration) -> Asked {
-    let Ok(channel) = core.transport.channel(node, address) else { return Asked::NotTaken };
+async fn ask(core: &Core, node: NodeId, address: &str, request: HandOverRequest, within: Duration) -> Result<Bytes, Undone> {
+    let channel = core.transport.channel(node, address).map_err(|_| Undone::NotTaken)?;
     let mut client = PeersClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let answer = tokio::select! {
-        biased;
-        answer = client.hand_over(request) => answer,
-        () = core.clock.sleep(within) => return Asked::Lost(format!("no answer within {} ms", within.as_millis())),
-    };
-    match answer.map(|reply| reply.into_inner().outcome) {
-        Ok(Some(Outcome::Reply(reply))) => Asked::Answered(reply),
-        Ok(Some(Outcome::Error(detail))) => Asked::Refused(v1::ErrorDetail::decode(detail).map_or_else(
-            |_| PublicError::new(ErrorKind::Internal, "this node cannot read the other node's error: update both to the same version"),
-            PublicError::from_detail,
-        )),
-        Ok(None) => Asked::Lost("an empty answer".to_owned()),
-        Err(status) => match failure(node, &status) {
-            PeerError::Unreachable { reason, .. } => {
-                tracing::debug!(%node, reason, "a request was not handed over");
-                Asked::NotTaken
-            }
-            error => Asked::Lost(error.to_string()),
-        },
+    let late = || Undone::Lost(node, format!("no answer within {} ms", within.as_millis()));
+    let answer = timeout(&*core.clock, within, client.hand_over(request)).await.ok_or_else(late)?;
+    match answer.map(|reply| reply.into_inner().outcome).map_err(|status| failure(node, &status)) {
+        Ok(Some(Outcome::Reply(reply))) => Ok(reply),
+        Ok(Some(Outcome::Error(detail))) => {
+            Err(Undone::Refused(v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail)))
+        }
+        Ok(None) => Err(Undone::Lost(node, "an empty answer".to_owned())),
+        Err(PeerError::Unreachable { reason, .. }) => {
+            tracing::debug!(%node, reason, "a request was not handed over");
+            Err(Undone::NotTaken)
+        }
+        Err(error) => Err(Undone::Lost(node, error.to_string())),
     }
+}
+
+fn unreadable(what: &str) -> PublicError {
+    PublicError::new(ErrorKind::Internal, format!("this node cannot read the other node's {what}: update both to the same version"))
 }

@@ -6,7 +6,8 @@ use feed::Liveness;
 use state::{State, record::NodeRole};
 use types::{NodeId, Position};
 
-use crate::core::Core;
+use super::watermarks::PeerCalls;
+use crate::{core::Core, node::timing::timeout};
 
 /// Check this often whether a silent control node is still a member.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -24,12 +25,17 @@ impl Core {
                     return live;
                 }
             }
-            tokio::select! {
-                biased;
-                () = heard.changed() => {}
-                () = self.clock.sleep(LOOK_EVERY) => {}
-            }
+            timeout(&*self.clock, LOOK_EVERY, heard.changed()).await;
         }
+    }
+
+    /// Lists the other members that are silent here but heard by another node. It is unknown here what their subscribers hold.
+    pub(crate) fn heard_elsewhere(&self) -> Vec<NodeId> {
+        let elsewhere = self.standings.heard_elsewhere(self.node);
+        if elsewhere.is_empty() {
+            return Vec::new();
+        }
+        self.others().into_iter().filter(|node| elsewhere.contains(node)).collect()
     }
 
     /// Counts the edges on which `position` is live now.
@@ -63,17 +69,14 @@ impl Core {
         let state = self.consensus.local();
         let rows = self.publisher.acks().rows().into_iter();
         let behind = rows.filter(|row| row.active && counts(&state, row.node) && row.durable.is_none_or(|durable| durable < position));
-        names(&state, behind.map(|row| row.node).take(most))
+        self.names(behind.map(|row| row.node).take(most))
     }
 
     pub(crate) fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
-        names(&self.consensus.local(), nodes)
+        let state = self.consensus.local();
+        let name = |node: NodeId| state.node(node).ok().flatten().map_or_else(|| node.to_string(), |record| record.name.to_string());
+        nodes.into_iter().map(name).collect()
     }
-}
-
-fn names(state: &State, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
-    let name = |node: NodeId| state.node(node).ok().flatten().map_or_else(|| node.to_string(), |record| record.name.to_string());
-    nodes.into_iter().map(name).collect()
 }
 
 /// Returns true if a receipt waits for this node: it must be a registered edge that is not revoked. The acknowledgements say which edges

@@ -1,13 +1,20 @@
 //! Finds out whether there is a leader with a majority, for `/readyz`, for a metric, and for what operators see.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use runtime::health::Check;
 use state::State;
 use types::NodeId;
 use wire::{ErrorKind, PublicError};
 
-use crate::{core::Core, error::damaged};
+use crate::{
+    core::Core,
+    error::damaged,
+    node::timing::{millis, timeout},
+};
 
 /// Report a missing leader only after this time, which is longer than an ordinary election.
 const TOLD_AFTER: Duration = Duration::from_secs(5);
@@ -24,7 +31,7 @@ impl Core {
     /// Returns the leader, if it was confirmed within the time of an election. The leader that Raft names otherwise may have died long ago.
     pub(crate) async fn leader(&self) -> Option<NodeId> {
         let leader = self.consensus.confirmed_leader().await?;
-        self.contact.note(self.clock.monotonic());
+        self.leader_confirmed_ms.fetch_max(millis(self.clock.monotonic()), Ordering::Relaxed);
         Some(leader)
     }
 
@@ -35,12 +42,7 @@ impl Core {
         if self.leader().await.is_none() {
             return false;
         }
-        let overview = tokio::select! {
-            biased;
-            overview = self.consensus.overview() => overview.ok(),
-            () = self.clock.sleep(ANSWER_WITHIN) => None,
-        };
-        let Some(overview) = overview else { return true };
+        let Some(Ok(overview)) = timeout(&*self.clock, ANSWER_WITHIN, self.consensus.overview()).await else { return true };
         let members = self.consensus.membership();
         let voters = overview.progress.iter().filter(|row| members.votes(row.node));
         let heard = voters.filter(|row| row.contact.is_some_and(|contact| contact <= HEARD_WITHIN)).count();
@@ -49,7 +51,7 @@ impl Core {
 
     /// Returns how long there has been no leader.
     pub(crate) fn leaderless(&self) -> Duration {
-        self.contact.lost_for(self.clock.monotonic())
+        Duration::from_millis(millis(self.clock.monotonic()).saturating_sub(self.leader_confirmed_ms.load(Ordering::Relaxed)))
     }
 
     /// Returns this node's own state, if it is not older than the lease. A node that is cut off from its majority does not learn of
@@ -84,7 +86,6 @@ impl Core {
 
 /// Reports in `/readyz` and in a metric whether there is a leader with a majority. An ordinary election is not reported.
 pub(crate) async fn watch(core: Arc<Core>, check: Check) {
-    let cancelled = core.tasks.token().clone();
     loop {
         if core.leader().await.is_some() {
             metrics::gauge!("cinnabar_control_has_leader").set(1.0);
@@ -93,10 +94,8 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
             metrics::gauge!("cinnabar_control_has_leader").set(0.0);
             check.not_ready(obstacle(&core));
         }
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(LOOK_EVERY) => {}
+        if !core.pause(LOOK_EVERY).await {
+            return;
         }
     }
 }

@@ -19,14 +19,12 @@
 //! **Left out**: a control node may be registered and revoked again while this one is off. This node then does not know the revocation. The
 //! revoked node could call it as a peer until its certificate expires, or until this node learns of the revocation.
 
-mod book;
 mod registry;
 mod service;
 mod stream;
 mod transport;
 
-pub(crate) use book::{PeerBook, Standing};
-pub(crate) use registry::Registry;
+pub(crate) use registry::{Registry, Standing};
 pub(crate) use service::RaftService;
 pub(crate) use transport::{Transport, failure};
 

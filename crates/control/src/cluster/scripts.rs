@@ -152,7 +152,6 @@ impl Core {
 
 /// Keeps the folder as the state says, until the node stops.
 pub(crate) async fn follow_state(core: Arc<Core>) {
-    let cancelled = core.tasks.token().clone();
     let mut compared = None;
     loop {
         // Most changes are not about workers, but to look is cheap.
@@ -163,10 +162,8 @@ pub(crate) async fn follow_state(core: Arc<Core>) {
                 Err(error) => tracing::debug!(reason = error.message, "scripts were not compared with the state; this is tried again"),
             }
         }
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(COMPARE_EVERY) => {}
+        if !core.pause(COMPARE_EVERY).await {
+            return;
         }
     }
 }

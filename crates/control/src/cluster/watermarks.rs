@@ -36,19 +36,17 @@ use feed::{Acks, Report, Sight};
 use futures::future::BoxFuture;
 use runtime::tls::ServerTls;
 use seams::{Clock, DialError, RecvHalf};
-use types::{FeatureLevel, Generation, NodeId, Position, Revision, UnixMillis};
+use types::{FeatureLevel, NodeId, UnixMillis};
 use wire::internal;
 
-use crate::core::Core;
-
 pub(crate) use self::{
-    calls::Members,
     listen::listen,
     recall::recall,
     service::PeersService,
     standings::{Standing, Standings},
     tell::Telling,
 };
+use crate::{core::Core, node::timing::millis};
 
 /// A message has at most this many rows, which take about 64 KiB.
 const ROWS_MAX: usize = 1000;
@@ -107,7 +105,7 @@ impl Exchange {
         let own = (self.own)();
         let rows = reports.iter().map(|report| internal::Watermark {
             node: report.node.get(),
-            durable: report.durable.map(position_out),
+            durable: report.durable.map(Into::into),
             connected: report.connected,
             heard_ms_ago: millis(report.heard_ago),
             claimed_ms_ago: millis(report.claimed_ago),
@@ -115,7 +113,7 @@ impl Exchange {
             certificate_ends_ms: self.standings.certificate_ends(report.node).map_or(0, UnixMillis::get),
         });
         let standing = internal::ControlStanding {
-            applied: Some(position_out(own.applied)),
+            applied: Some(own.applied.into()),
             feature_level: own.level.get(),
             unlocked: own.unlocked,
             certificate_ends_ms: own.certificate_ends.map_or(0, UnixMillis::get),
@@ -132,7 +130,7 @@ impl Exchange {
         }
         if let Some(told) = reply.standing {
             let standing = Standing {
-                applied: told.applied.map(position_in).unwrap_or_default(),
+                applied: told.applied.map(Into::into).unwrap_or_default(),
                 level: FeatureLevel::new(told.feature_level),
                 unlocked: told.unlocked,
                 certificate_ends: ends(told.certificate_ends_ms),
@@ -152,7 +150,7 @@ impl Exchange {
 fn report(row: &internal::Watermark) -> Report {
     Report {
         node: NodeId::new(row.node),
-        durable: row.durable.map(position_in),
+        durable: row.durable.map(Into::into),
         connected: row.connected,
         heard_ago: Duration::from_millis(row.heard_ms_ago),
         claimed_ago: Duration::from_millis(row.claimed_ms_ago),
@@ -162,16 +160,4 @@ fn report(row: &internal::Watermark) -> Report {
 
 fn ends(ms: u64) -> Option<UnixMillis> {
     (ms != 0).then(|| UnixMillis::new(ms))
-}
-
-fn position_in(position: internal::FeedPosition) -> Position {
-    Position::new(Generation::new(position.generation), Revision::new(position.revision))
-}
-
-fn position_out(position: Position) -> internal::FeedPosition {
-    internal::FeedPosition { generation: position.generation.get(), revision: position.revision.get() }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -9,14 +9,13 @@ use std::{sync::Arc, time::Duration};
 use runtime::health::Check;
 use seal::{NodePublicKey, RootProvider as _, SealError};
 use state::{
-    CommandBody, KekStep, Principal, Recipient, State,
+    CommandBody, KekStep, Recipient, State,
     record::{EnvelopeRecord, KekState},
 };
 use types::{KekEpoch, KeyDomain};
 use wire::{ErrorKind, PublicError};
 
 use crate::{
-    api::call::own_call,
     core::Core,
     error::{damaged, not_sealed},
     keys,
@@ -36,7 +35,6 @@ type Mark = (u32, Vec<(KeyDomain, KekEpoch, KekState)>);
 
 /// Runs until the node stops. `unlocked` reports whether this node holds the active epoch.
 pub(crate) async fn keep(core: Arc<Core>, unlocked: Check) {
-    let cancelled = core.tasks.token().clone();
     let (mut complete, mut rounds): (Option<Mark>, u32) = (None, 0);
     let mut was_unlocked = None;
     // These were found in the last round. Log each problem only once.
@@ -54,7 +52,7 @@ pub(crate) async fn keep(core: Arc<Core>, unlocked: Check) {
             if is_unlocked { unlocked.ready() } else { unlocked.not_ready("locked: the log says why") }
         }
         rounds = rounds.saturating_add(1);
-        let leads = core.consensus.status().leader == Some(core.node);
+        let leads = core.is_leader();
         let mark = mark(&state);
         let due = mark != complete && (leads || rounds >= ROUNDS_IF_NOT_LEADING) || rounds >= ROUNDS_AT_MOST;
         if is_unlocked && due {
@@ -70,10 +68,8 @@ pub(crate) async fn keep(core: Arc<Core>, unlocked: Check) {
                 }
             }
         }
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(EVERY) => {}
+        if !core.pause(EVERY).await {
+            return;
         }
     }
 }
@@ -129,7 +125,7 @@ async fn sealed(
         recipients.into_iter().map(one).collect::<Result<Vec<_>, SealError>>()
     });
     let stopping = |_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down");
-    work.await.map_err(stopping)?.map_err(|error| not_sealed(&error))
+    work.await.map_err(stopping)?.map_err(not_sealed)
 }
 
 /// Wraps an epoch under this node's root key, unless the state already has that envelope.
@@ -144,14 +140,14 @@ fn missing_for_root(
         return Ok(None);
     }
     let Some(root) = core.enrolment.root() else { return Ok(None) };
-    let wrapped = core.ring.wrap_kek(&*core.entropy, &root, domain, epoch).map_err(|error| not_sealed(&error))?;
+    let wrapped = core.ring.wrap_kek(&*core.entropy, &root, domain, epoch).map_err(not_sealed)?;
     Ok(Some((Recipient::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped.as_bytes().to_vec() })))
 }
 
 async fn add(core: &Core, domain: &KeyDomain, epoch: KekEpoch, envelopes: Vec<(Recipient, EnvelopeRecord)>) -> Result<(), PublicError> {
     let count = envelopes.len();
     let body = CommandBody::KekEpoch { domain: domain.clone(), epoch, step: KekStep::AddEnvelopes { envelopes } };
-    core.propose(&own_call(core), Principal::Node { node: core.node }, body).await?;
+    core.propose_own(body).await?;
     tracing::info!(%domain, %epoch, count, "added key envelopes");
     Ok(())
 }

@@ -11,14 +11,13 @@
 use std::time::Duration;
 
 use state::{
-    CommandBody, KekStep, Principal, Rewrap, State,
+    CommandBody, KekStep, Rewrap, State,
     limits::{OPEN_EPOCHS_MAX, REQUEST_AGE},
     record::{KekEpochRecord, KekState, WrappedDek},
 };
 use wire::PublicError;
 
 use crate::{
-    api::call::own_call,
     core::Core,
     error::{damaged, not_sealed},
     keys,
@@ -65,14 +64,14 @@ async fn step(core: &Core, state: &State) -> Result<bool, PublicError> {
             let name = seal::DekName { account: dek.account, dek: dek.id };
             let from = seal::DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
             let wrapped = core.ring.rewrap_dek(&*core.entropy, name, (&over.domain, from), (&over.domain, active.n));
-            let bytes = wrapped.map_err(|error| not_sealed(&error))?.as_bytes().to_vec();
+            let bytes = wrapped.map_err(not_sealed)?.as_bytes().to_vec();
             let wrap = WrappedDek { domain: over.domain.clone(), epoch: active.n, bytes };
             Ok(Some(Rewrap { account: dek.account, dek: dek.id, from: over.n, wrap }))
         };
         let items = keys.iter().filter_map(|dek| anew(dek).transpose()).collect::<Result<_, _>>()?;
         CommandBody::RewrapDeks { items }
     };
-    core.propose(&own_call(core), Principal::Node { node: core.node }, body).await?;
+    core.propose_own(body).await?;
     let (domain, epoch) = (&over.domain, over.n);
     if keys.is_empty() {
         tracing::info!(%domain, %epoch, "a key epoch that was over is destroyed");

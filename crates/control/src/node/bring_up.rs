@@ -9,7 +9,6 @@ use std::{sync::Arc, time::Duration};
 use consensus::ReadError;
 use runtime::{config::ControlConfig, health::Check, listen::Entrance};
 use seal::{FileRoot, RootProvider};
-use seams::Spawn;
 use state::{NewNode, State, record::SettingsRecord};
 use types::NodeId;
 
@@ -53,11 +52,10 @@ pub(crate) struct Checks {
 pub(crate) async fn bring_up(core: &Arc<Core>, parts: Parts) -> Result<(), ControlError> {
     let Parts { config, root, signing_key, register, checks } = parts;
     let Checks { member, majority, clock, accepting, snapshot_file, replayed, unlocked, serving } = checks;
-    core.tasks.spawn("watch the membership", Box::pin(watch_membership(core.clone(), member.clone())));
-    core.tasks.spawn("watch the leader", Box::pin(majority::watch(core.clone(), majority.clone())));
-    core.tasks.spawn("watch the clock", Box::pin(clock::watch(core.clone(), clock)));
-    core.tasks.spawn("watch the connections", Box::pin(watch_connections(core.clone(), accepting)));
-    core.tasks.spawn("watch the snapshot file", Box::pin(watch_snapshot_file(core.clone(), snapshot_file)));
+    core.spawn("watch the membership", watch_membership(core.clone(), member.clone()));
+    core.spawn("watch the leader", majority::watch(core.clone(), majority.clone()));
+    core.spawn("watch the clock", clock::watch(core.clone(), clock));
+    core.spawn("watch connections and the snapshot file", watch_trouble(core.clone(), accepting, snapshot_file));
     loop {
         match core.consensus.recovered().await {
             Ok(()) => break,
@@ -76,7 +74,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Parts) -> Result<(), Contr
             let path = config.node.data_dir.clone();
             return Err(ControlError::OtherCluster { path, held: settings.cluster, certificate: core.cluster });
         }
-        Some(_) => bootstrap::finish_founding(&config.node.data_dir)?,
+        Some(_) => enrol::Founding::remove(&config.node.data_dir).map_err(bootstrap::BootstrapError::from)?,
         None => {
             let settings = SettingsRecord {
                 edge_offline_max_ms: config.cluster.edge_offline_max.duration().map(|duration| duration.as_millis() as u64),
@@ -92,8 +90,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Parts) -> Result<(), Contr
     }
     // A node that can open no epoch still serves metadata and the feed, and says that it is locked.
     let provider = root.as_ref().map(|root| root as &dyn RootProvider);
-    let own = (core.node, &core.enrolment.envelope_key);
-    match keys::unlock(&core.ring, provider, own, &core.domain, &core.consensus.local()) {
+    match keys::unlock(core, provider) {
         Ok(()) => unlocked.ready(),
         Err(error) => {
             tracing::error!(error = &error as &dyn std::error::Error, "this node is locked: it cannot encrypt or decrypt values");
@@ -115,10 +112,10 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Parts) -> Result<(), Contr
     core.publisher.acks().expect(edges(&core.consensus.local())?);
     let file = config.node.data_dir.join("marks");
     marks::restore(&core.publisher, &file);
-    core.tasks.spawn("keep marks", Box::pin(marks::keep(core.clone(), file)));
-    core.tasks.spawn("save snapshots", Box::pin(snapshots::run(core.clone(), snapshots::Schedule::of(&config))));
-    core.tasks.spawn("keep key epochs", Box::pin(epochs::keep(core.clone(), unlocked)));
-    core.tasks.spawn("housekeeping", Box::pin(housekeeping::run(core.clone())));
+    core.spawn("keep marks", marks::keep(core.clone(), file));
+    core.spawn("save snapshots", snapshots::run(core.clone(), config.snapshots.clone(), config.keys.node.clone()));
+    core.spawn("keep key epochs", epochs::keep(core.clone(), unlocked));
+    core.spawn("housekeeping", housekeeping::run(core.clone()));
 
     core.open();
     serving.ready();
@@ -127,7 +124,6 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Parts) -> Result<(), Contr
 
 /// Shows in `/readyz` whether this node is a member, and what to do if it is not.
 async fn watch_membership(core: Arc<Core>, check: Check) {
-    let cancelled = core.tasks.token().clone();
     let mut was_member = false;
     loop {
         let (name, address) = (&core.name, &core.advertised);
@@ -145,42 +141,25 @@ async fn watch_membership(core: Arc<Core>, check: Check) {
                 "waits to be added: run `cinnabar cluster add {name} --address {address}`, then `cinnabar cluster promote {name}`"
             ));
         }
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(LOOK_EVERY) => {}
+        if !core.pause(LOOK_EVERY).await {
+            return;
         }
     }
 }
 
-/// Shows in `/readyz` when callers are turned away.
-async fn watch_connections(core: Arc<Core>, (check, entrance): (Check, Entrance)) {
-    let cancelled = core.tasks.token().clone();
+/// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both cases.
+async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
     loop {
         match entrance.lately() {
-            None => check.ready(),
-            Some(why) => check.limited(why),
+            None => accepting.ready(),
+            Some(why) => accepting.limited(why),
         }
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(LOOK_EVERY) => {}
-        }
-    }
-}
-
-/// Shows in `/readyz` when no snapshot file can be written. The node goes on, but its log grows until it can write one.
-async fn watch_snapshot_file(core: Arc<Core>, check: Check) {
-    let cancelled = core.tasks.token().clone();
-    loop {
         match core.consensus.status().snapshot_trouble {
-            None => check.ready(),
-            Some(trouble) => check.limited(format!("the last one was not written, so the log grows: {trouble}")),
+            None => snapshot_file.ready(),
+            Some(trouble) => snapshot_file.limited(format!("the last one was not written, so the log grows: {trouble}")),
         }
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(LOOK_EVERY) => {}
+        if !core.pause(LOOK_EVERY).await {
+            return;
         }
     }
 }

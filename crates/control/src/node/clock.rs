@@ -17,7 +17,6 @@ const LOOKS: u32 = 3;
 
 /// Shows in `/readyz` whether this node's clock is wrong.
 pub(crate) async fn watch(core: Arc<Core>, check: Check) {
-    let cancelled = core.tasks.token().clone();
     let mut wrong = 0;
     check.ready();
     loop {
@@ -35,10 +34,8 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
             // Nothing new is known, so the check stays as it is.
             ClockStanding::Unknown => {}
         }
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(LOOK_EVERY) => {}
+        if !core.pause(LOOK_EVERY).await {
+            return;
         }
     }
 }

@@ -3,9 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use state::{CommandBody, Principal};
+use state::CommandBody;
 
-use crate::{api::call::own_call, cluster::enrol::replace, core::Core, keys::retire};
+use crate::{cluster::enrol::replace, core::Core, keys::retire};
 
 /// The node looks for open jobs this often.
 const EVERY: Duration = Duration::from_millis(500);
@@ -15,27 +15,19 @@ const OVERDUE_MAX: usize = 10_000;
 
 /// Runs until the node stops. A step that fails is tried again in the next round. Jobs are part of the state, so none is lost.
 pub(crate) async fn run(core: Arc<Core>) {
-    let cancelled = core.tasks.token().clone();
     let mut retire_after = Duration::ZERO;
-    loop {
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(EVERY) => {}
-        }
+    while core.pause(EVERY).await {
         count_overdue(&core);
         report_own(&core).await;
         replace::report(&core).await;
         // Only the leader takes steps, because two nodes that take the same one would only fill the log.
-        if core.consensus.status().leader != Some(core.node) {
+        if !core.is_leader() {
             continue;
         }
         replace::keep_up(&core).await;
         retire::keep_up(&core, &mut retire_after).await;
-        while let Some(job) = core.consensus.local().next_job().filter(|_| !cancelled.is_cancelled()) {
-            let call = own_call(&core);
-            let step = core.propose(&call, Principal::Node { node: core.node }, CommandBody::Step { job });
-            if let Err(error) = step.await {
+        while let Some(job) = core.consensus.local().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
+            if let Err(error) = core.propose_own(CommandBody::Step { job }).await {
                 tracing::warn!(%job, kind = error.kind.name(), reason = error.message, "a background step was not taken; it is tried again");
                 break;
             }
@@ -60,7 +52,7 @@ pub(crate) async fn report_own(core: &Core) {
         return;
     }
     let update = CommandBody::UpdateNode { node, address, feature_level };
-    if let Err(error) = core.propose(&own_call(core), Principal::Node { node }, update).await {
+    if let Err(error) = core.propose_own(update).await {
         tracing::debug!(
             kind = error.kind.name(),
             reason = error.message,

@@ -28,14 +28,8 @@ pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
 
 /// Writes new marks until the node stops.
 pub(crate) async fn keep(core: Arc<Core>, file: PathBuf) {
-    let cancelled = core.tasks.token().clone();
     let mut written = None;
-    loop {
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(EVERY) => {}
-        }
+    while core.pause(EVERY).await {
         let marks = core.publisher.marks();
         let newest = marks.last().copied();
         if newest == written {

@@ -1,7 +1,7 @@
 //! Remembers at which position a secret was changed lately. The secret is `pending` until every edge has reached that position.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, PoisonError},
 };
 
@@ -18,7 +18,7 @@ pub(crate) struct Recent(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     changed: BTreeMap<SecretId, Position>,
-    by_position: BTreeMap<(Position, SecretId), ()>,
+    by_position: BTreeSet<(Position, SecretId)>,
     /// Every secret that is not remembered was last changed at this position or before.
     floor: Position,
 }
@@ -41,10 +41,10 @@ impl Recent {
             if let Some(before) = inner.changed.insert(secret, position) {
                 inner.by_position.remove(&(before, secret));
             }
-            inner.by_position.insert((position, secret), ());
+            inner.by_position.insert((position, secret));
         }
         while inner.changed.len() > SECRETS_MAX {
-            let Some(((oldest, secret), ())) = inner.by_position.pop_first() else { break };
+            let Some((oldest, secret)) = inner.by_position.pop_first() else { break };
             inner.changed.remove(&secret);
             inner.floor = inner.floor.max(oldest);
         }

@@ -1,6 +1,6 @@
 //! Starts, runs and stops a control node.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::{AuditLog, AuditOptions, Bootstrap, Consensus, Limits, Options, Timing};
@@ -15,7 +15,7 @@ use runtime::{
     prepare_room,
     tls::{ClientCertificates, PeerIdentity, ServerTls},
 };
-use seal::{FileRoot, KeyRing, NodeKeyPair, SealError};
+use seal::{KeyRing, NodeKeyPair};
 use seams::Spawn;
 use state::FEATURE_LEVEL_MAX;
 use store::{Drive, scripts::ScriptFiles};
@@ -27,18 +27,17 @@ use tokio_util::sync::CancellationToken;
 use types::{ClusterId, KeyDomain, NodeId};
 
 use crate::{
-    api::{
-        limits, rest,
-        serve::{Internal, serve},
-    },
+    api::{limits, rest, serve::serve},
     audit::{self, Spool, cuts::Cuts, log::Audit},
     cluster::{
-        bootstrap::{self},
-        contact::Contact,
-        enrol::{Renewals, Visitors, enrolment::Enrolment},
+        bootstrap,
+        enrol::{
+            Renewals, Visitors,
+            enrolment::{Enrolment, open_root},
+        },
         peers::{RaftService, Registry, Transport},
         scripts::{self, Scripts},
-        watermarks::{self, Exchange, Members, Standings},
+        watermarks::{self, Exchange, PeersService, Standings},
     },
     core::Core,
     node::{
@@ -48,9 +47,9 @@ use crate::{
         lookups::{self, Lookups},
         options::ControlOptions,
         recent::Recent,
-        snapshots::Saves,
+        timing::millis,
     },
-    operations::sorted::Sorted,
+    operations::{snapshots::SAVES_MAX, sorted::Sorted},
 };
 
 /// These are in heartbeats. A node that hears nothing waits for the longer one (the leader's lease), and then for a random time between the
@@ -94,7 +93,7 @@ impl Control {
         let tls = ServerTls::load(&config.tls, ClientCertificates::Optional)?;
         let (cluster, node) = own_identity(&config, &tls)?;
         let register = bootstrap::vouched_for(&config, &tls.own())?;
-        let root = open_root(&*disk, &config.keys.root)?;
+        let root = open_root(&*disk, &config.keys.root).map_err(key(&config.keys.root))?;
         let enrolment = Enrolment {
             envelope_key: read_key(&config.keys.node, NodeKeyPair::from_file_bytes)?,
             root_file: config.keys.root.clone(),
@@ -143,7 +142,8 @@ impl Control {
         if told.0.is_empty() {
             bootstrap::may_begin(data)?;
         }
-        let advertised = advertised(&config, address);
+        // If the system chose the port, it is known only now.
+        let advertised = config.listen.advertise.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let registry = Arc::new(Registry::new(cluster, told.clone(), config.voters.moved.clone()));
         let transport = Transport::new(cluster, config.tls.clone(), registry.clone(), clock.clone());
         let heartbeat = config.voters.heartbeat;
@@ -183,7 +183,7 @@ impl Control {
             enrolment,
             publisher,
             recent,
-            contact: Contact::new(clock.monotonic()),
+            leader_confirmed_ms: millis(clock.monotonic()).into(),
             standings: Arc::new(Standings::default()),
             lookups,
             scripts: Scripts::new(script_files),
@@ -193,45 +193,40 @@ impl Control {
             tasks: tasks.clone(),
             changes: Arc::new(Semaphore::new(config.limits.proposals_queued_max)),
             sorted: Sorted::default(),
-            saves: Saves::default(),
+            saves: Arc::new(Semaphore::new(SAVES_MAX)),
             level_max,
             request_timeout: config.connections.request_timeout,
         });
         registry.watch(&core);
         tls.ask(registry.clone());
-        let raft = RaftService::new(cluster, node, registry, core.tasks.token().clone());
-        raft.open(&core.consensus);
+        let raft = RaftService::new(core.clone(), registry);
         if let Some(serves) = &core.lookups {
             lookups::open(&core, serves, doors, &config, tls.clone(), &readiness).await;
         }
-        core.tasks.spawn("keep scripts", Box::pin(scripts::follow_state(core.clone())));
+        core.spawn("keep scripts", scripts::follow_state(core.clone()));
         let exchange = Exchange::of(&core, tls.clone());
-        let listening =
-            watermarks::listen(exchange.clone(), Arc::new(Members(core.clone())), core.entropy.clone(), core.tasks.token().clone());
-        core.tasks.spawn("listen to control nodes", Box::pin(listening));
-        let (remembering, recalling) = (core.clone(), watermarks::recall(exchange.clone(), Arc::new(Members(core.clone()))));
-        core.tasks.spawn(
-            "ask when edges were seen",
-            Box::pin(async move {
-                let stop = remembering.tasks.token().clone();
-                // The node does not know its edges before that.
-                let asked = async {
-                    remembering.opened().await;
-                    recalling.await;
-                };
-                stop.run_until_cancelled(asked).await;
-            }),
-        );
+        let listening = watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
+        core.spawn("listen to control nodes", listening);
+        let (remembering, recalling) = (core.clone(), watermarks::recall(exchange.clone(), core.clone()));
+        core.spawn("ask when edges were seen", async move {
+            let stop = remembering.tasks.token().clone();
+            // The node does not know its edges before that.
+            let asked = async {
+                remembering.opened().await;
+                recalling.await;
+            };
+            stop.run_until_cancelled(asked).await;
+        });
         let renewal = crate::cluster::enrol::renewal(&core, &config, tls.clone(), told, readiness.clone());
-        core.tasks.spawn("renew", Box::pin(renewal.run(core.tasks.token().child_token())));
-        core.tasks.spawn("note calls", Box::pin(audit::keep(core.clone(), spool)));
+        core.spawn("renew", renewal.run(core.tasks.token().child_token()));
+        core.spawn("note calls", audit::keep(core.clone(), spool));
         let limits = AcceptLimits::from(&config.connections);
         let entrance = limits.entrance.clone();
         let connections = accept_tls(listener, tls.with_http1(), limits, &core.tasks);
-        let server = serve(core.clone(), Internal { raft, exchange }, connections, config.connections.clone());
-        core.tasks.spawn("grpc", Box::pin(async move { log_end("gRPC", server.await) }));
+        let server = serve(core.clone(), raft, PeersService { core: core.clone(), exchange }, connections, config.connections.clone());
+        core.spawn("grpc", async move { log_end("gRPC", server.await) });
         let serving = readiness.check("serving");
-        watch_voter(&core, serving.clone());
+        core.spawn("watch the voter", watch_voter(core.clone(), serving.clone()));
         let checks = Checks {
             member: readiness.check("member of the cluster"),
             majority: readiness.check("majority"),
@@ -259,17 +254,14 @@ impl Control {
         } else {
             tracing::info!(%node, %address, %health, "the control node waits for the others");
             let waiting = core.clone();
-            core.tasks.spawn(
-                "bring up",
-                Box::pin(async move {
-                    let cancelled = waiting.tasks.token().clone();
-                    let brought = cancelled.run_until_cancelled(bring_up(&waiting, parts)).await;
-                    if let Some(Err(error)) = brought {
-                        tracing::error!(error = &error as &dyn std::error::Error, "the node cannot be brought up");
-                        failure.send_replace(Some(types::with_causes(&error)));
-                    }
-                }),
-            );
+            core.spawn("bring up", async move {
+                let cancelled = waiting.tasks.token().clone();
+                let brought = cancelled.run_until_cancelled(bring_up(&waiting, parts)).await;
+                if let Some(Err(error)) = brought {
+                    tracing::error!(error = &error as &dyn std::error::Error, "the node cannot be brought up");
+                    failure.send_replace(Some(types::with_causes(&error)));
+                }
+            });
         }
         failing.disarm();
         Ok(Self { core, address, health, readiness, failed, _lock: lock })
@@ -282,8 +274,8 @@ impl Control {
 
     /// Answers REST requests that came by no connection, and so from no address. Only tests need this.
     pub fn rest(&self) -> impl Fn(http::Request<Bytes>) -> BoxFuture<'static, http::Response<Bytes>> + Send + Sync + use<> {
-        let answering = rest::answering(&self.core);
-        move |request| answering(request)
+        let router = rest::router(&self.core);
+        move |request| Box::pin(rest::answer_in_memory(router.clone(), request))
     }
 
     /// Returns the address at which lookups are served over TLS, if they are.
@@ -342,15 +334,6 @@ impl Control {
     }
 }
 
-/// Opens the root key, if this node has one. It is an error if the file is there and cannot be used.
-fn open_root(disk: &dyn seams::Disk, path: &std::path::Path) -> Result<Option<FileRoot>, ControlError> {
-    match FileRoot::open(disk, path) {
-        Ok(root) => Ok(Some(root)),
-        Err(SealError::RootFile { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(key(path)(error)),
-    }
-}
-
 async fn listen(at: SocketAddr, what: &str) -> Result<(SocketAddr, TcpListener), ControlError> {
     let failed = |source| ControlError::Io { operation: "listen at", what: format!("{at} ({what})"), source };
     let listener = TcpListener::bind(at).await.map_err(failed)?;
@@ -393,29 +376,14 @@ fn log_end(what: &str, result: Result<(), impl Into<Box<dyn std::error::Error + 
     }
 }
 
-/// Returns the address at which others reach this node. If the system chose the port, it is known only now.
-fn advertised(config: &ControlConfig, address: SocketAddr) -> String {
-    match &config.listen.advertise {
-        Some(advertise) => advertise.to_string(),
-        None => address.to_string(),
-    }
-}
-
 /// Shows in `/readyz` that the voter has stopped.
-fn watch_voter(core: &Arc<Core>, serving: Check) {
-    let voter = core.clone();
-    core.tasks.spawn(
-        "watch the voter",
-        Box::pin(async move {
-            let cancelled = voter.tasks.token().clone();
-            tokio::select! {
-                biased;
-                () = cancelled.cancelled() => serving.not_ready("shutting down"),
-                reason = voter.consensus.stopped() => {
-                    tracing::error!(%reason, "the voter stopped; this node takes no writes until it is started again");
-                    serving.not_ready("the voter stopped: the log says why");
-                }
-            }
-        }),
-    );
+async fn watch_voter(core: Arc<Core>, serving: Check) {
+    tokio::select! {
+        biased;
+        () = core.tasks.token().cancelled() => serving.not_ready("shutting down"),
+        reason = core.consensus.stopped() => {
+            tracing::error!(%reason, "the voter stopped; this node takes no writes until it is started again");
+            serving.not_ready("the voter stopped: the log says why");
+        }
+    }
 }

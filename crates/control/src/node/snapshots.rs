@@ -1,9 +1,16 @@
 //! A control node makes archives on request (`Snapshots.Save`), and by the schedule in `[snapshots]`. Crate `archive` defines their file.
 
-mod places;
-mod save;
 mod schedule;
 
-pub(crate) use places::Saves;
-pub(crate) use save::{Parts, save};
-pub(crate) use schedule::{Schedule, run};
+use archive::{ArchiveError, Draft, Identity};
+use state::State;
+
+use crate::core::Core;
+pub(crate) use schedule::run;
+
+/// Prepares the archive of a state, signed by this node. Blocks.
+pub(crate) fn draft(core: &Core, state: State) -> Result<Draft, ArchiveError> {
+    let signer = state.clone();
+    let identity = Identity { node: core.node, now: core.clock.wall() };
+    Draft::of(state, identity, &*core.entropy, &|statement| core.publisher.sign(statement, &signer))
+}

@@ -6,21 +6,17 @@ use state::{CommandBody, CommandKind, GrantScope, LimitsEdit, Operation, ReplyBo
 use types::AccountId;
 use wire::{
     PublicError,
-    parse::{self, AccountTarget, PageTarget},
+    parse::{self, AccountTarget},
     v1,
 };
 
-use super::{after, next};
+use super::{page_token, parse_page};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
     error::damaged,
     operations::{resolve, show, write},
 };
-
-fn target(text: String) -> Result<Option<AccountTarget>, PublicError> {
-    Ok(AccountTarget::parse_optional("account", text)?)
-}
 
 fn show_account(state: &State, id: AccountId) -> Result<v1::Account, PublicError> {
     Ok(show::account(id, &resolve::account_record(state, id)?))
@@ -59,33 +55,28 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccou
 
 /// Lists the accounts that the caller sees.
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsRequest) -> Result<v1::ListAccountsReply, PublicError> {
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        let found = state.accounts(after.as_ref(), page.size, |id| caller.sees(id)).map_err(damaged)?;
-        let seen = found.items.iter().map(|(id, record)| show::account(*id, record)).collect();
-        Ok(v1::ListAccountsReply { accounts: seen, next_page: next(found.next) })
-    })
-    .await
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let found = state.accounts(after.as_ref(), size, |id| caller.sees(id)).map_err(damaged)?;
+    let seen = found.items.iter().map(|(id, record)| show::account(*id, record)).collect();
+    Ok(v1::ListAccountsReply { accounts: seen, next_page: page_token(found.next) })
 }
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> Result<v1::Account, PublicError> {
-    let target = target(message.account)?;
+    let target = AccountTarget::parse_optional("account", message.account)?;
     core.read(&call, |state, caller| show_account(state, resolve::account(state, caller, target.as_ref())?)).await
 }
 
 pub(crate) async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuotaRequest) -> Result<v1::Quota, PublicError> {
-    let target = target(message.account)?;
-    core.read(&call, |state, caller| {
-        let account = resolve::account(state, caller, target.as_ref())?;
-        caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
-        quota(state, account)
-    })
-    .await
+    let target = AccountTarget::parse_optional("account", message.account)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let account = resolve::account(state, caller, target.as_ref())?;
+    caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
+    quota(state, account)
 }
 
 pub(crate) async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) -> Result<v1::SetQuotaReply, PublicError> {
-    let target = target(message.account)?;
+    let target = AccountTarget::parse_optional("account", message.account)?;
     let narrow = |field: &str, number: Option<u64>| {
         let fits = |number| u32::try_from(number).map_err(|_| parse::FieldError::new(field, "is above 4294967295"));
         number.map(fits).transpose()

@@ -3,22 +3,25 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, GrantScope, Operation, ReplyBody, State,
+    CommandBody, GrantScope, Key, Operation, Page, ReplyBody, State,
     record::{BindingRecord, BoundTo},
 };
-use types::BindingName;
+use types::{AccountId, BindingName, ConsumerRef};
 use wire::{
     ErrorKind, PublicError,
-    parse::{self, AccountTarget, ConsumerTarget, FieldError, PageTarget, SecretTarget, StoreTarget},
+    parse::{self, AccountTarget, ConsumerTarget, FieldError, SecretTarget, StoreTarget},
     v1,
 };
 
-use super::{after, next, parse_required};
+use super::{page_token, parse_page};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
     error::{damaged, unexpected},
-    operations::{resolve, show, write},
+    operations::{
+        resolve::{self, parse_required},
+        show, write,
+    },
 };
 
 enum BindTarget {
@@ -41,15 +44,14 @@ pub(crate) async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) 
         let (store, target) = match &target {
             BindTarget::Secret(target) => {
                 let secret = resolve::secret(state, caller, target)?;
-                (secret.store, BoundTo::Secret(secret.id))
+                (secret.store.id, BoundTo::Secret(secret.id))
             }
             BindTarget::Store(target) => {
-                let store = resolve::store(state, caller, target)?;
-                let id = store.id;
-                (store, BoundTo::Store(id))
+                let store = resolve::store(state, caller, target)?.id;
+                (store, BoundTo::Store(store))
             }
         };
-        Ok(CommandBody::Bind { consumer, name: name.clone(), store: store.id, target, replace: message.replace })
+        Ok(CommandBody::Bind { consumer, name: name.clone(), store, target, replace: message.replace })
     };
     let (body, reply) = match write::commit_plain(&core, &call, plan).await {
         Err(error) if error.kind == ErrorKind::Denied => {
@@ -58,19 +60,13 @@ pub(crate) async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) 
         bound => bound?,
     };
     let ReplyBody::Bound { target } = reply.body else { return Err(unexpected()) };
-    let consumer = match body {
-        Some(CommandBody::Bind { consumer, .. }) => Some(consumer),
-        _ => None,
-    };
+    let receipt = Some(reply.position.into());
+    let Some(CommandBody::Bind { consumer, .. }) = body else { return Ok(v1::BindReply { binding: None, receipt }) };
     let state = core.consensus.local();
-    let shown = consumer.map(|consumer| {
-        // The same binding may have existed before. Its record then has the earlier time.
-        let record = state.binding(&consumer, &name).map_err(damaged)?.filter(|record| record.target == target);
-        let record = record.unwrap_or(BindingRecord { target: target.clone(), created: reply.time });
-        show::binding(&state, &consumer, &name, &record)
-    });
-    let shown = shown.transpose()?;
-    Ok(v1::BindReply { binding: shown, receipt: Some(reply.position.into()) })
+    // The same binding may have existed before. Its record then has the earlier time.
+    let record = state.binding(&consumer, &name).map_err(damaged)?.filter(|record| record.target == target);
+    let record = record.unwrap_or(BindingRecord { target, created: reply.time });
+    Ok(v1::BindReply { binding: Some(show::binding(&state, &consumer, &name, &record)?), receipt })
 }
 
 /// Explains why a binding was refused if the caller may bind, but the secret lacks the consumer's scope.
@@ -104,25 +100,47 @@ pub(crate) async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindReque
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListBindingsRequest) -> Result<v1::ListBindingsReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let consumer = message.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        let may =
-            |account| move |record: &BindingRecord| caller.may(Operation::ReadMetadata, GrantScope::Store(account, record.target.store()));
-        let (rows, following): (Vec<_>, _) = match &consumer {
-            Some(target) => {
-                let consumer = resolve::consumer(state, caller, target)?;
-                let found = state.bindings(&consumer, after.as_ref(), page.size, may(consumer.account)).map_err(damaged)?;
-                (found.items.into_iter().map(|(name, record)| (consumer.clone(), name, record)).collect(), found.next)
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let owner = BindingOwner::resolve(state, caller, account.as_ref(), consumer.as_ref())?;
+    let found = owner.read_page(state, caller, after.as_ref(), size).map_err(damaged)?;
+    let bindings = found.items.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record));
+    Ok(v1::ListBindingsReply { bindings: bindings.collect::<Result<_, _>>()?, next_page: page_token(found.next) })
+}
+
+pub(super) enum BindingOwner {
+    Account(AccountId),
+    Consumer(ConsumerRef),
+}
+
+impl BindingOwner {
+    pub(super) fn resolve(
+        state: &State,
+        caller: &Caller,
+        account: Option<&AccountTarget>,
+        consumer: Option<&ConsumerTarget>,
+    ) -> Result<Self, PublicError> {
+        match consumer {
+            Some(target) => resolve::consumer(state, caller, target).map(Self::Consumer),
+            None => resolve::account(state, caller, account).map(Self::Account),
+        }
+    }
+
+    /// Reads the bindings to those stores that the caller may see.
+    pub(super) fn read_page(
+        &self,
+        state: &State,
+        caller: &Caller,
+        after: Option<&Key>,
+        size: usize,
+    ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, state::ReadError> {
+        let may = |account| move |record: &BindingRecord| caller.sees_store(account, record.target.store());
+        match self {
+            Self::Account(account) => state.bindings_of_account(*account, after, size, may(*account)),
+            Self::Consumer(consumer) => {
+                let Page { items, next } = state.bindings(consumer, after, size, may(consumer.account))?;
+                Ok(Page { items: items.into_iter().map(|(name, record)| (consumer.clone(), name, record)).collect(), next })
             }
-            None => {
-                let account = resolve::account(state, caller, account.as_ref())?;
-                let found = state.bindings_of_account(account, after.as_ref(), page.size, may(account)).map_err(damaged)?;
-                (found.items, found.next)
-            }
-        };
-        let bindings = rows.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record));
-        Ok(v1::ListBindingsReply { bindings: bindings.collect::<Result<_, _>>()?, next_page: next(following) })
-    })
-    .await
+        }
+    }
 }

@@ -16,12 +16,10 @@ use wire::{ErrorKind, PublicError, v1};
 use self::notes::note_change;
 use crate::{
     api::call::Call,
-    cluster::{
-        enrol::{replace, signers},
-        hand_over,
-    },
+    cluster::{enrol::signers, hand_over},
     core::Core,
     error::{damaged, not_read},
+    node::timing::{millis, timeout},
 };
 
 /// `status` waits this long for an election before it reports that there is no leader.
@@ -75,11 +73,7 @@ fn changed(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
 
 /// Returns the state in which to look up names. Refuses callers who may not change the membership.
 async fn allowed(core: &Core, call: &Call) -> Result<State, PublicError> {
-    core.read(call, |state, caller| {
-        caller.require(Operation::ManageMembership, GrantScope::Cluster)?;
-        Ok(state.clone())
-    })
-    .await
+    core.require_everywhere(call, Operation::ManageMembership).await.map(|(_, state)| state)
 }
 
 /// Asks the leader how far each member is. Returns none if the leader does not answer, or if there has been none for longer than an
@@ -88,28 +82,7 @@ async fn overview(core: &Core) -> Result<Option<Overview>, PublicError> {
     if core.leader().await.is_none() && core.leaderless() >= ELECTED_WITHIN {
         return Ok(None);
     }
-    tokio::select! {
-        biased;
-        found = core.consensus.overview() => found.map(Some).map_err(not_read),
-        () = core.clock.sleep(ELECTED_WITHIN) => Ok(None),
-    }
-}
-
-/// Answers with what this node itself knows about the members, because there is no leader.
-fn leaderless(core: &Core, state: &State) -> v1::ClusterStatusReply {
-    let (members, here, clocks) = (core.consensus.membership(), core.consensus.status(), core.consensus.clocks());
-    let status = |node: NodeId| v1::MemberStatus {
-        member: Some(row(state, &members, None, node)),
-        progress: None,
-        clock_ahead_ms: clocks.ahead_ms(node),
-    };
-    v1::ClusterStatusReply {
-        members: ids(&members).map(status).collect(),
-        joint: members.joint,
-        term: here.term,
-        last_index: here.last_log.map_or(0, LogIndex::get),
-        leaderless_ms: Some(u64::try_from(core.leaderless().as_millis()).unwrap_or(u64::MAX)),
-    }
+    timeout(&*core.clock, ELECTED_WITHIN, core.consensus.overview()).await.transpose().map_err(not_read)
 }
 
 /// Removes a node from the Raft cluster, and then from the signer set. If an earlier command stopped halfway, for example because the node
@@ -150,25 +123,28 @@ pub(crate) async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRe
 pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Result<v1::ClusterStatusReply, PublicError> {
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(Operation::ReadCluster, GrantScope::Cluster)?;
-    let Some(overview) = overview(&core).await? else { return Ok(leaderless(&core, &state)) };
-    let (members, clocks) = (core.consensus.membership(), core.consensus.clocks());
+    let overview = overview(&core).await?;
+    let (members, here, clocks) = (core.consensus.membership(), core.consensus.status(), core.consensus.clocks());
+    let (leader, term, last_log, progress) = match overview {
+        Some(overview) => (Some(overview.leader), overview.term, overview.last_log, overview.progress),
+        // Without a leader, answer with what this node itself knows.
+        None => (None, here.term, here.last_log, Vec::new()),
+    };
     let status = |node: NodeId| {
-        let progress = overview.progress.iter().find(|row| row.node == node);
+        let progress = progress.iter().find(|row| row.node == node);
         v1::MemberStatus {
-            member: Some(row(&state, &members, Some(overview.leader), node)),
-            progress: progress.map(|row| v1::MemberProgress {
-                matched_index: row.matched.map(LogIndex::get),
-                contact_ms: row.contact.map(|contact| u64::try_from(contact.as_millis()).unwrap_or(u64::MAX)),
-            }),
+            member: Some(row(&state, &members, leader, node)),
+            progress: progress
+                .map(|row| v1::MemberProgress { matched_index: row.matched.map(LogIndex::get), contact_ms: row.contact.map(millis) }),
             clock_ahead_ms: clocks.ahead_ms(node),
         }
     };
     Ok(v1::ClusterStatusReply {
         members: ids(&members).map(status).collect(),
         joint: members.joint,
-        term: overview.term,
-        last_index: overview.last_log.map_or(0, LogIndex::get),
-        leaderless_ms: None,
+        term,
+        last_index: last_log.map_or(0, LogIndex::get),
+        leaderless_ms: leader.is_none().then(|| millis(core.leaderless())),
     })
 }
 
@@ -220,36 +196,6 @@ pub(crate) async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemo
     note_change(&core, &call, (Some(node), MemberChange::Remove { force }), work).await?;
     tracing::info!(%node, force, request = call.origin.request, "an operator removed a member");
     Ok(changed(&core, node))
-}
-
-pub(crate) async fn show_authority(
-    core: Arc<Core>,
-    call: Call,
-    _: v1::ShowAuthorityRequest,
-) -> Result<v1::ShowAuthorityReply, PublicError> {
-    core.read(&call, |state, caller| {
-        let administers = caller.require(Operation::ManageAuthority, GrantScope::Cluster).is_ok();
-        replace::show_authorities(state, administers)
-    })
-    .await
-}
-
-pub(crate) async fn rotate_authority(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::RotateAuthorityRequest,
-) -> Result<v1::ShowAuthorityReply, PublicError> {
-    replace::rotate(&core, &call, message.keep_ms).await?;
-    replace::show_authorities(&core.newest().await?, true)
-}
-
-pub(crate) async fn finish_authority(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::FinishAuthorityRequest,
-) -> Result<v1::ShowAuthorityReply, PublicError> {
-    replace::finish(&core, &call, message.force).await?;
-    replace::show_authorities(&core.newest().await?, true)
 }
 
 pub(crate) async fn transfer(

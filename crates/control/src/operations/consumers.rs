@@ -7,17 +7,20 @@ use state::{CommandBody, GrantScope, Operation, State, record::ConsumerRecord};
 use types::{ConsumerRef, TokenId, UnixMillis};
 use wire::{
     PublicError,
-    parse::{self, AccountTarget, ConsumerTarget, PageTarget},
+    parse::{self, AccountTarget, ConsumerTarget},
     v1,
 };
 
-use super::{after, compute_end, next, parse_required};
+use super::{compute_end, page_token, parse_page};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
     error::{damaged, unexpected},
     keys,
-    operations::{resolve, show, write},
+    operations::{
+        resolve::{self, parse_required},
+        show, write,
+    },
 };
 
 /// Finds the consumer. Refuses callers who may not manage the consumers of its account.
@@ -47,16 +50,13 @@ pub(crate) async fn create(
 
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListConsumersRequest) -> Result<v1::ListConsumersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        let account = resolve::account(state, caller, account.as_ref())?;
-        caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
-        let found = state.consumers(account, after.as_ref(), page.size).map_err(damaged)?;
-        let consumers = found.items.iter().map(|(consumer, record)| show::consumer(consumer, record)).collect();
-        Ok(v1::ListConsumersReply { consumers, next_page: next(found.next) })
-    })
-    .await
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let account = resolve::account(state, caller, account.as_ref())?;
+    caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
+    let found = state.consumers(account, after.as_ref(), size).map_err(damaged)?;
+    let consumers = found.items.iter().map(|(consumer, record)| show::consumer(consumer, record)).collect();
+    Ok(v1::ListConsumersReply { consumers, next_page: page_token(found.next) })
 }
 
 pub(crate) async fn delete(
@@ -130,18 +130,16 @@ pub(crate) async fn list_tokens(
     message: v1::ListConsumerTokensRequest,
 ) -> Result<v1::ListConsumerTokensReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
-    core.read(&call, |state, caller| {
-        let consumer = resolve::consumer(state, caller, &target)?;
-        caller.require(Operation::ReadMetadata, GrantScope::Account(consumer.account))?;
-        let tokens = state.consumer_tokens(&consumer).map_err(damaged)?;
-        let shown = |token: &state::record::ConsumerTokenRecord| v1::ConsumerToken {
-            token_id: token.token_id.to_string(),
-            created_ms: token.created.get(),
-            expires_ms: token.expires.map_or(0, UnixMillis::get),
-        };
-        Ok(v1::ListConsumerTokensReply { tokens: tokens.iter().map(shown).collect() })
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let consumer = resolve::consumer(state, caller, &target)?;
+    caller.require(Operation::ReadMetadata, GrantScope::Account(consumer.account))?;
+    let tokens = state.consumer_tokens(&consumer).map_err(damaged)?;
+    let shown = |token: &state::record::ConsumerTokenRecord| v1::ConsumerToken {
+        token_id: token.token_id.to_string(),
+        created_ms: token.created.get(),
+        expires_ms: token.expires.map_or(0, UnixMillis::get),
+    };
+    Ok(v1::ListConsumerTokensReply { tokens: tokens.iter().map(shown).collect() })
 }
 
 /// Shows a new token. This happens only once: if the log already had this request, the token made now is not the stored one. The reply then

@@ -6,16 +6,19 @@ use state::{CommandBody, Reminder, ReminderEdit, State, record::DeletedRecord};
 use types::{SecretId, UnixMillis, Version};
 use wire::{
     PublicError,
-    parse::{PageTarget, SecretTarget, StoreTarget},
+    parse::{SecretTarget, StoreTarget},
     v1,
 };
 
-use super::{after, next, parse_required};
+use super::{page_token, parse_page};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
     error::damaged,
-    operations::{resolve, show, write},
+    operations::{
+        resolve::{self, parse_required},
+        show, write,
+    },
 };
 
 /// Converts the reminder for new secrets. 0 means that a time is not set.
@@ -40,19 +43,16 @@ fn number(number: u64) -> Option<u64> {
 /// Lists the deleted secrets of a store that can be brought back, sorted by id.
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListDeletedSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        let store = resolve::store(state, caller, &target)?;
-        let found = state.deleted_secrets(store.id, after.as_ref(), page.size).map_err(damaged)?;
-        let shown = |(id, record): &(SecretId, DeletedRecord)| show::deleted(state, *id, record);
-        Ok(v1::ListSecretsReply {
-            secrets: found.items.iter().map(shown).collect::<Result<_, _>>()?,
-            next_page: next(found.next),
-            ..Default::default()
-        })
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let store = resolve::store(state, caller, &target)?;
+    let found = state.deleted_secrets(store.id, after.as_ref(), size).map_err(damaged)?;
+    let shown = |(id, record): &(SecretId, DeletedRecord)| show::deleted(state, *id, record);
+    Ok(v1::ListSecretsReply {
+        secrets: found.items.iter().map(shown).collect::<Result<_, _>>()?,
+        next_page: page_token(found.next),
+        ..Default::default()
     })
-    .await
 }
 
 pub(crate) async fn undelete(

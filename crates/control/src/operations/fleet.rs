@@ -8,25 +8,24 @@ use state::{
     record::{NodeRecord, NodeRole},
 };
 use types::{NodeId, Position, UnixMillis};
-use wire::{PublicError, parse::PageTarget, v1};
+use wire::{PublicError, v1};
 
-use super::{after, next, nodes::role, status::last_seen_ms};
-use crate::{api::call::Call, core::Core, error::damaged};
+use super::{nodes::role, page_token, parse_page, status::last_seen_ms};
+use crate::{api::call::Call, core::Core, error::damaged, node::timing::millis};
 
 /// The fleet shows this instead of a node's name for the control node that leads.
 const LEADER: &str = "leader";
 
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, PublicError> {
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
+    let (after, size) = parse_page(message.page)?;
     // Use this node's own view, which works without a majority, too. The command is needed most then.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(Operation::ReadMetadata, GrantScope::Cluster)?;
     let leader = core.leader().await;
-    let found = state.nodes(after.as_ref(), page.size).map_err(damaged)?;
+    let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
     let there = found.items.iter().filter(|(_, record)| record.revoked.is_none());
     let nodes = there.map(|(node, record)| show_node(&core, &state, leader, *node, record)).collect::<Result<_, PublicError>>()?;
-    Ok(v1::ListFleetReply { nodes, next_page: next(found.next), position: Some(state.position().into()) })
+    Ok(v1::ListFleetReply { nodes, next_page: page_token(found.next), position: Some(state.position().into()) })
 }
 
 fn show_node(core: &Core, state: &State, leader: Option<NodeId>, node: NodeId, record: &NodeRecord) -> Result<v1::FleetNode, PublicError> {
@@ -65,7 +64,7 @@ fn control(core: &Core, state: &State, node: NodeId, shown: &mut v1::FleetNode) 
     }
     let known = core.standings.control(node)?;
     let silent = if known.now { std::time::Duration::ZERO } else { core.clock.monotonic().saturating_sub(known.at) };
-    shown.seen_ms = now.get().saturating_sub(u64::try_from(silent.as_millis()).unwrap_or(u64::MAX)).max(1);
+    shown.seen_ms = now.get().saturating_sub(millis(silent)).max(1);
     shown.feature_level = known.standing.level.get();
     Some(known.standing.applied)
 }

@@ -29,13 +29,11 @@ pub(crate) struct Identity {
 }
 
 pub(crate) async fn identity(core: Arc<Core>, call: Call, (): ()) -> Result<Identity, PublicError> {
-    core.read(&call, |_, caller| {
-        Ok(match caller.who() {
-            Who::Operator { name, token, expires } => Identity { id: token.to_string(), name: name.to_string(), expires: *expires },
-            Who::Node(node) => Identity { id: node.to_string(), name: format!("node {node}"), expires: None },
-        })
+    let (caller, _) = core.identify_on_newest(&call).await?;
+    Ok(match caller.who() {
+        Who::Operator { token, expires, .. } => Identity { id: token.to_string(), name: caller.name(), expires: *expires },
+        Who::Node(node) => Identity { id: node.to_string(), name: caller.name(), expires: None },
     })
-    .await
 }
 
 /// An account that the caller sees, with the caller's roles there.
@@ -54,28 +52,21 @@ pub(crate) struct Accounts {
 
 /// Lists the accounts that the caller sees, sorted by name.
 pub(crate) async fn accounts(core: Arc<Core>, call: Call, Accounts { name, window }: Accounts) -> Result<Listed<Seat>, PublicError> {
-    core.read(&call, |state, caller| {
-        let mut all = visible_accounts(state, caller)?;
-        all.retain(|(_, record)| name.as_ref().is_none_or(|name| record.name.as_str() == name));
-        all.sort_by(|(left, one), (right, other)| one.name.cmp(&other.name).then(left.cmp(right)));
-        if window.falling {
-            all.reverse();
-        }
-        let total = all.len() as u64;
-        let (skip, take) = (super::lists::size(window.skip), super::lists::size(window.take));
-        let page = all.iter().skip(skip).take(take).map(|(id, record)| seat(state, caller, *id, record));
-        Ok(Listed { items: page.collect::<Result<_, _>>()?, total })
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let mut all = visible_accounts(state, caller)?;
+    all.retain(|(_, record)| name.as_ref().is_none_or(|name| record.name.as_str() == name));
+    all.sort_by(|(left, one), (right, other)| one.name.cmp(&other.name).then(left.cmp(right)));
+    if window.falling {
+        all.reverse();
+    }
+    window.select(all.into_iter().map(Ok), |(id, record)| seat(state, caller, id, &record))
 }
 
 pub(crate) async fn account(core: Arc<Core>, call: Call, account: String) -> Result<Seat, PublicError> {
     let target = wire::parse::AccountTarget::parse_optional("account", account)?;
-    core.read(&call, |state, caller| {
-        let id = resolve::account(state, caller, target.as_ref())?;
-        seat(state, caller, id, &resolve::account_record(state, id)?)
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let id = resolve::account(state, caller, target.as_ref())?;
+    seat(state, caller, id, &resolve::account_record(state, id)?)
 }
 
 fn seat(state: &State, caller: &Caller, id: AccountId, record: &AccountRecord) -> Result<Seat, PublicError> {

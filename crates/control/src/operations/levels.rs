@@ -67,13 +67,10 @@ fn next(level: FeatureLevel) -> FeatureLevel {
 }
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, PublicError> {
-    core.read(&call, |state, caller| {
-        caller.require(Operation::ReadMetadata, GrantScope::Cluster)?;
-        let (in_force, nodes) = (state.feature_level().map_err(damaged)?, nodes(&core, state)?);
-        let blockers = blockers(&core, &nodes, next(in_force));
-        Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
-    })
-    .await
+    let (_, state) = &core.require_everywhere(&call, Operation::ReadMetadata).await?;
+    let (in_force, nodes) = (state.feature_level().map_err(damaged)?, nodes(&core, state)?);
+    let blockers = blockers(&core, &nodes, next(in_force));
+    Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
 }
 
 pub(crate) async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> Result<v1::RaiseLevelReply, PublicError> {

@@ -5,20 +5,9 @@
 //! threads, two at a time per process ([`SCANS_MAX`]), and show only their first [`DEPTH_MAX`] entries. From the second page on, the node
 //! remembers the order ([`Sorted`](crate::operations::sorted::Sorted)), so a client that reads all pages costs two or three scans and not one for each page.
 
-use crate::{
-    api::{call::Call, caller::Caller},
-    core::Core,
-    error::damaged,
-    operations::{
-        parse_required, resolve, show,
-        sorted::{Filter, Ids, Order, Question},
-        write,
-    },
-};
 use std::{
     cmp::Ordering,
     collections::BinaryHeap,
-    ops::Range,
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -26,14 +15,27 @@ use std::{
 use state::{
     CommandBody, GrantScope, Operation, State,
     limits::PAGE_MAX,
-    record::{BindingRecord, SecretRecord, StoreRecord},
+    record::{SecretRecord, StoreRecord},
 };
 use tokio::sync::Semaphore;
-use types::{AccountId, ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, StoreName};
+use types::{AccountId, Position, Scope, SecretId, SecretName, StoreId, StoreName};
 use wire::{
     ErrorKind, PublicError,
     parse::{AccountTarget, ConsumerTarget, FieldError, StoreTarget},
     v1,
+};
+
+use super::bindings::BindingOwner;
+use crate::{
+    api::{call::Call, caller::Caller, limits::take_place},
+    core::Core,
+    error::damaged,
+    operations::{
+        resolve::{self, parse_required},
+        show,
+        sorted::{Filter, Ids, Order, Question},
+        write,
+    },
 };
 
 /// At most this many lists per process read every secret of a store at the same time.
@@ -59,8 +61,21 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    fn range(&self) -> Range<u64> {
-        self.skip..self.skip.saturating_add(self.take)
+    /// Counts all entries of a list that is in order already, and shows those in the window.
+    pub(super) fn select<E, T>(
+        &self,
+        entries: impl Iterator<Item = Result<E, state::ReadError>>,
+        show: impl Fn(E) -> Result<T, PublicError>,
+    ) -> Result<Listed<T>, PublicError> {
+        let mut list = Listed { items: Vec::new(), total: 0 };
+        for entry in entries {
+            let entry = entry.map_err(damaged)?;
+            if (self.skip..self.skip.saturating_add(self.take)).contains(&list.total) {
+                list.items.push(show(entry)?);
+            }
+            list.total += 1;
+        }
+        Ok(list)
     }
 }
 
@@ -90,13 +105,11 @@ pub(crate) async fn stores(core: Arc<Core>, call: Call, wanted: Stores) -> Resul
     if wanted.window.falling {
         all.reverse();
     }
-    let total = all.len() as u64;
-    let (skip, take) = (size(wanted.window.skip), size(wanted.window.take));
-    Ok(Listed { items: all.iter().skip(skip).take(take).map(|(id, record)| show::store(*id, record)).collect(), total })
+    wanted.window.select(all.into_iter().map(Ok), |(id, record)| Ok(show::store(id, &record)))
 }
 
 fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<(StoreId, StoreRecord)>, PublicError> {
-    let may = |id| caller.may(Operation::ReadMetadata, GrantScope::Store(account, id));
+    let may = |id| caller.sees_store(account, id);
     state::each(|after| state.stores(account, after, PAGE_MAX, may)).collect::<Result<_, _>>().map_err(damaged)
 }
 
@@ -179,12 +192,9 @@ pub(crate) async fn secrets(core: Arc<Core>, call: Call, wanted: Secrets) -> Res
 async fn run_aside<T: Send + 'static>(list: impl FnOnce() -> Result<T, PublicError> + Send + 'static) -> Result<T, PublicError> {
     static ASKED: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX + WAITING_MAX)));
     static SCANS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX)));
-    let busy = || {
-        let message = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without a search";
-        PublicError::new(ErrorKind::Busy, message).with_retry_after(Duration::from_secs(1))
-    };
+    let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without a search";
     let ended = || PublicError::new(ErrorKind::Unavailable, "the node is shutting down: ask another");
-    let asked = ASKED.clone().try_acquire_owned().map_err(|_| busy())?;
+    let asked = take_place(&ASKED, busy, Duration::from_secs(1))?;
     let scan = SCANS.clone().acquire_owned().await.map_err(|_| ended())?;
     let list = move || {
         let _place = (asked, scan);
@@ -205,16 +215,8 @@ pub(crate) async fn deleted(core: Arc<Core>, call: Call, wanted: Deleted) -> Res
     let window = wanted.window;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     run_aside(move || {
-        let shown = window.range();
-        let (mut items, mut total) = (Vec::new(), 0_u64);
-        for deleted in state::each(|after| state.deleted_secrets(store, after, PAGE_MAX)) {
-            let (id, record) = deleted.map_err(damaged)?;
-            if shown.contains(&total) {
-                items.push(show::deleted(&state, id, &record)?);
-            }
-            total += 1;
-        }
-        Ok(Listed { items, total })
+        let all = state::each(|after| state.deleted_secrets(store, after, PAGE_MAX));
+        window.select(all, |(id, record)| show::deleted(&state, id, &record))
     })
     .await
 }
@@ -231,30 +233,15 @@ pub(crate) struct Bindings {
 pub(crate) async fn bindings(core: Arc<Core>, call: Call, wanted: Bindings) -> Result<Listed<v1::Binding>, PublicError> {
     let account = AccountTarget::parse_optional("account", wanted.account)?;
     let consumer = wanted.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
-    let window = wanted.window;
-    let read = core.read(&call, |state, caller| {
-        let of = match &consumer {
-            Some(target) => Of::Consumer(resolve::consumer(state, caller, target)?),
-            None => Of::Account(resolve::account(state, caller, account.as_ref())?),
-        };
-        Ok((state.clone(), of))
-    });
-    let ((state, of), now) = (read.await?, core.now());
-    let list = move || bindings_of(&state, &Caller::identify(&state, &call, now)?, &of, &window);
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    let owner = BindingOwner::resolve(&state, &caller, account.as_ref(), consumer.as_ref())?;
+    let list = move || bindings_of(&state, &caller, &owner, &wanted.window);
     // A consumer has only a few bindings, so they are listed right here.
     if consumer.is_some() { list() } else { run_aside(list).await }
 }
 
-/// The owner of the bindings.
-enum Of {
-    Account(AccountId),
-    Consumer(ConsumerRef),
-}
-
-fn bindings_of(state: &State, caller: &Caller, of: &Of, window: &Window) -> Result<Listed<v1::Binding>, PublicError> {
-    let may =
-        |account| move |record: &BindingRecord| caller.may(Operation::ReadMetadata, GrantScope::Store(account, record.target.store()));
-    if let Of::Account(account) = of
+fn bindings_of(state: &State, caller: &Caller, owner: &BindingOwner, window: &Window) -> Result<Listed<v1::Binding>, PublicError> {
+    if let BindingOwner::Account(account) = owner
         && caller.may(Operation::ReadMetadata, GrantScope::Account(*account))
     {
         // The caller sees all of them, so those before the page need not be read.
@@ -262,24 +249,8 @@ fn bindings_of(state: &State, caller: &Caller, of: &Of, window: &Window) -> Resu
         let items = found.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record)).collect::<Result<_, _>>()?;
         return Ok(Listed { items, total: state.bindings_number(*account) as u64 });
     }
-    let shown = window.range();
-    let bindings = state::each(|after| match of {
-        Of::Consumer(consumer) => {
-            let page = state.bindings(consumer, after, PAGE_MAX, may(consumer.account))?;
-            let items = page.items.into_iter().map(|(name, record)| (consumer.clone(), name, record)).collect();
-            Ok(state::Page { items, next: page.next })
-        }
-        Of::Account(account) => state.bindings_of_account(*account, after, PAGE_MAX, may(*account)),
-    });
-    let (mut items, mut total) = (Vec::new(), 0_u64);
-    for binding in bindings {
-        let (consumer, name, record) = binding.map_err(damaged)?;
-        if shown.contains(&total) {
-            items.push(show::binding(state, &consumer, &name, &record)?);
-        }
-        total += 1;
-    }
-    Ok(Listed { items, total })
+    let all = state::each(|after| owner.read_page(state, caller, after, PAGE_MAX));
+    window.select(all, |(consumer, name, record)| show::binding(state, &consumer, &name, &record))
 }
 
 fn by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<Listed<v1::Secret>, PublicError> {
@@ -386,6 +357,6 @@ fn sort(core: &Core, state: &State, question: &Question, most: usize) -> Result<
 }
 
 /// Converts a number of entries to `usize`. A number that is too large becomes the maximum.
-pub(crate) fn size(number: u64) -> usize {
+fn size(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }

@@ -6,12 +6,12 @@ use state::{CommandBody, Grant, GrantScope, MemberRef, Operation, State};
 use types::{AccountId, PrincipalName};
 use wire::{
     ErrorKind, PublicError,
-    parse::{self, AccountTarget, FieldError, PageTarget},
+    parse::{self, AccountTarget, FieldError},
     v1,
 };
 
 use super::{
-    after, next,
+    page_token, parse_page,
     tokens::{WantedGrant, shown_grant},
 };
 use crate::{
@@ -37,14 +37,16 @@ impl Wanted {
         Self::read(field, parse::required(field, member)?)
     }
 
-    /// Finds the member, as far as the caller sees accounts. If the request names no home, it is the cluster for callers who administer the
-    /// cluster. For others it is their only account.
-    pub(super) fn resolve(&self, state: &State, caller: &Caller) -> Result<MemberRef, PublicError> {
+    /// Finds the member, if the caller may do `operation` in its home. If the request names no home, it is the cluster for callers who
+    /// administer the cluster. For others it is their only account.
+    pub(super) fn resolve(&self, state: &State, caller: &Caller, operation: Operation) -> Result<MemberRef, PublicError> {
         let account = match &self.account {
             None if caller.may(Operation::ReadTokens, GrantScope::Cluster) => None,
             account => Some(resolve::account(state, caller, account.as_ref())?),
         };
-        Ok(MemberRef { account, name: self.name.clone() })
+        let member = MemberRef { account, name: self.name.clone() };
+        caller.require(operation, member.home())?;
+        Ok(member)
     }
 }
 
@@ -77,8 +79,7 @@ async fn changed(
     command: impl Fn(&State, &Caller, MemberRef) -> Result<CommandBody, PublicError> + Sync,
 ) -> Result<v1::MemberReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
-        let member = wanted.resolve(state, caller)?;
-        caller.require(Operation::ManageTokens, member.home())?;
+        let member = wanted.resolve(state, caller, Operation::ManageTokens)?;
         command(state, caller, member)
     };
     let (body, _) = write::commit_plain(core, call, plan).await?;
@@ -105,29 +106,23 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateMembe
 /// Lists the members that the caller may see.
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRequest) -> Result<v1::ListMembersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        caller.require_somewhere(Operation::ReadTokens)?;
-        let home = account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
-        let seen = |member: &MemberRef| caller.may(Operation::ReadTokens, member.home());
-        let found = state.members(home, after.as_ref(), page.size, seen).map_err(damaged)?;
-        let members = found.items.iter().map(|(member, _)| show_member(state, member));
-        let members = members.filter_map(Result::transpose).collect::<Result<_, _>>()?;
-        Ok(v1::ListMembersReply { members, next_page: next(found.next) })
-    })
-    .await
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    caller.require_somewhere(Operation::ReadTokens)?;
+    let home = account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
+    let seen = |member: &MemberRef| caller.may(Operation::ReadTokens, member.home());
+    let found = state.members(home, after.as_ref(), size, seen).map_err(damaged)?;
+    let members = found.items.iter().map(|(member, _)| show_member(state, member));
+    let members = members.filter_map(Result::transpose).collect::<Result<_, _>>()?;
+    Ok(v1::ListMembersReply { members, next_page: page_token(found.next) })
 }
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Result<v1::RoleMember, PublicError> {
     let wanted = Wanted::required("member", message.member)?;
-    core.read(&call, |state, caller| {
-        let member = wanted.resolve(state, caller)?;
-        caller.require(Operation::ReadTokens, member.home())?;
-        let missing = || PublicError::new(ErrorKind::NotFound, format!("no member {}: `cinnabar role list` shows them", wanted.name));
-        show_member(state, &member)?.ok_or_else(missing)
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let member = wanted.resolve(state, caller, Operation::ReadTokens)?;
+    let missing = || PublicError::new(ErrorKind::NotFound, format!("no member {}: `cinnabar role list` shows them", wanted.name));
+    show_member(state, &member)?.ok_or_else(missing)
 }
 
 pub(crate) async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Result<v1::MemberReply, PublicError> {
@@ -154,8 +149,7 @@ pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleR
 pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -> Result<v1::DeleteMemberReply, PublicError> {
     let wanted = Wanted::required("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
-        let member = wanted.resolve(state, caller)?;
-        caller.require(Operation::ManageTokens, member.home())?;
+        let member = wanted.resolve(state, caller, Operation::ManageTokens)?;
         Ok(CommandBody::DeleteMember { member })
     };
     let (_, reply) = write::commit_plain(&core, &call, plan).await?;

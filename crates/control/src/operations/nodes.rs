@@ -1,4 +1,8 @@
 //! Nodes: list the registry, let new nodes join by token, and revoke nodes.
+//!
+//! Nodes and join tokens belong to the whole cluster, so only administrators of the cluster see them. A read-only token is enough for that.
+
+mod revoke;
 
 use std::{
     collections::BTreeMap,
@@ -12,17 +16,17 @@ use state::{
     limits::PAGE_MAX,
     record::{JoinTokenRecord, NodeRecord, NodeRole},
 };
-use types::{Hash, NodeId, NodeName, TokenId, UnixMillis};
+use types::{Hash, NodeId, TokenId, UnixMillis};
 use wire::{
     ErrorKind, PublicError,
-    parse::{self, FieldError, IdOrName, PageTarget},
+    parse::{self, FieldError, IdOrName},
     v1,
 };
 
-use super::{after, next};
+use super::{page_token, parse_page};
 use crate::{
     api::{call::Call, caller::Caller},
-    cluster::enrol::{replace, revoke},
+    cluster::enrol::replace,
     core::Core,
     error::{damaged, unexpected},
     keys::{self, exposure},
@@ -34,19 +38,6 @@ const USUAL_LIFETIME_MS: u64 = 60 * 60 * 1000;
 /// After the certificate authority was replaced, wait this long for this node's new certificate, and look for it this often.
 const TRADES_WITHIN: Duration = Duration::from_secs(8);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-
-/// Nodes and join tokens belong to the whole cluster, so only administrators of the cluster see them. A read-only token is enough.
-fn sees(caller: &Caller) -> Result<(), PublicError> {
-    caller.require(Operation::ReadCluster, GrantScope::Cluster)
-}
-
-fn administers(caller: &Caller) -> Result<(), PublicError> {
-    caller.require(Operation::ManageJoinTokens, GrantScope::Cluster)
-}
-
-fn target(text: String) -> Result<IdOrName<NodeId, NodeName>, PublicError> {
-    Ok(IdOrName::parse("node", text)?)
-}
 
 pub(super) const fn role(record: NodeRole) -> v1::NodeRole {
     match record {
@@ -138,15 +129,11 @@ fn token(core: &Core, state: &State) -> Result<JoinToken, PublicError> {
 }
 
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, PublicError> {
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        sees(caller)?;
-        let found = state.nodes(after.as_ref(), page.size).map_err(damaged)?;
-        let nodes = found.items.into_iter().map(|(node, record)| show_node(node, record)).collect();
-        Ok(v1::ListNodesReply { nodes, next_page: next(found.next) })
-    })
-    .await
+    let (after, size) = parse_page(message.page)?;
+    let (_, state) = &core.require_everywhere(&call, Operation::ReadCluster).await?;
+    let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
+    let nodes = found.items.into_iter().map(|(node, record)| show_node(node, record)).collect();
+    Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
 }
 
 pub(crate) async fn create_join_token(
@@ -159,13 +146,13 @@ pub(crate) async fn create_join_token(
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
     let uses = if message.uses == 0 { 1 } else { message.uses };
     let lifetime = if message.expires_in_ms == 0 { USUAL_LIFETIME_MS } else { message.expires_in_ms };
-    core.read(&call, |_, caller| administers(caller)).await?;
+    core.require_everywhere(&call, Operation::ManageJoinTokens).await?;
     let (id, state) = (TokenId::from_bytes(core.entropy.id()), with_authority_in_sight(&core).await?);
     let token = token(&core, &state)?;
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
     let plan = |_: &State, caller: &Caller| {
-        administers(caller)?;
+        caller.require(Operation::ManageJoinTokens, GrantScope::Cluster)?;
         Ok(CommandBody::CreateJoinToken { token: new.clone(), hash: token.hash() })
     };
     let (_, reply) = write::commit_plain(&core, &call, plan).await?;
@@ -185,16 +172,12 @@ pub(crate) async fn list_join_tokens(
     call: Call,
     message: v1::ListJoinTokensRequest,
 ) -> Result<v1::ListJoinTokensReply, PublicError> {
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        sees(caller)?;
-        let found = state.join_tokens(after.as_ref(), page.size).map_err(damaged)?;
-        let now = keys::now(&core, state);
-        let tokens = found.items.into_iter().map(|token| shown_token(token, now)).collect();
-        Ok(v1::ListJoinTokensReply { tokens, next_page: next(found.next) })
-    })
-    .await
+    let (after, size) = parse_page(message.page)?;
+    let (_, state) = &core.require_everywhere(&call, Operation::ReadCluster).await?;
+    let found = state.join_tokens(after.as_ref(), size).map_err(damaged)?;
+    let now = keys::now(&core, state);
+    let tokens = found.items.into_iter().map(|token| shown_token(token, now)).collect();
+    Ok(v1::ListJoinTokensReply { tokens, next_page: page_token(found.next) })
 }
 
 pub(crate) async fn revoke_join_token(
@@ -204,7 +187,7 @@ pub(crate) async fn revoke_join_token(
 ) -> Result<v1::RevokeJoinTokenReply, PublicError> {
     let token: TokenId = parse::id("token_id", &message.token_id)?;
     let plan = |_: &State, caller: &Caller| {
-        administers(caller)?;
+        caller.require(Operation::ManageJoinTokens, GrantScope::Cluster)?;
         Ok(CommandBody::RevokeJoinToken { token })
     };
     write::commit_plain(&core, &call, plan).await?;
@@ -212,8 +195,7 @@ pub(crate) async fn revoke_join_token(
 }
 
 pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> Result<v1::RevokeNodeReply, PublicError> {
-    let authority = if message.keep_authority { revoke::Authority::Kept } else { revoke::Authority::Exposed };
-    let (node, reply) = revoke::revoke(&core, &call, &target(message.node)?, authority).await?;
+    let (node, reply) = revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
     let state = core.consensus.local();
     let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
     let void = revoke::joined_by(&state, node)?.into_iter().filter(|token| token.revoked.is_some());
@@ -222,13 +204,10 @@ pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeR
 }
 
 pub(crate) async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> Result<v1::ExposureReply, PublicError> {
-    let (page, target) = (PageTarget::from(message.page), target(message.node)?);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        sees(caller)?;
-        let (_, record) = revoke::find(state, &target)?;
-        let (secrets, last) = exposure::list_exposed(state, &record, after.as_ref(), page.size)?;
-        Ok(v1::ExposureReply { secrets, next_page: next(last) })
-    })
-    .await
+    let target = IdOrName::parse("node", message.node)?;
+    let (after, size) = parse_page(message.page)?;
+    let (_, state) = &core.require_everywhere(&call, Operation::ReadCluster).await?;
+    let (_, record) = revoke::find(state, &target)?;
+    let (secrets, last) = exposure::list_exposed(state, &record, after.as_ref(), size)?;
+    Ok(v1::ExposureReply { secrets, next_page: page_token(last) })
 }

@@ -12,7 +12,7 @@ use state::{
 use types::{AccountId, AccountName, ConsumerKind, ConsumerRef, Scope, SecretId, SecretName, StoreId, StoreName};
 use wire::{
     ErrorKind, PublicError,
-    parse::{AccountTarget, ConsumerTarget, IdOrName, SecretTarget, StoreTarget},
+    parse::{AccountTarget, ConsumerTarget, FieldError, IdOrName, SecretTarget, StoreTarget},
 };
 
 use crate::{api::caller::Caller, error::damaged};
@@ -34,6 +34,15 @@ pub(crate) struct FoundSecret {
     pub(crate) store: FoundStore,
     pub(crate) id: SecretId,
     pub(crate) record: SecretRecord,
+}
+
+/// Parses a field that the message must have.
+pub(crate) fn parse_required<T, M>(field: &str, message: Option<M>) -> Result<T, PublicError>
+where
+    T: TryFrom<M, Error = FieldError>,
+{
+    let message = wire::parse::required(field, message)?;
+    T::try_from(message).map_err(|error| error.under(field).into())
 }
 
 /// The end of an answer that does not say whether the thing exists. REST answers 403 then, because clients that manage resources, such as
@@ -117,8 +126,7 @@ pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Res
     };
     let by_name = |name: &StoreName| state.store_by_name(account, name).transpose();
     let found = target.store.resolve(by_id, by_name).transpose().map_err(damaged)?;
-    let found =
-        found.filter(|(id, record)| record.account == account && caller.may(Operation::ReadMetadata, GrantScope::Store(account, *id)));
+    let found = found.filter(|(id, record)| record.account == account && caller.sees_store(account, *id));
     let missing = || not_found("store", format_args!("store {}", target.store), sees_all_stores(caller, account));
     let (id, record) = found.ok_or_else(missing)?;
     let found = FoundStore { account, id, record };
@@ -131,27 +139,32 @@ pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> R
     if let Some(named) = &target.store {
         let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
         let missing = || not_there("secret", format_args!("secret {} in store {named}", target.secret));
-        return in_store(state, store, &target.secret)?.ok_or_else(missing);
+        let (id, record) = in_store(state, store.id, &target.secret)?.ok_or_else(missing)?;
+        return Ok(FoundSecret { store, id, record });
     }
     // The request has only an id, so the secret may be in any store of the account. Search by id alone: a secret that somebody named like
     // this id must not be taken for it.
     let by_id_alone = IdOrName { id: target.secret.id, name: None };
     let account = account(state, caller, target.account.as_ref())?;
-    let may = |id| caller.may(Operation::ReadMetadata, GrantScope::Store(account, id));
+    let may = |id| caller.sees_store(account, id);
     for store in state::each(|after| state.stores(account, after, PAGE_MAX, may)) {
         let (id, record) = store.map_err(damaged)?;
-        if let Some(found) = in_store(state, FoundStore { account, id, record }, &by_id_alone)? {
-            return Ok(found);
+        let store = FoundStore { account, id, record };
+        if let Some((id, record)) = in_store(state, store.id, &by_id_alone)? {
+            return Ok(FoundSecret { store, id, record });
         }
     }
     Err(not_found("secret", format_args!("secret {} in the account", target.secret), sees_all_stores(caller, account)))
 }
 
-fn in_store(state: &State, store: FoundStore, secret: &IdOrName<SecretId, SecretName>) -> Result<Option<FoundSecret>, PublicError> {
-    let by_id = |id: SecretId| state.secret(store.id, id).transpose().map(|found| found.map(|record| (id, record)));
-    let by_name = |name: &SecretName| state.secret_by_name(store.id, name).transpose();
-    let found = secret.resolve(by_id, by_name).transpose().map_err(damaged)?;
-    Ok(found.map(|(id, record)| FoundSecret { store, id, record }))
+fn in_store(
+    state: &State,
+    store: StoreId,
+    secret: &IdOrName<SecretId, SecretName>,
+) -> Result<Option<(SecretId, SecretRecord)>, PublicError> {
+    let by_id = |id: SecretId| state.secret(store, id).transpose().map(|found| found.map(|record| (id, record)));
+    let by_name = |name: &SecretName| state.secret_by_name(store, name).transpose();
+    secret.resolve(by_id, by_name).transpose().map_err(damaged)
 }
 
 /// Finds a deleted secret by its id, or by its name if only one deleted secret had that name. The caller must be allowed to read the
@@ -187,7 +200,7 @@ pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> 
 /// metadata.
 pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<(AccountId, StoreId), PublicError> {
     let account = account(state, caller, target.account.as_ref())?;
-    let may = |id| caller.may(Operation::ReadMetadata, GrantScope::Store(account, id));
+    let may = |id| caller.sees_store(account, id);
     if let Some(id) = target.store.id
         && may(id)
         && state.store_deleted(account, id).map_err(damaged)?.is_some()
@@ -217,9 +230,8 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
 
 /// Finds the id of a secret in a store that is already known.
 pub(crate) fn id_in_store(state: &State, store: &FoundStore, secret: &IdOrName<SecretId, SecretName>) -> Result<SecretId, PublicError> {
-    let same = FoundStore { account: store.account, id: store.id, record: store.record.clone() };
-    let found = in_store(state, same, secret)?;
-    found.map(|found| found.id).ok_or_else(|| not_there("secret", format_args!("secret {secret} in store {}", store.record.name)))
+    let found = in_store(state, store.id, secret)?;
+    found.map(|(id, _)| id).ok_or_else(|| not_there("secret", format_args!("secret {secret} in store {}", store.record.name)))
 }
 
 /// Finds the account of a consumer. `apply` checks whether the consumer exists.

@@ -20,12 +20,6 @@
 //! **Left out**: changes that say what the result should be. Setting the same value twice does no harm. With a derived id, the third of
 //! three changes, back to the first value, would be taken for a repetition of the first.
 
-use crate::{
-    api::{call::Call, caller::Caller},
-    core::Core,
-    error::damaged,
-    operations::{parse_required, resolve},
-};
 use std::{sync::Arc, time::Duration};
 
 use seams::mutation::{self, Mutation};
@@ -40,6 +34,14 @@ use wire::{
     ErrorKind, PublicError,
     parse::{self, ConsumerTarget, IdOrName, SecretTarget, StoreTarget},
     v1,
+};
+
+use crate::{
+    api::{call::Call, caller::Caller},
+    core::Core,
+    error::damaged,
+    node::timing::millis,
+    operations::resolve::{self, parse_required},
 };
 
 /// At most this many equal requests of one caller are told apart while requests are remembered. Further ones are not remembered.
@@ -101,35 +103,33 @@ impl Counted {
 
 /// Returns the id under which the request is remembered. It is none if the request is not remembered.
 pub(crate) async fn id(core: Arc<Core>, call: Call, counted: Counted) -> Result<Option<RequestId>, PublicError> {
-    core.read(&call, |state, caller| {
-        // If the target does not exist, the operation itself refuses the request.
-        let Ok(seen) = counted.still.seen(state, caller) else { return Ok(None) };
-        let (mut free, mut done, mut overtaken) = (None, None, false);
-        for (number, id) in counted.ids() {
-            match state.request(caller.owner(), id).map_err(damaged)? {
-                None => free = free.or(Some(id)),
-                Some(record) => {
-                    let since = recorded_at(&record);
-                    let again = counted.again && !mutation::is_on(Mutation::RepetitionUnseen);
-                    if !again || state.last_time().since(since) > WINDOW {
-                        continue;
-                    }
-                    if is_so(state, &seen, &record)? {
-                        done = done.max(Some((since, number, id)));
-                    } else {
-                        overtaken |= record.result.is_ok() && matches!(seen, Seen::Stands(_));
-                    }
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    // If the target does not exist, the operation itself refuses the request.
+    let Ok(seen) = counted.still.seen(state, caller) else { return Ok(None) };
+    let (mut free, mut done, mut overtaken) = (None, None, false);
+    for (number, id) in counted.ids() {
+        match state.request(caller.owner(), id).map_err(damaged)? {
+            None => free = free.or(Some(id)),
+            Some(record) => {
+                let since = recorded_at(&record);
+                let again = counted.again && !mutation::is_on(Mutation::RepetitionUnseen);
+                if !again || state.last_time().since(since) > WINDOW {
+                    continue;
+                }
+                if is_so(state, &seen, &record)? {
+                    done = done.max(Some((since, number, id)));
+                } else {
+                    overtaken |= record.result.is_ok() && matches!(seen, Seen::Stands(_));
                 }
             }
         }
-        if done.is_none() && overtaken {
-            let message = "an equal request was done a moment ago, and the secret has changed since. This may be a repetition of it, so \
+    }
+    if done.is_none() && overtaken {
+        let message = "an equal request was done a moment ago, and the secret has changed since. This may be a repetition of it, so \
                            nothing was done: check the secret, and send a new request if it is still needed";
-            return Err(PublicError::new(ErrorKind::Precondition, message));
-        }
-        Ok(done.map(|(.., id)| id).or(free))
-    })
-    .await
+        return Err(PublicError::new(ErrorKind::Precondition, message));
+    }
+    Ok(done.map(|(.., id)| id).or(free))
 }
 
 impl Still {
@@ -185,7 +185,7 @@ impl Still {
 }
 
 fn recorded_at(record: &RequestRecord) -> UnixMillis {
-    UnixMillis::new(record.expires.get().saturating_sub(u64::try_from(REQUEST_AGE.as_millis()).unwrap_or(u64::MAX)))
+    UnixMillis::new(record.expires.get().saturating_sub(millis(REQUEST_AGE)))
 }
 
 /// Returns true if the effect of a remembered request still holds. A request that was refused is judged again.

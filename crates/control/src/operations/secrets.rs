@@ -11,19 +11,19 @@ use state::{
 use types::{Comment, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
 use wire::{
     ErrorKind, PublicError,
-    parse::{self, FieldError, IdOrName, PageTarget, SecretTarget, StoreTarget},
+    parse::{self, FieldError, IdOrName, SecretTarget, StoreTarget},
     v1,
 };
 use zeroize::Zeroizing;
 
-use super::{after, deleted, next, parse_required};
+use super::{deleted, page_token, parse_page};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
     error::{damaged, unexpected},
     keys::{self, SealingKey},
     operations::{
-        resolve::{self, FoundSecret, FoundStore},
+        resolve::{self, FoundSecret, FoundStore, parse_required},
         show, value_ids,
         write::{commit, commit_plain},
     },
@@ -121,7 +121,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecre
             Ok(NewSecret { id, name: item.name.clone(), scopes: known_scopes(state, item.scopes)?, comment: item.comment.clone(), value })
         };
         let items = items.iter().map(seal).collect::<Result<Vec<_>, PublicError>>()?;
-        let (account, store, new_dek) = (store.account, store.id, key.new_dek());
+        let (account, store, new_dek) = (store.account, store.id, key.new_dek);
         Ok(if reminder == Reminder::default() {
             CommandBody::CreateSecrets { account, store, items, new_dek }
         } else {
@@ -156,29 +156,22 @@ pub(crate) async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValue
     let expect = message.expect_version.map(Version::new);
     let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
     let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
-    let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
-    let edit = |state: &State, _: Principal, secret: &FoundSecret| {
-        let scopes = scopes.map(|scopes| known_scopes(state, scopes)).transpose()?;
-        let (account, store) = (secret.store.account, secret.store.id);
-        Ok(CommandBody::EditSecret { account, store, secret: secret.id, scopes, comment: comment.clone() })
-    };
-    let set = |state: &State, writer: Principal, secret: &FoundSecret| {
-        let (account, store) = (secret.store.account, secret.store.id);
-        let scopes = scopes.map(|scopes| known_scopes(state, scopes)).transpose()?;
-        let key = SealingKey::choose(&core, state, account, 1)?;
-        let place = (store, secret.id, &secret.record.name);
-        let value = key.seal(&core, place, value_ids::by(&core, secret.id, writer), &value)?;
-        let (comment, new_dek) = (comment.clone(), key.new_dek());
-        Ok(CommandBody::SetValue { account, store, secret: secret.id, value, expect, stage, scopes, comment, new_dek })
-    };
     let held = match stage {
         Stage::Current => version_that_holds(&core, &call, &target, expect, &value).await.unwrap_or_default(),
         Stage::Candidate => None,
     };
-    let (secret, reply) = match held {
-        Some(_) => commit(&core, &call, find, edit).await?,
-        None => commit(&core, &call, find, set).await?,
+    let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
+    let plan = |state: &State, writer: Principal, found: &FoundSecret| {
+        let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
+        let scopes = scopes.map(|scopes| known_scopes(state, scopes)).transpose()?;
+        if held.is_some() {
+            return Ok(CommandBody::EditSecret { account, store, secret, scopes, comment });
+        }
+        let key = SealingKey::choose(&core, state, account, 1)?;
+        let value = key.seal(&core, (store, secret, &found.record.name), value_ids::by(&core, secret, writer), &value)?;
+        Ok(CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek: key.new_dek })
     };
+    let (secret, reply) = commit(&core, &call, find, plan).await?;
     let version = match reply.body {
         ReplyBody::ValueSet { version } => version,
         // The secret already had this value, so there is no new version. Somebody may have set another value since, so name the version
@@ -254,48 +247,39 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretReq
 /// Lists the secrets of a store, sorted by name.
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        let store = resolve::store(state, caller, &target)?;
-        let found = state.secrets(store.id, after.as_ref(), page.size).map_err(damaged)?;
-        let live = core.live_everywhere(state);
-        let shown = |(id, record): &(SecretId, SecretRecord)| show::secret(&core, state, *id, record, live, Position::default());
-        let secrets = found.items.iter().map(shown).collect::<Result<_, _>>()?;
-        let readers_since_ms = state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get);
-        Ok(v1::ListSecretsReply { secrets, next_page: next(found.next), readers_since_ms })
-    })
-    .await
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let store = resolve::store(state, caller, &target)?;
+    let found = state.secrets(store.id, after.as_ref(), size).map_err(damaged)?;
+    let live = core.live_everywhere(state);
+    let shown = |(id, record): &(SecretId, SecretRecord)| show::secret(&core, state, *id, record, live, Position::default());
+    let secrets = found.items.iter().map(shown).collect::<Result<_, _>>()?;
+    let readers_since_ms = state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get);
+    Ok(v1::ListSecretsReply { secrets, next_page: page_token(found.next), readers_since_ms })
 }
 
 /// Shows a secret without its value.
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowSecretRequest) -> Result<v1::Secret, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
-    core.read(&call, |state, caller| {
-        let secret = resolve::secret(state, caller, &target)?;
-        show::secret_now(&core, state, secret.id, &secret.record)
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let secret = resolve::secret(state, caller, &target)?;
+    show::secret_now(&core, state, secret.id, &secret.record)
 }
 
 pub(crate) async fn versions(core: Arc<Core>, call: Call, message: v1::ListVersionsRequest) -> Result<v1::ListVersionsReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
-    core.read(&call, |state: &State, caller| {
-        Ok(v1::ListVersionsReply { versions: show::versions(&resolve::secret(state, caller, &target)?.record) })
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    Ok(v1::ListVersionsReply { versions: show::versions(&resolve::secret(state, caller, &target)?.record) })
 }
 
 /// Lists who read the secret lately.
 pub(crate) async fn readers(core: Arc<Core>, call: Call, message: v1::ListReadersRequest) -> Result<v1::ListReadersReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
-    core.read(&call, |state: &State, caller| {
-        let secret = resolve::secret(state, caller, &target)?;
-        let readers = state.readers(secret.store.id, secret.id).map_err(damaged)?;
-        let readers = readers.iter().map(|reader| show::reader(state, reader)).collect::<Result<_, _>>()?;
-        Ok(v1::ListReadersReply { readers, since_ms: state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get) })
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let secret = resolve::secret(state, caller, &target)?;
+    let readers = state.readers(secret.store.id, secret.id).map_err(damaged)?;
+    let readers = readers.iter().map(|reader| show::reader(state, reader)).collect::<Result<_, _>>()?;
+    Ok(v1::ListReadersReply { readers, since_ms: state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get) })
 }
 
 /// Deletes secrets: all of them, or none.
@@ -340,16 +324,11 @@ pub(crate) async fn duplicate(
         let value = key.seal(&core, (store, id, &name), ValueId::from_bytes(core.entropy.id()), plaintext.expose())?;
         let item = NewSecret { id, name: name.clone(), scopes: known_scopes(state, scopes)?, comment: comment.clone(), value };
         let (source, source_version) = (secret.id, current.version);
-        Ok(CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek: key.new_dek() })
+        Ok(CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek: key.new_dek })
     };
-    let (source, reply) = match commit(&core, &call, find, plan).await {
-        Err(error) => {
-            return Err(match &store {
-                Some(store) => with_subject(&core, &call, store, std::slice::from_ref(&name), error).await,
-                None => error,
-            });
-        }
-        made => made?,
+    let (source, reply) = match (commit(&core, &call, find, plan).await, &store) {
+        (Err(error), Some(store)) => return Err(with_subject(&core, &call, store, std::slice::from_ref(&name), error).await),
+        (made, _) => made?,
     };
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let (copy, _) = *secrets.first().ok_or_else(unexpected)?;

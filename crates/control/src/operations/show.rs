@@ -1,10 +1,8 @@
 //! Converts records to the messages that show them. No message here has a field for a value.
 
 use state::{
-    DeletedStore, State,
-    record::{
-        AccountRecord, BindingRecord, BindingTarget, ConsumerRecord, DeletedRecord, ReaderRecord, ReminderRecord, SecretRecord, StoreRecord,
-    },
+    DeletedStore, Reminder, State,
+    record::{AccountRecord, BindingRecord, BindingTarget, ConsumerRecord, DeletedRecord, ReaderRecord, SecretRecord, StoreRecord},
 };
 use types::{
     AccountId, BindingName, Comment, ConsumerRef, NodeId, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis,
@@ -68,6 +66,25 @@ pub(crate) fn secret(
         true => v1::SecretStatus::Active,
         false => v1::SecretStatus::Pending,
     };
+    let reminder = state.reminder(record.store, id).map_err(damaged)?;
+    let due = reminder.as_ref().and_then(|record| record.due());
+    Ok(v1::Secret {
+        status: status.into(),
+        last_read_ms: state.readers(record.store, id).map_err(damaged)?.first().map_or(0, |reader| reader.last_read().get()),
+        due_ms: due.map_or(0, UnixMillis::get),
+        overdue: due.is_some_and(|due| due <= state.last_time()),
+        ..common_fields(state, id, record, store, reminder.map(|record| record.reminder).unwrap_or_default())?
+    })
+}
+
+/// Fills in the fields that present and deleted secrets share.
+fn common_fields(
+    state: &State,
+    id: SecretId,
+    record: &SecretRecord,
+    store: Option<StoreRecord>,
+    reminder: Reminder,
+) -> Result<v1::Secret, PublicError> {
     Ok(v1::Secret {
         id: id.to_string(),
         store_id: record.store.to_string(),
@@ -77,54 +94,25 @@ pub(crate) fn secret(
         comment: record.comment.as_str().to_owned(),
         created_ms: record.created.get(),
         modified_ms: record.modified.get(),
-        status: status.into(),
         current_version: record.current.get(),
         previous_version: record.previous.map_or(0, Version::get),
         candidate_version: record.candidate.map_or(0, Version::get),
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
         tag: record.current_entry().map_or(0, |entry| entry.value_id.tag()),
-        last_read_ms: state.readers(record.store, id).map_err(damaged)?.first().map_or(0, |reader| reader.last_read().get()),
-        ..reminded(state, state.reminder(record.store, id).map_err(damaged)?)
-    })
-}
-
-/// Fills in the fields of a secret that describe its reminder.
-fn reminded(state: &State, record: Option<ReminderRecord>) -> v1::Secret {
-    let Some(record) = record else { return v1::Secret::default() };
-    let due = record.due();
-    v1::Secret {
-        expires_ms: record.reminder.expires.map_or(0, UnixMillis::get),
-        rotate_every_ms: record.reminder.rotate_every_ms.unwrap_or_default(),
-        due_ms: due.map_or(0, UnixMillis::get),
-        overdue: due.is_some_and(|due| due <= state.last_time()),
+        expires_ms: reminder.expires.map_or(0, UnixMillis::get),
+        rotate_every_ms: reminder.rotate_every_ms.unwrap_or_default(),
         ..v1::Secret::default()
-    }
+    })
 }
 
 /// Shows a deleted secret that can be brought back.
 pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Result<v1::Secret, PublicError> {
-    let secret = &record.secret;
-    let store = state.store(secret.store).map_err(damaged)?;
+    let store = state.store(record.secret.store).map_err(damaged)?;
     Ok(v1::Secret {
-        id: id.to_string(),
-        store_id: secret.store.to_string(),
-        name: secret.name.to_string(),
-        scopes: names(state.scopes_of(secret).map_err(damaged)?),
-        scopes_of_store: secret.scopes == SecretScopes::OfStore,
-        comment: secret.comment.as_str().to_owned(),
-        created_ms: secret.created.get(),
-        modified_ms: secret.modified.get(),
         status: v1::SecretStatus::Deleted.into(),
-        current_version: secret.current.get(),
-        previous_version: secret.previous.map_or(0, Version::get),
-        candidate_version: secret.candidate.map_or(0, Version::get),
-        store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
-        tag: secret.current_entry().map_or(0, |entry| entry.value_id.tag()),
         deleted_ms: record.deleted.get(),
         undelete_until_ms: record.until.get(),
-        expires_ms: record.reminder.expires.map_or(0, UnixMillis::get),
-        rotate_every_ms: record.reminder.rotate_every_ms.unwrap_or_default(),
-        ..v1::Secret::default()
+        ..common_fields(state, id, &record.secret, store, record.reminder)?
     })
 }
 
@@ -141,26 +129,13 @@ pub(crate) fn secret_now(core: &Core, state: &State, id: SecretId, record: &Secr
 /// Shows a secret as it is after a write. If it is gone by now, the write was still done, and the secret is shown as deleted.
 pub(crate) fn secret_after(core: &Core, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local();
-    match state.secret_even_deleting(store, id).map_err(damaged)? {
-        Some(record) => {
-            let live = core.live_since(&state, core.recent.changed_at(id).max(written));
-            secret(core, &state, id, &record, live, written)
-        }
-        // The leader has applied the write, but this node had not when the caller's time was over. The secret is not deleted, so show it as
-        // pending.
-        None if state.position() < written => Ok(v1::Secret {
-            id: id.to_string(),
-            store_id: store.to_string(),
-            status: v1::SecretStatus::Pending.into(),
-            ..Default::default()
-        }),
-        None => Ok(v1::Secret {
-            id: id.to_string(),
-            store_id: store.to_string(),
-            status: v1::SecretStatus::Deleted.into(),
-            ..Default::default()
-        }),
-    }
+    let Some(record) = state.secret_even_deleting(store, id).map_err(damaged)? else {
+        // The leader has applied the write, but this node may not have when the caller's time was over. The secret is not deleted then.
+        let status = if state.position() < written { v1::SecretStatus::Pending } else { v1::SecretStatus::Deleted };
+        return Ok(v1::Secret { id: id.to_string(), store_id: store.to_string(), status: status.into(), ..Default::default() });
+    };
+    let live = core.live_since(&state, core.recent.changed_at(id).max(written));
+    secret(core, &state, id, &record, live, written)
 }
 
 /// Shows a secret as it is after it got this version. A request that comes again must name its own version, and no later one.

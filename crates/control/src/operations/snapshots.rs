@@ -1,29 +1,81 @@
-//! Saves the whole state as one sealed file.
+//! Makes an archive on request, and streams it to the caller while it is being sealed.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use archive::ArchiveError;
 use state::{GrantScope, Operation};
-use wire::{PublicError, v1};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+use wire::{ErrorKind, PublicError, v1};
 
+use super::send_part;
 use crate::{
-    api::{call::Call, caller::Who},
+    api::{call::Call, caller::Caller, limits::take_place},
     core::Core,
-    node::snapshots::{self, Parts},
+    node::snapshots::draft,
 };
 
+/// This many archives can be made at the same time. Each holds a whole state in memory, and keeps one core busy while it is sealed.
+pub(crate) const SAVES_MAX: usize = 2;
+/// This many parts wait for a slow receiver. They take half a MiB.
+const PARTS_WAITING: usize = 2;
+
+pub(crate) type Parts = ReceiverStream<Result<v1::SaveSnapshotReply, Status>>;
+
+/// Begins to save the state, and returns the stream of its archive. The work ends with the next part if the receiver goes away, or if the
+/// caller's token is revoked, expires or loses the right to save snapshots, however slowly the parts are read.
 pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
-    let (state, who) = core
-        .read(&call, |state, caller| {
-            caller.require(Operation::SaveSnapshots, GrantScope::Cluster)?;
-            let who = match caller.who() {
-                Who::Operator { name, .. } => name.to_string(),
-                Who::Node(node) => format!("node {node}"),
-            };
-            Ok((state.clone(), who))
-        })
-        .await?;
+    let (caller, state) = core.require_everywhere(&call, Operation::SaveSnapshots).await?;
     // Log this before the transfer starts: a caller who receives only a part of the state matters, too.
-    tracing::info!(principal = who, peer = call.origin.peer, request = call.origin.request, position = %state.position(), "saves a snapshot");
-    snapshots::save(&core, state, call)
+    tracing::info!(principal = caller.name(), peer = call.origin.peer, request = call.origin.request, position = %state.position(), "saves a snapshot");
+    let busy = "this node is already saving as many snapshots as it can: try again later";
+    let place = take_place(&core.saves, busy, Duration::from_secs(1))?;
+    let label = call.origin.request.clone();
+    let (send, receive) = mpsc::channel(PARTS_WAITING);
+    tokio::task::spawn_blocking(move || {
+        let _place = place;
+        let part = |part| v1::SaveSnapshotReply { part: Some(part) };
+        let gone = || ArchiveError::Io { operation: "send", source: std::io::ErrorKind::BrokenPipe.into() };
+        let stands = || {
+            let known = Caller::identify(&core.consensus.local(), &call, core.now());
+            let allowed = known.and_then(|caller| caller.require(Operation::SaveSnapshots, GrantScope::Cluster));
+            allowed.map_err(|error| Status::from(error.with_request_id(label.clone())))
+        };
+        let put = |reply: Result<v1::SaveSnapshotReply, Status>| {
+            let reply = reply.and_then(|reply| stands().map(|()| reply));
+            let refused = reply.is_err();
+            if send_part(&core, &send, reply) && !refused { Ok(()) } else { Err(gone()) }
+        };
+        let made = (|| -> Result<u64, ArchiveError> {
+            let first = state.first_signer_set()?.ok_or(ArchiveError::Empty)?.hash(core.cluster);
+            let draft = draft(&core, state)?;
+            put(Ok(part(v1::save_snapshot_reply::Part::Begin(v1::SnapshotBegin {
+                cluster_id: draft.header().cluster.to_string(),
+                position: Some(draft.header().position.into()),
+                records: draft.header().records,
+                bytes_about: draft.bytes_about(),
+                first_signer_set: first.to_string(),
+            }))))?;
+            let bytes = draft.write(&mut |bytes| put(Ok(part(v1::save_snapshot_reply::Part::Data(bytes.into())))))?;
+            put(Ok(part(v1::save_snapshot_reply::Part::End(v1::SnapshotEnd { bytes }))))?;
+            Ok(bytes)
+        })();
+        match made {
+            Ok(bytes) => tracing::info!(bytes, request = label, "a snapshot was saved"),
+            Err(ArchiveError::Io { .. }) => {
+                tracing::info!(request = label, "a snapshot was not sent completely: the receiver went away, or may not have it any more")
+            }
+            Err(error) => {
+                tracing::error!(error = &error as &dyn std::error::Error, request = label, "a snapshot was not saved");
+                let kind = match error {
+                    ArchiveError::NoSigner | ArchiveError::Empty => ErrorKind::Unavailable,
+                    _ => ErrorKind::Internal,
+                };
+                let _ = put(Err(PublicError::new(kind, error.to_string()).with_request_id(label.clone()).into()));
+            }
+        }
+    });
+    Ok(ReceiverStream::new(receive))
 }

@@ -15,6 +15,7 @@ use crate::{
     api::{call::Call, caller::Who},
     core::Core,
     error::damaged,
+    node::timing::millis,
 };
 
 /// A status names at most this many edges and relays. `Fleet` lists all of them.
@@ -49,7 +50,7 @@ fn edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
 
 /// Returns when a subscriber was last seen, by this node's wall clock. It is 0 if no running control node has seen it.
 pub(super) fn last_seen_ms(core: &Core, row: &feed::AckRow) -> u64 {
-    let ago = |unseen: Duration| core.clock.wall().get().saturating_sub(u64::try_from(unseen.as_millis()).unwrap_or(u64::MAX)).max(1);
+    let ago = |unseen: Duration| core.clock.wall().get().saturating_sub(millis(unseen)).max(1);
     row.unseen_for.map_or(0, ago)
 }
 
@@ -83,25 +84,23 @@ pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) 
 }
 
 pub(crate) async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, PublicError> {
-    core.read(&call, |state, caller| {
-        let accounts: Option<BTreeSet<AccountId>> = caller.grants().iter().map(|grant| grant.scope.account()).collect();
-        let roles: BTreeSet<&str> = caller.grants().iter().map(|grant| grant.role.name()).collect();
-        let (name, kind, expires) = match caller.who() {
-            Who::Operator { name, expires, .. } => (name.to_string(), v1::PrincipalKind::Operator, *expires),
-            Who::Node(node) => (format!("node {node}"), v1::PrincipalKind::Node, None),
-        };
-        Ok(v1::WhoAmIReply {
-            name,
-            kind: kind.into(),
-            all_accounts: accounts.is_none(),
-            account_ids: accounts.into_iter().flatten().map(|account| account.to_string()).collect(),
-            roles: roles.into_iter().map(str::to_owned).collect(),
-            expires_ms: expires.map_or(0, UnixMillis::get),
-            permission: caller.permission().name().to_owned(),
-            grants: caller.grants().iter().map(|grant| named_grant(state, grant)).collect::<Result<_, _>>()?,
-        })
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let accounts: Option<BTreeSet<AccountId>> = caller.grants().iter().map(|grant| grant.scope.account()).collect();
+    let roles: BTreeSet<&str> = caller.grants().iter().map(|grant| grant.role.name()).collect();
+    let (kind, expires) = match caller.who() {
+        Who::Operator { expires, .. } => (v1::PrincipalKind::Operator, *expires),
+        Who::Node(_) => (v1::PrincipalKind::Node, None),
+    };
+    Ok(v1::WhoAmIReply {
+        name: caller.name(),
+        kind: kind.into(),
+        all_accounts: accounts.is_none(),
+        account_ids: accounts.into_iter().flatten().map(|account| account.to_string()).collect(),
+        roles: roles.into_iter().map(str::to_owned).collect(),
+        expires_ms: expires.map_or(0, UnixMillis::get),
+        permission: caller.permission().name().to_owned(),
+        grants: caller.grants().iter().map(|grant| named_grant(state, grant)).collect::<Result<_, _>>()?,
     })
-    .await
 }
 
 /// Shows a role with the names of its account and store, which people know better than the ids.

@@ -2,20 +2,23 @@
 
 use std::{sync::Arc, time::Duration};
 
-use state::{CommandBody, GrantScope, Operation, ReplyBody, State};
+use state::{CommandBody, ReplyBody, State};
 use types::{SecretScopes, StoreId, StoreName};
 use wire::{
     PublicError,
-    parse::{self, AccountTarget, FieldError, PageTarget, StoreTarget},
+    parse::{self, AccountTarget, FieldError, StoreTarget},
     v1,
 };
 
-use super::{after, lists, next, parse_required, secrets};
+use super::{lists, page_token, parse_page, secrets};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
     error::damaged,
-    operations::{resolve, show, write},
+    operations::{
+        resolve::{self, parse_required},
+        show, write,
+    },
 };
 
 pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) -> Result<v1::CreateStoreReply, PublicError> {
@@ -68,24 +71,21 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequ
 /// Lists the stores that the caller may see, sorted by name.
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
+    let (after, size) = parse_page(message.page)?;
     lists::with_first(&core, &call, account.as_ref(), |state, caller, account| {
-        let may = |id| caller.may(Operation::ReadMetadata, GrantScope::Store(account, id));
-        let found = state.stores(account, after.as_ref(), page.size, may).map_err(damaged)?;
+        let may = |id| caller.sees_store(account, id);
+        let found = state.stores(account, after.as_ref(), size, may).map_err(damaged)?;
         let stores = found.items.iter().map(|(id, record)| show::present_store(state, *id, record)).collect::<Result<_, _>>()?;
-        Ok(v1::ListStoresReply { stores, next_page: next(found.next) })
+        Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
     })
     .await
 }
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowStoreRequest) -> Result<v1::Store, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    core.read(&call, |state, caller| {
-        let store = resolve::store(state, caller, &target)?;
-        show::present_store(state, store.id, &store.record)
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let store = resolve::store(state, caller, &target)?;
+    show::present_store(state, store.id, &store.record)
 }
 
 /// Deletes a store. With `force`, its secrets are deleted, too. The reply says what can be brought back.
@@ -110,14 +110,12 @@ pub(crate) async fn preview_delete(
 ) -> Result<v1::PreviewDeleteReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let secrets = secrets::parse_each(message.secrets)?;
-    core.read(&call, |state, caller| {
-        let store = resolve::store(state, caller, &target)?;
-        let ids = secrets.iter().map(|secret| resolve::id_in_store(state, &store, secret)).collect::<Result<Vec<_>, _>>()?;
-        let ids = (!ids.is_empty()).then_some(ids);
-        let preview = state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(damaged)?;
-        Ok(v1::PreviewDeleteReply { secrets: preview.secrets as u64, kept: preview.kept as u64, displaced: preview.displaced as u64 })
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let store = resolve::store(state, caller, &target)?;
+    let ids = secrets.iter().map(|secret| resolve::id_in_store(state, &store, secret)).collect::<Result<Vec<_>, _>>()?;
+    let ids = (!ids.is_empty()).then_some(ids);
+    let preview = state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(damaged)?;
+    Ok(v1::PreviewDeleteReply { secrets: preview.secrets as u64, kept: preview.kept as u64, displaced: preview.displaced as u64 })
 }
 
 /// Lists the deleted stores of an account that can be brought back and that the caller may see, sorted by id.
@@ -127,16 +125,13 @@ pub(crate) async fn list_deleted(
     message: v1::ListDeletedStoresRequest,
 ) -> Result<v1::ListStoresReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        let account = resolve::account(state, caller, account.as_ref())?;
-        let may = |id| caller.may(Operation::ReadMetadata, GrantScope::Store(account, id));
-        let found = state.deleted_stores(account, after.as_ref(), page.size, may).map_err(damaged)?;
-        let stores = found.items.iter().map(|(id, found)| show::deleted_store(*id, found)).collect();
-        Ok(v1::ListStoresReply { stores, next_page: next(found.next) })
-    })
-    .await
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let account = resolve::account(state, caller, account.as_ref())?;
+    let may = |id| caller.sees_store(account, id);
+    let found = state.deleted_stores(account, after.as_ref(), size, may).map_err(damaged)?;
+    let stores = found.items.iter().map(|(id, found)| show::deleted_store(*id, found)).collect();
+    Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
 }
 
 /// Waits while a deleted store is still being emptied in the background. So a caller who brings it back at once need not retry.

@@ -9,11 +9,11 @@ use state::{
 use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
     ErrorKind, PublicError,
-    parse::{self, AccountTarget, FieldError, IdOrName, PageTarget, StoreTarget},
+    parse::{self, AccountTarget, FieldError, IdOrName, StoreTarget},
     v1,
 };
 
-use super::{after, compute_end, members, next};
+use super::{compute_end, members, page_token, parse_page};
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
@@ -156,8 +156,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateToken
     let plan = |state: &State, caller: &Caller| {
         let holder = match (&member, &name) {
             (Some(member), _) => {
-                let member = member.resolve(state, caller)?;
-                caller.require(Operation::ManageTokens, member.home())?;
+                let member = member.resolve(state, caller, Operation::ManageTokens)?;
                 TokenHolder::Member(member)
             }
             (None, Some(name)) => {
@@ -202,15 +201,12 @@ fn made(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply) -> Resul
 
 /// Lists the tokens that the caller may see.
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Result<v1::ListTokensReply, PublicError> {
-    let page = PageTarget::from(message.page);
-    let after = after(&page)?;
-    core.read(&call, |state, caller| {
-        caller.require_somewhere(Operation::ReadTokens)?;
-        let seen = |token: &Operator| reaches(caller, Operation::ReadTokens, token);
-        let found = state.operators(after.as_ref(), page.size, seen).map_err(damaged)?;
-        Ok(v1::ListTokensReply { tokens: found.items.iter().map(show_token).collect(), next_page: next(found.next) })
-    })
-    .await
+    let (after, size) = parse_page(message.page)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    caller.require_somewhere(Operation::ReadTokens)?;
+    let seen = |token: &Operator| reaches(caller, Operation::ReadTokens, token);
+    let found = state.operators(after.as_ref(), size, seen).map_err(damaged)?;
+    Ok(v1::ListTokensReply { tokens: found.items.iter().map(show_token).collect(), next_page: page_token(found.next) })
 }
 
 /// Finds the token that the request names. Returns none if the request was already answered, because its name may belong to no token by

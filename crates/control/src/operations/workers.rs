@@ -1,6 +1,6 @@
 //! Workers: scripts that developers deploy. An upload adds a version, and a deployment says which versions answer requests.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -20,16 +20,22 @@ use wire::{
     v1::{self, worker_binding::Target},
 };
 
-use super::parse_required;
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        run::{run_change, run_read},
+    },
     core::Core,
     error::{damaged, unexpected},
-    operations::{resolve, write},
+    operations::{
+        resolve::{self, parse_required},
+        secrets, stores, write,
+    },
 };
 
 /// The store that holds the own secrets of all workers of an account.
-pub(crate) const OWN_SECRETS: &str = "worker-secrets";
+const OWN_SECRETS: &str = "worker-secrets";
 
 /// The worker that a request names.
 struct Wanted {
@@ -38,7 +44,7 @@ struct Wanted {
 }
 
 /// Returns the name of a worker's own secret in the store [`OWN_SECRETS`].
-pub(crate) fn own_secret_name(worker: &str, binding: &str) -> String {
+fn own_secret_name(worker: &str, binding: &str) -> String {
     format!("{worker}--{}", binding.replace('$', "-"))
 }
 
@@ -65,12 +71,60 @@ fn find(state: &State, caller: &Caller, target: &Wanted, operation: Operation) -
 }
 
 /// Refuses callers who may not deploy workers, before anything else is done for them.
-pub(crate) async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), PublicError> {
+async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), PublicError> {
     let account = AccountTarget::parse_optional("account", account)?;
     let check = |state: &State, caller: &Caller| {
         caller.require(Operation::DeployWorkers, GrantScope::Account(resolve::account(state, caller, account.as_ref())?))
     };
     core.read(&call, check).await
+}
+
+/// Stores the value of a worker's own secret, and returns its version. The secret and its store are created if they are missing. Each step
+/// is counted, limited and audited as a call of its own.
+pub(crate) async fn set_own_secret(
+    core: &Arc<Core>,
+    call: &Call,
+    worker: v1::WorkerRef,
+    binding: &str,
+    text: String,
+) -> Result<u64, PublicError> {
+    let v1::WorkerRef { account, name: worker } = worker;
+    run_read(core, "workers.secret", call.clone(), account.clone(), check_deployer).await?;
+    let name = own_secret_name(&worker, binding);
+    let store = v1::StoreRef { account: account.clone(), store: OWN_SECRETS.to_owned() };
+    let secret = v1::SecretRef { account: account.clone(), store: store.store.clone(), secret: name.clone() };
+    let message = v1::SetValueRequest { secret: Some(secret), value: text.clone().into_bytes(), ..Default::default() };
+    let set = run_change(core, "secrets.set_value", call.clone(), message, secrets::set_value).await;
+    let missing = match set {
+        Ok(reply) => return Ok(reply.version),
+        Err(error) if error.kind == ErrorKind::NotFound => error,
+        Err(error) => return Err(error),
+    };
+    if missing.subject == "store" {
+        let message = v1::CreateStoreRequest { account, name: OWN_SECRETS.to_owned(), ..Default::default() };
+        match run_change(core, "stores.create", call.clone(), message, stores::create).await {
+            // Somebody else may have created it a moment ago.
+            Err(error) if error.kind != ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    let comment = format!("{binding} of the worker {worker}");
+    let new = v1::NewSecret { name, value: text.into_bytes(), scopes: vec!["workers".to_owned()], comment };
+    let message = v1::CreateSecretsRequest { store: Some(store), secrets: vec![new], ..Default::default() };
+    run_change(core, "secrets.create", call.clone(), message, secrets::create).await?;
+    Ok(1)
+}
+
+/// Refuses to deploy a change of secrets if that would deploy other changes, too. `versions` has the newest first.
+pub(crate) fn check_newest_deployed(worker: &v1::Worker, versions: &[v1::WorkerVersion]) -> Result<(), PublicError> {
+    let newest = versions.first().map(|version| version.id.as_str());
+    let answers = worker.deployments.first().map(|deployment| &deployment.shares[..]);
+    let is_newest = matches!(answers, Some([share]) if Some(share.version_id.as_str()) == newest) || answers.is_none();
+    if !is_newest {
+        let message = "the newest version of this worker does not answer all requests, and a new secret would deploy it: use `wrangler versions secret put`";
+        return Err(PublicError::new(ErrorKind::Precondition, message));
+    }
+    Ok(())
 }
 
 /// Adds a version. It answers no request before it is deployed.
@@ -80,7 +134,7 @@ pub(crate) async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorke
     let (modules, contents) = read_modules(script.modules)?;
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target.account.as_ref())?;
-        let newest = newest_version(state, account, &target.name)?;
+        let newest = list_versions(state, account, &target.name)?.into_iter().next().map(|(_, record)| record);
         let read = |binding| read_binding(state, caller, (account, &target.name), binding, newest.as_ref());
         let mut bindings = script.bindings.iter().map(read).collect::<Result<Vec<_>, _>>()?;
         let annotations = script.annotations.clone().into_iter().collect();
@@ -162,7 +216,7 @@ fn read_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Ve
         let shown = WorkerModule { name: module.name, kind, hash: hash_of_script(&module.content), bytes: module.content.len() as u64 };
         Ok((shown, module.content))
     };
-    Ok(modules.into_iter().enumerate().map(read).collect::<Result<Vec<_>, _>>()?.into_iter().unzip())
+    Ok(modules.into_iter().enumerate().map(read).collect::<Result<_, _>>()?)
 }
 
 /// Turns a binding into what the state keeps. An error names the binding.
@@ -209,9 +263,15 @@ fn read_binding(
     Ok(WorkerBinding { name: binding.name.clone(), target })
 }
 
-fn newest_version(state: &State, account: AccountId, worker: &WorkerName) -> Result<Option<WorkerVersionRecord>, PublicError> {
-    let versions = state.worker_versions(account, worker).map_err(damaged)?;
-    Ok(versions.into_iter().map(|(_, record)| record).max_by_key(|record| record.number))
+/// Lists the versions of a worker, newest first.
+fn list_versions(
+    state: &State,
+    account: AccountId,
+    worker: &WorkerName,
+) -> Result<Vec<(WorkerVersionId, WorkerVersionRecord)>, PublicError> {
+    let mut all = state.worker_versions(account, worker).map_err(damaged)?;
+    all.sort_by_key(|(_, record)| std::cmp::Reverse(record.number));
+    Ok(all)
 }
 
 /// Decides which versions answer requests from now on.
@@ -301,23 +361,19 @@ fn show_limits(state: &State, account: AccountId) -> Result<v1::WorkerLimits, Pu
 
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRequest) -> Result<v1::ListWorkersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
-    core.read(&call, |state, caller| {
-        let account = resolve::account(state, caller, account.as_ref())?;
-        caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
-        let workers = state.workers(account).map_err(damaged)?;
-        let workers = workers.iter().map(|(name, record)| show_worker(account, name, record)).collect();
-        Ok(v1::ListWorkersReply { workers, limits: Some(show_limits(state, account)?) })
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let account = resolve::account(state, caller, account.as_ref())?;
+    caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
+    let workers = state.workers(account).map_err(damaged)?;
+    let workers = workers.iter().map(|(name, record)| show_worker(account, name, record)).collect();
+    Ok(v1::ListWorkersReply { workers, limits: Some(show_limits(state, account)?) })
 }
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Result<v1::Worker, PublicError> {
     let target = parse_worker(message.worker)?;
-    core.read(&call, |state, caller| {
-        let (account, record) = find(state, caller, &target, Operation::ReadMetadata)?;
-        Ok(show_worker(account, &target.name, &record))
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let (account, record) = find(state, caller, &target, Operation::ReadMetadata)?;
+    Ok(show_worker(account, &target.name, &record))
 }
 
 pub(crate) async fn versions(
@@ -326,13 +382,10 @@ pub(crate) async fn versions(
     message: v1::ListWorkerVersionsRequest,
 ) -> Result<v1::ListWorkerVersionsReply, PublicError> {
     let target = parse_worker(message.worker)?;
-    core.read(&call, |state, caller| {
-        let (account, _) = find(state, caller, &target, Operation::ReadMetadata)?;
-        let mut versions = state.worker_versions(account, &target.name).map_err(damaged)?;
-        versions.sort_by_key(|(_, record)| std::cmp::Reverse(record.number));
-        Ok(v1::ListWorkerVersionsReply { versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
-    })
-    .await
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let (account, _) = find(state, caller, &target, Operation::ReadMetadata)?;
+    let versions = list_versions(state, account, &target.name)?;
+    Ok(v1::ListWorkerVersionsReply { versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
 }
 
 /// Returns the script of a version with its modules' content. An empty id stands for the newest version.
@@ -340,8 +393,7 @@ pub(crate) async fn script(core: Arc<Core>, call: Call, wanted: (Option<v1::Work
     let (worker, wanted) = (parse_worker(wanted.0)?, wanted.1);
     let found = core.read(&call, |state, caller| {
         let (account, _) = find(state, caller, &worker, Operation::DeployWorkers)?;
-        let mut versions = state.worker_versions(account, &worker.name).map_err(damaged)?;
-        versions.sort_by_key(|(_, record)| std::cmp::Reverse(record.number));
+        let versions = list_versions(state, account, &worker.name)?;
         let named = version_id(&wanted);
         let found = versions.into_iter().find(|(id, _)| wanted.is_empty() || Some(*id) == named);
         found.ok_or_else(|| no_version(&worker.name))
@@ -355,7 +407,7 @@ pub(crate) async fn script(core: Arc<Core>, call: Call, wanted: (Option<v1::Work
 }
 
 /// Reads the id of a version: 32 hex digits, with or without the dashes of a UUID.
-pub(crate) fn version_id(text: &str) -> Option<WorkerVersionId> {
+fn version_id(text: &str) -> Option<WorkerVersionId> {
     text.replace('-', "").parse().ok()
 }
 
@@ -397,7 +449,7 @@ fn show_version(id: WorkerVersionId, record: &WorkerVersionRecord) -> v1::Worker
         created_ms: record.created.get(),
         author: record.author.to_string(),
         script: Some(v1::WorkerScript {
-            annotations: content.annotations.clone().into_iter().collect::<BTreeMap<_, _>>().into_iter().collect(),
+            annotations: content.annotations.clone().into_iter().collect(),
             main_module: content.main_module.clone(),
             modules: content.modules.iter().map(module).collect(),
             compatibility_date: content.compatibility_date.clone(),

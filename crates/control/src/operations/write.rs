@@ -20,7 +20,7 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{
     api::{
-        call::{Call, Sent},
+        call::{Call, Sent, own_call},
         caller::Caller,
     },
     core::Core,
@@ -110,7 +110,7 @@ impl Core {
             drop(state);
             let planned = first_made_by(&command.body);
             // From here on, `apply` makes the audit entry.
-            call.trace.commanded();
+            call.lock_trace().audited_elsewhere = true;
             let reply = self.consensus.propose_within(command, call.left(self)).await.map_err(error::not_proposed)?;
             if call.first_try && planned != first_made(&reply.body) {
                 let message = "an equal request came at the same moment, and has made what this one asks for";
@@ -120,6 +120,11 @@ impl Core {
         })
     }
 
+    /// Proposes a command that this node makes on its own.
+    pub(crate) async fn propose_own(&self, body: CommandBody) -> Result<Reply, PublicError> {
+        self.propose(&own_call(self), Principal::Node { node: self.node }, body).await
+    }
+
     /// Returns the first answer if a request with the same id and content was answered before.
     pub(crate) fn first_answer<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Option<Reply>, PublicError>> {
         Box::pin(async move {
@@ -127,7 +132,7 @@ impl Core {
             let recorded = self.find(call, |state, caller| state.request(caller.owner(), sent.id).map_err(error::damaged)).await?;
             let Some(recorded) = recorded else { return Ok(None) };
             // No `apply` will check the caller of this answer. So check in the newest state that the caller is still known.
-            self.read(call, |_, _| Ok(())).await?;
+            self.identify_on_newest(call).await?;
             if self.fingerprint_like(&recorded.fingerprint, sent)? != Some(recorded.fingerprint) {
                 return Err(PublicError::new(
                     ErrorKind::RequestReused,
@@ -145,7 +150,7 @@ impl Core {
             return Ok(seal::unkeyed_fingerprint(&[&sent.content]));
         }
         let epoch = keys::active_epoch(self, state)?;
-        self.ring.fingerprint(&self.domain, epoch, &[&sent.content]).map_err(|error| error::not_sealed(&error))
+        self.ring.fingerprint(&self.domain, epoch, &[&sent.content]).map_err(error::not_sealed)
     }
 
     /// Computes the fingerprint under the key epoch of a recorded one, because the epoch may have changed between two attempts. Returns
@@ -154,9 +159,7 @@ impl Core {
         let epoch = seal::fingerprint_epoch(recorded);
         match (epoch == seal::UNKEYED, sent.holds_value) {
             (true, false) => Ok(Some(seal::unkeyed_fingerprint(&[&sent.content]))),
-            (false, true) => {
-                self.ring.fingerprint(&self.domain, epoch, &[&sent.content]).map(Some).map_err(|error| error::not_sealed(&error))
-            }
+            (false, true) => self.ring.fingerprint(&self.domain, epoch, &[&sent.content]).map(Some).map_err(error::not_sealed),
             (true, true) | (false, false) => Ok(None),
         }
     }

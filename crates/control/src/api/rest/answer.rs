@@ -60,14 +60,6 @@ pub(super) struct ResultInfo {
     pub(super) total_pages: u64,
 }
 
-impl ResultInfo {
-    /// Describes the page that `query` asked for.
-    pub(super) fn of<T>(query: &Query, found: &Listed<T>) -> Self {
-        let Query { page, per_page, .. } = *query;
-        Self { page, per_page, count: found.items.len() as u64, total_count: found.total, total_pages: found.total.div_ceil(per_page) }
-    }
-}
-
 /// Every answer has this envelope.
 #[derive(Serialize, ToSchema)]
 pub(super) struct Envelope<T> {
@@ -98,10 +90,14 @@ impl<T> Answer<T> {
     pub(super) fn at(self, receipt: Option<v1::Receipt>) -> Self {
         Self { receipt: receipt.and_then(|receipt| receipt.position).map(Position::from), ..self }
     }
+}
 
-    /// Says which part of a list this is.
-    pub(super) fn page(self, info: ResultInfo) -> Self {
-        Self { info: Some(info), ..self }
+impl<T> Answer<Vec<T>> {
+    /// Shows the page of a list that `query` asked for.
+    pub(super) fn from_page<E>(query: &Query, Listed { items, total }: Listed<E>, show: impl Fn(E) -> T) -> Self {
+        let Query { page, per_page, .. } = *query;
+        let info = ResultInfo { page, per_page, count: items.len() as u64, total_count: total, total_pages: total.div_ceil(per_page) };
+        Self { info: Some(info), ..Answer::of(items.into_iter().map(show).collect()) }
     }
 }
 
@@ -144,9 +140,7 @@ impl Failure {
         let error = PublicError::new(wire::ErrorKind::NotFound, format!("no route {path}: the paths are in docs/rest.md"));
         Self::new(error, codes::no_route(path))
     }
-}
 
-impl Failure {
     /// Looks up how an error of `operation` is reported.
     pub(super) fn of(operation: &str, error: impl Into<PublicError>) -> Self {
         let error = error.into();
@@ -177,7 +171,7 @@ impl IntoResponse for Failure {
             headers.insert(header::RETRY_AFTER, seconds.into());
         }
         // By themselves, the SDKs would send a refused request twice more, even one that must not be sent again.
-        if !codes::worth_retrying(&self.error) {
+        if !self.error.kind.retryable() {
             headers.insert("x-should-retry", HeaderValue::from_static("false"));
         }
         response

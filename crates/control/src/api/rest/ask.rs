@@ -116,13 +116,6 @@ impl Ask {
     }
 }
 
-impl Call {
-    /// Reads the sender of a REST request.
-    pub(super) fn of_rest(core: &Core, request: &Request) -> Self {
-        Self::of_headers(core, request.headers(), request.extensions().get::<Peer>())
-    }
-}
-
 impl FromRequest<Arc<Core>> for Ask {
     type Rejection = Failure;
 
@@ -133,7 +126,7 @@ impl FromRequest<Arc<Core>> for Ask {
         let operation = if parts.uri.path().ends_with("/user/tokens/verify") { "tokens.verify" } else { "" };
         let labelled = |error: PublicError| Failure::of(operation, error.with_request_id(label.clone()));
         // Refuse strangers before anything of the request is read.
-        door::admit(core, &call, &parts.extensions).map_err(labelled)?;
+        door::check_caller(core, &call, &parts.extensions).map_err(labelled)?;
         if let Some(peer) = parts.extensions.get::<Peer>() {
             let token = parts.headers.get("authorization").or_else(|| parts.headers.get("x-auth-key"));
             peer.keep_place_of(token.map(|token| token.as_bytes()));

@@ -25,9 +25,10 @@ use crate::{
         call::Call,
         permissions::{Need, need_of_operation},
     },
-    audit::{self, Asked, Found, Page, Sight, Span},
+    audit::{self, Found, Page, Sight, Span},
     core::Core,
     error::damaged,
+    operations::audit::{Asked, resolve_question},
 };
 
 /// A page has this many events if the query does not say, and at most `LIMIT_MAX`.
@@ -40,11 +41,7 @@ const PRODUCT: &str = "secrets_store";
 /// Says which entries of an account are wanted.
 struct Wanted {
     account: String,
-    since: Option<UnixMillis>,
-    before: Option<UnixMillis>,
-    cursor: Option<u64>,
-    newest_first: bool,
-    limit: usize,
+    span: Span,
     /// A page with fewer events is not shown, unless the log has no more. Libraries take an empty page for the end, and the older form
     /// counts pages by full ones.
     least: usize,
@@ -116,13 +113,11 @@ const FIELDS_V1: [(&str, &str); 4] =
 /// Searches the log for the wanted events.
 async fn browse(core: Arc<Core>, call: Call, wanted: Wanted) -> Result<Found<Value>, PublicError> {
     let named = v1::AuditFilter { account: wanted.account.clone(), ..Default::default() };
-    let Asked { sight, filter, state } = audit::resolve_question(&core, &call, Some(named)).await?;
+    let Asked { sight, filter, state } = resolve_question(&core, &call, Some(named)).await?;
     let account = filter.account.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no account"))?;
     let about = Arc::new(About { account, name: name_of(&state, account)? });
     drop(state);
-    let Wanted { form, mut filters, of, .. } = wanted;
-    let mut span =
-        Span { since: wanted.since, before: wanted.before, cursor: wanted.cursor, newest_first: wanted.newest_first, limit: wanted.limit };
+    let Wanted { mut span, form, mut filters, of, .. } = wanted;
     if let Some((sequence, id)) = of {
         let (about, sight, filter) = (about.clone(), sight.clone(), filter.clone());
         let one = Span { cursor: Some(sequence.saturating_add(1)), newest_first: true, limit: 1, since: None, before: None };
@@ -137,7 +132,7 @@ async fn browse(core: Arc<Core>, call: Call, wanted: Wanted) -> Result<Found<Val
         let resource = resource.ok_or_else(|| no_event(&id))?;
         filters.push(Filter { pointer: "/resource/id".to_owned(), values: vec![resource], not: false });
         let last = sequence.saturating_add(1);
-        span.cursor = Some(wanted.cursor.map_or(last, |cursor| cursor.min(last)));
+        span.cursor = Some(span.cursor.map_or(last, |cursor| cursor.min(last)));
     }
     let filters = Arc::new(filters);
     audit::search(&core, &call, span, wanted.least, move |entry| {
@@ -440,7 +435,6 @@ fn listed(Found { items: events, next }: Found<Value>) -> Response {
 #[utoipa::path(
     get, path = "/accounts/{account_id}/logs/audit", tag = "audit",
     params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
         ("since" = Instant, Query, description = "Of this time or later: a date, or RFC 3339"),
         ("before" = Instant, Query, description = "Before this time"),
         ("limit" = Option<u64>, Query, description = "100 if not said, at most 1000"),
@@ -453,19 +447,15 @@ fn listed(Found { items: events, next }: Found<Value>) -> Response {
 pub(super) async fn list(ask: Ask) -> Result<Response, Failure> {
     let need = |key: &str| -> Result<UnixMillis, FieldError> { instant(key, ask.query.get(key).ok_or_else(|| FieldError::missing(key))?) };
     let (since, before) = (need("since")?, need("before")?);
-    let wanted = Wanted {
-        account: ask.param("account_id"),
-        since: Some(since),
-        before: Some(before),
-        cursor: cursor(&ask)?,
-        newest_first: ask.query.get("direction").is_none() || ask.query.falls()?,
-        limit: limit(&ask)?,
-        least: 1,
-        form: Form::V2,
-        filters: Filter::of(&ask, &FIELDS_V2),
-        of: None,
-    };
+    let span =
+        Span { since: Some(since), before: Some(before), cursor: cursor(&ask)?, newest_first: is_newest_first(&ask)?, limit: limit(&ask)? };
+    let wanted =
+        Wanted { account: ask.param("account_id"), span, least: 1, form: Form::V2, filters: Filter::of(&ask, &FIELDS_V2), of: None };
     Ok(listed(ask.read("audit.list", wanted, browse).await?))
+}
+
+fn is_newest_first(ask: &Ask) -> Result<bool, PublicError> {
+    Ok(ask.query.get("direction").is_none() || ask.query.falls()?)
 }
 
 fn cursor(ask: &Ask) -> Result<Option<u64>, FieldError> {
@@ -482,7 +472,6 @@ fn limit(ask: &Ask) -> Result<usize, PublicError> {
 #[utoipa::path(
     get, path = "/accounts/{account_id}/logs/audit/{audit_log_id}/history", tag = "audit",
     params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
         ("audit_log_id" = String, Path, description = "The event's id"),
         ("limit" = Option<u64>, Query, description = "100 if not said, at most 1000"),
         ("cursor" = Option<String>, Query, pattern = "^[0-9]{1,19}$", description = "From the page before"),
@@ -492,30 +481,19 @@ fn limit(ask: &Ask) -> Result<usize, PublicError> {
 pub(super) async fn history(ask: Ask) -> Result<Response, Failure> {
     let id = ask.param("audit_log_id");
     let sequence = id.split('.').next().and_then(|id| id.parse().ok()).ok_or_else(|| no_event(&id))?;
-    let wanted = Wanted {
-        account: ask.param("account_id"),
-        since: None,
-        before: None,
-        cursor: cursor(&ask)?,
-        newest_first: true,
-        limit: limit(&ask)?,
-        least: 1,
-        form: Form::V2,
-        filters: Vec::new(),
-        of: Some((sequence, id)),
-    };
+    let span = Span { since: None, before: None, cursor: cursor(&ask)?, newest_first: true, limit: limit(&ask)? };
+    let wanted = Wanted { account: ask.param("account_id"), span, least: 1, form: Form::V2, filters: Vec::new(), of: Some((sequence, id)) };
     Ok(listed(ask.read("audit.list", wanted, browse).await?))
 }
 
 /// Lists the products that have events in the log.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/logs/audit/product_categories", tag = "audit",
-    params(("account_id" = String, Path, description = "The account: its id, or its name")),
     responses((status = 200, body = Envelope<Vec<Logged>>)),
 )]
 pub(super) async fn product_categories(ask: Ask) -> Result<Answer<Vec<Logged>>, Failure> {
     let filter = v1::AuditFilter { account: ask.param("account_id"), ..Default::default() };
-    ask.read("audit.list", filter, async |core, call, filter| audit::resolve_question(&core, &call, Some(filter)).await.map(drop)).await?;
+    ask.read("audit.list", filter, async |core, call, filter| resolve_question(&core, &call, Some(filter)).await.map(drop)).await?;
     Ok(Answer::of(vec![Logged(json!({"name": "Secrets Store", "products": [PRODUCT]}))]))
 }
 
@@ -523,7 +501,6 @@ pub(super) async fn product_categories(ask: Ask) -> Result<Answer<Vec<Logged>>, 
 #[utoipa::path(
     get, path = "/accounts/{account_id}/audit_logs", tag = "audit",
     params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
         ("since" = Option<Instant>, Query, description = "Of this time or later: a date, or RFC 3339"),
         ("before" = Option<Instant>, Query, description = "Before this time"),
         ("page" = Option<u64>, Query, description = "From 1"),
@@ -543,18 +520,8 @@ pub(super) async fn list_v1(ask: Ask) -> Result<Response, Failure> {
         filters.push(Filter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], not: true });
     }
     let limit = usize::try_from(reach.min(DEPTH_MAX)).unwrap_or(usize::MAX);
-    let wanted = Wanted {
-        account: ask.param("account_id"),
-        since: bound("since")?,
-        before: bound("before")?,
-        cursor: None,
-        newest_first: ask.query.get("direction").is_none() || ask.query.falls()?,
-        limit,
-        least: limit,
-        form: Form::V1,
-        filters,
-        of: None,
-    };
+    let span = Span { since: bound("since")?, before: bound("before")?, cursor: None, newest_first: is_newest_first(&ask)?, limit };
+    let wanted = Wanted { account: ask.param("account_id"), span, least: limit, form: Form::V1, filters, of: None };
     let Found { items: events, next } = ask.read("audit.list", wanted, browse).await?;
     let wanted_from = usize::try_from(reach - per_page).unwrap_or(usize::MAX);
     // A page past the end of the log is empty. While the log goes on, an empty page would wrongly look like its end.

@@ -6,7 +6,7 @@ use utoipa::ToSchema;
 use wire::{PublicError, parse::FieldError, v1};
 
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing, ResultInfo},
+    answer::{Answer, Envelope, Failure, Nothing},
     ask::Ask,
     body,
     objects::time,
@@ -85,7 +85,6 @@ impl From<v1::Binding> for Binding {
 #[utoipa::path(
     get, path = "/accounts/{account_id}/secrets_store/bindings", tag = "beyond Cloudflare",
     params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
         (
             "consumer" = Option<String>, Query, pattern = "^(worker|gateway|dex|access|container|websearch)/[A-Za-z0-9_-][A-Za-z0-9_.-]*$",
             description = "KIND/NAME, such as worker/shop",
@@ -100,8 +99,7 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Binding>>, Failure> {
     let consumer = ask.query.get("consumer").map(|text| consumer_of(text, account.clone())).transpose()?;
     let wanted = lists::Bindings { account, consumer, window: ask.window()? };
     let found = ask.read("bindings.list", wanted, lists::bindings).await?;
-    let info = ResultInfo::of(&ask.query, &found);
-    Ok(Answer::of(found.items.into_iter().map(Binding::from).collect()).page(info))
+    Ok(Answer::from_page(&ask.query, found, Binding::from))
 }
 
 /// Parses a consumer as a query names it, such as `worker/shop`.
@@ -113,7 +111,6 @@ pub(super) fn consumer_of(text: &str, account: String) -> Result<v1::ConsumerRef
 /// Lets a consumer read a secret, or every secret of a store that its kind may read.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/secrets_store/bindings", tag = "beyond Cloudflare",
-    params(("account_id" = String, Path, description = "The account: its id, or its name")),
     request_body = NewBinding,
     responses((status = 200, body = Envelope<Binding>)),
 )]
@@ -137,7 +134,6 @@ pub(super) fn read_binding(account: String, body: &[u8]) -> Result<v1::BindReque
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/secrets_store/bindings/{kind}/{consumer}/{name}", tag = "beyond Cloudflare",
     params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
         ("kind" = String, Path, description = "The consumer's kind"),
         ("consumer" = String, Path, description = "The consumer's name"),
         ("name" = String, Path, description = "The binding's name"),

@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError};
 use zeroize::Zeroizing;
 
-use crate::core::Core;
+use crate::{core::Core, node::timing::timeout};
 
 /// A body must arrive within this time. A slower client can send less at once.
 const WITHIN: Duration = Duration::from_secs(30);
@@ -32,34 +32,19 @@ const DROPPED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reads a whole body, within the limits of time and size. The copy is wiped on drop.
 pub(super) async fn read(core: &Arc<Core>, mut body: Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
-    let late = || {
-        PublicError::new(
-            ErrorKind::DeadlineExceeded,
-            format!("the body did not arrive within {WITHIN:?}, so nothing was done: try again, or send less at once"),
-        )
-    };
-    let read = tokio::select! {
-        biased;
-        read = collected(&mut body, most) => read,
-        () = core.clock.sleep(WITHIN) => Err(late()),
+    let Some(read) = timeout(&*core.clock, WITHIN, collected(&mut body, most)).await else {
+        let message = format!("the body did not arrive within {WITHIN:?}, so nothing was done: try again, or send less at once");
+        return Err(PublicError::new(ErrorKind::DeadlineExceeded, message));
     };
     if read.as_ref().is_err_and(|error| error.kind == ErrorKind::TooLarge) {
-        tokio::select! {
-            biased;
-            () = drop_rest(&mut body, DROPPED_MAX) => {}
-            () = core.clock.sleep(DROPPED_WITHIN) => {}
-        }
+        timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, DROPPED_MAX)).await;
     }
     read
 }
 
 /// Reads the body of a request that is refused without a look at it, and of whom nobody knows the sender. So little is read.
 pub(super) async fn let_pass(core: &Core, mut body: Body) {
-    tokio::select! {
-        biased;
-        () = drop_rest(&mut body, PASSED_MAX) => {}
-        () = core.clock.sleep(DROPPED_WITHIN) => {}
-    }
+    timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, PASSED_MAX)).await;
 }
 
 /// Reads on without keeping anything. Many clients report a broken connection if the answer comes while they still send.

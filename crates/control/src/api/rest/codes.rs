@@ -154,11 +154,6 @@ pub(super) fn row(operation: &str, error: &PublicError) -> Row {
     }
 }
 
-/// Returns true if it helps to send the same request again.
-pub(super) fn worth_retrying(error: &PublicError) -> bool {
-    error.kind.retryable()
-}
-
 /// Returns the seconds to wait before the next attempt, if the answer should name them.
 pub(super) fn retry_after(error: &PublicError, status: u16) -> Option<u64> {
     let told = error.retry_after.map(|after| after.as_secs() + u64::from(after.subsec_nanos() > 0));

@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 use wire::{parse::FieldError, v1};
 
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing, ResultInfo},
+    answer::{Answer, Envelope, Failure, Nothing},
     ask::Ask,
     body,
     objects::Secret,
@@ -24,8 +24,6 @@ pub(super) struct Destruction {
 #[utoipa::path(
     get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/deleted_secrets", tag = "beyond Cloudflare",
     params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
         ("page" = Option<u64>, Query, description = "From 1"),
         ("per_page" = Option<u64>, Query, description = "20 if not said, at most 100"),
     ),
@@ -34,18 +32,13 @@ pub(super) struct Destruction {
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
     let wanted = lists::Deleted { store: ask.store(), window: ask.window()? };
     let found = ask.read("secrets.list_deleted", wanted, lists::deleted).await?;
-    let info = ResultInfo::of(&ask.query, &found);
-    Ok(Answer::of(found.items.into_iter().map(Secret::from).collect()).page(info))
+    Ok(Answer::from_page(&ask.query, found, Secret::from))
 }
 
 /// Brings a deleted secret back, with its id and its versions. Bindings to it work again.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/undelete", tag = "beyond Cloudflare",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("secret_id" = String, Path, description = "The deleted secret: its id; or its name, if only one had it"),
-    ),
+    params(("secret_id" = String, Path, description = "The deleted secret: its id; or its name, if only one had it")),
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn undelete(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
@@ -58,11 +51,7 @@ pub(super) async fn undelete(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
 /// Destroys a deleted secret for good, or an older version of a secret.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy", tag = "beyond Cloudflare",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("secret_id" = String, Path, description = "The secret: its id; or its name, which only one deleted secret may have had"),
-    ),
+    params(("secret_id" = String, Path, description = "The secret: its id; or its name, which only one deleted secret may have had")),
     request_body = Option<Destruction>,
     responses((status = 200, body = Envelope<Nothing>)),
 )]

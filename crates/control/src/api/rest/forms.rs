@@ -12,7 +12,10 @@ use wire::{
 use zeroize::Zeroizing;
 
 use super::{bindings, body, headers::Told, instant::instant, joined, objects, query::Query, secrets, stores, versions};
-use crate::{api::call::shown_token, operations::parse_required};
+use crate::{
+    api::call::{Credential, read_token},
+    operations::resolve::parse_required,
+};
 
 /// A part of a request, with the function that reads it.
 #[derive(Clone, Copy, Debug)]
@@ -196,10 +199,10 @@ fn headers(bytes: &[u8]) -> Result<Read, PublicError> {
         }
     }
     let Told { id, count } = Told::of(&map)?;
-    let token = match shown_token(&map) {
+    let token = match read_token(&map) {
         None => "no token",
-        Some(None) => "no good token",
-        Some(Some(_)) => "a token",
+        Some(Credential::Token(_)) => "a token",
+        Some(_) => "no good token",
     };
     let mut again = Vec::new();
     let ids = id.map(|id| format!("idempotency-key: {id}\n"));

@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 use wire::v1;
 
 use super::{
-    answer::{Answer, Envelope, Failure, ResultInfo},
+    answer::{Answer, Envelope, Failure},
     ask::Ask,
     objects::time,
 };
@@ -138,14 +138,12 @@ pub(super) async fn verify(ask: Ask) -> Result<Answer<Verified>, Failure> {
 pub(super) async fn accounts(ask: Ask) -> Result<Answer<Vec<Account>>, Failure> {
     let wanted = Accounts { name: ask.query.get("name").map(str::to_owned), window: ask.window()? };
     let found = ask.read("accounts.list", wanted, identity::accounts).await?;
-    let info = ResultInfo::of(&ask.query, &found);
-    Ok(Answer::of(found.items.into_iter().map(|seat| Account::new(seat.account, seat.quota)).collect()).page(info))
+    Ok(Answer::from_page(&ask.query, found, |seat| Account::new(seat.account, seat.quota)))
 }
 
 /// Shows an account.
 #[utoipa::path(
     get, path = "/accounts/{account_id}", tag = "identity",
-    params(("account_id" = String, Path, description = "The account: its id, or its name")),
     responses((status = 200, body = Envelope<Account>)),
 )]
 pub(super) async fn account(ask: Ask) -> Result<Answer<Account>, Failure> {
@@ -166,20 +164,18 @@ pub(super) async fn account(ask: Ask) -> Result<Answer<Account>, Failure> {
 pub(super) async fn memberships(ask: Ask) -> Result<Answer<Vec<Membership>>, Failure> {
     let wanted = Accounts { name: None, window: ask.window()? };
     let found = ask.read("accounts.list", wanted, identity::accounts).await?;
-    let info = ResultInfo::of(&ask.query, &found);
     let membership = |Seat { account, roles, .. }: Seat| Membership {
         id: account.id.clone(),
         status: "accepted".to_owned(),
         account: Account::new(account, None),
         roles,
     };
-    Ok(Answer::of(found.items.into_iter().map(membership).collect()).page(info))
+    Ok(Answer::from_page(&ask.query, found, membership))
 }
 
 /// Shows the quotas of an account and their use.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/secrets_store/quota", tag = "stores",
-    params(("account_id" = String, Path, description = "The account: its id, or its name")),
     responses((status = 200, body = Envelope<Quota>)),
 )]
 pub(super) async fn quota(ask: Ask) -> Result<Answer<Quota>, Failure> {

@@ -94,6 +94,24 @@ fn name_operation(path: &str, operation: &mut Operation) {
     operation.operation_id = Some(format!("{verb}_{of}{object}"));
 }
 
+/// These parameters of paths mean the same in every route that does not describe them itself. They are in the order of the paths.
+const PATH_PARAMETERS: [(&str, &str); 4] = [
+    ("account_id", "The account: its id, or its name"),
+    ("store_id", "The store: its id, or its name"),
+    ("secret_id", "The secret: its id, or its name"),
+    ("worker", "The name of the worker"),
+];
+
+fn describe_path_parameters(path: &str, operation: &mut Operation) {
+    for (name, text) in PATH_PARAMETERS.into_iter().rev().filter(|(name, _)| path.contains(&format!("{{{name}}}"))) {
+        let parameters = operation.parameters.get_or_insert_default();
+        if !parameters.iter().any(|parameter| matches!(parameter, RefOr::T(parameter) if parameter.name == name)) {
+            let parameter = ParameterBuilder::new().name(name).parameter_in(ParameterIn::Path).required(Required::True);
+            parameters.insert(0, parameter.description(Some(text)).schema(Some(String::schema())).build().into());
+        }
+    }
+}
+
 /// Describes each success that has no description yet, because OpenAPI demands one.
 fn describe_success(operation: &mut Operation) {
     for response in operation.responses.responses.values_mut() {
@@ -135,6 +153,7 @@ pub(super) fn completed(mut api: OpenApi) -> OpenApi {
         let PathItem { get, post, put, patch, delete, .. } = item;
         for operation in [&mut *get, &mut *post, &mut *put, &mut *patch, &mut *delete].into_iter().flatten() {
             name_operation(path, operation);
+            describe_path_parameters(path, operation);
             describe_success(operation);
         }
         let refuse = |operation: &mut Operation, changes: bool| {

@@ -11,7 +11,7 @@ use wire::{
 use zeroize::Zeroizing;
 
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing, ResultInfo},
+    answer::{Answer, Envelope, Failure, Nothing},
     ask::Ask,
     body,
     instant::instant,
@@ -118,8 +118,6 @@ pub(super) struct Copy {
 #[utoipa::path(
     get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", tag = "secrets",
     params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
         ("page" = Option<u64>, Query, description = "From 1"),
         ("per_page" = Option<u64>, Query, description = "20 if not said, at most 100"),
         ("order" = Option<String>, Query, pattern = "^(name|comment|created|modified|status)$", description = "name, comment, created, modified or status"),
@@ -137,17 +135,12 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
         scopes: ask.query.all("scopes"),
     };
     let found = ask.read("secrets.list", wanted, lists::secrets).await?;
-    let info = ResultInfo::of(&ask.query, &found);
-    Ok(Answer::of(found.items.into_iter().map(Secret::from).collect()).page(info))
+    Ok(Answer::from_page(&ask.query, found, Secret::from))
 }
 
 /// Creates secrets: all of them, or none.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", tag = "secrets",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-    ),
     request_body = InKind<NewSecret>,
     responses((status = 200, body = Envelope<InKind<Secret>>)),
 )]
@@ -185,11 +178,7 @@ pub(super) fn new_secrets(wanted: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>, 
 /// Deletes secrets: all of them, or none.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", tag = "secrets",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("force" = Option<bool>, Query, description = "Also where something is bound to them"),
-    ),
+    params(("force" = Option<bool>, Query, description = "Also where something is bound to them")),
     request_body = body::IdsInAnyForm,
     responses((status = 202, body = Envelope<Nothing>)),
 )]
@@ -202,8 +191,13 @@ pub(super) async fn delete_many(mut ask: Ask) -> Result<Answer<Nothing>, Failure
 /// Deletes secrets, and returns the receipt.
 async fn gone(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
     let (store, force) = (ask.store(), ask.query.flag("force")?);
-    let target = [store.account.clone(), store.store.clone(), force.to_string()];
-    ask.count("secrets.delete", &target.each_ref().map(String::as_str), &secrets, Still::Deleted(store.clone(), secrets.clone())).await?;
+    ask.count(
+        "secrets.delete",
+        &[&store.account, &store.store, &force.to_string()],
+        &secrets,
+        Still::Deleted(store.clone(), secrets.clone()),
+    )
+    .await?;
     let message = v1::DeleteSecretsRequest { store: Some(store), secrets, force, ..Default::default() };
     Ok(ask.change("secrets.delete", message, operations::secrets::delete).await?.receipt)
 }
@@ -211,11 +205,6 @@ async fn gone(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1::Receipt>
 /// Shows a secret, without its value.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", tag = "secrets",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("secret_id" = String, Path, description = "The secret: its id, or its name"),
-    ),
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
@@ -226,11 +215,6 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
 /// Changes a secret.
 #[utoipa::path(
     patch, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", tag = "secrets",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("secret_id" = String, Path, description = "The secret: its id, or its name"),
-    ),
     request_body = Edits,
     responses((status = 200, body = Envelope<Secret>)),
 )]
@@ -241,13 +225,9 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     let (secret, scopes) = (Some(ask.secret()), scopes.map(|scopes| v1::ScopeList { scopes }));
     let (changed, receipt) = match value {
         // This would take two commands, and one of them could fail alone.
-        Some(_) if expires_ms.is_some() => {
-            return Err(FieldError::new("expires", "cannot be changed together with the value: send it in a request of its own").into());
-        }
-        Some(_) if rotate_every_ms.is_some() => {
-            return Err(
-                FieldError::new("rotate_every_ms", "cannot be changed together with the value: send it in a request of its own").into()
-            );
+        Some(_) if expires_ms.is_some() || rotate_every_ms.is_some() => {
+            let field = if expires_ms.is_some() { "expires" } else { "rotate_every_ms" };
+            return Err(FieldError::new(field, "cannot be changed together with the value: send it in a request of its own").into());
         }
         Some(value) => {
             if let Some(version) = expect_version {
@@ -294,12 +274,7 @@ pub(super) fn end_of(text: &str) -> Result<u64, FieldError> {
 /// Deletes a secret.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", tag = "secrets",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("secret_id" = String, Path, description = "The secret: its id, or its name"),
-        ("force" = Option<bool>, Query, description = "Also where something is bound to it"),
-    ),
+    params(("force" = Option<bool>, Query, description = "Also where something is bound to it")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
@@ -310,11 +285,7 @@ pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
 /// Copies a secret, with its value, under a new name in the same store.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate", tag = "secrets",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("secret_id" = String, Path, description = "The source: its id, or its name"),
-    ),
+    params(("secret_id" = String, Path, description = "The source: its id, or its name")),
     request_body = Copy,
     responses((status = 200, body = Envelope<Secret>)),
 )]

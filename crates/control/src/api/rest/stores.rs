@@ -5,7 +5,7 @@ use utoipa::ToSchema;
 use wire::{PublicError, v1};
 
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing, ResultInfo},
+    answer::{Answer, Envelope, Failure, Nothing},
     ask::Ask,
     body,
     objects::Store,
@@ -35,7 +35,6 @@ pub(super) enum InKind<T> {
 #[utoipa::path(
     get, path = "/accounts/{account_id}/secrets_store/stores", tag = "stores",
     params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
         ("page" = Option<u64>, Query, description = "From 1"),
         ("per_page" = Option<u64>, Query, description = "20 if not said, at most 100"),
         ("order" = Option<String>, Query, pattern = "^(name|created|modified)$", description = "name, created or modified"),
@@ -46,14 +45,12 @@ pub(super) enum InKind<T> {
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Store>>, Failure> {
     let wanted = lists::Stores { account: ask.param("account_id"), window: ask.window()? };
     let found = ask.read("stores.list", wanted, lists::stores).await?;
-    let info = ResultInfo::of(&ask.query, &found);
-    Ok(Answer::of(found.items.into_iter().map(Store::from).collect()).page(info))
+    Ok(Answer::from_page(&ask.query, found, Store::from))
 }
 
 /// Creates a store.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/secrets_store/stores", tag = "stores",
-    params(("account_id" = String, Path, description = "The account: its id, or its name")),
     request_body = InKind<NewStore>,
     responses((status = 200, body = Envelope<InKind<Store>>)),
 )]
@@ -81,10 +78,6 @@ pub(super) fn read_new_store(body: &[u8]) -> Result<(bool, NewStore), PublicErro
 /// Shows a store.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}", tag = "stores",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-    ),
     responses((status = 200, body = Envelope<Store>)),
 )]
 pub(super) async fn show(ask: Ask) -> Result<Answer<Store>, Failure> {
@@ -95,17 +88,12 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Store>, Failure> {
 /// Deletes an empty store. With `force`, deletes a store and everything in it.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/secrets_store/stores/{store_id}", tag = "stores",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("force" = Option<bool>, Query, description = "Also with secrets in it, and with bindings to them"),
-    ),
+    params(("force" = Option<bool>, Query, description = "Also with secrets in it, and with bindings to them")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     let (store, force) = (ask.store(), ask.query.flag("force")?);
-    let target = [store.account.clone(), store.store.clone(), force.to_string()];
-    ask.count("stores.delete", &target.each_ref().map(String::as_str), &[], Still::StoreDeleted(store.clone())).await?;
+    ask.count("stores.delete", &[&store.account, &store.store, &force.to_string()], &[], Still::StoreDeleted(store.clone())).await?;
     let message = v1::DeleteStoreRequest { store: Some(store), force, ..Default::default() };
     let reply = ask.change("stores.delete", message, operations::stores::delete).await?;
     Ok(Answer::of(Nothing).at(reply.receipt))

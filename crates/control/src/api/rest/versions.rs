@@ -13,7 +13,10 @@ use super::{
     body,
     objects::{Secret, time},
 };
-use crate::operations::{self, retries::Still};
+use crate::{
+    node::timing::millis,
+    operations::{self, retries::Still},
+};
 
 /// A version of a secret's value.
 #[derive(Serialize, ToSchema)]
@@ -55,11 +58,6 @@ pub(super) struct Arrival {
 /// Lists the versions of a secret, the newest first.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/versions", tag = "beyond Cloudflare",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("secret_id" = String, Path, description = "The secret: its id, or its name"),
-    ),
     responses((status = 200, body = Envelope<Vec<Version>>)),
 )]
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Version>>, Failure> {
@@ -75,11 +73,6 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Version>>, Failure> {
 /// Makes an older version current again.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/rollback", tag = "beyond Cloudflare",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("store_id" = String, Path, description = "The store: its id, or its name"),
-        ("secret_id" = String, Path, description = "The secret: its id, or its name"),
-    ),
     request_body = Option<Rollback>,
     responses((status = 200, body = Envelope<Secret>)),
 )]
@@ -107,7 +100,7 @@ pub(super) async fn rollback(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
 pub(super) async fn receipt(ask: Ask) -> Result<Answer<Arrival>, Failure> {
     let position: Position = ask.param("position").parse().map_err(|error| FieldError::new("position", error))?;
     let wait = Duration::from_secs(ask.query.number("wait_seconds")?.unwrap_or_default());
-    let deadline_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+    let deadline_ms = millis(wait);
     let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms };
     let reply = ask.read("receipts.wait_live", wanted, operations::receipts::wait_live).await?;
     let (live, v1::WaitLiveReply { edges_live, edges_known, .. }) = (reply.is_everywhere(), reply);

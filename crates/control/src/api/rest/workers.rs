@@ -93,7 +93,6 @@ async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
 /// Shows whether a worker exists, as wrangler asks before each deploy.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/services/{worker}", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn show_service(ask: Ask) -> Answered {
@@ -105,7 +104,6 @@ async fn show_service(ask: Ask) -> Answered {
 /// Deletes a worker with all its versions.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/workers/services/{worker}", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
@@ -117,7 +115,6 @@ async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
 /// Shows the bindings of the newest version.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/settings", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn settings(ask: Ask) -> Answered {
@@ -134,7 +131,6 @@ async fn settings(ask: Ask) -> Answered {
 /// Shows the labels of a worker.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/script-settings", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn script_settings(ask: Ask) -> Answered {
@@ -150,7 +146,6 @@ pub(super) struct ScriptSettings {
 /// Changes the labels of a worker.
 #[utoipa::path(
     patch, path = "/accounts/{account_id}/workers/scripts/{worker}/script-settings", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body = ScriptSettings,
     responses((status = 200, body = Envelope<Free>)),
 )]
@@ -165,7 +160,6 @@ async fn edit_settings(mut ask: Ask) -> Answered {
 /// Lists the versions of a worker.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/versions", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn list_versions(ask: Ask) -> Answered {
@@ -176,11 +170,7 @@ async fn list_versions(ask: Ask) -> Answered {
 /// Shows a version.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/versions/{version}", tag = "workers",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("worker" = String, Path, description = "The name of the worker"),
-        ("version" = String, Path, description = "The id of the version"),
-    ),
+    params(("version" = String, Path, description = "The id of the version")),
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn show_version(ask: Ask) -> Answered {
@@ -242,7 +232,6 @@ fn bindings(script: &v1::WorkerScript) -> Vec<Value> {
 /// Lists the deployments of a worker, the newest first. It says which versions answer requests.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/deployments", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn list_deployments(ask: Ask) -> Answered {
@@ -288,7 +277,6 @@ pub(super) struct NewShare {
 /// Decides which versions answer requests from now on.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/deployments", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body = NewDeployment,
     responses((status = 200, body = Envelope<Free>)),
 )]
@@ -307,6 +295,15 @@ async fn deploy(mut ask: Ask) -> Answered {
     let message = annotations.get("workers/message").cloned().flatten().unwrap_or_default();
     let deployed = deploy_shares(&mut ask, shares, message).await?;
     Ok(answer(deployment(&deployed.deployment.unwrap_or_default())).at(deployed.receipt))
+}
+
+async fn upload_version(ask: &mut Ask, message: v1::UploadWorkerRequest) -> Result<v1::WorkerVersion, Failure> {
+    let reply = ask.change("workers.upload", message, workers::upload).await?;
+    match reply.version {
+        Some(uploaded) => Ok(uploaded),
+        // The upload was answered before, under the same request id.
+        None => Ok(read_versions(ask).await?.into_iter().next().unwrap_or_default()),
+    }
 }
 
 async fn deploy_shares(ask: &mut Ask, shares: Vec<v1::WorkerShare>, message: String) -> Result<v1::DeployWorkerReply, Failure> {

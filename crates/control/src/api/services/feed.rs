@@ -1,84 +1,79 @@
 //! `Feed`: an edge subscribes to changes. Its certificate says which node it is, and the registry says whether it may subscribe.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
+use futures::future::BoxFuture;
 use runtime::listen::Peer;
-use seams::{Clock, Spawn};
+use seams::{Clock, Link, LinkClosed, RecvHalf, SendHalf};
 use state::record::NodeRole;
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use types::UnixMillis;
+use types::{NodeId, UnixMillis};
 use wire::{
     ErrorKind, PublicError,
     internal::{SubscribeDown, SubscribeUp, feed_server::Feed},
 };
 
-use crate::{
-    api::{caller::Caller, feed_link::link},
-    core::Core,
-};
+use super::Services;
+use crate::{api::caller::Caller, core::Core, error::damaged};
 
 /// A subscriber must send its first message within this time.
 const HELLO_WITHIN: Duration = Duration::from_secs(10);
 /// A subscriber that leaves a frame unread for this long loses its stream. It can resume from where it was.
 const SEND_WITHIN: Duration = Duration::from_secs(30);
-
-#[derive(Clone)]
-pub(crate) struct FeedService(pub(crate) Arc<Core>);
+/// This many frames wait for the socket of one subscriber. When the queue is full the sender waits, so a slow edge falls behind but takes
+/// no more memory.
+const FRAMES_MAX: usize = 4;
 
 #[async_trait]
-impl Feed for FeedService {
+impl Feed for Services {
     type SubscribeStream = ReceiverStream<Result<SubscribeDown, Status>>;
 
     async fn subscribe(&self, request: Request<Streaming<SubscribeUp>>) -> Result<Response<Self::SubscribeStream>, Status> {
-        let core = &self.0;
+        let core = self.0.clone();
         let peer = request.extensions().get::<Peer>().cloned();
-        let certificate =
-            peer.as_ref().and_then(|peer| peer.certificate()).filter(|certificate| certificate.identity.cluster() == core.cluster);
-        let node = certificate.and_then(|certificate| certificate.identity.node());
-        let denied = |message: &str| Status::from(PublicError::new(ErrorKind::Denied, message));
-        let (Some(certificate), Some(node)) = (certificate, node) else {
-            return Err(PublicError::new(ErrorKind::Unauthenticated, "the feed is for nodes: connect with a node's certificate").into());
-        };
-        if certificate.is_expired(core.now()) {
-            return Err(Caller::expired().into());
-        }
-        // The key in the registry identifies the node. The certificate is only a lease on that.
-        let read = |state: &state::State| state.node(node).map_err(|error| Status::from(crate::error::damaged(error)));
-        let record = match read(&core.consensus.local())? {
-            // The node may have joined at another control node a moment ago.
-            None => read(&core.newest().await?)?,
-            known => known,
-        };
-        match record {
-            None => return Err(denied("this node is not registered: register it, then it connects by itself")),
-            Some(record) if record.public_key != certificate.public_key => {
-                return Err(denied("the certificate's key is not the one registered for this node"));
-            }
-            Some(record) if record.role == NodeRole::Control => return Err(denied("control nodes follow the log, not the feed")),
-            // A revoked node may pass: the feed tells it that it was revoked, with a proof.
-            Some(_) => {}
-        }
-        let ends = certificate.not_after;
+        let (node, ends) = identify_subscriber(&core, peer.as_ref()).await?;
         core.standings.certificate(node, Some(ends));
-        let (link, frames) = link(request.into_inner(), peer.map_or_else(String::new, |peer| peer.to_string()));
+        let (sender, frames) = mpsc::channel(FRAMES_MAX);
+        let peer = peer.map_or_else(String::new, |peer| peer.to_string());
+        let link = Link { sender: Box::new(Down(sender)), receiver: Box::new(Up(request.into_inner())), peer };
         let session = feed::Session { node, hello_within: HELLO_WITHIN, send_within: SEND_WITHIN };
-        let serving = core.clone();
-        core.tasks.spawn(
-            "feed subscriber",
-            Box::pin(async move {
-                let cancelled = serving.tasks.token().clone();
-                tokio::select! {
-                    biased;
-                    () = cancelled.cancelled() => {}
-                    // A subscriber that has renewed its certificate goes on with a new stream.
-                    () = ended(&*serving.clock, || serving.now(), ends) => tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed"),
-                    end = feed::serve_subscriber(link, serving.publisher.clone(), session) => tracing::info!(%node, ?end, "a subscriber's stream ended"),
-                }
-            }),
-        );
+        self.0.spawn("feed subscriber", async move {
+            tokio::select! {
+                biased;
+                () = core.tasks.token().cancelled() => {}
+                // A subscriber that has renewed its certificate goes on with a new stream.
+                () = ended(&*core.clock, || core.now(), ends) => tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed"),
+                end = feed::serve_subscriber(link, core.publisher.clone(), session) => tracing::info!(%node, ?end, "a subscriber's stream ended"),
+            }
+        });
         Ok(Response::new(ReceiverStream::new(frames)))
     }
+}
+
+/// Returns the node that subscribes, and the time at which its certificate expires.
+async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Result<(NodeId, UnixMillis), PublicError> {
+    let Some((node, certificate)) = core.certified_node(peer) else {
+        return Err(PublicError::new(ErrorKind::Unauthenticated, "the feed is for nodes: connect with a node's certificate"));
+    };
+    if certificate.is_expired(core.now()) {
+        return Err(Caller::expired());
+    }
+    // The key in the registry identifies the node. The certificate is only a lease on that.
+    let record = match core.consensus.local().node(node).map_err(damaged)? {
+        // The node may have joined at another control node a moment ago.
+        None => core.newest().await?.node(node).map_err(damaged)?,
+        known => known,
+    };
+    let reason = match record {
+        None => "this node is not registered: register it, then it connects by itself",
+        Some(record) if record.public_key != certificate.public_key => "the certificate's key is not the one registered for this node",
+        Some(record) if record.role == NodeRole::Control => "control nodes follow the log, not the feed",
+        // A revoked node may pass: the feed tells it that it was revoked, with a proof.
+        Some(_) => return Ok((node, certificate.not_after)),
+    };
+    Err(PublicError::new(ErrorKind::Denied, reason))
 }
 
 /// The wall clock may be set while a stream is open, so [`ended`] looks at it this often.
@@ -88,6 +83,28 @@ const LOOK_EVERY: Duration = Duration::from_secs(10);
 async fn ended(clock: &dyn Clock, now: impl Fn() -> UnixMillis, at: UnixMillis) {
     while now() < at {
         clock.sleep(at.since(now()).min(LOOK_EVERY)).await;
+    }
+}
+
+struct Down(mpsc::Sender<Result<SubscribeDown, Status>>);
+
+impl SendHalf<SubscribeDown> for Down {
+    fn send(&mut self, message: SubscribeDown) -> BoxFuture<'_, Result<(), LinkClosed>> {
+        Box::pin(async { self.0.send(Ok(message)).await.map_err(|_| LinkClosed { reason: "the edge went away".into() }) })
+    }
+}
+
+struct Up(Streaming<SubscribeUp>);
+
+impl RecvHalf<SubscribeUp> for Up {
+    fn recv(&mut self) -> BoxFuture<'_, Result<SubscribeUp, LinkClosed>> {
+        Box::pin(async {
+            match self.0.message().await {
+                Ok(Some(message)) => Ok(message),
+                Ok(None) => Err(LinkClosed { reason: "the edge closed the stream".into() }),
+                Err(status) => Err(LinkClosed { reason: format!("the stream broke: {}", status.message()) }),
+            }
+        })
     }
 }
 

@@ -1,23 +1,15 @@
-//! `Reads`: edges report who has read which secrets. [`NodeDoor`](crate::api::door::NodeDoor) has identified the caller before the message
-//! is read.
-
-use std::sync::Arc;
+//! `Reads`: edges report who has read which secrets.
 
 use tonic::{Request, Response, Status, async_trait};
 use wire::internal::{ReadsReport, ReadsReported, reads_server::Reads};
 
-use crate::{api::door::KnownNode, audit::reads, core::Core};
-
-#[derive(Clone)]
-pub(crate) struct ReadsService(pub(crate) Arc<Core>);
+use super::Services;
+use crate::{api::door::CallingNode, audit::reads};
 
 #[async_trait]
-impl Reads for ReadsService {
+impl Reads for Services {
     async fn report(&self, request: Request<ReadsReport>) -> Result<Response<ReadsReported>, Status> {
-        let Some(&KnownNode { id: node, .. }) = request.extensions().get::<KnownNode>() else {
-            return Err(Status::internal("the caller was not identified, which is a bug in Cinnabar"));
-        };
-        reads::note(&self.0, node, request.into_inner()).await?;
+        reads::note(&self.0, CallingNode::from_request(&request)?.id, request.into_inner()).await?;
         Ok(Response::new(ReadsReported {}))
     }
 }

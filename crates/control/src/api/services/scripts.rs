@@ -1,7 +1,5 @@
 //! The gRPC service `Scripts`: hands out the files of scripts to nodes, and takes those that another control node has received.
 
-use std::sync::Arc;
-
 use state::record::NodeRole;
 use tonic::{Request, Response, Status, async_trait};
 use types::Hash;
@@ -10,16 +8,13 @@ use wire::{
     internal::{FetchScriptRequest, ScriptFile, ScriptKept, scripts_server::Scripts},
 };
 
-use crate::{api::door::KnownNode, core::Core};
-
-/// Implements the service.
-#[derive(Clone)]
-pub(crate) struct ScriptsService(pub(crate) Arc<Core>);
+use super::Services;
+use crate::api::door::CallingNode;
 
 #[async_trait]
-impl Scripts for ScriptsService {
+impl Scripts for Services {
     async fn fetch(&self, request: Request<FetchScriptRequest>) -> Result<Response<ScriptFile>, Status> {
-        let is_control = role_of(&request)? == NodeRole::Control;
+        let is_control = CallingNode::from_request(&request)?.role == NodeRole::Control;
         let hash = <[u8; 32]>::try_from(&request.get_ref().hash[..]).map(Hash::from_bytes);
         let hash = hash.map_err(|_| PublicError::new(ErrorKind::InvalidArgument, "a hash has 32 bytes"))?;
         // A control node asks each of the others itself, so nobody asks in circles.
@@ -28,15 +23,10 @@ impl Scripts for ScriptsService {
     }
 
     async fn keep(&self, request: Request<ScriptFile>) -> Result<Response<ScriptKept>, Status> {
-        if role_of(&request)? != NodeRole::Control {
+        if CallingNode::from_request(&request)?.role != NodeRole::Control {
             return Err(PublicError::new(ErrorKind::Denied, "only control nodes hand scripts on").into());
         }
         self.0.scripts.keep(request.into_inner().content).await?;
         Ok(Response::new(ScriptKept {}))
     }
-}
-
-fn role_of<M>(request: &Request<M>) -> Result<NodeRole, Status> {
-    let known = request.extensions().get::<KnownNode>();
-    known.map(|known| known.role).ok_or_else(|| Status::internal("the caller was not identified, which is a bug in Cinnabar"))
 }

@@ -16,16 +16,11 @@ use crate::{
     keys,
 };
 
-/// The CA's certificate and its opened key.
-struct Opened {
-    record: AuthorityRecord,
-    pkcs8: Plaintext,
-}
-
 /// The CAs of `cinnabar dev` have names that begin like this. Their keys and certificates are in files that the log does not know.
 const DEVELOPMENT: &str = "cinnabar development CA ";
 
-fn open(core: &Core, state: &State) -> Result<Opened, PublicError> {
+/// Returns the CA's record and its opened key.
+fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), PublicError> {
     let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
     let record = state.authority().map_err(damaged)?.ok_or_else(|| unavailable("the cluster has no certificate authority yet"))?;
     let envelope = record.envelope(Recipient::Node(core.node));
@@ -34,40 +29,40 @@ fn open(core: &Core, state: &State) -> Result<Opened, PublicError> {
         tracing::error!(%error, "the certificate authority's key cannot be opened with this node's key");
         unavailable("this control node cannot open the certificate authority's key: ask another, and look at its log")
     })?;
-    Ok(Opened { record, pkcs8 })
+    Ok((record, pkcs8))
 }
 
 /// Opens the CA for one certificate. Drop the result afterwards, so that the key does not stay in memory.
-pub(super) fn issuer(core: &Core, state: &State) -> Result<Issuer, PublicError> {
-    let Opened { record, pkcs8 } = open(core, state)?;
-    Issuer::open(&record.certificate, pkcs8.expose()).map_err(|error| failed(&error))
+fn issuer(core: &Core, state: &State) -> Result<Issuer, PublicError> {
+    let (record, pkcs8) = open(core, state)?;
+    Issuer::open(&record.certificate, pkcs8.expose()).map_err(failed)
 }
 
 /// Returns the number of the CA that issues now.
-pub(super) fn number(state: &State) -> Result<u32, PublicError> {
+pub(crate) fn number(state: &State) -> Result<u32, PublicError> {
     Ok(state.trust().map_err(damaged)?.map_or(1, |trust| trust.issuing))
 }
 
 /// Seals the CA's key for another control node.
 pub(super) fn shared(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> Result<AuthorityShare, PublicError> {
-    let Opened { pkcs8, .. } = open(core, state)?;
-    let bytes = seal_authority(&*core.entropy, core.cluster, node, key, pkcs8.expose()).map_err(|error| failed(&error))?;
+    let (_, pkcs8) = open(core, state)?;
+    let bytes = seal_authority(&*core.entropy, core.cluster, node, key, pkcs8.expose()).map_err(failed)?;
     Ok(AuthorityShare { number: number(state)?, envelope: EnvelopeRecord { bytes } })
 }
 
 /// Makes a new CA that takes over from the current one. It fits this state only.
 pub(super) fn successor(core: &Core, state: &State, terms: Terms) -> Result<RotateAuthority, PublicError> {
-    let Opened { record, pkcs8 } = open(core, state)?;
-    let before = Issuer::open(&record.certificate, pkcs8.expose()).map_err(|error| failed(&error))?;
+    let (record, pkcs8) = open(core, state)?;
+    let before = Issuer::open(&record.certificate, pkcs8.expose()).map_err(failed)?;
     if before.name().starts_with(DEVELOPMENT) {
         let message = "this is a development cluster: its certificate authority lies in files beside it, and cannot be replaced";
         return Err(PublicError::new(ErrorKind::Precondition, message));
     }
     let number = number(state)?.checked_add(1).ok_or_else(unexpected)?;
     let validity = Validity::lease(core.now(), AUTHORITY_LIFETIME);
-    let made = Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(|error| failed(&error))?;
+    let made = Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(failed)?;
     let (next, pkcs8) = (made.0, Plaintext::from_vec(made.1));
-    let crossed = before.cross(&next, validity).map_err(|error| failed(&error))?;
+    let crossed = before.cross(&next, validity).map_err(failed)?;
     let mut envelopes = Vec::new();
     for (recipient, key) in keys::recipients(state)? {
         let meant = match recipient {
@@ -75,7 +70,7 @@ pub(super) fn successor(core: &Core, state: &State, terms: Terms) -> Result<Rota
             seal::Recipient::Recovery => record.envelope(Recipient::Recovery).is_some(),
         };
         if meant {
-            let bytes = seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(|error| failed(&error))?;
+            let bytes = seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(failed)?;
             envelopes.push((keys::in_keys(recipient), EnvelopeRecord { bytes }));
         }
     }
@@ -97,16 +92,14 @@ pub(crate) struct Terms {
 pub(super) fn certify(
     core: &Core,
     state: &State,
-    issuer: &Issuer,
     (node, role): (NodeId, NodeRole),
     public_key: &[u8],
     names: &[String],
 ) -> Result<Vec<bytes::Bytes>, PublicError> {
+    let issuer = issuer(core, state)?;
     let identity = PeerIdentity::Node { cluster: core.cluster, node };
     let validity = Validity::lease(core.now(), core.enrolment.lifetime);
-    let leaf = issuer
-        .issue(&Leaf { identity: &identity, role: Some(certified(role)), public_key, names, validity })
-        .map_err(|error| failed(&error))?;
+    let leaf = issuer.issue(&Leaf { identity: &identity, role: Some(certified(role)), public_key, names, validity }).map_err(failed)?;
     tracing::info!(%node, not_after = validity.not_after.get(), "issued a certificate");
     metrics::counter!("cinnabar_control_certificates_issued_total").increment(1);
     let trust = state.trust().map_err(damaged)?;
@@ -124,7 +117,7 @@ const fn certified(role: NodeRole) -> CertifiedRole {
     }
 }
 
-fn failed(error: &(dyn std::error::Error + 'static)) -> PublicError {
-    tracing::error!(error, "no certificate could be made");
+fn failed(error: impl std::error::Error + 'static) -> PublicError {
+    tracing::error!(error = &error as &dyn std::error::Error, "no certificate could be made");
     PublicError::new(ErrorKind::Internal, "no certificate could be made; the log of this node says why")
 }

@@ -1,7 +1,7 @@
 //! This node's own keys, and everything that it needs to enrol other nodes.
 
 use std::{
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicU32},
     time::Duration,
 };
@@ -10,7 +10,7 @@ use seal::{FileRoot, NodeKeyPair, SealError};
 use seams::Disk;
 use types::RootKeyId;
 
-use super::{renewals::Renewals, visitors::Visitors};
+use super::{Renewals, Visitors};
 
 pub(crate) struct Enrolment {
     /// This key opens what is sealed for this node: key epochs, and the certificate authority's key.
@@ -34,20 +34,17 @@ pub(crate) struct Enrolment {
 }
 
 impl Enrolment {
-    /// Opens the root key for one use. Returns none if this node has no root key.
+    /// Opens the root key for one use. Returns none if this node has no root key, or cannot use it.
     pub(crate) fn root(&self) -> Option<FileRoot> {
-        open_root(&*self.disk, &self.root_file)
+        let root = open_root(&*self.disk, &self.root_file);
+        root.inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the root key file cannot be used")).ok()?
     }
 }
 
-/// Opens a root key file for one use. Returns none if the file does not exist or cannot be used.
-pub(crate) fn open_root(disk: &dyn seams::Disk, path: &std::path::Path) -> Option<FileRoot> {
+/// Opens a root key file, if it exists.
+pub(crate) fn open_root(disk: &dyn Disk, path: &Path) -> Result<Option<FileRoot>, SealError> {
     match FileRoot::open(disk, path) {
-        Ok(root) => Some(root),
-        Err(SealError::RootFile { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => None,
-        Err(error) => {
-            tracing::error!(error = &error as &dyn std::error::Error, "the root key file cannot be used");
-            None
-        }
+        Err(SealError::RootFile { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        opened => opened.map(Some),
     }
 }

@@ -49,13 +49,16 @@ struct Visitor {
 }
 
 /// Admits a node that shows a valid join token. A node that was admitted before gets its answer again.
-pub(super) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Result<JoinReply, PublicError> {
+pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Result<JoinReply, PublicError> {
     let visitor = Visitor::read(message)?;
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest().await?;
-        let token = token(core, &state, &visitor)?;
+        let token = state.join_token(visitor.token).map_err(damaged)?.ok_or_else(no_token)?;
         if let Some(node) = enrolled_before(&state, &token, &visitor)? {
             return reply(core, &state, node, &visitor);
+        }
+        if !token.is_usable(keys::now(core, &state)) {
+            return Err(no_token());
         }
         check_token(&token, &visitor)?;
         let enrol = enrolment(core, &state, &token, &visitor)?;
@@ -127,13 +130,6 @@ fn no_token() -> PublicError {
         ErrorKind::Unauthenticated,
         "the join token is not valid: it may be used up, expired or revoked; `cinnabar node token create` makes another",
     )
-}
-
-/// Finds the join token, if it is valid for this node.
-fn token(core: &Core, state: &State, visitor: &Visitor) -> Result<JoinTokenRecord, PublicError> {
-    let token = state.join_token(visitor.token).map_err(damaged)?.ok_or_else(no_token)?;
-    let before = enrolled_before(state, &token, visitor)?.is_some();
-    if before || token.is_usable(keys::now(core, state)) { Ok(token) } else { Err(no_token()) }
 }
 
 /// Refuses a token for another role than this server has. Otherwise the token would be used up for a node that cannot start.
@@ -227,7 +223,7 @@ fn envelopes(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> R
             }
             continue;
         }
-        let bytes = core.ring.seal_envelope(&*core.entropy, &epoch.domain, epoch.n, node, key).map_err(|error| not_sealed(&error))?;
+        let bytes = core.ring.seal_envelope(&*core.entropy, &epoch.domain, epoch.n, node, key).map_err(not_sealed)?;
         made.push(NodeEnvelope { domain: epoch.domain, epoch: epoch.n, envelope: EnvelopeRecord { bytes } });
     }
     Ok(made)
@@ -236,7 +232,6 @@ fn envelopes(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> R
 fn reply(core: &Core, state: &State, node: NodeId, visitor: &Visitor) -> Result<JoinReply, PublicError> {
     let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
     let first = state.first_signer_set().map_err(damaged)?.ok_or_else(unexpected)?;
-    let issuer = authority::issuer(core, state)?;
     let own = visitor.address.as_ref().filter(|_| record.role == NodeRole::Control).map(|address| address.host().to_owned());
     let names: Vec<String> = own.into_iter().chain(names::allowed(core, state, record.role, &visitor.names)?).collect();
     let role = match record.role {
@@ -247,7 +242,7 @@ fn reply(core: &Core, state: &State, node: NodeId, visitor: &Visitor) -> Result<
     Ok(JoinReply {
         node: node.get(),
         cluster: core.cluster.as_bytes().to_vec().into(),
-        certificates: authority::certify(core, state, &issuer, (node, record.role), &record.public_key, &names)?,
+        certificates: authority::certify(core, state, (node, record.role), &record.public_key, &names)?,
         signer_set_encoded: first.encode(),
         control_nodes: control_nodes(state)?,
         name: record.name.to_string(),

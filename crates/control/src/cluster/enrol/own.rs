@@ -84,8 +84,7 @@ impl OwnOrOthers {
         let core = &*self.core;
         let request = certificate_request(request)?;
         let state = core.consensus.local();
-        let issuer = authority::issuer(core, &state)?;
-        let certificates = authority::certify(core, &state, &issuer, (core.node, NodeRole::Control), &request.public_key, &request.names)?;
+        let certificates = authority::certify(core, &state, (core.node, NodeRole::Control), &request.public_key, &request.names)?;
         Ok(certificates.iter().map(|der| der.to_vec()).collect())
     }
 }

@@ -19,7 +19,7 @@ const SIGNED_WITHIN: Duration = Duration::from_secs(300);
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
 
 /// Adds the token, if the recovery key has signed the statement.
-pub(super) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -> Result<RecoverReply, PublicError> {
+pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -> Result<RecoverReply, PublicError> {
     let statement = AccessStatement {
         token: TokenId::from_bytes(parse::fixed("token_id", &message.token_id)?),
         hash: Hash::from_bytes(parse::fixed("token_hash", &message.token_hash)?),

@@ -2,7 +2,7 @@
 
 use runtime::{config::HostPort, listen::Peer};
 use state::{CommandBody, Principal, record::TrustRecord};
-use types::{FeatureLevel, NodeId};
+use types::FeatureLevel;
 use wire::{
     ErrorKind, PublicError,
     internal::{RenewReply, RenewRequest},
@@ -15,8 +15,13 @@ use super::{
 };
 use crate::{api::call::Call, core::Core, error::damaged};
 
-pub(super) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message: RenewRequest) -> Result<RenewReply, PublicError> {
-    let (node, public_key) = holder(core, peer)?;
+pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message: RenewRequest) -> Result<RenewReply, PublicError> {
+    // The handshake has proved the key, even if the certificate has expired.
+    let Some((node, certificate)) = core.certified_node(peer) else {
+        let message = "only nodes renew certificates: connect with a node's certificate, ended or not";
+        return Err(PublicError::new(ErrorKind::Unauthenticated, message));
+    };
+    let public_key = certificate.public_key.as_slice();
     // Count this against the node only if the caller has the registered key. Otherwise someone with a stolen CA key could stop the node
     // from renewing.
     let registered = core.consensus.local().node(node).map_err(damaged)?.is_some_and(|record| record.public_key == public_key);
@@ -48,20 +53,9 @@ pub(super) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message
     let names: Vec<String> = own.into_iter().chain(names::allowed(core, &state, record.role, &request.names)?).collect();
     // Record this before the certificate is made. If the node does not receive the certificate, it will ask again.
     replace::note(core, call, &state, node).await?;
-    let issuer = authority::issuer(core, &state)?;
-    let certificates = authority::certify(core, &state, &issuer, (node, record.role), &public_key, &names)?;
+    let certificates = authority::certify(core, &state, (node, record.role), public_key, &names)?;
     let trust = state.trust().map_err(damaged)?;
     let authorities = trust.iter().flat_map(TrustRecord::certificates).map(bytes::Bytes::copy_from_slice).collect();
     let trust_version = trust.as_ref().map_or(0, |trust| trust.version);
     Ok(RenewReply { certificates, control_nodes: control_nodes(&state)?, authorities, trust_version })
-}
-
-/// Returns the node that the connection's certificate names, and its key. The handshake has proved the key, even if the certificate has
-/// expired.
-fn holder(core: &Core, peer: Option<&Peer>) -> Result<(NodeId, Vec<u8>), PublicError> {
-    let certificate = peer.and_then(Peer::certificate).filter(|certificate| certificate.identity.cluster() == core.cluster);
-    let node = certificate.and_then(|certificate| Some((certificate.identity.node()?, certificate.public_key.clone())));
-    node.ok_or_else(|| {
-        PublicError::new(ErrorKind::Unauthenticated, "only nodes renew certificates: connect with a node's certificate, ended or not")
-    })
 }

@@ -1,54 +1,28 @@
 //! Replaces the certificate authority (CA): on command, and automatically after a control node was revoked, because that node had the CA's
 //! key.
 //!
-//! One command lets the new CA issue certificates ([`rotate`]). Each node sees this in its state and gets a new certificate. A second
-//! command drops the former CAs, when their time is over ([`keep_up`]) or when an operator wants it ([`finish`]). All progress is in the
+//! One command lets the new CA issue certificates. Each node sees this in its state and gets a new certificate. A second
+//! command drops the former CAs, when their time is over ([`keep_up`]) or when an operator wants it. All progress is in the
 //! state, so the next leader continues whatever was interrupted.
 
 use std::sync::atomic::Ordering;
 
-use state::{CommandBody, GrantScope, Operation, Principal, State, record::TrustRecord};
-use types::{NodeId, UnixMillis};
-use wire::{ErrorKind, PublicError, v1};
+use state::{CommandBody, Principal, State};
+use types::NodeId;
+use wire::{ErrorKind, PublicError};
 
 use super::authority::{self, Terms};
 use crate::{
-    api::{
-        call::{Call, own_call},
-        caller::Caller,
-    },
+    api::call::{Call, own_call},
     core::Core,
-    error::{damaged, unexpected},
+    error::damaged,
     keys,
 };
 
 /// If the registry changes meanwhile, a new CA must be made again. Try this many times.
-const ATTEMPTS_MAX: u32 = 4;
-/// By default, people and services have this long to switch to the new CA.
-const KEPT_USUALLY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+pub(crate) const ATTEMPTS_MAX: u32 = 4;
 /// The CA of a revoked node is believed for at most this long. During this time, a thief of its key can pass for any node or consumer.
 const EXPOSED_FOR_MS: u64 = 10 * 60 * 1000;
-/// An answer names at most this many nodes.
-const NAMED_MAX: usize = 1000;
-
-/// Replaces the CA in the caller's name.
-pub(crate) async fn rotate(core: &Core, call: &Call, keep_ms: Option<u64>) -> Result<(), PublicError> {
-    if core.first_answer(call).await?.is_some() {
-        return Ok(());
-    }
-    let terms = Terms { keep_ms: keep_ms.unwrap_or(KEPT_USUALLY_MS), drop_after_ms: None };
-    for _ in 0..ATTEMPTS_MAX {
-        let plan = |state: &State, caller: &Caller| {
-            caller.require(Operation::ManageAuthority, GrantScope::Cluster)?;
-            Ok((caller.principal(), state.clone()))
-        };
-        let (principal, state) = core.read(call, plan).await?;
-        if replaced(core, call, principal, &state, terms).await? {
-            return Ok(());
-        }
-    }
-    Err(PublicError::new(ErrorKind::Busy, "control nodes came and went meanwhile: try again"))
-}
 
 /// Replaces the CA if a revoked node has had its key.
 pub(crate) async fn exposed(core: &Core) -> Result<(), PublicError> {
@@ -64,7 +38,7 @@ pub(crate) async fn exposed(core: &Core) -> Result<(), PublicError> {
 }
 
 /// Makes one attempt. Returns false if the state has changed meanwhile, so that another attempt may succeed.
-async fn replaced(core: &Core, call: &Call, principal: Principal, state: &State, terms: Terms) -> Result<bool, PublicError> {
+pub(crate) async fn replaced(core: &Core, call: &Call, principal: Principal, state: &State, terms: Terms) -> Result<bool, PublicError> {
     let new = authority::successor(core, state, terms)?;
     let number = new.number;
     match core.propose(call, principal, CommandBody::RotateAuthority(Box::new(new))).await {
@@ -75,16 +49,6 @@ async fn replaced(core: &Core, call: &Call, principal: Principal, state: &State,
         Err(error) if error.kind == ErrorKind::Precondition => Ok(false),
         Err(error) => Err(error),
     }
-}
-
-/// Drops the former CAs in the caller's name.
-pub(crate) async fn finish(core: &Core, call: &Call, force: bool) -> Result<(), PublicError> {
-    let plan = |state: &State, caller: &Caller| {
-        caller.require(Operation::ManageAuthority, GrantScope::Cluster)?;
-        Ok(CommandBody::FinishAuthority { number: authority::number(state)?, force })
-    };
-    crate::operations::write::commit_plain(core, call, plan).await?;
-    Ok(())
 }
 
 /// Runs only on the leader. Replaces the CA if its key was exposed, and drops former CAs whose time is over.
@@ -104,7 +68,7 @@ pub(crate) async fn keep_up(core: &Core) {
     let Ok(behind) = nodes_behind(&state, trust.issuing) else { return };
     if trust.former.iter().any(|former| former.is_over(now, behind.names.is_empty())) {
         let finish = CommandBody::FinishAuthority { number: trust.issuing, force: false };
-        match core.propose(&own_call(core), Principal::Node { node: core.node }, finish).await {
+        match core.propose_own(finish).await {
             Ok(_) => tracing::warn!(issuing = trust.issuing, "former certificate authorities are no longer trusted"),
             Err(error) => tracing::info!(reason = error.message, "former certificate authorities were not dropped; it is tried again"),
         }
@@ -119,7 +83,7 @@ pub(crate) async fn report(core: &Core) {
         return;
     }
     let note = CommandBody::NoteCertificate { node: core.node, authority };
-    if let Err(error) = core.propose(&own_call(core), Principal::Node { node: core.node }, note).await {
+    if let Err(error) = core.propose_own(note).await {
         tracing::debug!(reason = error.message, "this node's certificate was not noted; it is tried again");
     }
 }
@@ -134,13 +98,13 @@ pub(super) async fn note(core: &Core, call: &Call, state: &State, node: NodeId) 
 }
 
 /// The nodes that are not revoked.
-struct Behind {
-    all: u32,
+pub(crate) struct Behind {
+    pub(crate) all: u32,
     /// The names of those without a certificate from the CA that issues now.
-    names: Vec<String>,
+    pub(crate) names: Vec<String>,
 }
 
-fn nodes_behind(state: &State, issuing: u32) -> Result<Behind, PublicError> {
+pub(crate) fn nodes_behind(state: &State, issuing: u32) -> Result<Behind, PublicError> {
     let mut found = Behind { all: 0, names: Vec::new() };
     for node in state.each_node() {
         let (node, record) = node.map_err(damaged)?;
@@ -153,34 +117,4 @@ fn nodes_behind(state: &State, issuing: u32) -> Result<Behind, PublicError> {
         }
     }
     Ok(found)
-}
-
-/// Shows the CAs. If `administers` is true, the answer also names the nodes that still need a new certificate.
-pub(crate) fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorityReply, PublicError> {
-    let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not set up yet");
-    let first = state.authority().map_err(damaged)?.ok_or_else(unavailable)?.certificate;
-    let trust = state.trust().map_err(damaged)?.unwrap_or_else(|| TrustRecord::first(first));
-    let authority = |number: u32, certificate: &[u8]| {
-        let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
-        Ok::<_, PublicError>(v1::Authority { number, certificate: certificate.to_vec().into(), fingerprint, ..Default::default() })
-    };
-    let mut authorities =
-        vec![v1::Authority { issuing: true, since_ms: trust.since.get(), ..authority(trust.issuing, &trust.certificate)? }];
-    for former in trust.former.iter().rev() {
-        let drop_by_ms = former.drop_by.map_or(0, UnixMillis::get);
-        authorities.push(v1::Authority {
-            keep_until_ms: former.keep_until.get(),
-            drop_by_ms,
-            ..authority(former.number, &former.certificate)?
-        });
-    }
-    let mut behind = if administers { nodes_behind(state, trust.issuing)? } else { Behind { all: 0, names: Vec::new() } };
-    behind.names.truncate(NAMED_MAX);
-    Ok(v1::ShowAuthorityReply {
-        version: trust.version,
-        authorities,
-        exposed: trust.exposed.is_some(),
-        behind: behind.names,
-        nodes: behind.all,
-    })
 }

@@ -12,14 +12,23 @@ use runtime::{
     config::HostPort,
     tls::{CertifiedRole, PeerCertificate, Registered},
 };
-use state::{State, record::NodeRole};
+use state::record::NodeRole;
 use types::{ClusterId, NodeId, NodeName};
 
-use super::{PeerBook, Standing};
 use crate::core::Core;
 
 /// A node accepts unknown peers only after it has had no leader for this long. An election or a short network failure is no reason.
 const STRANDED_AFTER: Duration = Duration::from_secs(5);
+
+/// The reason why a caller counts as a control node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standing {
+    /// The registry contains the caller. If the registry does not contain this node itself yet, it is enough that this node was told of the
+    /// caller when it joined.
+    Known,
+    /// Only its certificate says so, because it was registered after the newest state that this node has.
+    Vouched,
+}
 
 /// Decides by the newest applied state. Until that contains this node itself, the peers that this node was told of when it joined count,
 /// too.
@@ -67,7 +76,8 @@ impl Registry {
             return unknown("and its certificate counts no more");
         }
         let state = core.consensus.local();
-        if highest(&state)?.is_some_and(|highest| node <= highest) {
+        let highest = state.each_node().last().transpose().map_err(|error| error.to_string())?;
+        if highest.is_some_and(|(highest, _)| node <= highest) {
             return unknown("although it knows nodes with higher numbers, so that node may have been removed");
         }
         if state.trust().map_err(|error| error.to_string())?.is_some_and(|trust| trust.exposed.is_some()) {
@@ -80,15 +90,10 @@ impl Registry {
         }
         Ok(())
     }
-}
 
-fn highest(state: &State) -> Result<Option<NodeId>, String> {
-    let last = state.each_node().last().transpose().map_err(|error| error.to_string())?;
-    Ok(last.map(|(node, _)| node))
-}
-
-impl PeerBook for Registry {
-    fn may_call(&self, certificate: &PeerCertificate) -> Result<(NodeId, Standing), String> {
+    /// Checks that the holder of `certificate` is a control node in good standing. The CA has signed the certificate, but it may have
+    /// expired. The reason for a refusal goes to the log and to the refused node.
+    pub(super) fn may_call(&self, certificate: &PeerCertificate) -> Result<(NodeId, Standing), String> {
         let node = certificate.identity.node().filter(|_| certificate.identity.cluster() == self.cluster);
         let node = node.ok_or_else(|| format!("{} is no node of this cluster", certificate.identity))?;
         let record = match self.consensus.get() {
@@ -108,7 +113,8 @@ impl PeerBook for Registry {
         }
     }
 
-    fn address(&self, node: NodeId) -> Option<String> {
+    /// Returns the current address of a member, which may be newer than the one that its caller has.
+    pub(super) fn address(&self, node: NodeId) -> Option<String> {
         let consensus = self.consensus.get()?;
         let known = consensus.membership().address(node).map(str::to_owned)?;
         if self.moved.is_empty() {

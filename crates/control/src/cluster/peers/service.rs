@@ -2,11 +2,11 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use bytes::Bytes;
-use consensus::{Consensus, PeerError, PeerRpc};
+use consensus::{PeerError, PeerRpc};
 use futures::{
     StreamExt,
     stream::{self, BoxStream},
@@ -15,46 +15,37 @@ use runtime::{
     listen::Peer,
     tls::{PeerCertificate, PeerIdentity},
 };
-use tokio_util::sync::CancellationToken;
 use tonic::{
     Request, Response, Status, Streaming, async_trait,
     service::{Interceptor, interceptor::InterceptedService},
 };
-use types::{ClusterId, NodeId};
 use wire::internal::{
     RaftCall, RaftReply, RaftRequest,
     raft_server::{Raft, RaftServer},
 };
 
-use super::{MESSAGE_BYTES_MAX, PeerBook, Standing};
+use super::{MESSAGE_BYTES_MAX, Registry, Standing};
+use crate::core::Core;
 
 #[derive(Clone)]
 pub(crate) struct RaftService {
-    cluster: ClusterId,
-    node: NodeId,
-    book: Arc<dyn PeerBook>,
-    consensus: Arc<OnceLock<Consensus>>,
-    cancelled: CancellationToken,
+    core: Arc<Core>,
+    registry: Arc<Registry>,
     /// The last refusal of each caller. Raft repeats its calls without end, and the log shows each reason only once.
     refused: Arc<Mutex<BTreeMap<PeerIdentity, String>>>,
 }
 
 impl RaftService {
-    pub(crate) fn new(cluster: ClusterId, node: NodeId, book: Arc<dyn PeerBook>, cancelled: CancellationToken) -> Self {
-        Self { cluster, node, book, consensus: Arc::default(), cancelled, refused: Arc::default() }
+    pub(crate) fn new(core: Arc<Core>, registry: Arc<Registry>) -> Self {
+        Self { core, registry, refused: Arc::default() }
     }
 
-    /// Answers calls from now on.
-    pub(crate) fn open(&self, consensus: &Consensus) {
-        // Only the code that started consensus calls this, and only once, so the cell is still empty.
-        let _ = self.consensus.set(consensus.clone());
-    }
-
-    /// Puts the service behind its interceptor.
-    pub(crate) fn server(&self) -> InterceptedService<RaftServer<Self>, RaftDoor> {
+    /// Refuses callers that are no control nodes before the body of a call is read, because Raft's messages may be long. The service checks
+    /// again, because only the body says which kind of call it is, and because a node may be revoked while it sends the body.
+    pub(crate) fn into_server(self) -> InterceptedService<RaftServer<Self>, impl Interceptor + Clone> {
         let server = RaftServer::new(self.clone());
         let server = server.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX);
-        InterceptedService::new(server, RaftDoor(self.clone()))
+        InterceptedService::new(server, move |request: Request<()>| self.admit(&request, None).map(|_| request))
     }
 
     /// Returns the caller's certificate, if the caller may make this kind of call. If the kind is not known yet, the caller must be allowed
@@ -68,7 +59,7 @@ impl RaftService {
     }
 
     fn check(&self, certificate: &PeerCertificate, rpc: Option<PeerRpc>) -> Result<(), Status> {
-        let checked = self.book.may_call(certificate).and_then(|(node, standing)| match standing {
+        let checked = self.registry.may_call(certificate).and_then(|(node, standing)| match standing {
             Standing::Vouched if rpc.is_some_and(|rpc| !teaches(rpc)) => {
                 Err(format!("this node does not know node {node} yet, so it accepts only entries, votes and snapshots from it"))
             }
@@ -84,27 +75,14 @@ impl RaftService {
         })
     }
 
-    fn consensus(&self) -> Result<&Consensus, Status> {
-        self.consensus.get().ok_or_else(|| Status::failed_precondition("this node is starting"))
-    }
-
     fn meant_for_me(&self, request: &RaftRequest) -> Result<(), Status> {
-        if request.cluster == self.cluster.as_bytes()[..] && request.to == self.node.get() {
+        if request.cluster == self.core.cluster.as_bytes()[..] && request.to == self.core.node.get() {
             return Ok(());
         }
-        Err(Status::failed_precondition(format!("this is node {} of cluster {}, not node {}", self.node, self.cluster, request.to)))
-    }
-}
-
-/// Refuses callers that are no control nodes before the body of a call is read, because Raft's messages may be long. The service checks
-/// again, because only the body says which kind of call it is, and because a node may be revoked while it sends the body.
-#[derive(Clone)]
-pub(crate) struct RaftDoor(RaftService);
-
-impl Interceptor for RaftDoor {
-    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        self.0.admit(&request, None)?;
-        Ok(request)
+        Err(Status::failed_precondition(format!(
+            "this is node {} of cluster {}, not node {}",
+            self.core.node, self.core.cluster, request.to
+        )))
     }
 }
 
@@ -146,7 +124,6 @@ impl Raft for RaftService {
 
     async fn append(&self, request: Request<Streaming<RaftRequest>>) -> Result<Response<Self::AppendStream>, Status> {
         let certificate = self.admit(&request, Some(PeerRpc::Append))?;
-        let consensus = self.consensus()?.clone();
         // The stream ends at the first message that must not be accepted: the caller was revoked meanwhile, or the message is for another
         // node.
         let service = self.clone();
@@ -160,17 +137,16 @@ impl Raft for RaftService {
             }
         });
         let requests: BoxStream<'static, Bytes> = requests.boxed();
-        let answers = consensus.handle_appends(requests).map(|answer| answer.map(|body| RaftReply { body }).map_err(status));
-        Ok(Response::new(answers.take_until(self.cancelled.clone().cancelled_owned()).boxed()))
+        let answers = self.core.consensus.handle_appends(requests).map(|answer| answer.map(|body| RaftReply { body }).map_err(status));
+        Ok(Response::new(answers.take_until(self.core.tasks.token().clone().cancelled_owned()).boxed()))
     }
 
     async fn call(&self, request: Request<RaftRequest>) -> Result<Response<RaftReply>, Status> {
         let rpc = rpc(request.get_ref().call())?;
         self.admit(&request, Some(rpc))?;
-        let consensus = self.consensus()?;
         let request = request.into_inner();
         self.meant_for_me(&request)?;
-        let body = consensus.handle(rpc, request.body).await.map_err(status)?;
+        let body = self.core.consensus.handle(rpc, request.body).await.map_err(status)?;
         Ok(Response::new(RaftReply { body }))
     }
 }

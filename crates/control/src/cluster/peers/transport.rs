@@ -16,7 +16,7 @@ use futures::{
 };
 use runtime::{
     config::{HostPort, TlsFiles},
-    tls::{ClientTls, ConnectError, Expect},
+    tls::{ClientTls, ConnectError, Expect, Judge, PeerCertificate},
 };
 use seams::Clock;
 use tonic::{Code, Status, transport::Channel};
@@ -24,10 +24,10 @@ use types::{ClusterId, NodeId};
 use wire::internal::{RaftCall, RaftRequest, raft_client::RaftClient};
 
 use super::{
-    MESSAGE_BYTES_MAX, PeerBook,
-    book::Exactly,
+    MESSAGE_BYTES_MAX, Registry, Standing,
     stream::{Appends, Opening},
 };
+use crate::node::timing::timeout;
 
 /// Calls of the same lane share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -70,7 +70,7 @@ pub(crate) struct Transport(Arc<Inner>);
 struct Inner {
     cluster: ClusterId,
     files: TlsFiles,
-    book: Arc<dyn PeerBook>,
+    registry: Arc<Registry>,
     clock: Arc<dyn Clock>,
     peers: Mutex<HashMap<NodeId, Peer>>,
 }
@@ -80,9 +80,25 @@ struct Peer {
     links: HashMap<Lane, (String, Channel)>,
 }
 
+/// Accepts only the node that is meant.
+struct Exactly {
+    node: NodeId,
+    registry: Arc<Registry>,
+}
+
+impl Judge for Exactly {
+    fn judge(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
+        match self.registry.may_call(server)? {
+            (node, Standing::Vouched) if expired => Err(format!("node {node} is not known yet, and its certificate counts no more")),
+            (node, _) if node == self.node => Ok(()),
+            (other, _) => Err(format!("node {other} answers where node {} was expected", self.node)),
+        }
+    }
+}
+
 impl Transport {
-    pub(crate) fn new(cluster: ClusterId, files: TlsFiles, book: Arc<dyn PeerBook>, clock: Arc<dyn Clock>) -> Self {
-        Self(Arc::new(Inner { cluster, files, book, clock, peers: Mutex::default() }))
+    pub(crate) fn new(cluster: ClusterId, files: TlsFiles, registry: Arc<Registry>, clock: Arc<dyn Clock>) -> Self {
+        Self(Arc::new(Inner { cluster, files, registry, clock, peers: Mutex::default() }))
     }
 
     /// Loads the current certificate from its files. All later connections use it.
@@ -110,13 +126,13 @@ impl Transport {
     fn link(&self, to: NodeId, address: &str, lane: Lane) -> Result<Channel, PeerError> {
         let unusable = |error: &dyn Error| PeerError::Unreachable { to, reason: types::with_causes(error) };
         // A task that started before the peer moved still has the old address.
-        let moved = self.0.book.address(to).filter(|known| !known.is_empty());
+        let moved = self.0.registry.address(to).filter(|known| !known.is_empty());
         let address = moved.as_deref().unwrap_or(address);
         let mut peers = self.peers();
         let peer = match peers.entry(to) {
             std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::hash_map::Entry::Vacant(entry) => {
-                let judge = Arc::new(Exactly { node: to, book: self.0.book.clone() });
+                let judge = Arc::new(Exactly { node: to, registry: self.0.registry.clone() });
                 let tls = ClientTls::load(&self.0.files, Expect::Judge(judge)).map_err(|error| unusable(&error))?;
                 entry.insert(Peer { tls, links: HashMap::new() })
             }
@@ -152,11 +168,9 @@ impl PeerTransport for Transport {
         let (client, request, clock) = (self.client(to, address, rpc), self.request(to, rpc, request), self.0.clock.clone());
         Box::pin(async move {
             let mut client = client?;
-            tokio::select! {
-                biased;
-                answer = client.call(request) => answer.map(|reply| reply.into_inner().body).map_err(|status| failure(to, &status)),
-                () = clock.sleep(deadline) => Err(PeerError::Failed { to, reason: format!("no answer within {deadline:?}") }),
-            }
+            let late = || PeerError::Failed { to, reason: format!("no answer within {deadline:?}") };
+            let answer = timeout(&*clock, deadline, client.call(request)).await.ok_or_else(late)?;
+            answer.map(|reply| reply.into_inner().body).map_err(|status| failure(to, &status))
         })
     }
 

@@ -1,6 +1,6 @@
 //! Calls the other members of the cluster, over the connections that Raft uses for forwarded calls.
 
-use std::{error::Error, sync::Arc, time::Duration};
+use std::{error::Error, time::Duration};
 
 use feed::Sight;
 use futures::future::BoxFuture;
@@ -12,28 +12,28 @@ use wire::internal::{SeenRequest, WatermarksReply, WatermarksRequest, peers_clie
 use super::PeerCalls;
 use crate::core::Core;
 
-/// The members of the cluster, according to this node's log.
-pub(crate) struct Members(pub(crate) Arc<Core>);
-
-impl PeerCalls for Members {
+impl PeerCalls for Core {
     fn others(&self) -> Vec<NodeId> {
-        others(&self.0)
+        let (membership, state) = (self.consensus.membership(), self.consensus.local());
+        let members = membership.voters.iter().chain(&membership.learners).map(|(node, _)| *node);
+        let revoked = |node: NodeId| state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_some());
+        members.filter(|node| *node != self.node && !revoked(*node)).collect()
     }
 
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<WatermarksReply>>, DialError>> {
         Box::pin(async move {
-            let request = WatermarksRequest { cluster: self.0.cluster.as_bytes().to_vec().into(), from: self.0.node.get(), to: node.get() };
-            let stream = self.client(node)?.watermarks(request).await.map_err(|status| failed(node, status.message()))?;
+            let request = WatermarksRequest { cluster: self.cluster.as_bytes().to_vec().into(), from: self.node.get(), to: node.get() };
+            let stream = self.peers_client(node)?.watermarks(request).await.map_err(|status| failed(node, status.message()))?;
             Ok(Box::new(Told(stream.into_inner())) as Box<dyn RecvHalf<_>>)
         })
     }
 
     fn seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>> {
         Box::pin(async move {
-            let (cluster, asked) = (self.0.cluster.as_bytes().to_vec().into(), edges.len());
+            let (cluster, asked) = (self.cluster.as_bytes().to_vec().into(), edges.len());
             let nodes = edges.into_iter().map(NodeId::get).collect();
-            let request = SeenRequest { cluster, from: self.0.node.get(), to: node.get(), nodes };
-            let reply = self.client(node)?.seen(request).await.map_err(|status| failed(node, status.message()))?;
+            let request = SeenRequest { cluster, from: self.node.get(), to: node.get(), nodes };
+            let reply = self.peers_client(node)?.seen(request).await.map_err(|status| failed(node, status.message()))?;
             let sights = reply.into_inner().sights;
             if sights.len() != asked {
                 return Err(failed(node, format!("it answered for {} of {asked} nodes", sights.len())));
@@ -43,35 +43,16 @@ impl PeerCalls for Members {
     }
 }
 
-impl Members {
-    fn client(&self, node: NodeId) -> Result<PeersClient<Channel>, DialError> {
-        let membership = self.0.consensus.membership();
+impl Core {
+    fn peers_client(&self, node: NodeId) -> Result<PeersClient<Channel>, DialError> {
+        let membership = self.consensus.membership();
         let address = membership.address(node).ok_or_else(|| failed(node, "it is no member any more"))?;
-        Ok(PeersClient::new(self.0.transport.channel(node, address).map_err(|error| failed(node, error))?))
+        Ok(PeersClient::new(self.transport.channel(node, address).map_err(|error| failed(node, error))?))
     }
 }
 
 fn failed(node: NodeId, source: impl Into<Box<dyn Error + Send + Sync>>) -> DialError {
     DialError { peer: node.to_string(), source: source.into() }
-}
-
-/// Lists the other members that are not revoked.
-fn others(core: &Core) -> Vec<NodeId> {
-    let (membership, state) = (core.consensus.membership(), core.consensus.local());
-    let members = membership.voters.iter().chain(&membership.learners).map(|(node, _)| *node);
-    let revoked = |node: NodeId| state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_some());
-    members.filter(|node| *node != core.node && !revoked(*node)).collect()
-}
-
-impl Core {
-    /// Lists the other members that are silent here but heard by another node. It is unknown here what their subscribers hold.
-    pub(crate) fn heard_elsewhere(&self) -> Vec<NodeId> {
-        let elsewhere = self.standings.heard_elsewhere(self.node);
-        if elsewhere.is_empty() {
-            return Vec::new();
-        }
-        others(self).into_iter().filter(|node| elsewhere.contains(node)).collect()
-    }
 }
 
 struct Told(Streaming<WatermarksReply>);

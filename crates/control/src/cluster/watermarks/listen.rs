@@ -8,6 +8,7 @@ use tokio_util::sync::CancellationToken;
 use types::NodeId;
 
 use super::{Exchange, PeerCalls, SILENCE_MAX};
+use crate::node::timing::timeout;
 
 /// Look this often for control nodes that came or went.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -91,24 +92,16 @@ impl Ear {
     async fn hear(&self) -> Heard {
         let clock = &self.exchange.clock;
         let mut any = false;
-        let opened = tokio::select! {
-            biased;
-            opened = self.calls.watermarks(self.node) => opened,
-            () = clock.sleep(OPEN_WITHIN) => return Heard { any, end: "no answer".to_owned() },
-        };
-        let mut stream = match opened {
-            Ok(stream) => stream,
-            Err(error) => return Heard { any, end: format!("{error}: {}", error.source) },
+        let mut stream = match timeout(&**clock, OPEN_WITHIN, self.calls.watermarks(self.node)).await {
+            Some(Ok(stream)) => stream,
+            Some(Err(error)) => return Heard { any, end: format!("{error}: {}", error.source) },
+            None => return Heard { any, end: "no answer".to_owned() },
         };
         loop {
-            let reply = tokio::select! {
-                biased;
-                reply = stream.recv() => reply,
-                () = clock.sleep(SILENCE_MAX) => return Heard { any, end: "it fell silent".to_owned() },
-            };
-            match reply {
-                Ok(reply) => self.exchange.take(self.node, reply),
-                Err(closed) => return Heard { any, end: closed.to_string() },
+            match timeout(&**clock, SILENCE_MAX, stream.recv()).await {
+                Some(Ok(reply)) => self.exchange.take(self.node, reply),
+                Some(Err(closed)) => return Heard { any, end: closed.to_string() },
+                None => return Heard { any, end: "it fell silent".to_owned() },
             }
             if !any {
                 tracing::info!(node = %self.node, "another control node tells of its subscribers");

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use futures::stream::{self, BoxStream};
-use runtime::listen::Peer;
 use state::record::NodeRole;
 use tonic::{
     Request, Response, Status, async_trait,
@@ -18,8 +17,8 @@ use wire::{
     },
 };
 
-use super::{Exchange, ROWS_MAX, Telling, millis};
-use crate::{api::handed_over, cluster::hand_over, core::Core};
+use super::{Exchange, ROWS_MAX, Telling};
+use crate::{api::handed_over, cluster::hand_over, core::Core, node::timing::millis};
 
 #[derive(Clone)]
 pub(crate) struct PeersService {
@@ -80,10 +79,10 @@ impl Peers for PeersService {
 }
 
 impl PeersService {
-    /// Puts the service behind its interceptor.
-    pub(crate) fn server(self) -> InterceptedService<PeersServer<Self>, PeersDoor> {
+    /// Refuses callers that are no control nodes before the body of a call is read, because the body may be long. The service checks again.
+    pub(crate) fn into_server(self) -> InterceptedService<PeersServer<Self>, impl Interceptor + Clone> {
         let server = PeersServer::new(self.clone()).max_decoding_message_size(hand_over::MESSAGE_BYTES_MAX);
-        InterceptedService::new(server, PeersDoor(self))
+        InterceptedService::new(server, move |request: Request<()>| self.caller(&request).map(|_| request).map_err(Status::from))
     }
 
     /// Checks that a message is for this node, and that the certificate of the connection belongs to its sender.
@@ -97,10 +96,7 @@ impl PeersService {
 
     /// Returns the control node that calls, and its public key.
     fn caller<M>(&self, request: &Request<M>) -> Result<(NodeId, Vec<u8>), PublicError> {
-        let certificate = request.extensions().get::<Peer>().and_then(Peer::certificate);
-        let certificate = certificate.filter(|certificate| certificate.identity.cluster() == self.core.cluster);
-        let known = certificate.and_then(|certificate| Some((certificate.identity.node()?, certificate)));
-        let Some((node, certificate)) = known else {
+        let Some((node, certificate)) = self.core.certified_node(request.extensions().get()) else {
             return Err(PublicError::new(ErrorKind::Unauthenticated, "this is for control nodes: connect with a node's certificate"));
         };
         self.admit(node, &certificate.public_key)?;
@@ -114,16 +110,5 @@ impl PeersService {
             Some(record) if record.role == NodeRole::Control && record.public_key == key => Ok(()),
             _ => Err(PublicError::new(ErrorKind::Denied, "this is for registered control nodes")),
         }
-    }
-}
-
-/// Refuses callers that are no control nodes before the body of a call is read, because the body may be long. The service checks again.
-#[derive(Clone)]
-pub(crate) struct PeersDoor(PeersService);
-
-impl Interceptor for PeersDoor {
-    fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
-        self.0.caller(&request)?;
-        Ok(request)
     }
 }

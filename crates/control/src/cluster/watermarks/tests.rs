@@ -9,6 +9,7 @@ use seams::{
     sim::{ManualClock, SimEntropy},
 };
 use tokio_util::sync::CancellationToken;
+use types::{Generation, Position, Revision};
 
 use super::*;
 

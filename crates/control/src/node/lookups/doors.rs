@@ -1,16 +1,15 @@
 //! Opens the sockets that `[lookups]` names. They serve lookups and health, and nothing else.
 
+use std::{sync::Arc, time::Duration};
+
+use doors::{BindError, LookupLimits, Offer};
+use lookup::{Lookup, Served, ServedRow};
 use runtime::{
     config::{ControlConfig, Never},
     health::{Check, Readiness},
     listen::Entrance,
     tls::ServerTls,
 };
-use std::{sync::Arc, time::Duration};
-
-use doors::{BindError, LookupLimits, Offer};
-use lookup::{Lookup, Served, ServedRow};
-use seams::Spawn;
 use state::SeenRead;
 use types::ConsumerRef;
 
@@ -50,13 +49,13 @@ pub(crate) async fn open(
     };
     let (authenticator, stop) = (::doors::authenticator(&config.peer), core.tasks.token().child_token());
     let served = Arc::clone(lookup.served());
-    core.tasks.spawn("report reads", Box::pin(report_reads(core.clone(), served, config.lookups.reads_every)));
+    core.spawn("report reads", report_reads(core.clone(), served, config.lookups.reads_every));
     let offer = Offer::lookups(Arc::new(lookup), authenticator, core.name.clone(), limits, stop).await;
     let entrance = doors.entrance();
     doors.open(offer, &config.connections, tls, &core.tasks, &core.clock);
     let ready = readiness.check("lookups");
-    core.tasks.spawn("open lookups", Box::pin(open_when_recovered(core.clone(), lookups.clone())));
-    core.tasks.spawn("watch lookups", Box::pin(watch(core.clone(), lookups.clone(), entrance, ready)));
+    core.spawn("open lookups", open_when_recovered(core.clone(), lookups.clone()));
+    core.spawn("watch lookups", watch(core.clone(), lookups.clone(), entrance, ready));
 }
 
 /// Notes who has read which secrets here, as edges report it for theirs.
@@ -64,12 +63,7 @@ async fn report_reads(core: Arc<Core>, served: Arc<Served>, every: Never) {
     let Some(every) = every.duration() else { return };
     // The oldest reads come first.
     let mut waiting: Vec<ServedRow> = Vec::new();
-    loop {
-        tokio::select! {
-            biased;
-            () = core.tasks.token().cancelled() => return,
-            () = core.clock.sleep(every) => {}
-        }
+    while core.pause(every).await {
         let new = served.take();
         waiting.retain(|row| new.binary_search(row).is_err());
         waiting.extend(new);
@@ -99,10 +93,8 @@ async fn open_when_recovered(core: Arc<Core>, lookups: Arc<Lookups>) {
                 Err(error) => tracing::debug!(%error, "no majority yet; lookups wait for it"),
             },
         }
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = core.clock.sleep(RECOVERY_PAUSE) => {}
+        if !core.pause(RECOVERY_PAUSE).await {
+            return;
         }
     }
 }

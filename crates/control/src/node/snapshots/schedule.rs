@@ -9,37 +9,19 @@ use std::{
 };
 
 use archive::{ArchiveError, Origin};
-use runtime::{
-    PendingFile,
-    config::{ControlConfig, SnapshotsConfig},
-};
+use runtime::{PendingFile, RealDisk, config::SnapshotsConfig};
 use seal::NodeKeyPair;
 use seams::Disk;
 use state::State;
 use types::{Position, UnixMillis};
 
-use super::save::draft;
+use super::draft;
 use crate::core::Core;
 
 /// The node checks this often whether an archive is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits for this long, or for the interval of the schedule if that is shorter.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
-
-pub(crate) struct Schedule {
-    /// This names the folder, the interval, and how many archives are kept.
-    pub(crate) config: SnapshotsConfig,
-    /// Each archive is read back with the node's envelope key, which is in this file.
-    pub(crate) node_key: PathBuf,
-    /// The folder is on this disk.
-    pub(crate) disk: Arc<dyn Disk>,
-}
-
-impl Schedule {
-    pub(crate) fn of(config: &ControlConfig) -> Self {
-        Self { config: config.snapshots.clone(), node_key: config.keys.node.clone(), disk: Arc::new(runtime::RealDisk) }
-    }
-}
 
 /// A scheduled archive may fail for one of these reasons.
 #[derive(Debug, thiserror::Error)]
@@ -61,25 +43,19 @@ enum ScheduleError {
     Ended,
 }
 
-/// Saves one archive at a time until the node stops. Returns at once if the schedule is off.
-pub(crate) async fn run(core: Arc<Core>, schedule: Schedule) {
-    let Some(every) = schedule.config.every.duration() else { return };
-    let schedule = Arc::new(schedule);
+/// Saves one archive at a time until the node stops. Returns at once if the schedule is off. Each archive is read back with the node's
+/// envelope key, which is in the file `node_key`.
+pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig, node_key: PathBuf) {
+    let Some(every) = config.every.duration() else { return };
     // An alarm sees the first failure only if it knows the number from before.
     for outcome in ["ok", "failed"] {
         metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => outcome).increment(0);
     }
-    let cancelled = core.tasks.token().clone();
     let (mut led, mut not_before) = (false, UnixMillis::new(0));
     // The folder may go away. The age of the last archive that was seen there must grow all the same.
     let mut last = None;
-    loop {
-        tokio::select! {
-            biased;
-            () = cancelled.cancelled() => return,
-            () = core.clock.sleep(LOOK_EVERY) => {}
-        }
-        if core.consensus.status().leader != Some(core.node) {
+    while core.pause(LOOK_EVERY).await {
+        if !core.is_leader() {
             if std::mem::take(&mut led) {
                 // The new leader reports the age now.
                 metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(f64::NAN);
@@ -88,7 +64,7 @@ pub(crate) async fn run(core: Arc<Core>, schedule: Schedule) {
         }
         led = true;
         let now = core.clock.wall();
-        let newest = newest(&schedule);
+        let newest = archives(&config.folder).ok().and_then(|mut all| all.pop()).map(|(saved, ..)| saved);
         last = newest.or(last);
         if let Some(saved) = last {
             metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(now.since(saved).as_secs_f64());
@@ -97,8 +73,8 @@ pub(crate) async fn run(core: Arc<Core>, schedule: Schedule) {
             continue;
         }
         // The node leads, so apart from changes in progress its own state is the newest.
-        let (saving, plan, state) = (core.clone(), schedule.clone(), core.consensus.local());
-        let saved = tokio::task::spawn_blocking(move || save_file(&saving, &plan, state)).await;
+        let (saving, plan, key, state) = (core.clone(), config.clone(), node_key.clone(), core.consensus.local());
+        let saved = tokio::task::spawn_blocking(move || save_file(&saving, &plan, &key, state)).await;
         match saved.unwrap_or(Err(ScheduleError::Ended)) {
             Ok((path, position)) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "ok").increment(1);
@@ -106,28 +82,24 @@ pub(crate) async fn run(core: Arc<Core>, schedule: Schedule) {
             }
             Err(error) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "failed").increment(1);
-                tracing::error!(error = types::with_causes(&error), folder = %schedule.config.folder.display(), "no snapshot was saved by the schedule; the node will try again");
+                tracing::error!(error = types::with_causes(&error), folder = %config.folder.display(), "no snapshot was saved by the schedule; the node will try again");
                 not_before = UnixMillis::new(now.get().saturating_add(AGAIN_AFTER.min(every).as_millis() as u64));
             }
         }
     }
 }
 
-/// Returns when the newest archive in the folder was saved, by its name. Returns `None` also if the folder cannot be read.
-fn newest(schedule: &Schedule) -> Option<UnixMillis> {
-    archives(schedule).ok()?.last().map(|(saved, ..)| *saved)
-}
-
-fn archives(schedule: &Schedule) -> io::Result<Vec<(UnixMillis, Position, String)>> {
-    let names = schedule.disk.list(&schedule.config.folder)?.into_iter();
+/// Lists the archives in a folder by the time in their names, oldest first.
+fn archives(folder: &Path) -> io::Result<Vec<(UnixMillis, Position, String)>> {
+    let names = RealDisk.list(folder)?.into_iter();
     let mut found: Vec<_> = names.filter_map(|name| parse(&name).map(|(saved, position)| (saved, position, name))).collect();
     found.sort_unstable();
     Ok(found)
 }
 
 /// Writes an archive, verifies it, and removes the oldest ones.
-fn save_file(core: &Core, schedule: &Schedule, state: State) -> Result<(PathBuf, Position), ScheduleError> {
-    let Schedule { config, node_key, disk } = schedule;
+fn save_file(core: &Core, config: &SnapshotsConfig, node_key: &Path, state: State) -> Result<(PathBuf, Position), ScheduleError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let failed = |operation, path: &Path| {
         let path = path.to_owned();
         move |source| ScheduleError::Io { operation, path, source }
@@ -138,7 +110,7 @@ fn save_file(core: &Core, schedule: &Schedule, state: State) -> Result<(PathBuf,
     let position = draft.header().position;
     disk.create_dir_all(&config.folder).map_err(failed("create", &config.folder))?;
     for left in disk.list(&config.folder).map_err(failed("list", &config.folder))?.iter().filter(|name| is_left_over(name)) {
-        remove_old(&**disk, &config.folder.join(left));
+        remove_old(&*disk, &config.folder.join(left));
     }
     let path = config.folder.join(name(draft.header().created, position));
     let mut file = PendingFile::create_on(disk.clone(), &path).map_err(failed("create", &path))?;
@@ -155,9 +127,9 @@ fn save_file(core: &Core, schedule: &Schedule, state: State) -> Result<(PathBuf,
         let _ = disk.remove_file(&path);
         return Err(error);
     }
-    let all = archives(schedule).map_err(failed("list", &config.folder))?;
+    let all = archives(&config.folder).map_err(failed("list", &config.folder))?;
     for (.., old) in all.iter().take(all.len().saturating_sub(config.keep as usize)) {
-        remove_old(&**disk, &config.folder.join(old));
+        remove_old(&*disk, &config.folder.join(old));
     }
     Ok((path, position))
 }

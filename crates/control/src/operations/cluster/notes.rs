@@ -9,12 +9,15 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
-use seams::Spawn;
 use state::{ChangePhase, CommandBody, MemberChange, MemberNote};
 use types::NodeId;
-use wire::{ErrorKind, PublicError};
+use wire::PublicError;
 
-use crate::{api::call::Call, core::Core};
+use crate::{
+    api::{call::Call, run::run_detached},
+    core::Core,
+    node::timing::timeout,
+};
 
 /// A note keeps at most this many bytes of a reason.
 const REASON_BYTES_MAX: usize = 255;
@@ -30,16 +33,8 @@ pub(super) async fn note_change<T: Send + 'static>(
     work: impl Future<Output = Result<T, PublicError>> + Send + 'static,
 ) -> Result<T, PublicError> {
     let note = MemberNote { node, change, phase: ChangePhase::Asked };
-    let (send, answer) = tokio::sync::oneshot::channel();
-    let (core, call, tasks) = (core.clone(), call.clone(), core.tasks.clone());
-    tasks.spawn(
-        "change of the membership",
-        Box::pin(async move {
-            // An error only means that the caller has hung up.
-            let _ = send.send(between(&core, &call, note, work).await);
-        }),
-    );
-    answer.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another")))
+    let (running, call) = (core.clone(), call.clone());
+    run_detached(core, "change of the membership", Box::pin(async move { between(&running, &call, note, work).await })).await
 }
 
 async fn between<T>(
@@ -60,14 +55,14 @@ async fn between<T>(
     // The change may have taken all the time that the caller has, and the note must be written all the same. But do not wait for long: a node
     // that has just removed itself hears from no majority any more.
     let unhurried = Call { deadline: None, ..call.clone() };
-    tokio::select! {
-        biased;
-        noted = note(core, &unhurried, MemberNote { phase, ..asked }) => {
-            if let Err(error) = noted {
-                tracing::warn!(kind = error.kind.name(), reason = error.message, "the audit log does not say how a change of the membership ended");
-            }
-        }
-        () = core.clock.sleep(NOTED_WITHIN) => tracing::warn!("the audit log may not say how a change of the membership ended"),
+    match timeout(&*core.clock, NOTED_WITHIN, note(core, &unhurried, MemberNote { phase, ..asked })).await {
+        Some(Ok(())) => {}
+        Some(Err(error)) => tracing::warn!(
+            kind = error.kind.name(),
+            reason = error.message,
+            "the audit log does not say how a change of the membership ended"
+        ),
+        None => tracing::warn!("the audit log may not say how a change of the membership ended"),
     }
     done
 }

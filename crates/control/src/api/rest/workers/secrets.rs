@@ -9,22 +9,16 @@ use serde::Deserialize;
 use serde_json::json;
 use types::uuid_of;
 use utoipa::ToSchema;
-use wire::{
-    ErrorKind, PublicError,
-    v1::{self, worker_binding::Target},
-};
+use wire::v1::{self, worker_binding::Target};
 
-use super::{Answered, answer, bindings, deploy_alone, parts, read_versions, read_worker, worker_of};
+use super::{Answered, answer, bindings, deploy_alone, parts, read_versions, read_worker, upload_version, worker_of};
 use crate::{
-    api::{
-        rest::{
-            answer::{Envelope, Failure},
-            ask::Ask,
-            body,
-        },
-        run::run_change,
+    api::rest::{
+        answer::{Envelope, Failure},
+        ask::Ask,
+        body,
     },
-    operations::{self, workers},
+    operations::workers,
 };
 
 /// A secret of a worker.
@@ -68,7 +62,6 @@ struct KnownBinding {
 /// Lists the names of a worker's own secrets.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/secrets", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn list_secrets(ask: Ask) -> Answered {
@@ -80,7 +73,6 @@ pub(super) async fn list_secrets(ask: Ask) -> Answered {
 /// Sets a secret, and deploys a version of the worker that has it.
 #[utoipa::path(
     put, path = "/accounts/{account_id}/workers/scripts/{worker}/secrets", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body = OwnSecret,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
@@ -95,11 +87,7 @@ pub(super) async fn put_secret(mut ask: Ask) -> Answered {
 /// Removes a secret, and deploys a version of the worker without it.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", tag = "workers",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("worker" = String, Path, description = "The name of the worker"),
-        ("name" = String, Path, description = "The name of the secret in `env`"),
-    ),
+    params(("name" = String, Path, description = "The name of the secret in `env`")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn delete_secret(mut ask: Ask) -> Answered {
@@ -111,7 +99,6 @@ pub(super) async fn delete_secret(mut ask: Ask) -> Answered {
 /// Sets and removes several secrets, and deploys a version of the worker with these changes.
 #[utoipa::path(
     patch, path = "/accounts/{account_id}/workers/scripts/{worker}/secrets-bulk", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body = Changes,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
@@ -124,7 +111,6 @@ pub(super) async fn change_secrets(mut ask: Ask) -> Answered {
 /// Adds a version with other secrets. It answers no requests before it is deployed.
 #[utoipa::path(
     patch, path = "/accounts/{account_id}/workers/workers/{worker}/versions/latest", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body = Changes,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
@@ -138,7 +124,6 @@ pub(super) async fn patch_latest(mut ask: Ask) -> Answered {
 /// Wrangler 4.86 sends a secret with its value, or without one if it stays.
 #[utoipa::path(
     patch, path = "/accounts/{account_id}/workers/scripts/{worker}/settings", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body(content_type = "multipart/form-data", description = "The part `settings` is JSON with the list `bindings`"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
@@ -158,13 +143,7 @@ pub(super) async fn edit_bindings(mut ask: Ask) -> Answered {
 
 async fn change_and_deploy(ask: &mut Ask, changes: Changes) -> Result<(), Failure> {
     let (worker, versions) = (read_worker(ask).await?, read_versions(ask).await?);
-    let newest = versions.first().map(|version| version.id.as_str());
-    let answers = worker.deployments.first().map(|deployment| &deployment.shares[..]);
-    let is_newest = matches!(answers, Some([share]) if Some(share.version_id.as_str()) == newest) || answers.is_none();
-    if !is_newest {
-        let message = "the newest version of this worker does not answer all requests, and a new secret would deploy it: use `wrangler versions secret put`";
-        return Err(Failure::of("workers.secret", PublicError::new(ErrorKind::Precondition, message)));
-    }
+    workers::check_newest_deployed(&worker, &versions).map_err(|error| Failure::of("workers.secret", error))?;
     let changed = change(ask, changes).await?;
     deploy_alone(ask, &changed).await.map(drop)
 }
@@ -185,40 +164,10 @@ async fn change(ask: &mut Ask, Changes { secrets, annotations }: Changes) -> Res
     let script = v1::WorkerScript { annotations, bindings, ..Default::default() };
     let message =
         v1::UploadWorkerRequest { worker: Some(worker_of(ask)), script: Some(script), patch: true, removed_bindings, ..Default::default() };
-    let reply = ask.change("workers.upload", message, workers::upload).await?;
-    match reply.version {
-        Some(version) => Ok(version),
-        None => Ok(read_versions(ask).await?.into_iter().next().unwrap_or_default()),
-    }
+    upload_version(ask, message).await
 }
 
 /// Stores the value of a worker's own secret, and returns its version.
 pub(super) async fn store_value(ask: &Ask, binding: &str, text: String) -> Result<u64, Failure> {
-    const OPERATION: &str = "workers.secret";
-    let account = ask.param("account_id");
-    ask.read(OPERATION, account.clone(), workers::check_deployer).await?;
-    let name = workers::own_secret_name(&ask.param("worker"), binding);
-    let store = v1::StoreRef { account: account.clone(), store: workers::OWN_SECRETS.to_owned() };
-    let secret = v1::SecretRef { account: account.clone(), store: store.store.clone(), secret: name.clone() };
-    let message = v1::SetValueRequest { secret: Some(secret), value: text.clone().into_bytes(), ..Default::default() };
-    let set = run_change(&ask.core, "secrets.set_value", ask.call.clone(), message, operations::secrets::set_value).await;
-    let missing = match set {
-        Ok(reply) => return Ok(reply.version),
-        Err(error) if error.kind == ErrorKind::NotFound => error,
-        Err(error) => return Err(Failure::of(OPERATION, error)),
-    };
-    if missing.subject == "store" {
-        let message = v1::CreateStoreRequest { account, name: workers::OWN_SECRETS.to_owned(), ..Default::default() };
-        match run_change(&ask.core, "stores.create", ask.call.clone(), message, operations::stores::create).await {
-            // Somebody else may have created it a moment ago.
-            Err(error) if error.kind != ErrorKind::AlreadyExists => return Err(Failure::of(OPERATION, error)),
-            _ => {}
-        }
-    }
-    let comment = format!("{binding} of the worker {}", ask.param("worker"));
-    let new = v1::NewSecret { name, value: text.into_bytes(), scopes: vec!["workers".to_owned()], comment };
-    let message = v1::CreateSecretsRequest { store: Some(store), secrets: vec![new], ..Default::default() };
-    let made = run_change(&ask.core, "secrets.create", ask.call.clone(), message, operations::secrets::create).await;
-    made.map_err(|error| Failure::of(OPERATION, error))?;
-    Ok(1)
+    workers::set_own_secret(&ask.core, &ask.call, worker_of(ask), binding, text).await.map_err(|error| Failure::of("workers.secret", error))
 }

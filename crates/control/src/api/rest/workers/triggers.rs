@@ -49,7 +49,6 @@ async fn of_account(ask: &Ask, value: Value) -> Answered {
 /// Shows the name under which workers are reached without routes.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/subdomain", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn account_subdomain(ask: Ask) -> Answered {
@@ -59,7 +58,6 @@ pub(super) async fn account_subdomain(ask: Ask) -> Answered {
 /// Shows where a worker is reached. Each edge answers for it under every host that begins with its name.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/workers/{worker}", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn show_worker(ask: Ask) -> Answered {
@@ -70,7 +68,6 @@ pub(super) async fn show_worker(ask: Ask) -> Answered {
 /// Shows whether a worker is reached by its name, which is always so.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn show_subdomain(ask: Ask) -> Answered {
@@ -81,7 +78,6 @@ pub(super) async fn show_subdomain(ask: Ask) -> Answered {
 /// Takes note that a worker is to be reached by its name, which is always so.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn enable_subdomain(ask: Ask) -> Answered {
@@ -93,7 +89,6 @@ pub(super) async fn enable_subdomain(ask: Ask) -> Answered {
 /// Sets the routes of a worker. Its domains stay.
 #[utoipa::path(
     put, path = "/accounts/{account_id}/workers/scripts/{worker}/routes", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body = Vec<Route>,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
@@ -111,7 +106,6 @@ pub(super) async fn routes(mut ask: Ask) -> Answered {
 /// Says what a change of domains would do: it takes nothing from anybody.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/domains/changeset", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn domains(ask: Ask) -> Answered {
@@ -121,7 +115,6 @@ pub(super) async fn domains(ask: Ask) -> Answered {
 /// Sets the domains of a worker. Its routes stay.
 #[utoipa::path(
     put, path = "/accounts/{account_id}/workers/scripts/{worker}/domains/records", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body = Domains,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
@@ -171,7 +164,6 @@ pub(super) async fn zone_routes(ask: Ask) -> Answered {
 /// Lists who refers to a worker. Cinnabar does not keep that.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/references", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn references(ask: Ask) -> Answered {
@@ -181,7 +173,6 @@ pub(super) async fn references(ask: Ask) -> Answered {
 /// Lists the workers that hear the log of another one. There are none.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/tails/by-consumer/{worker}", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn tails(ask: Ask) -> Answered {
@@ -191,7 +182,6 @@ pub(super) async fn tails(ask: Ask) -> Answered {
 /// Refuses to send the log of a worker.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/tails", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     responses((status = 400, body = Envelope<super::Free>)),
 )]
 pub(super) async fn tail(ask: Ask) -> Answered {
@@ -203,7 +193,6 @@ pub(super) async fn tail(ask: Ask) -> Answered {
 /// Lists namespaces of Durable Objects. There are none.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/durable_objects/namespaces", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn namespaces(ask: Ask) -> Answered {
@@ -213,7 +202,6 @@ pub(super) async fn namespaces(ask: Ask) -> Answered {
 /// Lists namespaces of Workers KV. There are none.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/storage/kv/namespaces", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn buckets(ask: Ask) -> Answered {

@@ -14,9 +14,8 @@ use wire::{
 use super::{
     Answered, answer, deploy_alone,
     parts::{self, Part},
-    read_versions,
     secrets::store_value,
-    version, worker_of,
+    upload_version, version, worker_of,
 };
 use crate::{
     api::rest::{
@@ -67,7 +66,6 @@ impl Binding {
 /// Uploads a version and lets it answer all requests. Wrangler uses this for the first deploy of a worker.
 #[utoipa::path(
     put, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body(content_type = "multipart/form-data", description = "The part `metadata` is JSON; each other part is a module"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
@@ -81,7 +79,6 @@ pub(super) async fn upload(mut ask: Ask) -> Answered {
 /// Uploads a version that answers no requests before it is deployed.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/versions", tag = "workers",
-    params(("account_id" = String, Path, description = "The account: its id, or its name"), ("worker" = String, Path, description = "The name of the worker")),
     request_body(content_type = "multipart/form-data", description = "The part `metadata` is JSON; each other part is a module"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
@@ -134,12 +131,7 @@ async fn add_version(ask: &mut Ask) -> Result<v1::WorkerVersion, Failure> {
     };
     let keep_own_secrets = metadata.keep_bindings.iter().any(|kind| kind == "secret_text");
     let message = v1::UploadWorkerRequest { worker: Some(worker_of(ask)), script: Some(script), keep_own_secrets, ..Default::default() };
-    let reply = ask.change("workers.upload", message, workers::upload).await?;
-    match reply.version {
-        Some(uploaded) => Ok(uploaded),
-        // The upload was answered before, under the same request id.
-        None => Ok(read_versions(ask).await?.into_iter().next().unwrap_or_default()),
-    }
+    upload_version(ask, message).await
 }
 
 /// Says if a field of the metadata asks for anything.
@@ -185,11 +177,7 @@ fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> 
 /// Returns the modules of a version. Wrangler 4.86 uploads them again with other secrets.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/content/v2", tag = "workers",
-    params(
-        ("account_id" = String, Path, description = "The account: its id, or its name"),
-        ("worker" = String, Path, description = "The name of the worker"),
-        ("version" = Option<String>, Query, description = "The id of the version; the newest if this is left out"),
-    ),
+    params(("version" = Option<String>, Query, description = "The id of the version; the newest if this is left out")),
     responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the header `cf-entrypoint` names the main one")),
 )]
 pub(super) async fn content(ask: Ask) -> Result<Response<Body>, Failure> {

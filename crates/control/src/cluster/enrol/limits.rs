@@ -1,4 +1,5 @@
-//! Limits how many strangers may ask at the same time, and how often. Anyone who can reach the port may call `Join`.
+//! Limits the work that enrolment can cause. Anyone who can reach the port may call `Join`. Even a node that is revoked, or whose
+//! certificate has expired, can ask for a renewal, and each costs a few signatures and a question to the leader.
 
 use std::{
     collections::BTreeMap,
@@ -9,6 +10,7 @@ use std::{
 
 use runtime::listen::network;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use types::NodeId;
 use wire::{ErrorKind, PublicError};
 
 /// At most this many requests run at the same time. Each costs about a millisecond of cryptography and one entry in the log.
@@ -16,21 +18,26 @@ const AT_ONCE_MAX: usize = 8;
 /// One address, or one IPv6 network, may send this many requests within [`WINDOW`]. A rack of nodes behind one gateway can still join
 /// within a minute.
 const FROM_ONE_MAX: u32 = 30;
-/// An attempt counts for this long.
 const WINDOW: Duration = Duration::from_secs(10);
 /// Remember at most this many addresses. If the table is full, strangers from new addresses wait until the oldest window is over.
 const ADDRESSES_MAX: usize = 4096;
 
+/// One node may ask this control node for so many renewals within [`RENEWALS_WINDOW`]. Even a node whose certificates last only a minute needs far
+/// fewer.
+const RENEWALS_MAX: u32 = 20;
+const RENEWALS_WINDOW: Duration = Duration::from_secs(60);
+/// Remember at most this many nodes, as many as can be registered. If the table is full, others wait until the oldest window is over.
+const NODES_MAX: usize = 16_384;
+
 /// Counts the requests of strangers.
 pub(crate) struct Visitors {
     places: Arc<Semaphore>,
-    /// The number of attempts from each address, with the start of its window.
-    recent: Mutex<BTreeMap<IpAddr, (Duration, u32)>>,
+    recent: Attempts<IpAddr>,
 }
 
 impl Default for Visitors {
     fn default() -> Self {
-        Self { places: Arc::new(Semaphore::new(AT_ONCE_MAX)), recent: Mutex::default() }
+        Self { places: Arc::new(Semaphore::new(AT_ONCE_MAX)), recent: Attempts::new(FROM_ONE_MAX, WINDOW, ADDRESSES_MAX) }
     }
 }
 
@@ -38,26 +45,61 @@ impl Visitors {
     /// Admits a request. The caller keeps the permit until the answer is ready.
     pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
         let busy = |wait| PublicError::new(ErrorKind::Busy, "too many nodes ask to join: wait, then ask again").with_retry_after(wait);
-        if !from.is_none_or(|address| self.counts(network(address), now)) {
+        if from.is_some_and(|address| self.recent.count(network(address), now).is_err()) {
             return Err(busy(WINDOW));
         }
         self.places.clone().try_acquire_owned().map_err(|_| busy(Duration::from_millis(200)))
     }
+}
 
-    fn counts(&self, address: IpAddr, now: Duration) -> bool {
+pub(crate) struct Renewals(Attempts<Option<NodeId>>);
+
+impl Default for Renewals {
+    fn default() -> Self {
+        Self(Attempts::new(RENEWALS_MAX, RENEWALS_WINDOW, NODES_MAX))
+    }
+}
+
+impl Renewals {
+    /// Counts an attempt. `node` is set if the caller has proved that it holds the node's registered key. All other callers count as one.
+    pub(crate) fn enter(&self, node: Option<NodeId>, now: Duration) -> Result<(), PublicError> {
+        self.0.count(node, now).map_err(|wait| {
+            let seconds = RENEWALS_WINDOW.as_secs();
+            let message = format!("this node asks for a new certificate too often, more than {RENEWALS_MAX} times in {seconds} s: wait");
+            PublicError::new(ErrorKind::Busy, message).with_retry_after(wait)
+        })
+    }
+}
+
+/// Allows each key `most` attempts in a window of time.
+struct Attempts<K> {
+    most: u32,
+    window: Duration,
+    keys_max: usize,
+    /// The start of each key's window, and its attempts since then.
+    recent: Mutex<BTreeMap<K, (Duration, u32)>>,
+}
+
+impl<K: Ord> Attempts<K> {
+    fn new(most: u32, window: Duration, keys_max: usize) -> Self {
+        Self { most, window, keys_max, recent: Mutex::default() }
+    }
+
+    /// Counts an attempt. If it is one too many, returns how long to wait.
+    fn count(&self, key: K, now: Duration) -> Result<(), Duration> {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
-        if recent.len() >= ADDRESSES_MAX && !recent.contains_key(&address) {
-            recent.retain(|_, (since, _)| now.saturating_sub(*since) < WINDOW);
-            if recent.len() >= ADDRESSES_MAX {
-                return false;
+        if recent.len() >= self.keys_max && !recent.contains_key(&key) {
+            recent.retain(|_, (since, _)| now.saturating_sub(*since) < self.window);
+            if recent.len() >= self.keys_max {
+                return Err(self.window);
             }
         }
-        let (since, count) = recent.entry(address).or_insert((now, 0));
-        if now.saturating_sub(*since) >= WINDOW {
+        let (since, count) = recent.entry(key).or_insert((now, 0));
+        if now.saturating_sub(*since) >= self.window {
             (*since, *count) = (now, 0);
         }
         *count = count.saturating_add(1);
-        *count <= FROM_ONE_MAX
+        if *count <= self.most { Ok(()) } else { Err(self.window.saturating_sub(now.saturating_sub(*since))) }
     }
 }
 
@@ -120,5 +162,25 @@ mod tests {
         assert!(visitors.enter(address(u32::MAX), Duration::from_secs(2)).is_err());
         assert!(visitors.enter(address(5), Duration::from_secs(2)).is_ok());
         assert!(visitors.enter(address(u32::MAX), Duration::from_secs(11)).is_ok());
+    }
+
+    #[test]
+    fn node_that_renews_too_often_waits_and_holds_up_nobody_else() {
+        let renewals = Renewals::default();
+        let (node, now) = (NodeId::new(1), Duration::from_secs(5));
+        (0..RENEWALS_MAX).for_each(|_| renewals.enter(Some(node), now).unwrap());
+        let refused = renewals.enter(Some(node), now + Duration::from_secs(20)).unwrap_err();
+        assert_eq!((refused.kind, refused.retry_after), (ErrorKind::Busy, Some(Duration::from_secs(40))));
+        renewals.enter(Some(NodeId::new(2)), now).unwrap();
+        renewals.enter(Some(node), now + RENEWALS_WINDOW).unwrap();
+    }
+
+    #[test]
+    fn nodes_that_are_remembered_are_bounded() {
+        let renewals = Renewals::default();
+        (0..NODES_MAX as u64).for_each(|node| renewals.enter(Some(NodeId::new(node)), Duration::ZERO).unwrap());
+        assert!(renewals.enter(Some(NodeId::new(u64::MAX)), Duration::from_secs(1)).is_err());
+        assert!(renewals.enter(Some(NodeId::new(5)), Duration::from_secs(1)).is_ok());
+        assert!(renewals.enter(Some(NodeId::new(u64::MAX)), RENEWALS_WINDOW).is_ok());
     }
 }

@@ -2,15 +2,15 @@
 
 use seal::{Kek, KekName, SealError};
 use state::{
-    CommandBody, GrantScope, NewEpoch, NewSignerSet, Operation, State,
+    CommandBody, NewEpoch, NewSignerSet, Operation, State,
     record::{JoinTokenRecord, KekState, NodeRecord, NodeRole},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId};
 use wire::{ErrorKind, PublicError, parse::IdOrName};
 
-use super::{replace, signers};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::call::Call,
+    cluster::enrol::{replace, signers},
     core::Core,
     error::{damaged, not_sealed},
     keys::{self, NewKek},
@@ -29,34 +29,23 @@ struct Fresh {
     kek: Kek,
 }
 
-/// Decides what happens to the certificate authority (CA), whose key every control node can open.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Authority {
-    /// The CA is replaced, because somebody may have its key.
-    Exposed,
-    /// The CA is kept, because the caller vouches that nobody has the node's disk.
-    Kept,
-}
-
-/// Revokes a node in the caller's name.
+/// Revokes a node in the caller's name. Every control node can open the key of the certificate authority (CA), so the CA is replaced, too.
+/// With `keep_authority` the caller vouches that nobody has the node's disk, and the CA is kept.
 pub(crate) async fn revoke(
     core: &Core,
     call: &Call,
     target: &IdOrName<NodeId, types::NodeName>,
-    authority: Authority,
+    keep_authority: bool,
 ) -> Result<(NodeId, state::Reply), PublicError> {
     if let Some(reply) = core.first_answer(call).await? {
         let (node, _) = core.read(call, |state, _| find(state, target)).await?;
         return Ok((node, reply));
     }
     for _ in 0..ATTEMPTS_MAX {
-        let plan = |state: &State, caller: &Caller| {
-            caller.require(Operation::RevokeNode, GrantScope::Cluster)?;
-            Ok((caller.principal(), state.clone(), find(state, target)?))
-        };
-        let (principal, state, (node, record)) = core.read(call, plan).await?;
+        let (caller, state) = core.require_everywhere(call, Operation::RevokeNode).await?;
+        let (node, record) = find(&state, target)?;
         revocable(core, node, &record)?;
-        if authority == Authority::Kept && record.role != NodeRole::Control {
+        if keep_authority && record.role != NodeRole::Control {
             let message = format!(
                 "{} is not a control node, so it never had the certificate authority's key: revoke it without `--keep-authority`",
                 record.name
@@ -67,15 +56,15 @@ pub(crate) async fn revoke(
         for token in joined_by(&state, node)?.into_iter().filter(|token| token.is_usable(keys::now(core, &state))) {
             // Propose this without the request id, which belongs to the revocation.
             let call = Call { sent: None, ..call.clone() };
-            core.propose(&call, principal, CommandBody::RevokeJoinToken { token: token.token_id }).await?;
+            core.propose(&call, caller.principal(), CommandBody::RevokeJoinToken { token: token.token_id }).await?;
         }
         let (epochs, fresh) = epochs(core, &state, node, &record).await?;
         let signer_set = without(core, &state, node)?;
-        let body = match authority {
-            Authority::Exposed => CommandBody::RevokeNode { node, epochs, signer_set },
-            Authority::Kept => CommandBody::RevokeLostNode { node, epochs, signer_set },
+        let body = match keep_authority {
+            false => CommandBody::RevokeNode { node, epochs, signer_set },
+            true => CommandBody::RevokeLostNode { node, epochs, signer_set },
         };
-        match core.propose(call, principal, body).await {
+        match core.propose(call, caller.principal(), body).await {
             Err(error) if error.kind == ErrorKind::Precondition && moved_on(&core.newest().await?, &state, node)? => continue,
             Err(error) => return Err(error),
             Ok(reply) => {
@@ -157,7 +146,7 @@ async fn epochs(core: &Core, state: &State, node: NodeId, record: &NodeRecord) -
             NewKek::make(&*entropy, root, &name, recipients)
         });
         let stopping = |_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down");
-        let NewKek { kek, commitment, envelopes } = work.await.map_err(stopping)?.map_err(|error| not_sealed(&error))?;
+        let NewKek { kek, commitment, envelopes } = work.await.map_err(stopping)?.map_err(not_sealed)?;
         made.push(NewEpoch { domain: active.domain.clone(), epoch, commitment, envelopes });
         fresh.push(Fresh { domain: active.domain.clone(), epoch, commitment, kek });
     }

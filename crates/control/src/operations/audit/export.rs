@@ -1,6 +1,6 @@
 //! Streams the log, oldest entry first, up to the newest one at the time of the request. The stream also proves that no entry is missing.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use consensus::{AuditCut, audit_head_signing_bytes};
@@ -11,19 +11,19 @@ use tonic::Status;
 use types::Hash;
 use wire::{ErrorKind, PublicError, v1};
 
-use super::{Asked, filter::reach, may_read, place, resolve_question, show, unread};
+use super::{Asked, may_read, resolve_question};
 use crate::{
     api::{call::Call, caller::Caller},
+    audit::{filter::reach, place, show, unread},
     core::Core,
     error::damaged,
+    operations::{send_part, to_hex},
 };
 
 /// This many parts wait for a slow receiver.
 const PARTS_WAITING: usize = 256;
 /// The log is read this many bytes at a time.
 const STEP_BYTES: usize = 256 << 10;
-/// A receiver that leaves a part unread for this long loses the stream.
-const TAKE_WITHIN: Duration = Duration::from_secs(60);
 
 pub(crate) type Parts = ReceiverStream<Result<v1::ExportAuditReply, Status>>;
 
@@ -40,10 +40,6 @@ impl From<PublicError> for End {
     }
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn cut(cut: AuditCut) -> v1::AuditCut {
     v1::AuditCut {
         sequence: cut.sequence,
@@ -51,7 +47,7 @@ fn cut(cut: AuditCut) -> v1::AuditCut {
         index: cut.index.get(),
         time_ms: cut.time.get(),
         node_id: cut.signature.map_or(0, |signed| signed.node.get()),
-        signature: cut.signature.map(|signed| hex(&signed.signature)).unwrap_or_default(),
+        signature: cut.signature.map(|signed| to_hex(&signed.signature)).unwrap_or_default(),
     }
 }
 
@@ -62,23 +58,12 @@ pub(crate) async fn export(core: Arc<Core>, call: Call, message: v1::ExportAudit
     let places = (place(&core.audit.long)?, place(&core.audit.readers)?);
     tracing::info!(request = call.origin.request, peer = call.origin.peer, "exports the audit log");
     let (send, receive) = mpsc::channel(PARTS_WAITING);
-    let tokio = tokio::runtime::Handle::current();
     tokio::task::spawn_blocking(move || {
         let _places = places;
         let label = call.origin.request.clone();
         let put = |part: Result<v1::export_audit_reply::Part, Status>| {
             let part = part.map(|part| v1::ExportAuditReply { part: Some(part) });
-            let Err(mpsc::error::TrySendError::Full(part)) = send.try_send(part) else {
-                return if send.is_closed() { Err(End::Gone) } else { Ok(()) };
-            };
-            tokio.block_on(async {
-                tokio::select! {
-                    biased;
-                    sent = send.send(part) => sent.map_err(|_| End::Gone),
-                    () = core.clock.sleep(TAKE_WITHIN) => Err(End::Gone),
-                    () = core.tasks.token().cancelled() => Err(End::Gone),
-                }
-            })
+            if send_part(&core, &send, part) { Ok(()) } else { Err(End::Gone) }
         };
         match send_all(&core, &call, &asked, |part| put(Ok(part))) {
             Ok(()) | Err(End::Gone) => {}
@@ -122,7 +107,7 @@ fn send_all(core: &Core, call: &Call, asked: &Asked, put: impl Fn(v1::export_aud
         held_from: if held_from < next && filter.since.is_none() { held_from } else { 0 },
         whole,
         cut: cut_at_first.map(cut),
-        signers: signers.iter().map(|key| v1::AuditSigner { node_id: key.node.get(), public_key: hex(&key.key) }).collect(),
+        signers: signers.iter().map(|key| v1::AuditSigner { node_id: key.node.get(), public_key: to_hex(&key.key) }).collect(),
     }))?;
     let mut at = filter.since.map_or(Ok(held_from), |since| log.seek(since)).map_err(unread)?.max(held_from).max(1);
     let (mut first, mut last, mut sent): (_, Option<(u64, Bytes)>, u64) = (None, None, 0);
@@ -165,5 +150,6 @@ fn send_all(core: &Core, call: &Call, asked: &Asked, put: impl Fn(v1::export_aud
     let first = first.unwrap_or((0, Hash::ZERO));
     let last = last.map_or((0, Hash::ZERO), |(sequence, stored)| (sequence, AuditEntry::hash_of(&stored)));
     let signature = audit.signer.sign(&audit_head_signing_bytes(core.cluster, core.node, first, last));
-    put(Part::End(v1::AuditEnd { head: Some(show::head(last)), signature: hex(&signature), entries: sent }))
+    let head = v1::AuditHead { sequence: last.0, hash: last.1.to_string() };
+    put(Part::End(v1::AuditEnd { head: Some(head), signature: to_hex(&signature), entries: sent }))
 }

@@ -1,0 +1,68 @@
+//! Callers read the audit log with a filter: a page at a time, or as one stream.
+
+mod export;
+
+use std::sync::Arc;
+
+use state::{Operation, State};
+use wire::{PAGE_MAX, PAGE_USUAL, PublicError, parse::FieldError, v1};
+
+use crate::{
+    api::{call::Call, caller::Caller},
+    audit::{Filter, Page, Sight, Span, filter, read_log, scan, show},
+    core::Core,
+    error::damaged,
+};
+pub(crate) use export::{Parts, export};
+
+/// A question about the log, with the names in it looked up on the newest state.
+pub(crate) struct Asked {
+    pub(crate) sight: Sight,
+    pub(crate) filter: Filter,
+    pub(crate) state: State,
+}
+
+/// Identifies the caller, and looks up the names in the filter.
+pub(crate) async fn resolve_question(core: &Core, call: &Call, filter: Option<v1::AuditFilter>) -> Result<Asked, PublicError> {
+    let wanted = filter::Wanted::read(filter.unwrap_or_default())?;
+    let (caller, state) = &core.identify_on_newest(call).await?;
+    let sight = may_read(caller)?;
+    Ok(Asked { sight, filter: wanted.resolve(state, caller)?, state: state.clone() })
+}
+
+/// Returns what the caller may read of the log, or refuses a caller who may read nothing.
+pub(crate) fn may_read(caller: &Caller) -> Result<Sight, PublicError> {
+    let sight = Sight::of(caller);
+    if sight.is_empty() {
+        caller.require_somewhere(Operation::ReadAudit)?;
+    }
+    Ok(sight)
+}
+
+/// Returns a page of the log.
+pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Result<v1::ListAuditReply, PublicError> {
+    let cursor = match message.cursor.as_str() {
+        "" => None,
+        text => Some(text.parse().map_err(|_| FieldError::new("cursor", "must be a cursor that came with an earlier page"))?),
+    };
+    let limit = match message.limit as usize {
+        0 => PAGE_USUAL,
+        limit => limit.min(PAGE_MAX),
+    };
+    let Asked { sight, filter, state } = resolve_question(&core, &call, message.filter).await?;
+    let head = state.audit_head().map_err(damaged)?;
+    let span = Span { since: filter.since, before: filter.before, cursor, newest_first: !message.oldest_first, limit };
+    let Page { items, next, held_from, missing } = read_log(&core, move |log| {
+        scan(log, &span, |entry, stored| {
+            filter.pick(&sight, entry).map(|entry| show::with_names(&state, &entry.target, show::entry(&entry, stored, false)))
+        })
+    })
+    .await?;
+    Ok(v1::ListAuditReply {
+        entries: items,
+        next_cursor: next.map(|next| next.to_string()).unwrap_or_default(),
+        held_from,
+        missing: missing.into_iter().map(|(first, last)| v1::AuditGap { first, last }).collect(),
+        head: Some(v1::AuditHead { sequence: head.sequence, hash: head.hash.to_string() }),
+    })
+}

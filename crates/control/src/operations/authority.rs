@@ -1,0 +1,89 @@
+//! Operators show and replace the certificate authority (CA). [`replace`] describes the steps.
+
+use std::sync::Arc;
+
+use state::{CommandBody, GrantScope, Operation, State, record::TrustRecord};
+use types::UnixMillis;
+use wire::{ErrorKind, PublicError, v1};
+
+use crate::{
+    api::{call::Call, caller::Caller},
+    cluster::enrol::{
+        authority::{self, Terms},
+        replace::{self, Behind, nodes_behind},
+    },
+    core::Core,
+    error::{damaged, unexpected},
+};
+
+/// By default, people and services have this long to switch to the new CA.
+const KEPT_USUALLY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+/// An answer names at most this many nodes.
+const NAMED_MAX: usize = 1000;
+
+pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    show_authorities(&state, caller.require(Operation::ManageAuthority, GrantScope::Cluster).is_ok())
+}
+
+pub(crate) async fn rotate(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RotateAuthorityRequest,
+) -> Result<v1::ShowAuthorityReply, PublicError> {
+    if core.first_answer(&call).await?.is_some() {
+        return show_authorities(&core.newest().await?, true);
+    }
+    let terms = Terms { keep_ms: message.keep_ms.unwrap_or(KEPT_USUALLY_MS), drop_after_ms: None };
+    for _ in 0..replace::ATTEMPTS_MAX {
+        let (caller, state) = core.require_everywhere(&call, Operation::ManageAuthority).await?;
+        if replace::replaced(&core, &call, caller.principal(), &state, terms).await? {
+            return show_authorities(&core.newest().await?, true);
+        }
+    }
+    Err(PublicError::new(ErrorKind::Busy, "control nodes came and went meanwhile: try again"))
+}
+
+/// Drops the former CAs.
+pub(crate) async fn finish(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::FinishAuthorityRequest,
+) -> Result<v1::ShowAuthorityReply, PublicError> {
+    let plan = |state: &State, caller: &Caller| {
+        caller.require(Operation::ManageAuthority, GrantScope::Cluster)?;
+        Ok(CommandBody::FinishAuthority { number: authority::number(state)?, force: message.force })
+    };
+    super::write::commit_plain(&core, &call, plan).await?;
+    show_authorities(&core.newest().await?, true)
+}
+
+/// Shows the CAs. If `administers` is true, the answer also names the nodes that still need a new certificate.
+fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorityReply, PublicError> {
+    let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not set up yet");
+    let first = state.authority().map_err(damaged)?.ok_or_else(unavailable)?.certificate;
+    let trust = state.trust().map_err(damaged)?.unwrap_or_else(|| TrustRecord::first(first));
+    let authority = |number: u32, certificate: &[u8]| {
+        let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
+        Ok::<_, PublicError>(v1::Authority { number, certificate: certificate.to_vec().into(), fingerprint, ..Default::default() })
+    };
+    let mut authorities =
+        vec![v1::Authority { issuing: true, since_ms: trust.since.get(), ..authority(trust.issuing, &trust.certificate)? }];
+    for former in trust.former.iter().rev() {
+        let drop_by_ms = former.drop_by.map_or(0, UnixMillis::get);
+        authorities.push(v1::Authority {
+            keep_until_ms: former.keep_until.get(),
+            drop_by_ms,
+            ..authority(former.number, &former.certificate)?
+        });
+    }
+    let mut behind = if administers { nodes_behind(state, trust.issuing)? } else { Behind { all: 0, names: Vec::new() } };
+    behind.names.truncate(NAMED_MAX);
+    Ok(v1::ShowAuthorityReply {
+        version: trust.version,
+        authorities,
+        exposed: trust.exposed.is_some(),
+        behind: behind.names,
+        nodes: behind.all,
+    })
+}
