@@ -1,7 +1,6 @@
 //! The byte layout of an archive, except the content of its chunks. There is no I/O here.
 
-use std::fmt;
-
+use seal::Recipient;
 use sha2::{Digest, Sha256};
 use state::statement::ArchiveStatement;
 use types::{ChainId, ClusterId, FeatureLevel, Generation, Hash, LogIndex, NodeId, Position, Revision, UnixMillis};
@@ -29,32 +28,6 @@ pub(super) const FOOTER: u8 = 3;
 /// The footer without its hash.
 pub(super) const TOTALS_BYTES: usize = 21;
 pub(super) const FOOTER_BYTES: usize = TOTALS_BYTES + 32;
-
-/// Someone who can open an archive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recipient {
-    /// A control node opens it with its envelope key.
-    Node(NodeId),
-    Recovery,
-}
-
-impl fmt::Display for Recipient {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Node(node) => write!(f, "node {node}"),
-            Self::Recovery => f.write_str("recovery key"),
-        }
-    }
-}
-
-impl From<Recipient> for seal::Recipient {
-    fn from(recipient: Recipient) -> Self {
-        match recipient {
-            Recipient::Node(node) => Self::Node(node),
-            Recipient::Recovery => Self::Recovery,
-        }
-    }
-}
 
 /// The readable part of an archive. It contains no name of a secret, and it counts nothing except all records together.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -94,7 +67,7 @@ impl Header {
     /// Encodes the fields in the order above, with big-endian numbers. The software follows its length (1 byte). The envelopes follow their
     /// count (2 bytes). Each has its kind (0 node, 1 recovery), node (8, or 0), length (2) and bytes.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(512 + self.envelopes.len() * (seal::ARCHIVE_ENVELOPE_BYTES + 11));
+        let mut bytes = Vec::with_capacity(512 + self.envelopes.len() * (seal::ENVELOPE_BYTES + 11));
         bytes.extend_from_slice(&self.id);
         bytes.extend_from_slice(self.cluster.as_bytes());
         bytes.extend_from_slice(&self.created.get().to_be_bytes());
@@ -115,12 +88,7 @@ impl Header {
         bytes.extend_from_slice(software);
         bytes.extend_from_slice(&(self.envelopes.len() as u16).to_be_bytes());
         for (recipient, envelope) in &self.envelopes {
-            let (kind, node) = match recipient {
-                Recipient::Node(node) => (0, node.get()),
-                Recipient::Recovery => (1, 0),
-            };
-            bytes.push(kind);
-            bytes.extend_from_slice(&node.to_be_bytes());
+            bytes.extend_from_slice(&recipient.bytes());
             bytes.extend_from_slice(&(envelope.len() as u16).to_be_bytes());
             bytes.extend_from_slice(envelope);
         }

@@ -74,8 +74,9 @@ mod tests;
 
 use std::io;
 
-pub use format::{Header, Recipient};
+pub use format::Header;
 pub use read::{ArchiveReader, Chunk};
+pub use seal::Recipient;
 use seal::SealError;
 pub use verify::{Checked, Contents, KeyEpochs, Opened, Origin, check, key_epochs, open};
 pub use write::{Draft, Identity, Sink};

@@ -9,11 +9,11 @@ use std::{collections::BTreeMap, io::Read};
 
 use bytes::Bytes;
 use feed::Anchor;
-use seal::{ArchiveKey, ArchiveOpener, KekName, NodeKeyPair};
+use seal::{ArchiveKey, ArchiveOpener, KekName, NodeKeyPair, Recipient};
 
 use super::{
     ArchiveError, ArchiveReader,
-    format::{self, Header, Recipient, RecordsHash},
+    format::{self, Header, RecordsHash},
 };
 
 /// An archive whose bytes are undamaged. Nobody has opened it, so neither its header nor its signature is verified.

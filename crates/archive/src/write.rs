@@ -1,14 +1,14 @@
 //! Writes an archive. It reads the records twice: first for their hash, which is in the signed header, then for their bytes.
 
-use seal::{ArchiveKey, ArchiveSealer, NodePublicKey};
+use seal::{ArchiveKey, ArchiveSealer, NodePublicKey, Recipient};
 use seams::Entropy;
 use sha2::{Digest, Sha256};
-use state::{Signed, State, record::NodeRole, statement::ArchiveStatement};
+use state::{Signed, State, statement::ArchiveStatement};
 use types::{NodeId, UnixMillis};
 
 use super::{
     ArchiveError,
-    format::{self, CHUNK, CHUNK_BYTES, FOOTER_BYTES, Header, LAST_CHUNK, Recipient, RecordsHash, Totals},
+    format::{self, CHUNK, CHUNK_BYTES, FOOTER_BYTES, Header, LAST_CHUNK, RecordsHash, Totals},
 };
 
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +113,7 @@ fn recipients(state: &State) -> Result<Vec<(Recipient, NodePublicKey)>, ArchiveE
     let mut found = Vec::new();
     for node in state.each_node() {
         let (node, record) = node?;
-        if record.role == NodeRole::Control && record.revoked.is_none() && !record.envelope_key.is_empty() {
+        if record.is_active_control() && !record.envelope_key.is_empty() {
             found.push((Recipient::Node(node), NodePublicKey::decode(&record.envelope_key)?));
         }
     }

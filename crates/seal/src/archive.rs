@@ -17,7 +17,7 @@ use seams::Entropy;
 use types::ClusterId;
 
 use crate::{
-    ArchiveKey, ENVELOPE_BYTES, NodeKeyPair, NodePublicKey, Recipient, SealError, Subject,
+    ArchiveKey, NodeKeyPair, NodePublicKey, Recipient, SealError, Subject,
     cipher::{self, NONCE_BYTES},
     context::Labelled,
     envelope,
@@ -25,8 +25,6 @@ use crate::{
 
 const FORMAT: u8 = 1;
 
-/// The length of the envelope with an archive's key.
-pub const ARCHIVE_ENVELOPE_BYTES: usize = ENVELOPE_BYTES;
 /// The number of bytes by which sealing makes a chunk longer.
 pub const ARCHIVE_CHUNK_EXTRA_BYTES: usize = cipher::TAG_BYTES;
 
@@ -199,7 +197,7 @@ mod tests {
         let (cluster, archive, node) = (ClusterId::from_bytes([1; 16]), [2; 16], NodeId::new(4));
         let key = ArchiveKey::generate(&entropy);
         let sealed = seal_archive_key(&entropy, cluster, archive, node, pair.public(), &key).unwrap();
-        assert_eq!(sealed.len(), ARCHIVE_ENVELOPE_BYTES);
+        assert_eq!(sealed.len(), crate::ENVELOPE_BYTES);
         assert!(open_archive_key(cluster, archive, node, &pair, &sealed).unwrap() == key);
         assert!(open_archive_key(cluster, archive, node, &other, &sealed).is_err());
         assert!(open_archive_key(cluster, archive, NodeId::new(5), &pair, &sealed).is_err());

@@ -18,7 +18,7 @@ pub(crate) struct CachedDek {
     domain: KeyDomain,
     account: AccountId,
     wrapped: WrappedDek,
-    values: Prk,
+    pub(crate) values: Prk,
     /// A hit sets this flag. The hand of the clock clears it, and removes entries whose flag is already clear.
     used: AtomicBool,
 }
@@ -27,10 +27,6 @@ impl CachedDek {
     pub(crate) fn new(context: &ValueContext<'_>, wrapped: WrappedDek, dek: &Dek) -> Self {
         let (domain, account) = (context.domain.clone(), context.account);
         Self { domain, account, wrapped, values: value::prk(dek), used: AtomicBool::new(true) }
-    }
-
-    pub(crate) fn values(&self) -> &Prk {
-        &self.values
     }
 
     /// True if unwrapping the wrap in this call would give the same DEK. On any difference the caller unwraps it, and gets the proper

@@ -19,6 +19,8 @@
 //! A format is one byte. An epoch is four bytes, big-endian. Ids are 16 raw bytes, and names and domains are their UTF-8 text. A recipient
 //! is one byte (0 for a node, 1 for the recovery key) and eight bytes, big-endian: the node id, or 0.
 
+use std::fmt;
+
 use types::{AccountId, ClusterId, DekId, KekEpoch, KeyDomain, NodeId, RootKeyId, SecretId, SecretName, StoreId, ValueId};
 
 use crate::SealError;
@@ -63,7 +65,8 @@ pub enum Recipient {
 }
 
 impl Recipient {
-    pub(crate) fn bytes(self) -> [u8; 9] {
+    /// Encodes the kind (0 for a node, 1 for the recovery key) and the node id, or 0. Headers of archives store these bytes.
+    pub fn bytes(self) -> [u8; 9] {
         let (kind, node) = match self {
             Self::Node(node) => (0, node.get()),
             Self::Recovery => (1, 0),
@@ -71,6 +74,15 @@ impl Recipient {
         let mut bytes = [kind; 9];
         bytes[1..].copy_from_slice(&node.to_be_bytes());
         bytes
+    }
+}
+
+impl fmt::Display for Recipient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Node(node) => write!(f, "node {node}"),
+            Self::Recovery => f.write_str("recovery key"),
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use types::{DekId, KekEpoch};
 use crate::{
     Dek, DekName, KEY_BYTES, KekName, SealError, Subject,
     cipher::{self, NONCE_BYTES, Prk, TAG_BYTES},
+    error::check_format,
 };
 
 /// The length of a wrapped DEK in format 1.
@@ -37,14 +38,8 @@ impl WrappedDek {
     /// [`SealError::NewerFormat`], [`SealError::Damaged`].
     pub fn decode(dek: DekId, bytes: &[u8]) -> Result<Self, SealError> {
         let subject = || Subject::Dek(dek);
-        match bytes.first() {
-            None => Err(SealError::Damaged { subject: subject(), detail: "it is empty" }),
-            Some(&FORMAT) => bytes
-                .try_into()
-                .map(Self)
-                .map_err(|_| SealError::Damaged { subject: subject(), detail: "it has not the length of its format" }),
-            Some(&got) => Err(SealError::NewerFormat { subject: subject(), got, newest: FORMAT }),
-        }
+        check_format(&subject, bytes, FORMAT)?;
+        bytes.try_into().map(Self).map_err(|_| SealError::Damaged { subject: subject(), detail: "it has not the length of its format" })
     }
 
     /// The bytes in the layout above.

@@ -13,9 +13,9 @@ use hpke::{
 };
 use seams::Entropy;
 use subtle::ConstantTimeEq;
-use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
+use zeroize::{ZeroizeOnDrop, Zeroizing};
 
-use crate::{KEY_BYTES, Kek, KekName, Recipient, SealError, Subject, cipher, context::Labelled};
+use crate::{KEY_BYTES, Kek, KekName, Recipient, SealError, Subject, cipher, context::Labelled, error::check_format, keys::SecretBytes};
 
 /// The id of X-Wing in IANA's registry of HPKE KEMs.
 const KEM_ID: u16 = XWing::KEM_ID;
@@ -68,7 +68,7 @@ impl NodePublicKey {
 
 /// A node's key pair for envelopes. It keeps the 32-byte seed, from which X-Wing expands the private key.
 pub struct NodeKeyPair {
-    seed: Box<[u8; SEED_BYTES]>,
+    seed: SecretBytes,
     public: NodePublicKey,
 }
 
@@ -76,9 +76,7 @@ impl NodeKeyPair {
     /// # Errors
     /// [`SealError::Defect`] only.
     pub fn generate(entropy: &dyn Entropy) -> Result<Self, SealError> {
-        let mut seed = Zeroizing::new([0; SEED_BYTES]);
-        entropy.fill(&mut seed[..]);
-        Self::from_seed(&seed[..])
+        Self::from_seed(SecretBytes::generate(entropy))
     }
 
     pub fn public(&self) -> &NodePublicKey {
@@ -100,7 +98,7 @@ impl NodeKeyPair {
         bytes[..8].copy_from_slice(FILE_MAGIC);
         bytes[8] = FORMAT;
         bytes[9..FILE_SEED_AT].copy_from_slice(&KEM_ID.to_be_bytes());
-        bytes[FILE_SEED_AT..FILE_SUM_AT].copy_from_slice(&self.seed[..]);
+        bytes[FILE_SEED_AT..FILE_SUM_AT].copy_from_slice(self.seed.expose());
         let sum: [u8; FILE_SUM_BYTES] = cipher::checksum(&bytes[..FILE_SUM_AT]);
         bytes[FILE_SUM_AT..].copy_from_slice(&sum);
         bytes
@@ -128,20 +126,12 @@ impl NodeKeyPair {
         if !bool::from(sum.ct_eq(&bytes[FILE_SUM_AT..])) {
             return Err(damaged("its checksum does not match"));
         }
-        Self::from_seed(&bytes[FILE_SEED_AT..FILE_SUM_AT])
+        Self::from_seed(SecretBytes::copy_of(&bytes[FILE_SEED_AT..FILE_SUM_AT]))
     }
 
-    pub(crate) fn from_seed(bytes: &[u8]) -> Result<Self, SealError> {
-        let private = private(bytes)?;
-        let mut seed = Box::new([0; SEED_BYTES]);
-        seed.copy_from_slice(bytes);
+    pub(crate) fn from_seed(seed: SecretBytes) -> Result<Self, SealError> {
+        let private = private(seed.expose())?;
         Ok(Self { seed, public: NodePublicKey(XWing::sk_to_pk(&private)) })
-    }
-}
-
-impl Drop for NodeKeyPair {
-    fn drop(&mut self) {
-        self.seed.zeroize();
     }
 }
 
@@ -223,7 +213,7 @@ pub(crate) fn open_bytes(
     let buffer = InOutBuf::new(sealed, out).map_err(|_| SealError::Defect { operation: "open an envelope" })?;
     hpke::single_shot_open_inout_detached::<AesGcm256, HkdfSha256, XWing>(
         &OpModeR::Base,
-        &private(&key.seed[..])?,
+        &private(key.seed.expose())?,
         &encapsulated,
         info.bytes()?,
         buffer,
@@ -239,11 +229,7 @@ fn header() -> [u8; HEADER_BYTES] {
 }
 
 fn check_header(subject: &dyn Fn() -> Subject, envelope: &[u8], bytes: usize) -> Result<(), SealError> {
-    match envelope.first() {
-        None => return Err(SealError::Damaged { subject: subject(), detail: "it is empty" }),
-        Some(&FORMAT) => {}
-        Some(&got) => return Err(SealError::NewerFormat { subject: subject(), got, newest: FORMAT }),
-    }
+    check_format(subject, envelope, FORMAT)?;
     if envelope.len() < HEADER_BYTES {
         return Err(SealError::Damaged { subject: subject(), detail: "it is too short" });
     }
@@ -300,7 +286,8 @@ mod tests {
     /// The first test vector of draft-connolly-cfrg-xwing-kem: the seed, and both ends of its public key.
     #[test]
     fn node_public_key_follows_from_its_seed_as_the_draft_says() {
-        let pair = NodeKeyPair::from_seed(&bytes("7f9c2ba4e88f827d616045507605853ed73b8093f6efbc88eb1a6eacfa66ef26")).unwrap();
+        let pair = NodeKeyPair::from_seed(SecretBytes::copy_of(&bytes("7f9c2ba4e88f827d616045507605853ed73b8093f6efbc88eb1a6eacfa66ef26")))
+            .unwrap();
         let public = pair.public().encode();
         assert_eq!(public[..34], bytes("647ae2236b35a8c24b39b10aa1323a96a919a2ced88400633a7b07131713fc14b2b5"));
         assert_eq!(public[1211..], bytes("cd049040ef6534"));

@@ -125,13 +125,6 @@ pub enum SealError {
         /// The root key file.
         path: PathBuf,
     },
-    #[error("the root provider failed to {operation}")]
-    RootDevice {
-        /// The operation as a verb, such as `wrap`.
-        operation: &'static str,
-        #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
     /// The text does not start like the expected kind of token.
     #[error("not {what}: it should start with {prefix}")]
     TokenPrefix {
@@ -167,4 +160,13 @@ pub enum SealError {
         /// The operation as a verb, such as `seal`.
         operation: &'static str,
     },
+}
+
+/// Checks the format number, which is the first of `bytes`.
+pub(crate) fn check_format(subject: &dyn Fn() -> Subject, bytes: &[u8], newest: u8) -> Result<(), SealError> {
+    match bytes.first() {
+        None => Err(SealError::Damaged { subject: subject(), detail: "it is empty" }),
+        Some(&got) if got == newest => Ok(()),
+        Some(&got) => Err(SealError::NewerFormat { subject: subject(), got, newest }),
+    }
 }

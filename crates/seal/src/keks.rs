@@ -6,10 +6,10 @@
 //! fingerprint key  HKDF-SHA256(salt "cinnabar fingerprint", KEK, info = cluster, key domain, epoch), for HMAC-SHA256
 //! ```
 
-use hmac::{Hmac, KeyInit, Mac};
+use hmac::{Hmac, KeyInit};
 use sha2::Sha256;
 use subtle::ConstantTimeEq;
-use types::{Hash, KekEpoch};
+use types::Hash;
 
 use crate::{Kek, KekName, SealError, cipher::Prk};
 
@@ -25,9 +25,9 @@ pub fn commitment(name: &KekName<'_>, kek: &Kek) -> Result<Hash, SealError> {
 
 /// An installed epoch. It is wiped on drop, when the last operation that uses it has ended.
 pub(crate) struct Epoch {
-    kek: Kek,
-    wrapping: Prk,
-    fingerprints: Hmac<Sha256>,
+    pub(crate) kek: Kek,
+    pub(crate) wrapping: Prk,
+    pub(crate) fingerprints: Hmac<Sha256>,
 }
 
 impl Epoch {
@@ -40,27 +40,5 @@ impl Epoch {
         let key = Prk::extract(b"cinnabar fingerprint", kek.expose()).expand(name.fingerprint_info().bytes()?)?;
         let fingerprints = Hmac::new_from_slice(&key[..]).map_err(|_| SealError::Defect { operation: "derive a fingerprint key" })?;
         Ok(Self { kek, wrapping, fingerprints })
-    }
-
-    pub(crate) fn kek(&self) -> &Kek {
-        &self.kek
-    }
-
-    pub(crate) fn wrapping(&self) -> &Prk {
-        &self.wrapping
-    }
-
-    /// Returns the epoch (bytes 0 to 3, big-endian) and the first 28 bytes of HMAC-SHA256 over the parts. Each part is preceded by its
-    /// length as eight bytes, big-endian.
-    pub(crate) fn fingerprint(&self, epoch: KekEpoch, parts: &[&[u8]]) -> [u8; 32] {
-        let mut mac = self.fingerprints.clone();
-        for part in parts {
-            mac.update(&(part.len() as u64).to_be_bytes());
-            mac.update(part);
-        }
-        let mut print = [0; 32];
-        print[..4].copy_from_slice(&epoch.get().to_be_bytes());
-        print[4..].copy_from_slice(&mac.finalize().into_bytes()[..28]);
-        print
     }
 }

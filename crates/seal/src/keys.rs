@@ -9,67 +9,83 @@
 //! compiler may leave copies in registers and dead stack frames.
 
 use seams::Entropy;
-use subtle::{Choice, ConstantTimeEq};
+use subtle::ConstantTimeEq;
 use zeroize::{Zeroize, ZeroizeOnDrop};
 
 /// The length of every symmetric key: 256 bits.
 pub const KEY_BYTES: usize = 32;
 
+/// The bytes of a key, a seed or a token. They are wiped on drop.
+pub(crate) struct SecretBytes(Box<[u8; KEY_BYTES]>);
+
+impl SecretBytes {
+    fn zeroed() -> Self {
+        Self(Box::new([0; KEY_BYTES]))
+    }
+
+    pub(crate) fn generate(entropy: &dyn Entropy) -> Self {
+        let mut secret = Self::zeroed();
+        entropy.fill(&mut secret.0[..]);
+        secret
+    }
+
+    /// `bytes` must have the length [`KEY_BYTES`].
+    pub(crate) fn copy_of(bytes: &[u8]) -> Self {
+        let mut secret = Self::zeroed();
+        secret.0.copy_from_slice(bytes);
+        secret
+    }
+
+    pub(crate) fn expose(&self) -> &[u8; KEY_BYTES] {
+        &self.0
+    }
+}
+
+impl Drop for SecretBytes {
+    fn drop(&mut self) {
+        self.0.zeroize();
+    }
+}
+
 macro_rules! key {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
-        pub struct $name(Box<[u8; KEY_BYTES]>);
+        pub struct $name(SecretBytes);
 
         impl $name {
             pub fn generate(entropy: &dyn Entropy) -> Self {
-                let mut key = Self::zeroed();
-                entropy.fill(&mut key.0[..]);
-                key
+                Self(SecretBytes::generate(entropy))
             }
 
             /// Takes a key over, and wipes the bytes at their old place.
             pub fn take(bytes: &mut [u8; KEY_BYTES]) -> Self {
-                let mut key = Self::zeroed();
-                key.0.copy_from_slice(bytes);
+                let key = Self(SecretBytes::copy_of(bytes));
                 bytes.zeroize();
                 key
             }
 
             /// The key's bytes. A caller that copies them must wipe the copy.
             pub fn expose(&self) -> &[u8; KEY_BYTES] {
-                &self.0
+                self.0.expose()
             }
 
             pub(crate) fn zeroed() -> Self {
-                Self(Box::new([0; KEY_BYTES]))
+                Self(SecretBytes::zeroed())
             }
 
             /// Lets a key be filled in place, so that it is never in a second block.
-            #[allow(dead_code, reason = "not every kind of key is unwrapped in place")]
             pub(crate) fn expose_mut(&mut self) -> &mut [u8; KEY_BYTES] {
-                &mut self.0
-            }
-        }
-
-        impl ConstantTimeEq for $name {
-            fn ct_eq(&self, other: &Self) -> Choice {
-                self.0.as_slice().ct_eq(other.0.as_slice())
+                &mut self.0.0
             }
         }
 
         impl PartialEq for $name {
             fn eq(&self, other: &Self) -> bool {
-                self.ct_eq(other).into()
+                self.expose().ct_eq(other.expose()).into()
             }
         }
 
         impl Eq for $name {}
-
-        impl Drop for $name {
-            fn drop(&mut self) {
-                self.0.zeroize();
-            }
-        }
 
         impl ZeroizeOnDrop for $name {}
     };
@@ -125,16 +141,10 @@ impl Plaintext {
     }
 }
 
-impl ConstantTimeEq for Plaintext {
-    /// Takes constant time for two plaintexts of the same length. It does not hide that lengths differ.
-    fn ct_eq(&self, other: &Self) -> Choice {
-        self.0.as_slice().ct_eq(other.0.as_slice())
-    }
-}
-
 impl PartialEq for Plaintext {
+    /// Takes constant time for two plaintexts of the same length. It does not hide that lengths differ.
     fn eq(&self, other: &Self) -> bool {
-        self.ct_eq(other).into()
+        self.expose().ct_eq(other.expose()).into()
     }
 }
 

@@ -43,7 +43,7 @@ mod root;
 mod token;
 mod value;
 
-pub use archive::{ARCHIVE_CHUNK_EXTRA_BYTES, ARCHIVE_ENVELOPE_BYTES, ArchiveOpener, ArchiveSealer, open_archive_key, seal_archive_key};
+pub use archive::{ARCHIVE_CHUNK_EXTRA_BYTES, ArchiveOpener, ArchiveSealer, open_archive_key, seal_archive_key};
 pub use authority::{open_authority, seal_authority};
 pub use context::{DekName, KekName, Recipient, ValueContext};
 pub use deks::{DekWrap, WRAPPED_DEK_BYTES, WrappedDek};

@@ -13,15 +13,13 @@
 
 use ed25519_dalek::Signer as _;
 use seams::Entropy;
-use zeroize::{Zeroize, ZeroizeOnDrop};
+use zeroize::ZeroizeOnDrop;
 
-use crate::{NodeKeyPair, NodePublicKey, SealError, TokenText, cipher::Prk, token::RECOVERY};
-
-const SEED_BYTES: usize = 32;
+use crate::{NodeKeyPair, NodePublicKey, SealError, TokenText, cipher::Prk, keys::SecretBytes, token::RECOVERY};
 
 /// The recovery key with its private halves.
 pub struct RecoveryKey {
-    seed: Box<[u8; SEED_BYTES]>,
+    seed: SecretBytes,
     signing: ed25519_dalek::SigningKey,
     opening: NodeKeyPair,
 }
@@ -42,9 +40,7 @@ impl RecoveryKey {
     /// # Errors
     /// [`SealError::Defect`] only.
     pub fn generate(entropy: &dyn Entropy) -> Result<Self, SealError> {
-        let mut seed = Box::new([0; SEED_BYTES]);
-        entropy.fill(&mut seed[..]);
-        Self::from_seed(seed)
+        Self::from_seed(SecretBytes::generate(entropy))
     }
 
     /// Parses a key's text. The caller must remove spaces around it.
@@ -52,22 +48,19 @@ impl RecoveryKey {
     /// # Errors
     /// [`SealError::TokenPrefix`], [`SealError::TokenLength`], [`SealError::TokenCharacter`], [`SealError::TokenChecksum`].
     pub fn parse(text: &str) -> Result<Self, SealError> {
-        let payload = RECOVERY.decode(text)?;
-        let mut seed = Box::new([0; SEED_BYTES]);
-        seed.copy_from_slice(&payload[..SEED_BYTES]);
-        Self::from_seed(seed)
+        Self::from_seed(SecretBytes::copy_of(&RECOVERY.decode(text)?))
     }
 
-    fn from_seed(seed: Box<[u8; SEED_BYTES]>) -> Result<Self, SealError> {
-        let prk = Prk::extract(b"cinnabar recovery", &seed[..]);
+    fn from_seed(seed: SecretBytes) -> Result<Self, SealError> {
+        let prk = Prk::extract(b"cinnabar recovery", seed.expose());
         let signing = ed25519_dalek::SigningKey::from_bytes(&*prk.expand(b"signing")?);
-        let opening = NodeKeyPair::from_seed(&prk.expand(b"opening")?[..])?;
+        let opening = NodeKeyPair::from_seed(SecretBytes::copy_of(&prk.expand(b"opening")?[..]))?;
         Ok(Self { seed, signing, opening })
     }
 
     /// The text of the key, which must be shown only once.
     pub fn text(&self) -> TokenText {
-        RECOVERY.encode(&self.seed[..])
+        RECOVERY.encode(self.seed.expose())
     }
 
     pub fn public(&self) -> RecoveryPublicKey {
@@ -82,12 +75,6 @@ impl RecoveryKey {
     /// The key pair that opens envelopes for [`Recipient::Recovery`](crate::Recipient::Recovery).
     pub fn opening(&self) -> &NodeKeyPair {
         &self.opening
-    }
-}
-
-impl Drop for RecoveryKey {
-    fn drop(&mut self) {
-        self.seed.zeroize();
     }
 }
 

@@ -23,7 +23,7 @@ use std::{
 };
 
 use seams::Entropy;
-use sha2::{Digest, Sha256};
+use sha2::{Sha256, digest::FixedOutput};
 use types::{AccountId, ClusterId, DekId, Hash, KekEpoch, KeyDomain, SealedValue};
 
 use crate::{
@@ -169,7 +169,7 @@ impl KeyRing {
         let kek = self.epoch(domain, epoch)?;
         let id = DekId::from_bytes(entropy.id());
         let dek = Dek::generate(entropy);
-        let wrapped = deks::wrap(entropy, kek.wrapping(), &self.name(domain, epoch), DekName { account, dek: id }, &dek)?;
+        let wrapped = deks::wrap(entropy, &kek.wrapping, &self.name(domain, epoch), DekName { account, dek: id }, &dek)?;
         Ok(MintedDek { id, epoch, wrapped })
     }
 
@@ -186,8 +186,8 @@ impl KeyRing {
     ) -> Result<WrappedDek, SealError> {
         let (old, new) = (self.epoch(from.0, from.1.epoch)?, self.epoch(to.0, to.1)?);
         let wrapped = WrappedDek::decode(name.dek, from.1.bytes)?;
-        let dek = deks::unwrap(old.wrapping(), &self.name(from.0, from.1.epoch), name, &wrapped)?;
-        deks::wrap(entropy, new.wrapping(), &self.name(to.0, to.1), name, &dek)
+        let dek = deks::unwrap(&old.wrapping, &self.name(from.0, from.1.epoch), name, &wrapped)?;
+        deks::wrap(entropy, &new.wrapping, &self.name(to.0, to.1), name, &dek)
     }
 
     /// Seals a value. `dek` is the wrapped DEK that `context` names.
@@ -202,14 +202,14 @@ impl KeyRing {
         dek: DekWrap<'_>,
         plaintext: &[u8],
     ) -> Result<SealedValue, SealError> {
-        value::seal_with(entropy, self.dek(context, dek)?.values(), context, plaintext)
+        value::seal_with(entropy, &self.dek(context, dek)?.values, context, plaintext)
     }
 
     /// # Errors
     /// [`SealError::KeyUnavailable`] if the epoch is missing, and [`SealError::NotAuthentic`] if the value or the wrapped DEK was changed
     /// or moved. [`SealError::NewerFormat`] and [`SealError::Damaged`] concern the wrapped DEK.
     pub fn open_value(&self, context: &ValueContext<'_>, dek: DekWrap<'_>, sealed: &SealedValue) -> Result<Plaintext, SealError> {
-        value::open_with(self.dek(context, dek)?.values(), context, sealed)
+        value::open_with(&self.dek(context, dek)?.values, context, sealed)
     }
 
     /// Keeps a value ready to be opened any number of times. That is right only until [`KeyRing::removals`] changes.
@@ -217,7 +217,7 @@ impl KeyRing {
     /// # Errors
     /// Those of [`KeyRing::open_value`], but for the value itself, which is not opened yet.
     pub fn ready_value(&self, context: &ValueContext<'_>, dek: DekWrap<'_>, sealed: SealedValue) -> Result<ReadyValue, SealError> {
-        ReadyValue::new(self.dek(context, dek)?.values(), context, sealed)
+        ReadyValue::new(&self.dek(context, dek)?.values, context, sealed)
     }
 
     /// Counts the epochs that were removed so far.
@@ -235,7 +235,7 @@ impl KeyRing {
     /// # Errors
     /// [`SealError::KeyUnavailable`].
     pub fn fingerprint(&self, domain: &KeyDomain, epoch: KekEpoch, content: &[&[u8]]) -> Result<[u8; 32], SealError> {
-        Ok(self.epoch(domain, epoch)?.fingerprint(epoch, content))
+        Ok(make_fingerprint(self.epoch(domain, epoch)?.fingerprints.clone(), epoch, content))
     }
 
     /// Wraps an epoch of the ring under a root key.
@@ -249,7 +249,7 @@ impl KeyRing {
         domain: &KeyDomain,
         epoch: KekEpoch,
     ) -> Result<WrappedKek, SealError> {
-        root.wrap_kek(entropy, &self.name(domain, epoch), self.epoch(domain, epoch)?.kek())
+        root.wrap_kek(entropy, &self.name(domain, epoch), &self.epoch(domain, epoch)?.kek)
     }
 
     /// Seals an epoch of the ring to a node or to the recovery key.
@@ -264,7 +264,7 @@ impl KeyRing {
         recipient: impl Into<Recipient>,
         to: &NodePublicKey,
     ) -> Result<Vec<u8>, SealError> {
-        envelope::seal_envelope(entropy, &self.name(domain, epoch), recipient, to, self.epoch(domain, epoch)?.kek())
+        envelope::seal_envelope(entropy, &self.name(domain, epoch), recipient, to, &self.epoch(domain, epoch)?.kek)
     }
 
     fn name<'a>(&self, domain: &'a KeyDomain, epoch: KekEpoch) -> KekName<'a> {
@@ -284,7 +284,7 @@ impl KeyRing {
         let kek = self.epoch(context.domain, wrap.epoch)?;
         let name = DekName { account: context.account, dek: context.dek };
         let wrapped = WrappedDek::decode(context.dek, wrap.bytes)?;
-        let dek = deks::unwrap(kek.wrapping(), &self.name(context.domain, wrap.epoch), name, &wrapped)?;
+        let dek = deks::unwrap(&kek.wrapping, &self.name(context.domain, wrap.epoch), name, &wrapped)?;
         let cached = Arc::new(CachedDek::new(context, wrapped, &dek));
         let mut keys = self.write();
         // While the DEK was being unwrapped, the epoch may have been removed, or removed and installed again.
@@ -312,13 +312,18 @@ pub const UNKEYED: KekEpoch = KekEpoch::new(0);
 /// Bytes 0 to 3 are zero, like [`UNKEYED`]. The rest are the first 28 bytes of SHA-256 over a label and the parts, each preceded by its
 /// length as eight bytes, big-endian.
 pub fn unkeyed_fingerprint(content: &[&[u8]]) -> [u8; 32] {
-    let mut digest = Sha256::new();
-    for part in [b"cinnabar request fingerprint v1".as_slice()].into_iter().chain(content.iter().copied()) {
-        digest.update((part.len() as u64).to_be_bytes());
+    let label: &[u8] = b"cinnabar request fingerprint v1";
+    make_fingerprint(Sha256::default(), UNKEYED, &[&[label], content].concat())
+}
+
+fn make_fingerprint(mut digest: impl FixedOutput, epoch: KekEpoch, parts: &[&[u8]]) -> [u8; 32] {
+    for part in parts {
+        digest.update(&(part.len() as u64).to_be_bytes());
         digest.update(part);
     }
     let mut fingerprint = [0; 32];
-    fingerprint[4..].copy_from_slice(&digest.finalize()[..28]);
+    fingerprint[..4].copy_from_slice(&epoch.get().to_be_bytes());
+    fingerprint[4..].copy_from_slice(&digest.finalize_fixed()[..28]);
     fingerprint
 }
 

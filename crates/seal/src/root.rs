@@ -8,6 +8,7 @@ use types::RootKeyId;
 use crate::{
     KEY_BYTES, Kek, KekName, RootKey, SealError, Subject,
     cipher::{self, NONCE_BYTES, TAG_BYTES},
+    error::check_format,
 };
 
 /// Holds a root key, and wraps KEK epochs with it. A hardware device keeps the key inside. A file brings it into memory while the node
@@ -19,16 +20,12 @@ pub trait RootProvider: Send + Sync {
     fn root_key_id(&self) -> RootKeyId;
 
     /// Wraps a KEK epoch, and binds it to its name and to the root key's id.
-    ///
-    /// # Errors
-    /// [`SealError::RootDevice`] if a device fails.
     fn wrap_kek(&self, entropy: &dyn Entropy, name: &KekName<'_>, kek: &Kek) -> Result<WrappedKek, SealError>;
 
     /// Unwraps a KEK epoch. The result is not verified yet: installing it in a ring compares it with the commitment.
     ///
     /// # Errors
-    /// [`SealError::OtherRoot`] if another root key wrapped it, [`SealError::NotAuthentic`] if it was changed or belongs to another name,
-    /// and [`SealError::RootDevice`] if a device fails.
+    /// [`SealError::OtherRoot`] if another root key wrapped it, [`SealError::NotAuthentic`] if it was changed or belongs to another name.
     fn unwrap_kek(&self, name: &KekName<'_>, wrapped: &WrappedKek) -> Result<Kek, SealError>;
 }
 
@@ -56,38 +53,14 @@ const SEALED_AT: usize = NONCE_AT + NONCE_BYTES;
 pub struct WrappedKek([u8; WRAPPED_KEK_BYTES]);
 
 impl WrappedKek {
-    /// The associated data, for a device that does the wrapping.
-    ///
-    /// # Errors
-    /// [`SealError::Defect`] only.
-    pub fn associated_data(name: &KekName<'_>, root: RootKeyId) -> Result<Vec<u8>, SealError> {
-        Ok(name.root_wrap(FORMAT, root).bytes()?.to_vec())
-    }
-
-    /// Combines the parts that a device has returned.
-    pub fn from_parts(root: RootKeyId, nonce: &[u8; NONCE_BYTES], ciphertext_and_tag: &[u8; KEY_BYTES + TAG_BYTES]) -> Self {
-        let mut bytes = [0; WRAPPED_KEK_BYTES];
-        bytes[0] = FORMAT;
-        bytes[1..NONCE_AT].copy_from_slice(root.as_bytes());
-        bytes[NONCE_AT..SEALED_AT].copy_from_slice(nonce);
-        bytes[SEALED_AT..].copy_from_slice(ciphertext_and_tag);
-        Self(bytes)
-    }
-
     /// Checks format and length. `name` appears only in errors.
     ///
     /// # Errors
     /// [`SealError::NewerFormat`], [`SealError::Damaged`].
     pub fn decode(name: &KekName<'_>, bytes: &[u8]) -> Result<Self, SealError> {
         let subject = || Subject::Kek(name.domain.clone(), name.epoch);
-        match bytes.first() {
-            None => Err(SealError::Damaged { subject: subject(), detail: "it is empty" }),
-            Some(&FORMAT) => bytes
-                .try_into()
-                .map(Self)
-                .map_err(|_| SealError::Damaged { subject: subject(), detail: "it has not the length of its format" }),
-            Some(&got) => Err(SealError::NewerFormat { subject: subject(), got, newest: FORMAT }),
-        }
+        check_format(&subject, bytes, FORMAT)?;
+        bytes.try_into().map(Self).map_err(|_| SealError::Damaged { subject: subject(), detail: "it has not the length of its format" })
     }
 
     /// The bytes in the layout above.
@@ -100,14 +73,6 @@ impl WrappedKek {
         let mut id = [0; 16];
         id.copy_from_slice(&self.0[1..NONCE_AT]);
         RootKeyId::from_bytes(id)
-    }
-
-    pub fn nonce(&self) -> &[u8] {
-        &self.0[NONCE_AT..SEALED_AT]
-    }
-
-    pub fn ciphertext_and_tag(&self) -> &[u8] {
-        &self.0[SEALED_AT..]
     }
 }
 
@@ -125,9 +90,12 @@ impl RootKey {
     pub fn wrap_kek(&self, entropy: &dyn Entropy, id: RootKeyId, name: &KekName<'_>, kek: &Kek) -> Result<WrappedKek, SealError> {
         let associated = name.root_wrap(FORMAT, id);
         let nonce = cipher::nonce(entropy);
-        let mut sealed = [0; KEY_BYTES + TAG_BYTES];
-        cipher::seal_into(&cipher::cipher(self.expose()), &nonce, associated.bytes()?, kek.expose(), &mut sealed)?;
-        Ok(WrappedKek::from_parts(id, &nonce, &sealed))
+        let mut wrapped = [0; WRAPPED_KEK_BYTES];
+        wrapped[0] = FORMAT;
+        wrapped[1..NONCE_AT].copy_from_slice(id.as_bytes());
+        wrapped[NONCE_AT..SEALED_AT].copy_from_slice(&nonce);
+        cipher::seal_into(&cipher::cipher(self.expose()), &nonce, associated.bytes()?, kek.expose(), &mut wrapped[SEALED_AT..])?;
+        Ok(WrappedKek(wrapped))
     }
 
     /// # Errors
@@ -139,8 +107,8 @@ impl RootKey {
         }
         let associated = name.root_wrap(FORMAT, id);
         let mut kek = Kek::zeroed();
-        let (cipher, sealed) = (cipher::cipher(self.expose()), wrapped.ciphertext_and_tag());
-        cipher::open_into(&cipher, wrapped.nonce(), associated.bytes()?, sealed, kek.expose_mut())
+        let (nonce, sealed) = wrapped.0[NONCE_AT..].split_at(NONCE_BYTES);
+        cipher::open_into(&cipher::cipher(self.expose()), nonce, associated.bytes()?, sealed, kek.expose_mut())
             .ok_or_else(|| SealError::NotAuthentic { subject: subject() })?;
         Ok(kek)
     }

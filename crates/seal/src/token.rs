@@ -20,13 +20,14 @@
 
 use seams::Entropy;
 use sha2::{Digest, Sha256};
-use subtle::{Choice, ConstantTimeEq};
+use subtle::ConstantTimeEq;
 use types::{ClusterId, Hash, prefixes};
 use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
-use crate::SealError;
+use crate::{SealError, keys::SecretBytes};
 
 const SECRET_BYTES: usize = 32;
+const CHECKSUM_BYTES: usize = 3;
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// The differences between the kinds of token.
@@ -36,13 +37,12 @@ pub(crate) struct Kind {
     pub(crate) prefix: &'static str,
     /// The length of the payload. Payload and checksum together are a multiple of five bytes, so that base32 needs no padding.
     payload: usize,
-    checksum: usize,
 }
 
-const OPERATOR: Kind = Kind { what: "an operator token", prefix: prefixes::OPERATOR_TOKEN, payload: SECRET_BYTES, checksum: 3 };
-const CONSUMER: Kind = Kind { what: "a consumer token", prefix: prefixes::CONSUMER_TOKEN, payload: SECRET_BYTES, checksum: 3 };
-const JOIN: Kind = Kind { what: "a join token", prefix: prefixes::JOIN_TOKEN, payload: JOIN_BYTES, checksum: 3 };
-pub(crate) const RECOVERY: Kind = Kind { what: "a recovery key", prefix: prefixes::RECOVERY_KEY, payload: SECRET_BYTES, checksum: 3 };
+const OPERATOR: Kind = Kind { what: "an operator token", prefix: prefixes::OPERATOR_TOKEN, payload: SECRET_BYTES };
+const CONSUMER: Kind = Kind { what: "a consumer token", prefix: prefixes::CONSUMER_TOKEN, payload: SECRET_BYTES };
+const JOIN: Kind = Kind { what: "a join token", prefix: prefixes::JOIN_TOKEN, payload: JOIN_BYTES };
+pub(crate) const RECOVERY: Kind = Kind { what: "a recovery key", prefix: prefixes::RECOVERY_KEY, payload: SECRET_BYTES };
 
 /// Secret, cluster id, fingerprint of the CA, hash of the signer set.
 const JOIN_BYTES: usize = SECRET_BYTES + 16 + 32 + 32;
@@ -68,42 +68,17 @@ impl Drop for TokenText {
 
 impl ZeroizeOnDrop for TokenText {}
 
-/// The random part of a token. Only this part is secret.
-struct Secret(Box<[u8; SECRET_BYTES]>);
-
-impl Secret {
-    fn generate(entropy: &dyn Entropy) -> Self {
-        let mut secret = Self(Box::new([0; SECRET_BYTES]));
-        entropy.fill(&mut secret.0[..]);
-        secret
-    }
-
-    fn copy_of(bytes: &[u8]) -> Self {
-        let mut secret = Self(Box::new([0; SECRET_BYTES]));
-        secret.0.copy_from_slice(bytes);
-        secret
-    }
-}
-
-impl Drop for Secret {
-    fn drop(&mut self) {
-        self.0.zeroize();
-    }
-}
-
-impl ZeroizeOnDrop for Secret {}
-
 macro_rules! token {
     ($(#[$doc:meta])* $name:ident, $kind:ident) => {
         $(#[$doc])*
-        pub struct $name(Secret);
+        pub struct $name(SecretBytes);
 
         impl $name {
             /// The prefix of the text of every such token.
             pub const PREFIX: &str = $kind.prefix;
 
             pub fn generate(entropy: &dyn Entropy) -> Self {
-                Self(Secret::generate(entropy))
+                Self(SecretBytes::generate(entropy))
             }
 
             /// Parses a token's text. The caller must remove spaces around it.
@@ -112,23 +87,17 @@ macro_rules! token {
             /// [`SealError::TokenPrefix`], [`SealError::TokenLength`], [`SealError::TokenCharacter`],
             /// [`SealError::TokenChecksum`].
             pub fn parse(text: &str) -> Result<Self, SealError> {
-                Ok(Self(Secret::copy_of(&$kind.decode(text)?[..SECRET_BYTES])))
+                Ok(Self(SecretBytes::copy_of(&$kind.decode(text)?[..SECRET_BYTES])))
             }
 
             /// The text, in the layout at the top of this module.
             pub fn text(&self) -> TokenText {
-                $kind.encode(&self.0.0[..])
+                $kind.encode(self.0.expose())
             }
 
             /// The hash that is stored and looked up instead of the token.
             pub fn hash(&self) -> [u8; 32] {
                 $kind.hash(&self.0)
-            }
-        }
-
-        impl ConstantTimeEq for $name {
-            fn ct_eq(&self, other: &Self) -> Choice {
-                self.0.0.as_slice().ct_eq(other.0.0.as_slice())
             }
         }
     };
@@ -143,7 +112,8 @@ token!(
 
 /// The token that a new node presents to join. It also lets the node recognise the right cluster.
 pub struct JoinToken {
-    secret: Secret,
+    /// The random part. Only this part is secret.
+    secret: SecretBytes,
     cluster: ClusterId,
     ca: Hash,
     signers: Hash,
@@ -156,7 +126,7 @@ impl JoinToken {
     /// Creates a token for a cluster. `ca` is the SHA-256 of the SubjectPublicKeyInfo (DER) in its CA's certificate. `signers` is the hash
     /// of its first signer set.
     pub fn generate(entropy: &dyn Entropy, cluster: ClusterId, ca: Hash, signers: Hash) -> Self {
-        Self { secret: Secret::generate(entropy), cluster, ca, signers }
+        Self { secret: SecretBytes::generate(entropy), cluster, ca, signers }
     }
 
     /// Parses a token's text. The caller must remove spaces around it.
@@ -172,14 +142,14 @@ impl JoinToken {
         };
         let mut cluster = [0; 16];
         cluster.copy_from_slice(&payload[CLUSTER_AT..CA_AT]);
-        let secret = Secret::copy_of(&payload[..SECRET_BYTES]);
+        let secret = SecretBytes::copy_of(&payload[..SECRET_BYTES]);
         Ok(Self { secret, cluster: ClusterId::from_bytes(cluster), ca: hash(CA_AT), signers: hash(SIGNERS_AT) })
     }
 
     /// The text, in the layout at the top of this module.
     pub fn text(&self) -> TokenText {
         let mut payload = Zeroizing::new([0; JOIN_BYTES]);
-        payload[..SECRET_BYTES].copy_from_slice(&self.secret.0[..]);
+        payload[..SECRET_BYTES].copy_from_slice(self.secret.expose());
         payload[CLUSTER_AT..CA_AT].copy_from_slice(self.cluster.as_bytes());
         payload[CA_AT..SIGNERS_AT].copy_from_slice(self.ca.as_bytes());
         payload[SIGNERS_AT..].copy_from_slice(self.signers.as_bytes());
@@ -193,12 +163,12 @@ impl JoinToken {
 
     /// The hash of a token when only its secret part is known, which is all that a joining node sends. `None` if the length is wrong.
     pub fn hash_of_secret(secret: &[u8]) -> Option<[u8; 32]> {
-        (secret.len() == SECRET_BYTES).then(|| JOIN.hash(&Secret::copy_of(secret)))
+        (secret.len() == SECRET_BYTES).then(|| JOIN.hash(&SecretBytes::copy_of(secret)))
     }
 
     /// The secret part, which the node sends to join. A caller that copies it must wipe the copy.
     pub fn expose_secret(&self) -> &[u8; 32] {
-        &self.secret.0
+        self.secret.expose()
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -216,24 +186,15 @@ impl JoinToken {
     }
 }
 
-impl ConstantTimeEq for JoinToken {
-    fn ct_eq(&self, other: &Self) -> Choice {
-        self.secret.0.as_slice().ct_eq(other.secret.0.as_slice())
-            & self.cluster.as_bytes().ct_eq(other.cluster.as_bytes())
-            & self.ca.as_bytes().ct_eq(other.ca.as_bytes())
-            & self.signers.as_bytes().ct_eq(other.signers.as_bytes())
-    }
-}
-
 impl Kind {
     const fn text_bytes(&self) -> usize {
-        self.prefix.len() + (self.payload + self.checksum) / 5 * 8
+        self.prefix.len() + (self.payload + CHECKSUM_BYTES) / 5 * 8
     }
 
     pub(crate) fn encode(&self, payload: &[u8]) -> TokenText {
-        let mut bytes = Zeroizing::new(Vec::with_capacity(self.payload + self.checksum));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(self.payload + CHECKSUM_BYTES));
         bytes.extend_from_slice(payload);
-        bytes.extend_from_slice(&self.sum(payload)[..self.checksum]);
+        bytes.extend_from_slice(&self.sum(payload)[..CHECKSUM_BYTES]);
         let mut text = String::with_capacity(self.text_bytes());
         text.push_str(self.prefix);
         for block in bytes.chunks_exact(5) {
@@ -251,7 +212,7 @@ impl Kind {
         if text.len() != self.text_bytes() {
             return Err(SealError::TokenLength { what, got: text.len(), wanted: self.text_bytes() });
         }
-        let mut bytes = Zeroizing::new(Vec::with_capacity(self.payload + self.checksum));
+        let mut bytes = Zeroizing::new(Vec::with_capacity(self.payload + CHECKSUM_BYTES));
         for (block_at, block) in digits.chunks_exact(8).enumerate() {
             let mut bits = Zeroizing::new(0u64);
             for (at, digit) in block.iter().enumerate() {
@@ -262,7 +223,7 @@ impl Kind {
             bytes.extend_from_slice(&block[3..]);
         }
         let (payload, sum) = bytes.split_at(self.payload);
-        if !bool::from(self.sum(payload)[..self.checksum].ct_eq(sum)) {
+        if !bool::from(self.sum(payload)[..CHECKSUM_BYTES].ct_eq(sum)) {
             return Err(SealError::TokenChecksum { what });
         }
         bytes.truncate(self.payload);
@@ -273,8 +234,8 @@ impl Kind {
         labelled("cinnabar token checksum", self.prefix, payload)
     }
 
-    fn hash(&self, secret: &Secret) -> [u8; 32] {
-        labelled("cinnabar token hash", self.prefix, &secret.0[..])
+    fn hash(&self, secret: &SecretBytes) -> [u8; 32] {
+        labelled("cinnabar token hash", self.prefix, secret.expose())
     }
 }
 

@@ -94,12 +94,6 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// The grants of an API token with the permission Edit: all that Admin and Deployer may.
-    pub fn edit(account: AccountId) -> Vec<Self> {
-        let scope = GrantScope::Account(account);
-        vec![Self { role: Role::Admin, scope }, Self { role: Role::Deployer, scope }]
-    }
-
     /// The grants of an API token with the permission Read.
     pub fn read(account: AccountId) -> Vec<Self> {
         vec![Self { role: Role::Reporter, scope: GrantScope::Account(account) }]

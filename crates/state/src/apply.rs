@@ -47,26 +47,13 @@ use types::{
 };
 
 use gate::Identity;
-use requests::Known;
 pub use verdict::Halt;
-use verdict::{Judged, Stop, refuse, split_refusal};
-use view::{View, Written};
+use verdict::{Judged, Stop, refuse};
+use view::View;
 
-use crate::{Applied, AuditEntry, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, Principal, Refusal, Reply, ReplyBody, State};
-
-/// The effects of a command, before the state takes them over.
-#[derive(Clone, Debug)]
-pub(crate) struct Outcome {
-    pub result: Result<Reply, Refusal>,
-    /// The written records that only control nodes hold, by rising key.
-    pub control: Written,
-    /// The changes for edges.
-    pub change_set: Option<Arc<ChangeSet>>,
-    /// The entry for the audit log.
-    pub audit: Option<AuditEntry>,
-    /// Log time after the command.
-    pub time: UnixMillis,
-}
+use crate::{
+    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Principal, Refusal, RefusalKind, Reply, ReplyBody, State,
+};
 
 impl State {
     /// Decides what a command does, and changes the state accordingly. Call [`settle`](Self::settle) before others get the state.
@@ -74,16 +61,41 @@ impl State {
     /// # Errors
     /// [`Halt`] if this build cannot follow the log, or if the state is damaged. Nothing has changed then, and the node must stop.
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> Result<Applied, Halt> {
-        let outcome = judge(self, index, command)?;
-        for (key, value) in outcome.control {
+        if index <= self.applied && !mutation::is_on(Mutation::AppliedTwice) {
+            return Err(Halt::Order { index, applied: self.applied });
+        }
+        self.may_follow(index, command, FEATURE_LEVEL_MAX)?;
+
+        let time = self.time.max(command.stamp);
+        let mut view = View::new(self, index, time);
+        let identity = split_refusal(gate::identify_caller(&view, command))?;
+        let mut is_retry = false;
+        let (result, change_set) = match &identity {
+            Err(refusal) => (Err(refusal.clone()), None),
+            Ok(identity) => match split_refusal(requests::recall_answer(&view, identity, command))? {
+                Err(id_reused) => (Err(id_reused), None),
+                Ok(Some(first_answer)) => {
+                    is_retry = true;
+                    (first_answer, None)
+                }
+                Ok(None) => run_command(&mut view, identity, command)?,
+            },
+        };
+        // Remove some of the expired records. The number is bounded, so that no command takes long.
+        requests::sweep(&mut view)?;
+        deleted::sweep(&mut view)?;
+        let audit = if is_retry { None } else { entry::record(&mut view, identity.as_ref().ok(), command, &result)? };
+
+        // The state changes only from here on, where nothing can fail.
+        for (key, value) in view.into_control() {
             self.control.set(key, value);
         }
-        if let Some(set) = &outcome.change_set {
+        if let Some(set) = &change_set {
             self.propagated.advance(set);
         }
         self.applied = index;
-        self.time = outcome.time;
-        Ok(Applied { result: outcome.result, change_set: outcome.change_set, audit: outcome.audit })
+        self.time = time;
+        Ok(Applied { result, change_set, audit })
     }
 
     /// Checks that a node that knows feature levels up to `known` may apply `command`, and can continue after it. A node that is held
@@ -92,97 +104,53 @@ impl State {
     /// # Errors
     /// [`Halt::Level`] if the node must stop before applying. [`Halt::Damaged`] if a record does not decode.
     pub fn may_follow(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
-        let level = level_needed(self, command)?;
+        let brought = match &command.body {
+            CommandBody::InitCluster(init) => init.settings.feature_level,
+            // `apply` refuses any level but the next one, and a node can do that without knowing the level.
+            CommandBody::RaiseFeatureLevel { to } if Some(*to) == self.feature_level()?.next() => *to,
+            _ => FeatureLevel::default(),
+        };
+        let level = brought.max(command.level).max(command.body.kind().level());
         if level > known { Err(Halt::Level { index, level, known }) } else { Ok(()) }
     }
 
-    /// Checks whether `principal` may do `operation` on `target` now, by the same rules as `apply`. Control nodes use this for reads
-    /// of metadata, and to refuse a command before they do any work for it. `now` may be log time or a clock: the later of `now` and
-    /// log time counts.
-    ///
-    /// # Errors
-    /// The [`Refusal`] that `apply` would give, or a [`Halt`] if the state is damaged.
-    pub fn authorize(
-        &self,
-        principal: Principal,
-        operation: crate::Operation,
-        target: crate::GrantScope,
-        now: UnixMillis,
-    ) -> Result<Result<(), Refusal>, Halt> {
-        gate::authorize(self, principal, operation, target, now.max(self.time))
-    }
-
-    /// Like [`State::authorize`], for everything that a command needs.
-    ///
-    /// # Errors
-    /// The errors of [`State::authorize`].
-    pub fn authorize_body(&self, principal: Principal, body: &crate::CommandBody, now: UnixMillis) -> Result<Result<(), Refusal>, Halt> {
-        gate::authorize_body(self, principal, body, now.max(self.time))
+    /// Checks that `principal` may do everything that a command needs, by the same rules as `apply`, and returns the [`Refusal`] that
+    /// `apply` would give. Control nodes use this to refuse a command before they do any work for it. `now` may be log time or a clock:
+    /// the later of `now` and log time counts.
+    pub fn authorize_body(&self, principal: Principal, body: &CommandBody, now: UnixMillis) -> Result<Result<(), Refusal>, Halt> {
+        if let CommandBody::RaiseFeatureLevel { to } = body
+            && *to > FEATURE_LEVEL_MAX
+        {
+            // In the log, this command would stop this node and every other one with this build.
+            let message = format!("this build knows feature levels up to {FEATURE_LEVEL_MAX}, not {to}; update all nodes first");
+            return Ok(Err(Refusal::new(RefusalKind::Level, message)));
+        }
+        let view = View::new(self, self.applied, now.max(self.time));
+        split_refusal(gate::identify(self, principal, view.time).and_then(|identity| gate::permit_body(&view, &identity, body)))
     }
 }
 
-/// Works out what a command does, without changing the state.
-///
-/// # Errors
-/// [`Halt`].
-fn judge(state: &State, index: LogIndex, command: &Command) -> Result<Outcome, Halt> {
-    follows(state, index, command)?;
-    let mut view = View::new(state, index, state.time.max(command.stamp));
-    let identity = split_refusal(gate::identify_caller(&view, command))?;
-    let (result, change_set) = match &identity {
-        Ok(identity) => match requests::recall(&view, identity, command)? {
-            Known::Answered(result) => {
-                sweep(&mut view)?;
-                return Ok(Outcome { result, change_set: None, audit: None, time: view.time, control: view.into_control() });
-            }
-            Known::Reused => (Err(requests::reused()), None),
-            Known::New => decide(&mut view, identity, command)?,
-        },
-        Err(refusal) => (Err(refusal.clone()), None),
-    };
-    sweep(&mut view)?;
-    let audit = entry::record(&mut view, identity.as_ref().ok(), command, &result)?;
-    Ok(Outcome { result, change_set, audit, time: view.time, control: view.into_control() })
-}
-
-/// Removes some of the expired records. The number is bounded, so that no command takes long.
-fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
-    requests::sweep(view)?;
-    deleted::sweep(view)
-}
-
-/// Refuses a command that was applied before, or that needs a newer build.
-fn follows(state: &State, index: LogIndex, command: &Command) -> Result<(), Halt> {
-    if index <= state.applied && !mutation::is_on(Mutation::AppliedTwice) {
-        return Err(Halt::Order { index, applied: state.applied });
+/// Separates refusals, which are outcomes for the caller, from halts, which stop the node.
+fn split_refusal<T>(result: Judged<T>) -> Result<Result<T, Refusal>, Halt> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
+        Err(Stop::Halt(halt)) => Err(halt),
     }
-    let needed = level_needed(state, command)?;
-    if needed > FEATURE_LEVEL_MAX { Err(Halt::Level { index, level: needed, known: FEATURE_LEVEL_MAX }) } else { Ok(()) }
-}
-
-/// The feature level that a node must know to apply this command and to continue after it.
-fn level_needed(state: &State, command: &Command) -> Result<FeatureLevel, Halt> {
-    let brought = match &command.body {
-        CommandBody::InitCluster(init) => init.settings.feature_level,
-        // `apply` refuses any level but the next one, and a node can do that without knowing the level.
-        CommandBody::RaiseFeatureLevel { to } if Some(*to) == gate::level(state)?.next() => *to,
-        _ => FeatureLevel::default(),
-    };
-    Ok(brought.max(command.level).max(command.body.kind().level()))
 }
 
 type Decision = (Result<Reply, Refusal>, Option<Arc<ChangeSet>>);
 
 /// Checks permissions, runs the handler, builds the change set and remembers the answer.
-fn decide(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
+fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
     if let Err(refusal) = split_refusal(gate::permit_body(view, identity, &command.body))?
         && !mutation::is_on(Mutation::StaleGrantAccepted)
     {
         // Do not remember this refusal: the same request may succeed once the principal has the grant.
         return Ok((Err(refusal), None));
     }
-    let judged = perform(view, identity, &command.body).and_then(|body| Ok((body, view.change_set()?)));
-    let (result, change_set) = match split_refusal(judged)? {
+    let handled = call_handler(view, identity, &command.body).and_then(|body| Ok((body, view.change_set()?)));
+    let (result, change_set) = match split_refusal(handled)? {
         Ok((body, change_set)) => {
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
             (Ok(Reply { position, time: view.time, body }), change_set)
@@ -197,7 +165,7 @@ fn decide(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result
 }
 
 /// Calls the handler for this kind of command.
-fn perform(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Judged<ReplyBody> {
+fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Judged<ReplyBody> {
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
@@ -251,8 +219,12 @@ fn perform(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Judg
         CommandBody::NoteMembership(note) => nodes::note_membership(note),
         CommandBody::NoteCalls(notes) => nodes::note_calls(notes),
         CommandBody::RegisterNode { node } => nodes::register(view, node),
-        CommandBody::RevokeNode { node, epochs, signer_set } => nodes::revoke(view, *node, epochs, signer_set.as_ref()),
-        CommandBody::RevokeLostNode { node, epochs, signer_set } => nodes::revoke_lost(view, *node, epochs, signer_set.as_ref()),
+        CommandBody::RevokeNode { node, epochs, signer_set } => {
+            nodes::revoke(view, *node, epochs, signer_set.as_ref(), nodes::NodeKeys::Exposed)
+        }
+        CommandBody::RevokeLostNode { node, epochs, signer_set } => {
+            nodes::revoke(view, *node, epochs, signer_set.as_ref(), nodes::NodeKeys::Lost)
+        }
         CommandBody::SetSignerSet { set } => nodes::set_signers(view, set),
         CommandBody::CreateOperatorToken { token, hash, name, grants, expires } => {
             operators::create(view, &operators::NewToken { token: *token, hash: *hash, expires: *expires }, name, grants)
@@ -262,9 +234,11 @@ fn perform(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Judg
         CommandBody::RaiseFeatureLevel { to } => nodes::raise_level(view, *to),
         CommandBody::Tick => Ok(ReplyBody::Ticked),
         CommandBody::Step { job } => cascade::step(view, *job),
-        CommandBody::EditQuota { account, stores, secrets, value_bytes } => {
-            stores::edit_quota(view, *account, stores::QuotaEdit { stores: *stores, secrets: *secrets, value_bytes: *value_bytes })
-        }
+        CommandBody::EditQuota { account, stores, secrets, value_bytes } => stores::edit_quota(
+            view,
+            *account,
+            &LimitsEdit { stores: *stores, secrets: *secrets, value_bytes: *value_bytes, ..LimitsEdit::default() },
+        ),
         CommandBody::CreateJoinToken { token, hash } => enrolment::create_token(view, identity, token, *hash),
         CommandBody::RevokeJoinToken { token } => enrolment::revoke_token(view, *token),
         CommandBody::EnrolNode(enrol) => enrolment::enrol(view, enrol),

@@ -13,8 +13,7 @@ use types::{
 
 use crate::{
     CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission, RefusalKind,
-    digest::Digest,
-    format::{self, Stored},
+    digest::Digest, format,
 };
 
 /// The caller, as the state knew it at the index of the command. No token is ever in here.
@@ -135,31 +134,6 @@ const DETAILED: u8 = 2;
 /// The format since level 4, with the rights behind the fields of the second format. Only entries with rights have it.
 const WITH_RIGHTS: u8 = 3;
 
-impl Stored for AuditEntry {
-    const WHAT: &'static str = "an audit entry";
-    const FORMAT: u8 = PLAIN;
-}
-
-/// An entry with a detail, as it is stored.
-#[derive(Serialize, Deserialize)]
-struct Detailed<E, D> {
-    entry: E,
-    detail: D,
-}
-
-impl Stored for Detailed<AuditEntry, AuditDetail> {
-    const WHAT: &'static str = <AuditEntry as Stored>::WHAT;
-    const FORMAT: u8 = DETAILED;
-}
-
-/// An entry with rights, as it is stored.
-#[derive(Serialize, Deserialize)]
-struct WithRights<E, D, R> {
-    entry: E,
-    detail: D,
-    rights: R,
-}
-
 impl AuditEntry {
     /// Returns the stored bytes: one format byte, then the fields in order as postcard. Format 2 adds the detail at the end, and
     /// format 3 adds the rights behind it.
@@ -167,8 +141,8 @@ impl AuditEntry {
         match &self.detail {
             None => format::encode(PLAIN, self),
             Some(detail) => match &detail.rights {
-                None => format::encode(DETAILED, &Detailed { entry: self, detail }),
-                Some(rights) => format::encode(WITH_RIGHTS, &WithRights { entry: self, detail, rights }),
+                None => format::encode(DETAILED, &(self, detail)),
+                Some(rights) => format::encode(WITH_RIGHTS, &(self, detail, rights)),
             },
         }
     }
@@ -178,16 +152,15 @@ impl AuditEntry {
     /// # Errors
     /// [`FormatError`] for a newer format, damage, or bytes left over.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
-        let what = <Self as Stored>::WHAT;
+        let what = "an audit entry";
         match bytes.first() {
             Some(&PLAIN) => format::decode(what, PLAIN, bytes),
             Some(&DETAILED) => {
-                let Detailed { entry, detail } = format::decode::<Detailed<Self, AuditDetail>>(what, DETAILED, bytes)?;
+                let (entry, detail): (Self, AuditDetail) = format::decode(what, DETAILED, bytes)?;
                 Ok(Self { detail: Some(detail), ..entry })
             }
             _ => {
-                let WithRights { entry, detail, rights } =
-                    format::decode::<WithRights<Self, AuditDetail, AuditRights>>(what, WITH_RIGHTS, bytes)?;
+                let (entry, detail, rights): (Self, AuditDetail, AuditRights) = format::decode(what, WITH_RIGHTS, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { rights: Some(rights), ..detail }), ..entry })
             }
         }

@@ -213,6 +213,11 @@ impl fmt::Debug for ChangeSet {
     }
 }
 
+/// The size of a record as bounds count it.
+pub(crate) fn record_bytes(key: &Key, value: Option<&[u8]>) -> usize {
+    key.as_bytes().len() + value.map_or(0, <[u8]>::len)
+}
+
 fn bounded(what: &'static str, got: usize, max: usize) -> Result<(), ChangeSetError> {
     if got <= max { Ok(()) } else { Err(ChangeSetError::TooLarge { what, got, max }) }
 }

@@ -118,13 +118,11 @@ const HEADER_BYTES: usize = 7;
 const FORMAT: u8 = 1;
 const WHAT: &str = "a command";
 
-type Rest<P, O, B> = (P, UnixMillis, Option<RequestKey>, O, B);
-
 impl Command {
     /// Returns the bytes of the log entry, in the layout of the module's header.
     pub fn encode(&self) -> Bytes {
         let ([l0, l1, l2, l3], [k0, k1]) = (self.level.get().to_be_bytes(), self.body.kind().number().to_be_bytes());
-        let rest: Rest<_, _, _> = (self.principal, self.stamp, self.request, &self.origin, &self.body);
+        let rest = (self.principal, self.stamp, self.request, &self.origin, &self.body);
         format::encode_behind(&[FORMAT, l0, l1, l2, l3, k0, k1], &rest).into()
     }
 
@@ -148,12 +146,7 @@ impl Command {
         }
         let number = u16::from_be_bytes([k0, k1]);
         let kind = CommandKind::from_number(number).ok_or(CommandError::Kind { number })?;
-        let (read, left): (Rest<Principal, Origin, CommandBody>, _) =
-            postcard::take_from_bytes(rest).map_err(|error| damaged(error.to_string()))?;
-        if !left.is_empty() {
-            return Err(damaged(format!("{} bytes too many", left.len())).into());
-        }
-        let (principal, stamp, request, origin, body) = read;
+        let (principal, stamp, request, origin, body): (_, _, _, _, CommandBody) = format::decode_body(WHAT, bytes.len(), rest)?;
         if body.kind() != kind {
             return Err(damaged(format!("its head says {kind}, its body is {}", body.kind())).into());
         }

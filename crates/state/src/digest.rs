@@ -15,13 +15,9 @@ impl Digest {
     }
 
     pub(crate) fn part(mut self, bytes: &[u8]) -> Self {
-        self.add(bytes);
-        self
-    }
-
-    pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.0.update((bytes.len() as u32).to_be_bytes());
         self.0.update(bytes);
+        self
     }
 
     /// Adds hashes without length prefixes. Their number must be fixed, or be part of what was added before.
@@ -33,11 +29,6 @@ impl Digest {
     pub(crate) fn end(self) -> Hash {
         Hash::from_bytes(self.0.finalize().into())
     }
-}
-
-/// The plain SHA-256 of some bytes, without a label. It spreads keys over buckets.
-pub(crate) fn plain(bytes: &[u8]) -> [u8; 32] {
-    Sha256::digest(bytes).into()
 }
 
 /// The root of a binary Merkle tree over `leaves`. As in RFC 6962, the left subtree holds the largest power of two that is less

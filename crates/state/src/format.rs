@@ -73,13 +73,14 @@ pub(crate) fn encode_behind<T: Serialize>(head: &[u8], value: &T) -> Vec<u8> {
 pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: &[u8]) -> Result<T, FormatError> {
     match bytes.split_first() {
         None => Err(FormatError::Empty { what }),
-        Some((&format, body)) if format == known => body_only(what, bytes.len(), body),
+        Some((&format, body)) if format == known => decode_body(what, bytes.len(), body),
         Some((&got, _)) if got > known => Err(FormatError::Newer { what, got, known }),
         Some((&got, _)) => Err(FormatError::Damaged { what, bytes: bytes.len(), detail: format!("format {got} does not exist") }),
     }
 }
 
-fn body_only<T: DeserializeOwned>(what: &'static str, bytes: usize, body: &[u8]) -> Result<T, FormatError> {
+/// Decodes postcard and refuses bytes after it. `bytes` is the length that errors report.
+pub(crate) fn decode_body<T: DeserializeOwned>(what: &'static str, bytes: usize, body: &[u8]) -> Result<T, FormatError> {
     match postcard::take_from_bytes(body) {
         Ok((value, [])) => Ok(value),
         Ok((_, rest)) => Err(FormatError::Damaged { what, bytes, detail: format!("{} bytes too many", rest.len()) }),

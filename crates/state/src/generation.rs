@@ -37,7 +37,7 @@ use crate::{
     AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, Change, ChangeSet, CommandKind, Key, Keyspace, NewNode, Origin, Prefix,
     Propagated, ReadError, Recipient, State, Statement, StatementError, TypedKey, Write,
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, SIGNERS_MAX},
-    record::{AuditHeadRecord, GenerationRecord, MemberKey, NodeRecord, NodeRole, SettingsRecord, SignerSetRecord},
+    record::{AuditHeadRecord, GenerationRecord, MemberKey, NodeRecord, SettingsRecord, SignerSetRecord},
     statement::Fields,
 };
 
@@ -337,18 +337,7 @@ fn nodes(restored: &State, beginning: &Beginning, time: UnixMillis) -> Result<BT
         nodes.insert(*node, NodeRecord { revoked: record.revoked.or(Some(time)), ..record });
     }
     for new in &beginning.nodes {
-        let record = NodeRecord {
-            name: new.name.clone(),
-            role: new.role,
-            public_key: new.public_key.clone(),
-            envelope_key: new.envelope_key.clone(),
-            labels: new.labels.clone(),
-            address: new.address.clone(),
-            feature_level: new.feature_level,
-            created: time,
-            revoked: None,
-        };
-        if restored.node(new.id)?.is_some() || nodes.insert(new.id, record).is_some() {
+        if restored.node(new.id)?.is_some() || nodes.insert(new.id, new.to_record(time)).is_some() {
             return Err(GenerationError::Nodes(format!("node {} is registered already; ids are never given again", new.id)));
         }
     }
@@ -369,12 +358,10 @@ fn signers(
 ) -> Result<SignerSetRecord, GenerationError> {
     let refuse = |detail: String| Err(GenerationError::Signers(detail));
     let (keys, threshold) = (&beginning.signers, beginning.threshold);
-    let sorted = keys.is_sorted_by(|one, next| one.node < next.node);
-    if keys.is_empty() || keys.len() > SIGNERS_MAX || !sorted || threshold == 0 || threshold as usize > keys.len() {
+    if !SignerSetRecord::is_well_formed(keys, threshold) {
         return refuse(format!("a signer set needs 1 to {SIGNERS_MAX} members by rising node id, and a threshold from 1 to their number"));
     }
-    let good = |record: &NodeRecord| record.role == NodeRole::Control && record.revoked.is_none();
-    if let Some(member) = keys.iter().find(|member| !nodes.get(&member.node).is_some_and(good)) {
+    if let Some(member) = keys.iter().find(|member| !nodes.get(&member.node).is_some_and(NodeRecord::is_active_control)) {
         return refuse(format!("signer {} is no control node in good standing", member.node));
     }
     let Some(version) = settings.signer_set.checked_add(1) else {

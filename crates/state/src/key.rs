@@ -31,186 +31,154 @@ use types::{
 
 use crate::MemberRef;
 
-/// The kind of record that a key leads to, and the first byte of the key. The numbers are stored, so they never change. 0x10 to 0x1f are
-/// reserved for versions of workers, deployments and rollouts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum Keyspace {
+/// Defines [`Keyspace`] and [`TypedKey`] from one table, so that they always have the same variants in the same order.
+macro_rules! keyspaces {
+    ($($(#[$doc:meta])* $number:literal => $name:ident $({ $($part:ident: $type:ty),* })?,)*) => {
+        /// The kind of record that a key leads to, and the first byte of the key.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[repr(u8)]
+        pub enum Keyspace {
+            $($(#[$doc])* $name = $number,)*
+        }
+
+        /// A key with its parts decoded. Typed keys sort in the same order as their bytes.
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum TypedKey {
+            $($(#[$doc])* $name $({ $($part: $type),* })?,)*
+        }
+
+        impl Keyspace {
+            /// All keyspaces, in the order of their numbers.
+            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+        }
+
+        impl TypedKey {
+            pub const fn keyspace(&self) -> Keyspace {
+                match self {
+                    $(Self::$name { .. } => Keyspace::$name,)*
+                }
+            }
+        }
+    };
+}
+
+// The numbers are stored, so they never change. 0x10 to 0x1f are reserved for versions of workers, deployments and rollouts.
+keyspaces! {
     /// The cluster's settings, one record.
-    Settings = 0x01,
+    0x01 => Settings,
     /// Signer sets by version.
-    SignerSet = 0x02,
+    0x02 => SignerSet { version: u32 },
     /// The node registry.
-    Node = 0x03,
+    0x03 => Node { node: NodeId },
     /// KEK epochs, their public part.
-    KekEpoch = 0x04,
-    Account = 0x05,
+    0x04 => KekEpoch { domain: KeyDomain, epoch: KekEpoch },
+    0x05 => Account { account: AccountId },
     /// Wrapped data keys.
-    Dek = 0x06,
-    Store = 0x07,
+    0x06 => Dek { account: AccountId, dek: DekId },
+    0x07 => Store { store: StoreId },
     /// Store ids by name.
-    StoreName = 0x08,
-    Secret = 0x09,
+    0x08 => StoreName { account: AccountId, name: StoreName },
+    0x09 => Secret { store: StoreId, secret: SecretId },
     /// Secret ids by name.
-    SecretName = 0x0a,
+    0x0a => SecretName { store: StoreId, name: SecretName },
     /// Sealed values.
-    Value = 0x0b,
-    Consumer = 0x0c,
+    0x0b => Value { secret: SecretId, value: ValueId },
+    0x0c => Consumer { consumer: ConsumerRef },
     /// Consumers' tokens by hash.
-    ConsumerToken = 0x0d,
-    Binding = 0x0e,
+    0x0d => ConsumerToken { hash: [u8; 32] },
+    0x0e => Binding { consumer: ConsumerRef, name: BindingName },
     /// The public halves of the offline recovery key, one record.
-    Recovery = 0x0f,
-    Worker = 0x10,
+    0x0f => Recovery,
+    0x10 => Worker { account: AccountId, worker: WorkerName },
     /// Versions of workers.
-    WorkerVersion = 0x11,
+    0x11 => WorkerVersion { account: AccountId, worker: WorkerName, version: WorkerVersionId },
     /// The signed statements that began each generation after the first.
-    Generation = 0x20,
+    0x20 => Generation { generation: Generation },
     /// The certificate authorities that nodes trust, one record.
-    Trust = 0x21,
+    0x21 => Trust,
     /// Scopes of stores, unless they are the default, `workers`.
-    StoreScopes = 0x22,
+    0x22 => StoreScopes { store: StoreId },
     /// Applied index, log time and head of the chain, one record.
-    Head = 0x80,
+    0x80 => Head,
     /// Operators' tokens by hash.
-    OperatorToken = 0x81,
+    0x81 => OperatorToken { hash: [u8; 32] },
     /// Hashes of operators' tokens by token id.
-    OperatorTokenId = 0x82,
+    0x82 => OperatorTokenId { token: TokenId },
     /// Head of the audit chain, one record.
-    AuditHead = 0x83,
+    0x83 => AuditHead,
     /// Remembered requests.
-    Request = 0x84,
+    0x84 => Request { owner: RequestOwner, request: RequestId },
     /// Remembered requests by age.
-    RequestAge = 0x85,
+    0x85 => RequestAge { index: LogIndex },
     /// Envelopes of KEK epochs, one per recipient.
-    Envelope = 0x86,
+    0x86 => Envelope { domain: KeyDomain, epoch: KekEpoch, recipient: Recipient },
     /// The number of values that a data key has sealed.
-    DekUses = 0x87,
+    0x87 => DekUses { account: AccountId, dek: DekId },
     /// The number of data keys that an epoch wraps.
-    EpochUses = 0x88,
+    0x88 => EpochUses { domain: KeyDomain, epoch: KekEpoch },
     /// Unfinished background jobs.
-    Job = 0x89,
+    0x89 => Job { job: JobId },
     /// Quotas that differ from the default.
-    Quota = 0x8a,
+    0x8a => Quota { account: AccountId },
     /// The number of objects that an account holds, for its quota.
-    Usage = 0x8b,
+    0x8b => Usage { account: AccountId },
     /// The number of objects that the cluster holds, one record.
-    Totals = 0x8c,
+    0x8c => Totals,
     /// Bindings by their target.
-    BoundBy = 0x8d,
+    0x8d => BoundBy { target: BoundTo, consumer: ConsumerRef, name: BindingName },
     /// The number of bindings and tokens that a consumer has.
-    ConsumerUsage = 0x8e,
+    0x8e => ConsumerUsage { consumer: ConsumerRef },
     /// Hashes of consumers' tokens by consumer and token id.
-    ConsumerTokenId = 0x8f,
+    0x8f => ConsumerTokenId { consumer: ConsumerRef, token: TokenId },
     /// The cluster's certificate authority, one record.
-    Authority = 0x90,
+    0x90 => Authority,
     /// Join tokens by hash.
-    JoinToken = 0x91,
+    0x91 => JoinToken { hash: [u8; 32] },
     /// Hashes of join tokens by token id.
-    JoinTokenId = 0x92,
+    0x92 => JoinTokenId { token: TokenId },
     /// The number of the authority that issued a node's certificate.
-    Certified = 0x93,
+    0x93 => Certified { node: NodeId },
     /// Members by home and name.
-    Member = 0x94,
+    0x94 => Member { member: MemberRef },
     /// Tokens of members.
-    MemberToken = 0x95,
+    0x95 => MemberToken { member: MemberRef, token: TokenId },
     /// The member, the permission and the reach of operators' tokens.
-    TokenTerms = 0x96,
+    0x96 => TokenTerms { token: TokenId },
     /// Limits that were set for an account, or as the default for all accounts.
-    Limits = 0x97,
+    0x97 => Limits { account: Option<AccountId> },
     /// The number of objects that an account or the cluster holds, for these limits.
-    Holdings = 0x98,
+    0x98 => Holdings { account: Option<AccountId> },
     /// Deleted secrets that can be undeleted.
-    Deleted = 0x99,
+    0x99 => Deleted { store: StoreId, secret: SecretId },
     /// Sealed values of deleted secrets.
-    DeletedValue = 0x9a,
+    0x9a => DeletedValue { secret: SecretId, value: ValueId },
     /// Deleted secrets by the time at which they are destroyed.
-    DeletedUntil = 0x9b,
+    0x9b => DeletedUntil { until: UnixMillis, store: StoreId, secret: SecretId },
     /// Deleted secrets of an account, by age.
-    DeletedOf = 0x9c,
+    0x9c => DeletedOf { account: AccountId, index: LogIndex, store: StoreId, secret: SecretId },
     /// When people want to be reminded of a secret.
-    Reminder = 0x9d,
+    0x9d => Reminder { store: StoreId, secret: SecretId },
     /// Reminders by the time at which they are due.
-    Due = 0x9e,
+    0x9e => Due { at: UnixMillis, kind: ReminderKind, store: StoreId, secret: SecretId },
     /// Deleted stores that can be undeleted.
-    DeletedStore = 0x9f,
+    0x9f => DeletedStore { account: AccountId, store: StoreId },
     /// Scopes of deleted stores, unless they are the default.
-    DeletedStoreScopes = 0xa0,
+    0xa0 => DeletedStoreScopes { store: StoreId },
     /// The consumers that read a secret lately.
-    Readers = 0xa1,
+    0xa1 => Readers { store: StoreId, secret: SecretId },
     /// The time since which these readers are recorded, one record.
-    ReadersSince = 0xa2,
+    0xa2 => ReadersSince,
     /// Limits of workers that differ from the default.
-    WorkerLimits = 0xa3,
+    0xa3 => WorkerLimits { account: AccountId },
 }
 
 impl Keyspace {
-    /// All keyspaces, in the order of their numbers.
-    pub const ALL: [Self; 56] = [
-        Self::Settings,
-        Self::SignerSet,
-        Self::Node,
-        Self::KekEpoch,
-        Self::Account,
-        Self::Dek,
-        Self::Store,
-        Self::StoreName,
-        Self::Secret,
-        Self::SecretName,
-        Self::Value,
-        Self::Consumer,
-        Self::ConsumerToken,
-        Self::Binding,
-        Self::Recovery,
-        Self::Worker,
-        Self::WorkerVersion,
-        Self::Generation,
-        Self::Trust,
-        Self::StoreScopes,
-        Self::Head,
-        Self::OperatorToken,
-        Self::OperatorTokenId,
-        Self::AuditHead,
-        Self::Request,
-        Self::RequestAge,
-        Self::Envelope,
-        Self::DekUses,
-        Self::EpochUses,
-        Self::Job,
-        Self::Quota,
-        Self::Usage,
-        Self::Totals,
-        Self::BoundBy,
-        Self::ConsumerUsage,
-        Self::ConsumerTokenId,
-        Self::Authority,
-        Self::JoinToken,
-        Self::JoinTokenId,
-        Self::Certified,
-        Self::Member,
-        Self::MemberToken,
-        Self::TokenTerms,
-        Self::Limits,
-        Self::Holdings,
-        Self::Deleted,
-        Self::DeletedValue,
-        Self::DeletedUntil,
-        Self::DeletedOf,
-        Self::Reminder,
-        Self::Due,
-        Self::DeletedStore,
-        Self::DeletedStoreScopes,
-        Self::Readers,
-        Self::ReadersSince,
-        Self::WorkerLimits,
-    ];
-
     pub const fn number(self) -> u8 {
         self as u8
     }
 
     pub fn from_number(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|keyspace| keyspace.number() == number)
+        Self::ALL.iter().copied().find(|keyspace| keyspace.number() == number)
     }
 
     /// Returns whether edges hold its records too.
@@ -284,67 +252,6 @@ impl ReminderKind {
             Self::Rotation => "rotation",
         }
     }
-}
-
-/// A key with its parts decoded. Typed keys sort in the same order as their bytes.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TypedKey {
-    Settings,
-    SignerSet { version: u32 },
-    Node { node: NodeId },
-    KekEpoch { domain: KeyDomain, epoch: KekEpoch },
-    Account { account: AccountId },
-    Dek { account: AccountId, dek: DekId },
-    Store { store: StoreId },
-    StoreName { account: AccountId, name: StoreName },
-    Secret { store: StoreId, secret: SecretId },
-    SecretName { store: StoreId, name: SecretName },
-    Value { secret: SecretId, value: ValueId },
-    Consumer { consumer: ConsumerRef },
-    ConsumerToken { hash: [u8; 32] },
-    Binding { consumer: ConsumerRef, name: BindingName },
-    Recovery,
-    Worker { account: AccountId, worker: WorkerName },
-    WorkerVersion { account: AccountId, worker: WorkerName, version: WorkerVersionId },
-    Generation { generation: Generation },
-    Trust,
-    StoreScopes { store: StoreId },
-    Head,
-    OperatorToken { hash: [u8; 32] },
-    OperatorTokenId { token: TokenId },
-    AuditHead,
-    Request { owner: RequestOwner, request: RequestId },
-    RequestAge { index: LogIndex },
-    Envelope { domain: KeyDomain, epoch: KekEpoch, recipient: Recipient },
-    DekUses { account: AccountId, dek: DekId },
-    EpochUses { domain: KeyDomain, epoch: KekEpoch },
-    Job { job: JobId },
-    Quota { account: AccountId },
-    Usage { account: AccountId },
-    Totals,
-    BoundBy { target: BoundTo, consumer: ConsumerRef, name: BindingName },
-    ConsumerUsage { consumer: ConsumerRef },
-    ConsumerTokenId { consumer: ConsumerRef, token: TokenId },
-    Authority,
-    JoinToken { hash: [u8; 32] },
-    JoinTokenId { token: TokenId },
-    Certified { node: NodeId },
-    Member { member: MemberRef },
-    MemberToken { member: MemberRef, token: TokenId },
-    TokenTerms { token: TokenId },
-    Limits { account: Option<AccountId> },
-    Holdings { account: Option<AccountId> },
-    Deleted { store: StoreId, secret: SecretId },
-    DeletedValue { secret: SecretId, value: ValueId },
-    DeletedUntil { until: UnixMillis, store: StoreId, secret: SecretId },
-    DeletedOf { account: AccountId, index: LogIndex, store: StoreId, secret: SecretId },
-    Reminder { store: StoreId, secret: SecretId },
-    Due { at: UnixMillis, kind: ReminderKind, store: StoreId, secret: SecretId },
-    DeletedStore { account: AccountId, store: StoreId },
-    DeletedStoreScopes { store: StoreId },
-    Readers { store: StoreId, secret: SecretId },
-    ReadersSince,
-    WorkerLimits { account: AccountId },
 }
 
 /// The bytes are not a key that this build knows.
@@ -471,8 +378,8 @@ impl From<TypedKey> for Key {
 }
 
 impl Prefix {
-    pub fn from_bytes(bytes: impl AsRef<[u8]>) -> Self {
-        Self(Key::from_bytes(bytes))
+    pub(crate) fn is_propagated(&self) -> bool {
+        self.0.is_propagated()
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -482,11 +389,6 @@ impl Prefix {
     /// All keys of a keyspace.
     pub fn keyspace(keyspace: Keyspace) -> Self {
         Self(Writer::new(keyspace).end())
-    }
-
-    /// All data keys of an account.
-    pub fn deks(account: AccountId) -> Self {
-        Self(Writer::new(Keyspace::Dek).raw(account.as_bytes()).end())
     }
 
     /// All stores of an account, by name.
@@ -502,11 +404,6 @@ impl Prefix {
     /// All secrets of a store, by name.
     pub fn secret_names(store: StoreId) -> Self {
         Self(Writer::new(Keyspace::SecretName).raw(store.as_bytes()).end())
-    }
-
-    /// All sealed values of a secret.
-    pub fn values(secret: SecretId) -> Self {
-        Self(Writer::new(Keyspace::Value).raw(secret.as_bytes()).end())
     }
 
     /// All consumers of an account, by kind and name.

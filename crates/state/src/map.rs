@@ -344,9 +344,7 @@ impl<'a> Rising<'a> {
             }
         }
     }
-}
 
-impl<'a> Rising<'a> {
     /// Starts behind the first `skip` records.
     fn behind(root: &'a Node, mut skip: usize) -> Self {
         let (mut above, mut node) = (Vec::new(), root);
@@ -367,9 +365,7 @@ impl<'a> Rising<'a> {
             }
         }
     }
-}
 
-impl Rising<'_> {
     fn next_leaf(&mut self) -> bool {
         while let Some(children) = self.above.last_mut() {
             match children.next().map(|node| &**node) {

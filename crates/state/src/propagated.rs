@@ -25,11 +25,10 @@ use bytes::Bytes;
 use types::{ChainId, Generation, Hash, Position, UnixMillis};
 
 pub use accept::ChainError;
-pub(crate) use accept::record_bytes;
 pub use buckets::{BUCKETS, bucket_hash, bucket_of, leaf, root_of_buckets};
 pub use changed::Basis;
 pub use readers::ReadError;
-pub(crate) use readers::{decode_content, read};
+pub(crate) use readers::{decode, decode_content};
 
 use crate::{ChangeSet, Content, Key, LargeValues, Prefix, SealStatement, Signed, map::Records};
 
@@ -52,9 +51,9 @@ impl Default for ChainHead {
 }
 
 /// The propagated records at one position.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Propagated {
-    records: Records,
+    pub(crate) records: Records,
     buckets: buckets::Buckets,
     changed: changed::Changed,
     head: ChainHead,
@@ -75,22 +74,10 @@ pub struct Root {
     pub seal: Signed<SealStatement>,
 }
 
-impl Default for Propagated {
-    fn default() -> Self {
-        Self::empty()
-    }
-}
-
 impl Propagated {
     /// The state before the first change set, at position 0.0.
     pub fn empty() -> Self {
-        Self {
-            records: Records::default(),
-            buckets: buckets::Buckets::default(),
-            changed: changed::Changed::default(),
-            head: ChainHead::default(),
-            place: None,
-        }
+        Self::default()
     }
 
     /// Like [`Propagated::empty`], but large values are stored in `place`.

@@ -13,7 +13,7 @@ mod readers;
 use std::{ops::Deref, sync::Arc};
 
 use bytes::Bytes;
-use types::{AccountId, DekId, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, StoreId, TokenId, UnixMillis};
+use types::{AccountId, DekId, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, StoreId, TokenId, UnixMillis};
 
 pub use deleted::DeletedStore;
 pub use lists::{Page, each};
@@ -30,8 +30,8 @@ use crate::{
     map::Records,
     propagated::decode_content,
     record::{
-        AuditHeadRecord, AuthorityRecord, CertifiedRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JobRecord, JoinTokenRecord,
-        OperatorTokenRecord, TotalsRecord, UsageRecord,
+        AuditHeadRecord, AuthorityRecord, CertifiedRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord,
+        OperatorTokenRecord, RequestOwner, RequestRecord, TotalsRecord, UsageRecord,
     },
 };
 
@@ -149,6 +149,12 @@ impl State {
         self.control.scan(prefix.as_bytes(), None)
     }
 
+    /// The decoded keys under a prefix, in rising order, whether their records are propagated or not.
+    pub(crate) fn keys<'a>(&'a self, prefix: &'a Prefix) -> impl Iterator<Item = TypedKey> {
+        let records = if prefix.is_propagated() { &self.propagated.records } else { &self.control };
+        records.scan(prefix.as_bytes(), None).filter_map(|(key, _)| key.decode().ok())
+    }
+
     pub(crate) fn control_after<'a>(&'a self, prefix: &'a Prefix, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, &'a Content)> {
         self.control.scan(prefix.as_bytes(), after.map(Key::as_bytes))
     }
@@ -248,19 +254,10 @@ impl State {
         Ok(self.read_control(TypedKey::Totals)?.unwrap_or_default())
     }
 
-    /// An unfinished background job.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
-    pub fn job(&self, job: JobId) -> Result<Option<JobRecord>, ReadError> {
-        self.read_control(TypedKey::Job { job })
-    }
-
     /// The oldest unfinished background job. The leader proposes a [`Step`](crate::CommandBody::Step) for it until no job is left.
     pub fn next_job(&self) -> Option<JobId> {
-        let all = Prefix::keyspace(crate::Keyspace::Job);
-        self.scan_control(&all).find_map(|(key, _)| match key.decode() {
-            Ok(TypedKey::Job { job }) => Some(job),
+        self.keys(&Prefix::keyspace(crate::Keyspace::Job)).find_map(|key| match key {
+            TypedKey::Job { job } => Some(job),
             _ => None,
         })
     }
@@ -296,11 +293,7 @@ impl State {
     ///
     /// # Errors
     /// [`ReadError`] if the record does not decode.
-    pub fn request(
-        &self,
-        owner: crate::record::RequestOwner,
-        request: types::RequestId,
-    ) -> Result<Option<crate::record::RequestRecord>, ReadError> {
+    pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, ReadError> {
         self.read_control(TypedKey::Request { owner, request })
     }
 

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use types::{NodeId, UnixMillis};
+use types::NodeId;
 
-use super::{Halt, Identity, Judged, Stop, View, enrolment, refuse};
+use super::{Identity, Judged, View, enrolment, refuse};
 use crate::{
-    Keyspace, Prefix, Recipient, Refusal, RefusalKind, ReplyBody, RotateAuthority, TypedKey,
+    Keyspace, Prefix, Recipient, RefusalKind, ReplyBody, RotateAuthority, TypedKey,
     limits::{FORMER_AUTHORITIES_MAX, WRAP_BYTES_MAX},
-    record::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, NodeRecord, TrustRecord},
+    record::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, TrustRecord},
 };
 
 /// How many nodes a refusal names.
@@ -17,9 +17,7 @@ const NAMED_MAX: usize = 8;
 
 /// The current authorities, even if none of them was ever replaced.
 fn standing(view: &View<'_>) -> Judged<(TrustRecord, AuthorityRecord)> {
-    let Some(authority) = view.read::<AuthorityRecord>(TypedKey::Authority)? else {
-        return Err(Halt::Broken { what: "the certificate authority is not there" }.into());
-    };
+    let authority = view.authority()?;
     let trust = view.read(TypedKey::Trust)?.unwrap_or_else(|| TrustRecord::first(authority.certificate.clone()));
     Ok((trust, authority))
 }
@@ -53,7 +51,7 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
         // Whoever has the last key may also have the keys before it.
         for former in &mut trust.former {
             former.keep_until = former.keep_until.min(keep_until);
-            former.drop_by = earlier(former.drop_by, drop_by);
+            former.drop_by = former.drop_by.into_iter().chain(drop_by).min();
         }
     }
     let surplus = trust.former.len().saturating_sub(FORMER_AUTHORITIES_MAX);
@@ -68,17 +66,13 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
     Ok(ReplyBody::AuthorityRotated { authority: new.number })
 }
 
-fn earlier(one: Option<UnixMillis>, other: Option<UnixMillis>) -> Option<UnixMillis> {
-    one.into_iter().chain(other).min()
-}
-
 /// The new key must be encrypted for everyone who had the old one. Apart from the recovery key, only control nodes in good
 /// standing may get it.
 fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRecord) -> Judged<()> {
     for (recipient, _) in &new.envelopes {
         match recipient {
             Recipient::Recovery => {}
-            Recipient::Node(node) if is_control(view, *node)? => {}
+            Recipient::Node(node) if view.is_active_control_node(*node)? => {}
             Recipient::Node(_) | Recipient::Root(_) => {
                 let message = format!("the new certificate authority's key is sealed for {recipient:?}, which must not have it");
                 return refuse(RefusalKind::Precondition, message);
@@ -95,17 +89,10 @@ fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRe
     }
 }
 
-fn is_control(view: &View<'_>, node: NodeId) -> Judged<bool> {
-    let record = view.read::<NodeRecord>(TypedKey::Node { node })?;
-    Ok(record.is_some_and(|record| record.role == crate::record::NodeRole::Control && record.revoked.is_none()))
-}
-
 /// Revokes the join tokens, because they pin the old authority. With its stolen key, somebody could pose as the cluster and take
 /// the token from a joining node.
 fn void_join_tokens(view: &mut View<'_>) -> Judged<()> {
-    let all = Prefix::keyspace(Keyspace::JoinToken);
-    let keys: Vec<_> = view.state.scan_control(&all).filter_map(|(key, _)| key.decode().ok()).collect();
-    for key in keys {
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::JoinToken)) {
         if let Some(token) = view.read::<JoinTokenRecord>(key.clone())?
             && token.is_usable(view.time)
         {
@@ -155,12 +142,10 @@ pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, forc
 
 /// The names of the nodes in good standing without a certificate by this authority.
 fn nodes_behind(view: &View<'_>, issuing: u32) -> Judged<Vec<types::NodeName>> {
-    let all = Prefix::keyspace(Keyspace::Node);
     let mut found = Vec::new();
-    for (key, _) in view.state.scan(&all) {
-        let Ok(TypedKey::Node { node }) = key.decode() else { continue };
-        let Some(record) = view.read::<NodeRecord>(TypedKey::Node { node })?.filter(|record| record.revoked.is_none()) else { continue };
-        if view.read::<CertifiedRecord>(TypedKey::Certified { node })?.map_or(1, |certified| certified.authority) < issuing {
+    for node in view.state.each_node() {
+        let (node, record) = node?;
+        if record.revoked.is_none() && view.state.certified_by(node)? < issuing {
             found.push(record.name);
         }
     }
@@ -170,10 +155,8 @@ fn nodes_behind(view: &View<'_>, issuing: u32) -> Judged<Vec<types::NodeName>> {
 /// Records that a node has a certificate by this authority.
 pub(super) fn note(view: &mut View<'_>, node: NodeId, authority: u32) -> Judged<ReplyBody> {
     let (trust, _) = standing(view)?;
-    match view.read::<NodeRecord>(TypedKey::Node { node })? {
-        None => return refuse(RefusalKind::NotFound, format!("no node {node}")),
-        Some(record) if record.revoked.is_some() => return refuse(RefusalKind::Precondition, format!("node {node} is revoked")),
-        Some(_) => {}
+    if view.node(node)?.revoked.is_some() {
+        return refuse(RefusalKind::Precondition, format!("node {node} is revoked"));
     }
     if authority == 0 || authority > trust.issuing {
         return refuse(RefusalKind::InvalidArgument, format!("there is no certificate authority {authority}"));
@@ -205,8 +188,6 @@ pub(super) fn check_number(view: &View<'_>, number: u32) -> Judged<()> {
     if trust.issuing == number {
         return Ok(());
     }
-    Err(Stop::Refused(Refusal::new(
-        RefusalKind::Precondition,
-        format!("the key handed over is of certificate authority {number}; authority {} issues now", trust.issuing),
-    )))
+    let message = format!("the key handed over is of certificate authority {number}; authority {} issues now", trust.issuing);
+    refuse(RefusalKind::Precondition, message)
 }

@@ -4,23 +4,24 @@
 //! job then removes them in steps. The job has no cursor, because removed records are gone from the state. So each step starts
 //! with what is left, whichever node proposes it.
 
+use std::collections::BTreeSet;
+
 use types::{AccountId, SecretId, StoreId};
 
 use super::{
     Halt, Judged, View,
     deleted::{self, Keeper},
     readers, refuse, reminders,
-    secrets::{At, distinct, secret_of},
-    stores::store_of,
+    secrets::{At, secret_of},
 };
 use crate::{
     JobId, Prefix, RefusalKind, ReplyBody, TypedKey,
     limits::{ITEMS_MAX, STEP_CHANGES_MAX},
-    record::{BoundTo, JobKind, JobRecord, SecretRecord, StoreRecord},
+    record::{BoundTo, JobKind, JobRecord, SecretRecord, StoreRecord, UsageRecord},
 };
 
 pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: StoreId, force: bool) -> Judged<ReplyBody> {
-    let record = store_of(view, account, store)?;
+    let record = view.store(account, store)?;
     if !force && view.state.has_secrets(store) {
         let message = format!("the store {} is not empty; delete its secrets first, or use force", record.name);
         return refuse(RefusalKind::Precondition, message);
@@ -29,9 +30,7 @@ pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: Store
         let message = format!("the store {} is bound by {users}; unbind it first, or use force", record.name);
         return refuse(RefusalKind::Precondition, message);
     }
-    let mut usage = view.usage(account)?;
-    usage.stores = usage.stores.saturating_sub(1);
-    view.put(TypedKey::Usage { account }, &usage);
+    view.update(TypedKey::Usage { account }, |usage: &mut UsageRecord| usage.stores = usage.stores.saturating_sub(1))?;
     view.delete(TypedKey::StoreName { account, name: record.name.clone() });
     deleted::keep_store(view, store, &record)?;
     view.put(TypedKey::Store { store }, &StoreRecord { deleting: true, modified: view.time, ..record });
@@ -46,7 +45,7 @@ pub(super) fn delete_secrets(
     secrets: &[SecretId],
     force: bool,
 ) -> Judged<ReplyBody> {
-    if secrets.is_empty() || secrets.len() > ITEMS_MAX || !distinct(secrets) {
+    if secrets.is_empty() || secrets.len() > ITEMS_MAX || BTreeSet::from_iter(secrets).len() != secrets.len() {
         let message = format!("{} secrets in one command; 1 to {ITEMS_MAX} are allowed, each once", secrets.len());
         return refuse(RefusalKind::InvalidArgument, message);
     }
@@ -57,10 +56,7 @@ pub(super) fn delete_secrets(
         if !force && let Some(users) = users(view, BoundTo::Secret(secret)) {
             return refuse(RefusalKind::Precondition, format!("{} is bound by {users}; unbind it first, or use force", record.name));
         }
-        unname(view, store, &record)?;
-        let reminder = reminders::take(view, at)?;
-        readers::forget(view, at);
-        keeper.keep(view, at, &record, reminder)?;
+        release_secret(view, at, &record, Some(&mut keeper))?;
         view.put(TypedKey::Secret { store, secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
     }
     let job = begin(view, JobRecord { account, kind: JobKind::ClearSecrets { store, secrets: secrets.to_vec() } })?;
@@ -83,19 +79,13 @@ fn users(view: &View<'_>, target: BoundTo) -> Option<String> {
 /// Runs the first step at once, and leaves a job if more is to be done.
 fn begin(view: &mut View<'_>, record: JobRecord) -> Judged<Option<JobId>> {
     let job = JobId::new(view.index);
-    Ok(match clear(view, record)? {
-        None => None,
-        Some(rest) => {
-            view.put(TypedKey::Job { job }, &rest);
-            Some(job)
-        }
-    })
+    let Some(rest) = clear(view, record)? else { return Ok(None) };
+    view.put(TypedKey::Job { job }, &rest);
+    Ok(Some(job))
 }
 
 pub(super) fn step(view: &mut View<'_>, job: JobId) -> Judged<ReplyBody> {
-    let Some(record) = view.read::<JobRecord>(TypedKey::Job { job })? else {
-        return refuse(RefusalKind::NotFound, format!("no job {job}; it may be finished"));
-    };
+    let record: JobRecord = view.require(TypedKey::Job { job }, format_args!("no job {job}; it may be finished"))?;
     let rest = clear(view, record)?;
     match &rest {
         Some(rest) => view.put(TypedKey::Job { job }, rest),
@@ -111,16 +101,16 @@ fn clear(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRecord>, Ha
         JobKind::ClearStore { store } => {
             let keeps = deleted::keeps_store(view, record.account, store);
             let mut keeper = if keeps { Some(Keeper::new(view, record.account)?) } else { None };
-            for secret in some_secrets(view, store) {
+            for secret in first_secrets(view, &Prefix::secrets(store)) {
                 if !remove(view, store, secret, keeper.as_mut(), &mut left)? {
-                    return Ok(Some(JobRecord { kind: JobKind::ClearStore { store }, ..record }));
+                    return Ok(Some(record));
                 }
             }
             // Without their store, these secrets can never be undeleted.
-            for secret in if keeps { Vec::new() } else { some_deleted(view, store) } {
+            for secret in if keeps { Vec::new() } else { first_secrets(view, &Prefix::deleted(store)) } {
                 let changes = deleted::destroy(view, store, secret)?;
                 if left < changes {
-                    return Ok(Some(JobRecord { kind: JobKind::ClearStore { store }, ..record }));
+                    return Ok(Some(record));
                 }
                 left -= changes;
             }
@@ -142,26 +132,13 @@ fn clear(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRecord>, Ha
     Ok(kind.map(|kind| JobRecord { account: record.account, kind }))
 }
 
-/// The first secrets of a store. One step cannot remove as many, because each takes several changes.
-fn some_secrets(view: &View<'_>, store: StoreId) -> Vec<SecretId> {
-    let prefix = Prefix::secrets(store);
-    let keys = view.state.scan(&prefix).take(STEP_CHANGES_MAX).map(|(key, _)| key.decode());
-    keys.filter_map(|key| match key {
-        Ok(TypedKey::Secret { secret, .. }) => Some(secret),
+/// The first secrets, or deleted secrets, under a prefix. One step cannot remove as many, because each takes several changes.
+fn first_secrets(view: &View<'_>, prefix: &Prefix) -> Vec<SecretId> {
+    let secrets = view.state.keys(prefix).filter_map(|key| match key {
+        TypedKey::Secret { secret, .. } | TypedKey::Deleted { secret, .. } => Some(secret),
         _ => None,
-    })
-    .collect()
-}
-
-/// The first deleted secrets of a store that are kept. One step cannot destroy as many, because each takes several changes.
-fn some_deleted(view: &View<'_>, store: StoreId) -> Vec<SecretId> {
-    let prefix = Prefix::deleted(store);
-    let keys = view.state.scan_control(&prefix).take(STEP_CHANGES_MAX).map(|(key, _)| key.decode());
-    keys.filter_map(|key| match key {
-        Ok(TypedKey::Deleted { secret, .. }) => Some(secret),
-        _ => None,
-    })
-    .collect()
+    });
+    secrets.take(STEP_CHANGES_MAX).collect()
 }
 
 /// Returns whether a secret exists and is marked as deleting.
@@ -180,13 +157,7 @@ fn remove(view: &mut View<'_>, store: StoreId, secret: SecretId, keeper: Option<
     }
     *left -= changes;
     if !record.deleting {
-        let at = At { account: record.account, store, secret };
-        unname(view, store, &record)?;
-        let reminder = reminders::take(view, at)?;
-        readers::forget(view, at);
-        if let Some(keeper) = keeper {
-            keeper.keep(view, at, &record, reminder)?;
-        }
+        release_secret(view, At { account: record.account, store, secret }, &record, keeper)?;
     }
     for version in &record.versions {
         view.delete(TypedKey::Value { secret, value: version.value_id });
@@ -195,12 +166,11 @@ fn remove(view: &mut View<'_>, store: StoreId, secret: SecretId, keeper: Option<
     Ok(true)
 }
 
-/// Frees the name of a secret and its place in the quota.
-fn unname(view: &mut View<'_>, store: StoreId, record: &SecretRecord) -> Result<(), Halt> {
-    let account = record.account;
-    let mut usage = view.usage(account)?;
-    usage.secrets = usage.secrets.saturating_sub(1);
-    view.put(TypedKey::Usage { account }, &usage);
-    view.delete(TypedKey::SecretName { store, name: record.name.clone() });
-    Ok(())
+/// Frees the name of a secret and its place in the quota, and removes its reminder and its readers. `keeper` keeps a copy.
+fn release_secret(view: &mut View<'_>, at: At, record: &SecretRecord, keeper: Option<&mut Keeper>) -> Result<(), Halt> {
+    view.update(TypedKey::Usage { account: record.account }, |usage: &mut UsageRecord| usage.secrets = usage.secrets.saturating_sub(1))?;
+    view.delete(TypedKey::SecretName { store: at.store, name: record.name.clone() });
+    let reminder = reminders::take(view, at)?;
+    readers::forget(view, at);
+    keeper.map_or(Ok(()), |keeper| keeper.keep(view, at, record, reminder))
 }

@@ -7,17 +7,16 @@ use super::{
     operators::in_future,
     refuse,
     secrets::{At, secret_of},
-    stores::{account_of, store_of},
 };
 use crate::{
     GrantScope, Operation, Prefix, RefusalKind, ReplyBody, TypedKey,
     limits::{BINDINGS_PER_CONSUMER_MAX, CONSUMERS_PER_ACCOUNT_MAX, TOKENS_PER_CONSUMER_MAX},
-    record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord},
+    record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, UsageRecord},
 };
 
 pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Judged<ReplyBody> {
     let account = consumer.account;
-    account_of(view, account)?;
+    view.account(account)?;
     let key = TypedKey::Consumer { consumer: consumer.clone() };
     if view.has(key.clone()) {
         return refuse(RefusalKind::AlreadyExists, format!("the consumer {consumer} exists already"));
@@ -36,25 +35,19 @@ pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Judged<Repl
 /// Deletes a consumer with everything that belongs to it. The limits ensure that this fits into one change set.
 pub(super) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Judged<ReplyBody> {
     consumer_of(view, consumer)?;
-    let bindings = Prefix::bindings(consumer);
-    let keys: Vec<_> = view.state.scan(&bindings).filter_map(|(key, _)| key.decode().ok()).collect();
-    for key in keys {
+    for key in view.state.keys(&Prefix::bindings(consumer)) {
         if let TypedKey::Binding { name, .. } = key {
             remove_binding(view, consumer, &name)?;
         }
     }
-    let tokens = Prefix::consumer_tokens(consumer);
-    let keys: Vec<_> = view.state.scan_control(&tokens).filter_map(|(key, _)| key.decode().ok()).collect();
-    for key in keys {
+    for key in view.state.keys(&Prefix::consumer_tokens(consumer)) {
         if let Some(hash) = view.read(key.clone())? {
             view.delete(TypedKey::ConsumerToken { hash });
         }
         view.delete(key);
     }
     let account = consumer.account;
-    let mut usage = view.usage(account)?;
-    usage.consumers = usage.consumers.saturating_sub(1);
-    view.put(TypedKey::Usage { account }, &usage);
+    view.update(TypedKey::Usage { account }, |usage: &mut UsageRecord| usage.consumers = usage.consumers.saturating_sub(1))?;
     view.delete(TypedKey::ConsumerUsage { consumer: consumer.clone() });
     view.delete(TypedKey::Consumer { consumer: consumer.clone() });
     Ok(ReplyBody::ConsumerDeleted)
@@ -106,9 +99,7 @@ pub(super) fn create_token(
 /// Ends a token, at once or at a later time.
 pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, until: Option<UnixMillis>) -> Judged<()> {
     let by_id = TypedKey::ConsumerTokenId { consumer: consumer.clone(), token };
-    let Some(hash) = view.read::<[u8; 32]>(by_id.clone())? else {
-        return refuse(RefusalKind::NotFound, format!("{consumer} has no token {token}"));
-    };
+    let hash: [u8; 32] = view.require(by_id.clone(), format_args!("{consumer} has no token {token}"))?;
     let key = TypedKey::ConsumerToken { hash };
     match (until.filter(|until| *until > view.time), view.read::<ConsumerTokenRecord>(key.clone())?) {
         (Some(until), Some(record)) => {
@@ -131,9 +122,7 @@ fn remove_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, has
 
 /// Removes the expired tokens of a consumer, so that they do not count.
 fn drop_expired(view: &mut View<'_>, consumer: &ConsumerRef) -> Result<(), Halt> {
-    let tokens = Prefix::consumer_tokens(consumer);
-    let keys: Vec<_> = view.state.scan_control(&tokens).filter_map(|(key, _)| key.decode().ok()).collect();
-    for key in keys {
+    for key in view.state.keys(&Prefix::consumer_tokens(consumer)) {
         let TypedKey::ConsumerTokenId { token, .. } = key else { continue };
         let Some(hash) = view.read::<[u8; 32]>(key)? else { continue };
         let record = view.read::<ConsumerTokenRecord>(TypedKey::ConsumerToken { hash })?;
@@ -183,7 +172,7 @@ pub(super) fn bind(
 /// Finds the target and its name, and checks that the consumer may use it. For a whole store, lookups check the scopes of each secret.
 pub(super) fn resolve(view: &View<'_>, consumer: &ConsumerRef, store: StoreId, target: BoundTo) -> Judged<BindingTarget> {
     let account = consumer.account;
-    let record = store_of(view, account, store)?;
+    let record = view.store(account, store)?;
     match target {
         BoundTo::Store(same) if same == store => Ok(BindingTarget::Store { store, name: record.name }),
         BoundTo::Store(_) => refuse(RefusalKind::InvalidArgument, "the binding names two stores"),

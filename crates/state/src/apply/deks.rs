@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use types::{
-    AccountId, KekEpoch, KeyDomain,
+    AccountId,
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Judged, View, refuse, stores::account_of};
+use super::{Halt, Judged, View, refuse};
 use crate::{
     NewDek, RefusalKind, ReplyBody, Rewrap, SealedInput, TypedKey,
     limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
@@ -16,7 +16,7 @@ use crate::{
 
 /// Counts a use of the data key that has sealed a value, if this key is still accepted.
 pub(super) fn use_once(view: &mut View<'_>, account: AccountId, value: &SealedInput) -> Judged<()> {
-    let record = account_of(view, account)?;
+    let record = view.account(account)?;
     let settings = view.settings()?;
     let previous = record.previous_dek.filter(|previous| previous.dek == value.dek && view.time < previous.until);
     if record.current_dek != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
@@ -32,11 +32,13 @@ pub(super) fn use_once(view: &mut View<'_>, account: AccountId, value: &SealedIn
         let message = format!("the value's data key is not wrapped for the key domain {}", value.domain);
         return refuse(RefusalKind::InvalidArgument, message);
     }
-    let uses = TypedKey::DekUses { account, dek: value.dek };
-    if view.read(uses.clone())?.unwrap_or(0_u64) >= settings.dek_uses_max {
+    let key = TypedKey::DekUses { account, dek: value.dek };
+    let uses: u64 = view.read(key.clone())?.unwrap_or(0);
+    if uses >= settings.dek_uses_max {
         return refuse(RefusalKind::Reseal, "the value's data key has been used as often as it may");
     }
-    Ok(view.count(uses, |uses| uses.checked_add(1))?)
+    view.put(key, &(uses + 1));
+    Ok(())
 }
 
 /// Installs the data key that a command brings with its value. If another key has become current meanwhile, the sealer must use that one.
@@ -54,7 +56,7 @@ pub(super) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace:
 
 /// Makes a data key current. `stale` is the refusal for a proposer that did not know the newest data key or epoch.
 fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RefusalKind) -> Judged<()> {
-    let mut record = account_of(view, account)?;
+    let mut record = view.account(account)?;
     let settings = view.settings()?;
     if new.replaces != record.current_dek {
         return refuse(stale, "another data key became current meanwhile");
@@ -115,11 +117,7 @@ fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RefusalKind) -> Judged<
 }
 
 fn epoch_uses(wrap: &WrappedDek) -> TypedKey {
-    uses_of(&wrap.domain, wrap.epoch)
-}
-
-pub(super) fn uses_of(domain: &KeyDomain, epoch: KekEpoch) -> TypedKey {
-    TypedKey::EpochUses { domain: domain.clone(), epoch }
+    TypedKey::EpochUses { domain: wrap.domain.clone(), epoch: wrap.epoch }
 }
 
 /// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody else has done the work.
@@ -132,9 +130,7 @@ pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Judged<ReplyBody>
     for item in items {
         check_wrap(view, &item.wrap, RefusalKind::Precondition)?;
         let key = TypedKey::Dek { account: item.account, dek: item.dek };
-        let Some(mut dek) = view.read::<DekRecord>(key.clone())? else {
-            return refuse(RefusalKind::NotFound, format!("no data key {}", item.dek));
-        };
+        let mut dek: DekRecord = view.require(key.clone(), format_args!("no data key {}", item.dek))?;
         let Some(wrap) = dek.wraps.iter_mut().find(|wrap| wrap.domain == item.wrap.domain && wrap.epoch == item.from) else { continue };
         view.count(epoch_uses(wrap), |uses| uses.checked_sub(1))?;
         view.count(epoch_uses(&item.wrap), |uses| uses.checked_add(1))?;

@@ -18,7 +18,7 @@ use types::{AccountId, FeatureLevel, ScopeSet, SecretId, StoreId, StoreName, Ver
 use super::{
     Halt, Judged, View, limits, refuse, reminders,
     secrets::{At, room_for, secret_of},
-    stores::{self, account_of, store_of},
+    stores,
 };
 use crate::{
     Key, Keyspace, Prefix, RefusalKind, Reminder, ReplyBody, TypedKey,
@@ -53,16 +53,15 @@ impl Keeper {
     /// Keeps a secret that is being deleted, if it fits. If not all versions fit, only the current and the previous one are kept.
     pub(super) fn keep(&mut self, view: &mut View<'_>, at: At, record: &SecretRecord, reminder: Reminder) -> Result<(), Halt> {
         let Some(limits) = self.limits else { return Ok(()) };
-        let bytes_of = |value| view.raw(&TypedKey::Value { secret: at.secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
-        let Some((secret, bytes)) = keepable(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
-        for entry in &secret.versions {
-            let copy = view.raw(&TypedKey::Value { secret: at.secret, value: entry.value_id }.encode());
-            view.put_raw(TypedKey::DeletedValue { secret: at.secret, value: entry.value_id }, copy);
+        let At { account, store, secret } = at;
+        let bytes_of = |value| view.stored(&TypedKey::Value { secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
+        let Some((copy, bytes)) = keepable(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
+        for entry in &copy.versions {
+            view.copy_record(TypedKey::Value { secret, value: entry.value_id }, TypedKey::DeletedValue { secret, value: entry.value_id });
         }
         let until = view.time.plus(std::time::Duration::from_millis(limits.undelete_window_ms));
         let (deleted, index) = (view.time, view.index);
-        let record = DeletedRecord { secret, reminder, deleted, until, index, bytes };
-        let At { account, store, secret } = at;
+        let record = DeletedRecord { secret: copy, reminder, deleted, until, index, bytes };
         view.put(TypedKey::Deleted { store, secret }, &record);
         view.put(TypedKey::DeletedUntil { until, store, secret }, &());
         view.put(TypedKey::DeletedOf { account, index, store, secret }, &());
@@ -79,22 +78,13 @@ impl Keeper {
         let full = |held: &HoldingsRecord| held.deleted_secrets > limits.undelete_secrets || held.deleted_bytes > limits.undelete_bytes;
         while full(&limits::holdings(view, self.account)?) {
             let all = Prefix::deleted_of(self.account);
-            let oldest = view.state.control_after(&all, self.after.as_ref()).next().map(|(key, _)| key.clone());
-            let oldest = match oldest {
-                Some(key) => {
-                    let found = match key.decode() {
-                        Ok(TypedKey::DeletedOf { store, secret, .. }) => Some((store, secret)),
-                        _ => None,
-                    };
-                    self.after = Some(key);
-                    found
+            if let Some((key, _)) = view.state.control_after(&all, self.after.clone().as_ref()).next() {
+                self.after = Some(key.clone());
+                if let Ok(TypedKey::DeletedOf { store, secret, .. }) = key.decode() {
+                    destroy(view, store, secret)?;
                 }
-                None => match self.kept.pop_front() {
-                    Some(kept) => Some(kept),
-                    None => return Ok(()),
-                },
-            };
-            if let Some((store, secret)) = oldest {
+            } else {
+                let Some((store, secret)) = self.kept.pop_front() else { break };
                 destroy(view, store, secret)?;
             }
         }
@@ -156,7 +146,7 @@ pub(super) fn remove_store(view: &mut View<'_>, account: AccountId, store: Store
 
 /// Undeletes a store, under its own name or another one. Its secrets stay deleted.
 pub(super) fn undelete_store(view: &mut View<'_>, (account, store): (AccountId, StoreId), name: Option<&StoreName>) -> Judged<ReplyBody> {
-    account_of(view, account)?;
+    view.account(account)?;
     let key = TypedKey::DeletedStore { account, store };
     let record = match view.read::<DeletedStoreRecord>(key.clone())? {
         Some(record) if view.state.keeps_any(store, view.time)? => record,
@@ -181,10 +171,9 @@ pub(super) fn undelete_store(view: &mut View<'_>, (account, store): (AccountId, 
 
 /// Destroys copies whose time is over. Each command destroys only a limited number.
 pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
-    let all = Prefix::keyspace(Keyspace::DeletedUntil);
-    let (state, mut changes) = (view.state, 0);
-    for (key, _) in state.scan_control(&all) {
-        let Ok(TypedKey::DeletedUntil { until, store, secret }) = key.decode() else { continue };
+    let mut changes = 0;
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::DeletedUntil)) {
+        let TypedKey::DeletedUntil { until, store, secret } = key else { continue };
         if view.time < until || changes >= DELETED_SWEPT_MAX {
             break;
         }
@@ -195,7 +184,7 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
 
 /// Finds a deleted secret of this account and store that can be undeleted.
 fn deleted_of(view: &View<'_>, At { account, store, secret }: At) -> Judged<DeletedRecord> {
-    store_of(view, account, store)?;
+    view.store(account, store)?;
     match view.read::<DeletedRecord>(TypedKey::Deleted { store, secret })? {
         Some(record) if record.secret.account == account && view.time < record.until => Ok(record),
         _ => refuse(RefusalKind::NotFound, format!("no deleted secret {secret} in this store; it may have been destroyed")),
@@ -216,8 +205,7 @@ pub(super) fn undelete(view: &mut View<'_>, at: At) -> Judged<ReplyBody> {
     }
     room_for(view, account, 1)?;
     for entry in &record.secret.versions {
-        let copy = view.raw(&TypedKey::DeletedValue { secret, value: entry.value_id }.encode());
-        view.put_raw(TypedKey::Value { secret, value: entry.value_id }, copy);
+        view.copy_record(TypedKey::DeletedValue { secret, value: entry.value_id }, TypedKey::Value { secret, value: entry.value_id });
     }
     destroy(view, store, secret)?;
     let back = SecretRecord { modified: view.time, ..record.secret };

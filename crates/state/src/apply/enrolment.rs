@@ -58,10 +58,8 @@ fn check_token(view: &View<'_>, new: &NewJoinToken) -> Judged<()> {
 
 /// Removes tokens that expired so long ago that nobody needs to see them. Returns how many are left.
 fn sweep(view: &mut View<'_>) -> Result<usize, Halt> {
-    let all = Prefix::keyspace(Keyspace::JoinToken);
-    let keys: Vec<_> = view.state.scan_control(&all).filter_map(|(key, _)| key.decode().ok()).collect();
     let mut kept = 0;
-    for key in keys {
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::JoinToken)) {
         match view.read::<JoinTokenRecord>(key.clone())? {
             Some(token) if token.expires.plus(JOIN_TOKEN_KEPT) <= view.time => {
                 view.delete(key);
@@ -74,8 +72,9 @@ fn sweep(view: &mut View<'_>) -> Result<usize, Halt> {
 }
 
 pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Judged<ReplyBody> {
-    let hash: Option<[u8; 32]> = view.read(TypedKey::JoinTokenId { token })?;
-    let Some(hash) = hash else { return refuse(RefusalKind::NotFound, format!("no join token {token}")) };
+    let Some(hash) = view.read(TypedKey::JoinTokenId { token })? else {
+        return refuse(RefusalKind::NotFound, format!("no join token {token}"));
+    };
     let Some(record) = view.read::<JoinTokenRecord>(TypedKey::JoinToken { hash })? else {
         return Err(Halt::Broken { what: "a join token's id names a token that is not there" }.into());
     };
@@ -160,9 +159,7 @@ fn hand_over(view: &mut View<'_>, enrol: &EnrolNode) -> Judged<()> {
 }
 
 fn share_authority(view: &mut View<'_>, node: NodeId, envelope: &EnvelopeRecord) -> Judged<()> {
-    let Some(mut authority) = view.read::<AuthorityRecord>(TypedKey::Authority)? else {
-        return Err(Halt::Broken { what: "the certificate authority is not there" }.into());
-    };
+    let mut authority = view.authority()?;
     authority.envelopes.push((Recipient::Node(node), envelope.clone()));
     put_authority(view, authority)
 }

@@ -171,6 +171,7 @@ fn target(body: &CommandBody) -> AuditTarget {
         CommandBody::CreateAccount { account, .. }
         | CommandBody::SetQuota { account, .. }
         | CommandBody::EditQuota { account, .. }
+        | CommandBody::EditWorkerLimits { account, .. }
         | CommandBody::MintDek { account, .. } => AuditTarget { account: Some(*account), ..none },
         CommandBody::CreateStore { account, store, .. }
         | CommandBody::DeleteStore { account, store, .. }
@@ -179,10 +180,8 @@ fn target(body: &CommandBody) -> AuditTarget {
         CommandBody::CreateSecrets { account, store, items, .. } | CommandBody::CreateWithReminders { account, store, items, .. } => {
             AuditTarget { account: Some(*account), store: Some(*store), secrets: items.iter().map(|item| item.id).collect(), ..none }
         }
-        CommandBody::SetValue { account, store, secret, .. } => {
-            AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![*secret], value_modified: true, ..none }
-        }
-        CommandBody::EditSecret { account, store, secret, .. }
+        CommandBody::SetValue { account, store, secret, .. }
+        | CommandBody::EditSecret { account, store, secret, .. }
         | CommandBody::EditWithReminder { account, store, secret, .. }
         | CommandBody::Undelete { account, store, secret }
         | CommandBody::Destroy { account, store, secret, .. }
@@ -224,7 +223,6 @@ fn target(body: &CommandBody) -> AuditTarget {
         | CommandBody::EditWorker { account, worker, .. } => {
             AuditTarget { account: Some(*account), consumer: Some(ConsumerRef::worker(*account, worker)), ..none }
         }
-        CommandBody::EditWorkerLimits { account, .. } => AuditTarget { account: Some(*account), ..none },
         CommandBody::RegisterNode { node } => AuditTarget { node: Some(node.id), ..none },
         CommandBody::RevokeNode { node, .. }
         | CommandBody::RevokeLostNode { node, .. }

@@ -1,15 +1,14 @@
 //! Checks who the caller is and what they may do. This module knows which operation and which reach each command needs.
 
 use types::{
-    AccountId, FeatureLevel, NodeId, StoreId, TokenId, UnixMillis,
+    AccountId, NodeId, StoreId, TokenId, UnixMillis,
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Judged, Stop, View, operators, refuse, split_refusal, workers};
+use super::{Judged, Stop, View, operators, refuse, workers};
 use crate::{
-    Command, CommandBody, FEATURE_LEVEL_MAX, GrantScope, Operation, Operator, Principal, Refusal, RefusalKind, State, TokenHolder,
-    TypedKey,
-    record::{BindingRecord, NodeRole, RequestOwner},
+    Command, CommandBody, GrantScope, Operation, Operator, Principal, Refusal, RefusalKind, State, TokenHolder, TypedKey,
+    record::{BindingRecord, RequestOwner},
     state::{managed_within, member_of},
 };
 
@@ -31,14 +30,9 @@ impl Identity {
     }
 }
 
-/// The feature level in force; 1 before there are settings.
-pub(super) fn level(state: &State) -> Result<FeatureLevel, Halt> {
-    Ok(state.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
-}
-
 /// Identifies the caller, and checks that the command's feature level is in force.
 pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Judged<Identity> {
-    let (needed, level) = (command.level.max(command.body.kind().level()), level(view.state)?);
+    let (needed, level) = (command.level.max(command.body.kind().level()), view.state.feature_level()?);
     if needed > level {
         let message = format!("the command {} needs feature level {needed}, in force is {level}", command.body.kind());
         return refuse(RefusalKind::Level, message);
@@ -49,11 +43,11 @@ pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Judged<Iden
     }
 }
 
-fn identify(state: &State, principal: Principal, now: UnixMillis) -> Judged<Identity> {
+pub(super) fn identify(state: &State, principal: Principal, now: UnixMillis) -> Judged<Identity> {
     match principal {
         Principal::System => Ok(Identity::System),
         Principal::Node { node } => match state.node(node)? {
-            Some(record) if record.revoked.is_none() && record.role == NodeRole::Control => Ok(Identity::Node(node)),
+            Some(record) if record.is_active_control() => Ok(Identity::Node(node)),
             Some(_) => refuse(RefusalKind::Denied, format!("node {node} is revoked, or is no control node")),
             None => refuse(RefusalKind::Unauthenticated, format!("node {node} is not registered")),
         },
@@ -165,8 +159,7 @@ fn needs(view: &View<'_>, body: &CommandBody) -> Judged<Vec<(Operation, GrantSco
             (Operation::Bind, bound.map_or(GrantScope::Account(consumer.account), reach))
         }
         CommandBody::UploadWorker { account, content, .. } => {
-            let stores: Vec<_> = workers::stores_of(content).collect();
-            return Ok(deploying(*account, stores));
+            return Ok(deploying(*account, workers::stores_of(content)));
         }
         CommandBody::DeployWorker { account, worker, deployment } => {
             let at = workers::Which { account: *account, worker };
@@ -215,7 +208,7 @@ fn needs(view: &View<'_>, body: &CommandBody) -> Judged<Vec<(Operation, GrantSco
 }
 
 /// Whoever deploys a worker also needs the right to bind in each store that it reads.
-fn deploying(account: AccountId, stores: Vec<StoreId>) -> Vec<(Operation, GrantScope)> {
+fn deploying(account: AccountId, stores: impl IntoIterator<Item = StoreId>) -> Vec<(Operation, GrantScope)> {
     let binds = stores.into_iter().map(|store| (Operation::Bind, GrantScope::Store(account, store)));
     [(Operation::DeployWorkers, GrantScope::Account(account))].into_iter().chain(binds).collect()
 }
@@ -236,33 +229,4 @@ fn scopes_of(view: &View<'_>, token: TokenId) -> Judged<Vec<GrantScope>> {
 fn may_list(view: &View<'_>, identity: &Identity, token: TokenId) -> Judged<bool> {
     let Identity::Operator(operator) = identity else { return Ok(false) };
     Ok(scopes_of(view, token)?.into_iter().all(|scope| operator.rights.allows(Operation::ReadTokens, scope)))
-}
-
-/// [`State::authorize`].
-pub(crate) fn authorize(
-    state: &State,
-    principal: Principal,
-    operation: Operation,
-    target: GrantScope,
-    now: UnixMillis,
-) -> Result<Result<(), Refusal>, Halt> {
-    split_refusal(identify(state, principal, now).and_then(|identity| permit(&identity, operation, target)))
-}
-
-/// [`State::authorize_body`].
-pub(crate) fn authorize_body(
-    state: &State,
-    principal: Principal,
-    body: &CommandBody,
-    now: UnixMillis,
-) -> Result<Result<(), Refusal>, Halt> {
-    if let CommandBody::RaiseFeatureLevel { to } = body
-        && *to > FEATURE_LEVEL_MAX
-    {
-        // In the log, this command would stop this node and every other one with this build.
-        let message = format!("this build knows feature levels up to {FEATURE_LEVEL_MAX}, not {to}; update all nodes first");
-        return Ok(Err(Refusal::new(RefusalKind::Level, message)));
-    }
-    let view = View::new(state, state.applied_index(), now);
-    split_refusal(identify(state, principal, now).and_then(|identity| permit_body(&view, &identity, body)))
 }

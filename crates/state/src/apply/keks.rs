@@ -2,7 +2,7 @@
 
 use types::{KekEpoch, KeyDomain};
 
-use super::{Judged, View, deks::uses_of, refuse};
+use super::{Judged, View, refuse};
 use crate::{
     KekStep, Keyspace, NewEpoch, Prefix, Recipient, RefusalKind, ReplyBody, TypedKey,
     limits::{ENVELOPES_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
@@ -36,11 +36,8 @@ pub(super) fn step(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch, ste
 /// Creates the next epoch of a domain.
 pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> Judged<()> {
     let (mut newest, mut pending) = (None, None);
-    let epochs = Prefix::kek_epochs(&new.domain);
-    for (key, _) in view.state.scan(&epochs) {
-        if let Ok(key @ TypedKey::KekEpoch { .. }) = key.decode()
-            && let Some(record) = view.read::<KekEpochRecord>(key)?
-        {
+    for key in view.state.keys(&Prefix::kek_epochs(&new.domain)) {
+        if let Some(record) = view.read::<KekEpochRecord>(key)? {
             newest = Some(record.n);
             pending = pending.or((record.state == KekState::Announced).then_some(record.n));
         }
@@ -76,10 +73,8 @@ pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
 
 /// Counts the epochs of all domains that are not destroyed. A node with a full key ring could not take another one.
 fn open_epochs(view: &View<'_>) -> Judged<usize> {
-    let all = Prefix::keyspace(Keyspace::KekEpoch);
     let mut open = 0;
-    for (key, _) in view.state.scan(&all) {
-        let Ok(key) = key.decode() else { continue };
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::KekEpoch)) {
         open += usize::from(view.read::<KekEpochRecord>(key)?.is_some_and(|epoch| epoch.state != KekState::Destroyed));
     }
     Ok(open)
@@ -95,14 +90,12 @@ fn activate(view: &mut View<'_>, record: KekEpochRecord) -> Judged<()> {
 
 fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Judged<()> {
     let record = epoch_in(view, domain, epoch, &[KekState::Retired])?;
-    let uses = view.read(uses_of(domain, epoch))?.unwrap_or(0_u64);
+    let uses = view.read(TypedKey::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
     if uses > 0 {
         let message = format!("epoch {epoch} of the key domain {domain} still wraps {uses} data keys; rewrap them first");
         return refuse(RefusalKind::Precondition, message);
     }
-    let envelopes = Prefix::envelopes(domain, epoch);
-    let keys: Vec<_> = view.state.scan_control(&envelopes).filter_map(|(key, _)| key.decode().ok()).collect();
-    keys.into_iter().for_each(|key| view.delete(key));
+    view.state.keys(&Prefix::envelopes(domain, epoch)).for_each(|key| view.delete(key));
     put(view, KekEpochRecord { state: KekState::Destroyed, ..record });
     Ok(())
 }

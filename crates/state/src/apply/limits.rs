@@ -17,11 +17,10 @@ pub(super) const LEVEL: FeatureLevel = FeatureLevel::new(3);
 
 pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &LimitsEdit) -> Judged<ReplyBody> {
     let LimitsEdit { stores, secrets, value_bytes, tokens, undelete_window_ms, undelete_secrets, undelete_bytes } = *edit;
-    let quota = stores::QuotaEdit { stores, secrets, value_bytes };
     let of_quota = stores.or(secrets).or(value_bytes).is_some();
     let more = tokens.or(undelete_secrets).is_some() || undelete_window_ms.or(undelete_bytes).is_some();
     match account {
-        Some(account) => drop(stores::account_of(view, account)?),
+        Some(account) => drop(view.account(account)?),
         None if of_quota => {
             let message = "stores, secrets and the bytes of a value are limited account by account; name the account";
             return refuse(RefusalKind::InvalidArgument, message);
@@ -40,7 +39,7 @@ pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &Limit
         return refuse(RefusalKind::InvalidArgument, message);
     }
     if let (Some(account), true) = (account, of_quota) {
-        stores::edit_quota(view, account, quota)?;
+        stores::edit_quota(view, account, edit)?;
     }
     if more {
         let now = view.state.limits_set(account)?;
@@ -85,10 +84,7 @@ pub(super) fn give_token(view: &mut View<'_>, account: Option<AccountId>) -> Res
     if view.level()? < LEVEL {
         return Ok(());
     }
-    let mut held = holdings(view, account)?;
-    held.tokens = held.tokens.saturating_sub(1);
-    view.put(TypedKey::Holdings { account: Some(account) }, &held);
-    Ok(())
+    view.update(TypedKey::Holdings { account: Some(account) }, |held: &mut HoldingsRecord| held.tokens = held.tokens.saturating_sub(1))
 }
 
 /// Counts the existing tokens when the cluster reaches [`LEVEL`].
@@ -100,8 +96,7 @@ pub(super) fn begin_to_count(view: &mut View<'_>) -> Result<(), Halt> {
         }
     })?;
     for (account, tokens) in tokens {
-        let held = HoldingsRecord { tokens, ..holdings(view, account)? };
-        view.put(TypedKey::Holdings { account: Some(account) }, &held);
+        view.update(TypedKey::Holdings { account: Some(account) }, |held: &mut HoldingsRecord| held.tokens = tokens)?;
     }
     Ok(())
 }

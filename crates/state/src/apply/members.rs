@@ -42,10 +42,7 @@ pub(super) fn delete(view: &mut View<'_>, member: &MemberRef) -> Judged<ReplyBod
         }
     }
     view.delete(TypedKey::Member { member: member.clone() });
-    let holdings = TypedKey::Holdings { account: member.account };
-    let mut held: HoldingsRecord = view.read(holdings.clone())?.unwrap_or_default();
-    held.members = held.members.saturating_sub(1);
-    view.put(holdings, &held);
+    view.update(TypedKey::Holdings { account: member.account }, |held: &mut HoldingsRecord| held.members = held.members.saturating_sub(1))?;
     someone_administers(view, &before)?;
     Ok(ReplyBody::MemberDeleted { tokens: voided })
 }
@@ -98,10 +95,10 @@ pub(super) fn beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Judged<T>
 
 /// Finds a member.
 pub(super) fn member_of(view: &View<'_>, member: &MemberRef) -> Judged<MemberRecord> {
-    match view.read(TypedKey::Member { member: member.clone() })? {
-        Some(record) => Ok(record),
-        None => refuse(RefusalKind::NotFound, format!("no member {}; make it first (`cinnabar role grant`)", member.name)),
-    }
+    view.require(
+        TypedKey::Member { member: member.clone() },
+        format_args!("no member {}; make it first (`cinnabar role grant`)", member.name),
+    )
 }
 
 /// Refuses to take away the last token that can administer the cluster.

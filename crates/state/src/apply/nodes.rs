@@ -99,9 +99,7 @@ pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Judged<ReplyBody>
     if view.has(TypedKey::Node { node: node.id }) {
         return refuse(RefusalKind::AlreadyExists, format!("node {} is registered already; ids are never given again", node.id));
     }
-    let nodes = Prefix::keyspace(Keyspace::Node);
-    for (key, _) in view.state.scan(&nodes) {
-        let Ok(key @ TypedKey::Node { .. }) = key.decode() else { continue };
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::Node)) {
         let Some(other) = view.read::<NodeRecord>(key)? else { continue };
         if other.public_key == node.public_key {
             let message = format!("the public key is that of node {}, registered before; a node needs a key of its own", other.name);
@@ -117,18 +115,7 @@ pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Judged<ReplyBody>
     }
     totals.nodes += 1;
     view.put(TypedKey::Totals, &totals);
-    let record = NodeRecord {
-        name: node.name.clone(),
-        role: node.role,
-        public_key: node.public_key.clone(),
-        envelope_key: node.envelope_key.clone(),
-        labels: node.labels.clone(),
-        address: node.address.clone(),
-        feature_level: node.feature_level,
-        created: view.time,
-        revoked: None,
-    };
-    view.put(TypedKey::Node { node: node.id }, &record);
+    view.put(TypedKey::Node { node: node.id }, &node.to_record(view.time));
     Ok(ReplyBody::NodeRegistered { node: node.id })
 }
 
@@ -160,9 +147,7 @@ fn check_address(role: NodeRole, address: Option<&String>) -> Judged<()> {
 
 /// Stores what a node reports about itself.
 pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>, feature_level: FeatureLevel) -> Judged<ReplyBody> {
-    let Some(record) = view.read::<NodeRecord>(TypedKey::Node { node })? else {
-        return refuse(RefusalKind::NotFound, format!("no node {node}"));
-    };
+    let record = view.node(node)?;
     if record.revoked.is_some() {
         return refuse(RefusalKind::Precondition, format!("node {node} is revoked"));
     }
@@ -171,27 +156,29 @@ pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>
     Ok(ReplyBody::NodeUpdated)
 }
 
+/// The fate of a revoked node's keys.
+#[derive(PartialEq)]
+pub(super) enum NodeKeys {
+    /// Somebody may have them. If they open the certificate authority's key, the authority must be replaced.
+    Exposed,
+    /// Nobody has the node's disk, so the authority can stay.
+    Lost,
+}
+
 /// Revokes a node in one command: its registration ends, its envelopes are deleted, new epochs replace those that it could open,
 /// and the data keys in use seal nothing more.
-pub(super) fn revoke(view: &mut View<'_>, node: NodeId, epochs: &[NewEpoch], signer_set: Option<&NewSignerSet>) -> Judged<ReplyBody> {
-    shut_out(view, node, epochs, signer_set, true)
-}
-
-/// Revokes a control node whose disk nobody has. The certificate authority does not have to be replaced.
-pub(super) fn revoke_lost(view: &mut View<'_>, node: NodeId, epochs: &[NewEpoch], signer_set: Option<&NewSignerSet>) -> Judged<ReplyBody> {
-    shut_out(view, node, epochs, signer_set, false)
-}
-
-/// `exposes` means that whoever has the node may have its keys. If it could open the certificate authority's key, the authority
-/// must then be replaced.
-fn shut_out(view: &mut View<'_>, node: NodeId, epochs: &[NewEpoch], signer_set: Option<&NewSignerSet>, exposes: bool) -> Judged<ReplyBody> {
-    let Some(record) = view.read::<NodeRecord>(TypedKey::Node { node })? else {
-        return refuse(RefusalKind::NotFound, format!("no node {node}"));
-    };
+pub(super) fn revoke(
+    view: &mut View<'_>,
+    node: NodeId,
+    epochs: &[NewEpoch],
+    signer_set: Option<&NewSignerSet>,
+    keys: NodeKeys,
+) -> Judged<ReplyBody> {
+    let record = view.node(node)?;
     if record.revoked.is_some() {
         return refuse(RefusalKind::Precondition, format!("node {node} is revoked already"));
     }
-    if record.role == NodeRole::Control && control_nodes(view)?.iter().all(|other| *other == node) {
+    if record.role == NodeRole::Control && control_nodes(view)?.iter().all(|(other, _)| *other == node) {
         let message = format!("node {node} is the last control node; without one the cluster cannot go on");
         return refuse(RefusalKind::Precondition, message);
     }
@@ -203,7 +190,7 @@ fn shut_out(view: &mut View<'_>, node: NodeId, epochs: &[NewEpoch], signer_set: 
     let mut settings = view.settings()?;
     settings.dek_era = settings.dek_era.saturating_add(1);
     view.put(TypedKey::Settings, &settings);
-    if enrolment::unshare_authority(view, node)? && exposes {
+    if enrolment::unshare_authority(view, node)? && keys == NodeKeys::Exposed {
         authorities::expose(view)?;
     }
     view.delete(TypedKey::Certified { node });
@@ -239,10 +226,8 @@ fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSigner
 
 /// Deletes a node's envelopes. Returns the domains whose active epoch it could open.
 fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Judged<BTreeSet<types::KeyDomain>> {
-    let all = Prefix::keyspace(Keyspace::Envelope);
-    let keys: Vec<_> = view.state.scan_control(&all).filter_map(|(key, _)| key.decode().ok()).collect();
     let mut opened = BTreeSet::new();
-    for key in keys {
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::Envelope)) {
         if let TypedKey::Envelope { domain, epoch, recipient } = &key
             && *recipient == Recipient::Node(node)
         {
@@ -287,15 +272,13 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Judged<Rep
 }
 
 fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Judged<()> {
-    let (count, sorted) = (set.keys.len(), set.keys.is_sorted_by(|one, next| one.node < next.node));
-    if count == 0 || count > SIGNERS_MAX || !sorted || set.threshold == 0 || set.threshold as usize > count {
+    if !SignerSetRecord::is_well_formed(&set.keys, set.threshold) {
         let message = format!("a signer set needs 1 to {SIGNERS_MAX} members by rising node id, and a threshold from 1 to their number");
         return refuse(RefusalKind::InvalidArgument, message);
     }
     for member in &set.keys {
-        match view.read::<NodeRecord>(TypedKey::Node { node: member.node })? {
-            Some(node) if node.role == NodeRole::Control && node.revoked.is_none() => {}
-            _ => return refuse(RefusalKind::InvalidArgument, format!("signer {} is no control node in good standing", member.node)),
+        if !view.is_active_control_node(member.node)? {
+            return refuse(RefusalKind::InvalidArgument, format!("signer {} is no control node in good standing", member.node));
         }
     }
     Ok(())
@@ -308,10 +291,8 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Judged<Reply
         let message = format!("feature level {} is in force; levels rise by one, not to {to}", settings.feature_level);
         return refuse(RefusalKind::Precondition, message);
     }
-    for node in control_nodes(view)? {
-        let Some(record) = view.state.node(node)? else { continue };
-        if record.feature_level < to {
-            let NodeRecord { name, feature_level, .. } = record;
+    for (_, NodeRecord { name, feature_level, .. }) in control_nodes(view)? {
+        if feature_level < to {
             let message = format!("control node {name} has reported feature level {feature_level}, not {to}: update and start it first");
             return refuse(RefusalKind::Level, message);
         }
@@ -327,16 +308,9 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Judged<Reply
     Ok(ReplyBody::LevelRaised)
 }
 
-/// The control nodes in good standing.
-fn control_nodes(view: &View<'_>) -> Judged<Vec<NodeId>> {
-    let all = Prefix::keyspace(Keyspace::Node);
-    let mut found = Vec::new();
-    for (key, _) in view.state.scan(&all) {
-        if let Ok(TypedKey::Node { node }) = key.decode()
-            && view.state.node(node)?.is_some_and(|record| record.role == NodeRole::Control && record.revoked.is_none())
-        {
-            found.push(node);
-        }
-    }
-    Ok(found)
+/// The control nodes that were in good standing before this command.
+fn control_nodes(view: &View<'_>) -> Judged<Vec<(NodeId, NodeRecord)>> {
+    let mut nodes = view.state.each_node().collect::<Result<Vec<_>, _>>()?;
+    nodes.retain(|(_, record)| record.is_active_control());
+    Ok(nodes)
 }

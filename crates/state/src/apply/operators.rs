@@ -2,11 +2,11 @@
 
 use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
-use super::{Halt, Judged, View, limits, members, refuse, stores::account_of};
+use super::{Halt, Judged, View, limits, members, refuse};
 use crate::{
     Grant, GrantScope, Keyspace, Operation, Operator, Permission, Prefix, RefusalKind, ReplyBody, Role, TokenHolder, TypedKey,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
-    record::{MemberRecord, OperatorTokenRecord, StoreRecord, TokenTermsRecord},
+    record::{MemberRecord, OperatorTokenRecord, TokenTermsRecord, TotalsRecord},
     state::{member_of, own_account},
 };
 
@@ -100,11 +100,8 @@ fn each_is_there(view: &View<'_>, grants: &[Grant]) -> Judged<()> {
 pub(super) fn is_there(view: &View<'_>, scope: GrantScope) -> Judged<()> {
     match scope {
         GrantScope::Cluster => Ok(()),
-        GrantScope::Account(account) => account_of(view, account).map(drop),
-        GrantScope::Store(account, store) => match view.read::<StoreRecord>(TypedKey::Store { store })? {
-            Some(record) if record.account == account && !record.deleting => Ok(()),
-            _ => refuse(RefusalKind::NotFound, format!("no store {store}")),
-        },
+        GrantScope::Account(account) => view.account(account).map(drop),
+        GrantScope::Store(account, store) => view.store(account, store).map(drop),
     }
 }
 
@@ -145,8 +142,7 @@ pub(super) fn in_future(view: &View<'_>, expires: Option<UnixMillis>) -> Judged<
 }
 
 pub(super) fn revoke(view: &mut View<'_>, token: TokenId) -> Judged<ReplyBody> {
-    let hash: Option<[u8; 32]> = view.read(TypedKey::OperatorTokenId { token })?;
-    let Some(hash) = hash else { return no_token(token) };
+    let Some(hash) = view.read(TypedKey::OperatorTokenId { token })? else { return no_token(token) };
     let before = administrators(view)?;
     if before == [token] {
         let message = "this is the last token of a Super Administrator of the cluster; make another one first";
@@ -163,9 +159,7 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
     if let Some(record) = &record {
         limits::give_token(view, own_account(&record.grants, member_of(terms.as_ref())))?;
     }
-    let mut totals = view.totals()?;
-    totals.operator_tokens = totals.operator_tokens.saturating_sub(1);
-    view.put(TypedKey::Totals, &totals);
+    view.update(TypedKey::Totals, |totals: &mut TotalsRecord| totals.operator_tokens = totals.operator_tokens.saturating_sub(1))?;
     view.delete(TypedKey::OperatorToken { hash });
     view.delete(TypedKey::OperatorTokenId { token });
     if let Some(terms) = terms {
@@ -179,8 +173,7 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
 
 /// Creates a token that replaces another one and has the same rights.
 pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_until: Option<UnixMillis>) -> Judged<ReplyBody> {
-    let hash: Option<[u8; 32]> = view.read(TypedKey::OperatorTokenId { token: replaces })?;
-    let Some(hash) = hash else { return no_token(replaces) };
+    let Some(hash) = view.read(TypedKey::OperatorTokenId { token: replaces })? else { return no_token(replaces) };
     let Some(old) = view.read::<OperatorTokenRecord>(TypedKey::OperatorToken { hash })? else { return no_token(replaces) };
     let terms: Option<TokenTermsRecord> = view.read(TypedKey::TokenTerms { token: replaces })?;
     let expires = new.expires.or(old.expires);
@@ -241,9 +234,7 @@ pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> b
 
 /// Calls `look` for each token that existed before this command. It sees the changes that this command has made to them.
 pub(super) fn each(view: &View<'_>, mut look: impl FnMut(&Operator)) -> Result<(), Halt> {
-    let tokens = Prefix::keyspace(Keyspace::OperatorToken);
-    for (key, _) in view.state.scan_control(&tokens) {
-        let Ok(key @ TypedKey::OperatorToken { .. }) = key.decode() else { continue };
+    for key in view.state.keys(&Prefix::keyspace(Keyspace::OperatorToken)) {
         let Some(record) = view.read::<OperatorTokenRecord>(key)? else { continue };
         let terms: Option<TokenTermsRecord> = view.read(TypedKey::TokenTerms { token: record.token_id })?;
         let member = match member_of(terms.as_ref()) {

@@ -7,35 +7,25 @@
 
 use types::mutation::{self, Mutation};
 
-use super::{Halt, Identity, View};
+use super::{Halt, Identity, Judged, View, refuse};
 use crate::{
     Command, Keyspace, Prefix, Refusal, RefusalKind, Reply, TypedKey,
     limits::{REQUEST_AGE, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
-    record::{RequestAgeRecord, RequestRecord},
+    record::{RequestAgeRecord, RequestRecord, TotalsRecord},
 };
 
-pub(super) enum Known {
-    /// The request is new.
-    New,
-    /// The request was answered before, so this is a retry.
-    Answered(Result<Reply, Refusal>),
-    /// The id was used for a different request.
-    Reused,
-}
-
-pub(super) fn recall(view: &View<'_>, identity: &Identity, command: &Command) -> Result<Known, Halt> {
-    let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(Known::New) };
+/// Returns the first answer if this is a retry, and `None` if the request is new. Refuses an id that was used for a different request.
+pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Command) -> Judged<Option<Result<Reply, Refusal>>> {
+    let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(None) };
     let first: Option<RequestRecord> = view.read(TypedKey::Request { owner, request: request.id })?;
-    Ok(match first.filter(|first| view.time < first.expires) {
-        None => Known::New,
-        Some(first) if first.fingerprint == request.fingerprint => Known::Answered(first.result),
-        Some(_) => Known::Reused,
-    })
-}
-
-pub(super) fn reused() -> Refusal {
-    Refusal::new(RefusalKind::RequestReused, "the request id was used before, for something else; use a new one for a new request")
+    match first.filter(|first| view.time < first.expires) {
+        None => Ok(None),
+        Some(first) if first.fingerprint == request.fingerprint => Ok(Some(first.result)),
+        Some(_) => {
+            refuse(RefusalKind::RequestReused, "the request id was used before, for something else; use a new one for a new request")
+        }
+    }
 }
 
 pub(super) fn remember(view: &mut View<'_>, identity: &Identity, command: &Command, result: &Result<Reply, Refusal>) -> Result<(), Halt> {
@@ -49,10 +39,7 @@ pub(super) fn remember(view: &mut View<'_>, identity: &Identity, command: &Comma
     let record = RequestRecord { fingerprint: request.fingerprint, expires, result: result.clone() };
     view.put(TypedKey::Request { owner, request: request.id }, &record);
     view.put(TypedKey::RequestAge { index: view.index }, &RequestAgeRecord { owner, request: request.id, expires });
-    let mut totals = view.totals()?;
-    totals.requests += 1;
-    view.put(TypedKey::Totals, &totals);
-    Ok(())
+    view.update(TypedKey::Totals, |totals: &mut TotalsRecord| totals.requests += 1)
 }
 
 /// Forgets a few requests that have expired, or the oldest ones if there are too many.

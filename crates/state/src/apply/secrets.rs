@@ -1,13 +1,11 @@
 //! Secrets: their values, versions and pointers.
 
-use std::collections::BTreeSet;
-
 use types::{
-    AccountId, Comment, FeatureLevel, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, ValueId, Version,
+    AccountId, Comment, FeatureLevel, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version,
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Judged, View, deks, refuse, reminders, stores::store_of};
+use super::{Halt, Judged, View, deks, refuse, reminders};
 use crate::{
     CommandKind, NewDek, NewSecret, PointerMove, RefusalKind, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, TypedKey,
     limits::{ITEMS_MAX, VERSIONS_MAX},
@@ -66,7 +64,7 @@ pub(super) fn create(
     items: &[NewSecret],
     new_dek: Option<&NewDek>,
 ) -> Judged<ReplyBody> {
-    store_of(view, account, store)?;
+    view.store(account, store)?;
     if items.is_empty() || items.len() > ITEMS_MAX {
         let message = format!("{} secrets in one command; 1 to {ITEMS_MAX} are allowed", items.len());
         return refuse(RefusalKind::InvalidArgument, message);
@@ -152,7 +150,7 @@ fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Judged<()> {
 
 /// Finds a secret of this account and store, unless it is being deleted.
 pub(super) fn secret_of(view: &View<'_>, at: At) -> Judged<SecretRecord> {
-    store_of(view, at.account, at.store)?;
+    view.store(at.account, at.store)?;
     match view.read::<SecretRecord>(at.key())? {
         Some(record) if !record.deleting => Ok(record),
         _ => refuse(RefusalKind::NotFound, format!("no secret {} in this store", at.secret)),
@@ -317,8 +315,7 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: At, to: PointerMove, expect:
 /// Replaces the sealed value of a version with the same plaintext, sealed again.
 pub(super) fn reseal(view: &mut View<'_>, at: At, version: Version, replaces: ValueId, value: &SealedInput) -> Judged<ReplyBody> {
     let mut record = secret_of(view, at)?;
-    let name: &SecretName = &record.name;
-    let gone = format!("version {version} of {name} is gone, or was sealed anew since");
+    let gone = format!("version {version} of {} is gone, or was sealed anew since", record.name);
     let Some(entry) = record.versions.iter_mut().find(|entry| entry.version == version && entry.value_id == replaces) else {
         return refuse(RefusalKind::Precondition, gone);
     };
@@ -327,9 +324,4 @@ pub(super) fn reseal(view: &mut View<'_>, at: At, version: Version, replaces: Va
     view.delete(TypedKey::Value { secret: at.secret, value: replaces });
     view.put(at.key(), &record);
     Ok(ReplyBody::ValueResealed { version })
-}
-
-/// Returns whether no id occurs twice.
-pub(super) fn distinct(secrets: &[SecretId]) -> bool {
-    secrets.iter().collect::<BTreeSet<_>>().len() == secrets.len()
 }

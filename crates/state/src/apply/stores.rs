@@ -4,7 +4,7 @@ use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MA
 
 use super::{Judged, View, refuse};
 use crate::{
-    Prefix, RefusalKind, ReplyBody, TypedKey,
+    LimitsEdit, Prefix, RefusalKind, ReplyBody, TypedKey,
     limits::{ACCOUNTS_MAX, Quota},
     record::{AccountRecord, StoreRecord},
 };
@@ -26,7 +26,7 @@ pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &Acc
 }
 
 pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: StoreId, name: &StoreName) -> Judged<ReplyBody> {
-    account_of(view, account)?;
+    view.account(account)?;
     // Deleted secrets that can be undeleted are stored under the id of their store.
     if view.has(TypedKey::Store { store }) || view.any(&Prefix::deleted(store)) {
         return refuse(RefusalKind::AlreadyExists, format!("the store id {store} is taken"));
@@ -41,7 +41,7 @@ pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: Store
 
 /// Changes the scopes of a store.
 pub(super) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scopes: ScopeSet) -> Judged<ReplyBody> {
-    let record = store_of(view, account, store)?;
+    let record = view.store(account, store)?;
     let key = TypedKey::StoreScopes { store };
     if view.read(key.clone())?.unwrap_or(ScopeSet::WORKERS) != scopes {
         if scopes == ScopeSet::WORKERS {
@@ -70,7 +70,7 @@ pub(super) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) 
 }
 
 pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Quota>) -> Judged<ReplyBody> {
-    account_of(view, account)?;
+    view.account(account)?;
     match quota {
         None => view.delete(TypedKey::Quota { account }),
         Some(quota) if quota.value_bytes as usize <= VALUE_BYTES_MAX => view.put(TypedKey::Quota { account }, &quota),
@@ -82,18 +82,10 @@ pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Q
     Ok(ReplyBody::QuotaSet)
 }
 
-/// The limits of a quota to change. `None` leaves a limit as it is.
-#[derive(Clone, Copy)]
-pub(super) struct QuotaEdit {
-    pub(super) stores: Option<u32>,
-    pub(super) secrets: Option<u32>,
-    pub(super) value_bytes: Option<u32>,
-}
-
-/// Changes the named limits. The others stay as they are now, so two edits of different limits do not undo each other.
-pub(super) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: QuotaEdit) -> Judged<ReplyBody> {
-    let QuotaEdit { stores, secrets, value_bytes } = edit;
-    account_of(view, account)?;
+/// Changes the named limits of a quota. The others stay as they are now, so two edits of different limits do not undo each other.
+pub(super) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: &LimitsEdit) -> Judged<ReplyBody> {
+    let LimitsEdit { stores, secrets, value_bytes, .. } = *edit;
+    view.account(account)?;
     if stores.or(secrets).or(value_bytes).is_none() {
         return refuse(RefusalKind::InvalidArgument, "no limit is named; name the stores, the secrets or the bytes of a value");
     }
@@ -104,20 +96,4 @@ pub(super) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: QuotaEdi
         value_bytes: value_bytes.unwrap_or(now.value_bytes),
     };
     set_quota(view, account, Some(quota))
-}
-
-/// Finds an account.
-pub(super) fn account_of(view: &View<'_>, account: AccountId) -> Judged<AccountRecord> {
-    match view.read(TypedKey::Account { account })? {
-        Some(record) => Ok(record),
-        None => refuse(RefusalKind::NotFound, format!("no account {account}")),
-    }
-}
-
-/// Finds a store of this account, unless it is being deleted.
-pub(super) fn store_of(view: &View<'_>, account: AccountId, store: StoreId) -> Judged<StoreRecord> {
-    match view.read::<StoreRecord>(TypedKey::Store { store })? {
-        Some(record) if record.account == account && !record.deleting => Ok(record),
-        _ => refuse(RefusalKind::NotFound, format!("no store {store}")),
-    }
 }

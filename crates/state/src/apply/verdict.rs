@@ -50,15 +50,6 @@ impl<T: Into<Halt>> From<T> for Stop {
     }
 }
 
-/// Separates refusals, which are outcomes for the caller, from halts, which stop the node.
-pub(super) fn split_refusal<T>(judged: Judged<T>) -> Result<Result<T, Refusal>, Halt> {
-    match judged {
-        Ok(done) => Ok(Ok(done)),
-        Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
-        Err(Stop::Halt(halt)) => Err(halt),
-    }
-}
-
 /// Ends a handler with a refusal. The audit chain covers the message. If its text changes, replaying an old log gives other hashes.
 pub(super) fn refuse<T>(kind: RefusalKind, message: impl Into<String>) -> Judged<T> {
     Err(Stop::Refused(Refusal::new(kind, message)))

@@ -1,20 +1,21 @@
 //! The state as a command's handler sees it: the state before the command, with everything on top that the handler has written.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use types::{
-    AccountId, FeatureLevel, LogIndex, Position, ScopeSet, UnixMillis,
+    AccountId, FeatureLevel, LogIndex, NodeId, Position, ScopeSet, StoreId, UnixMillis,
     mutation::{self, Mutation},
 };
 
 use super::{Halt, Judged, refuse};
 use crate::{
     Change, ChangeSet, Key, Prefix, RefusalKind, State, TypedKey,
+    change_set::record_bytes,
     format::{self, Stored},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
-    propagated::{read, record_bytes},
-    record::{SecretRecord, SettingsRecord, TotalsRecord, UsageRecord, WorkerLimitsRecord},
+    propagated::decode,
+    record::{AccountRecord, AuthorityRecord, NodeRecord, SecretRecord, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord},
 };
 
 /// The written records, by rising key. `None` stands for a deleted one.
@@ -34,29 +35,40 @@ impl<'a> View<'a> {
 
     pub(super) fn read<T: Stored>(&self, key: TypedKey) -> Result<Option<T>, Halt> {
         let key = key.encode();
-        let stored = match self.overlay.get(&key) {
-            Some(written) => written.as_ref(),
-            None => self.state.stored(&key),
-        };
-        Ok(read(&key, stored)?)
+        Ok(self.stored(&key).map(|bytes| decode(&key, bytes)).transpose()?)
+    }
+
+    /// Like [`View::read`], but refuses the command with `message` if there is no such record.
+    pub(super) fn require<T: Stored>(&self, key: TypedKey, message: fmt::Arguments<'_>) -> Judged<T> {
+        match self.read(key)? {
+            Some(record) => Ok(record),
+            None => refuse(RefusalKind::NotFound, message.to_string()),
+        }
     }
 
     pub(super) fn has(&self, key: TypedKey) -> bool {
-        let key = key.encode();
-        self.overlay.get(&key).map_or_else(|| self.state.stored(&key).is_some(), Option::is_some)
+        self.stored(&key.encode()).is_some()
+    }
+
+    pub(super) fn stored(&self, key: &Key) -> Option<&Bytes> {
+        self.overlay.get(key).map_or_else(|| self.state.stored(key), Option::as_ref)
     }
 
     pub(super) fn put<T: Stored>(&mut self, key: TypedKey, record: &T) {
         self.overlay.insert(key.encode(), Some(format::encode(T::FORMAT, record)));
     }
 
-    pub(super) fn raw(&self, key: &Key) -> Option<Bytes> {
-        self.overlay.get(key).map_or_else(|| self.state.stored(key).cloned(), Clone::clone)
+    /// Changes a record, which starts from its default if it does not exist yet.
+    pub(super) fn update<T: Stored + Default>(&mut self, key: TypedKey, change: impl FnOnce(&mut T)) -> Result<(), Halt> {
+        let mut record = self.read(key.clone())?.unwrap_or_default();
+        change(&mut record);
+        self.put(key, &record);
+        Ok(())
     }
 
-    /// Writes bytes that are already stored elsewhere. They are shared, not copied.
-    pub(super) fn put_raw(&mut self, key: TypedKey, bytes: Option<Bytes>) {
-        self.overlay.insert(key.encode(), bytes);
+    /// Stores a record under a second key. Both share its bytes.
+    pub(super) fn copy_record(&mut self, from: TypedKey, to: TypedKey) {
+        self.overlay.insert(to.encode(), self.stored(&from.encode()).cloned());
     }
 
     pub(super) fn delete(&mut self, key: TypedKey) {
@@ -88,6 +100,31 @@ impl<'a> View<'a> {
         Ok(settings.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
     }
 
+    pub(super) fn account(&self, account: AccountId) -> Judged<AccountRecord> {
+        self.require(TypedKey::Account { account }, format_args!("no account {account}"))
+    }
+
+    /// Finds a store of this account, unless it is being deleted.
+    pub(super) fn store(&self, account: AccountId, store: StoreId) -> Judged<StoreRecord> {
+        match self.read::<StoreRecord>(TypedKey::Store { store })? {
+            Some(record) if record.account == account && !record.deleting => Ok(record),
+            _ => refuse(RefusalKind::NotFound, format!("no store {store}")),
+        }
+    }
+
+    /// Finds a node, even if it was revoked.
+    pub(super) fn node(&self, node: NodeId) -> Judged<NodeRecord> {
+        self.require(TypedKey::Node { node }, format_args!("no node {node}"))
+    }
+
+    pub(super) fn is_active_control_node(&self, node: NodeId) -> Result<bool, Halt> {
+        Ok(self.read::<NodeRecord>(TypedKey::Node { node })?.is_some_and(|record| record.is_active_control()))
+    }
+
+    pub(super) fn authority(&self) -> Result<AuthorityRecord, Halt> {
+        self.read(TypedKey::Authority)?.ok_or(Halt::Broken { what: "the certificate authority is not there" })
+    }
+
     /// Returns the scopes that count for a secret: its own, or those of its store.
     pub(super) fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, Halt> {
         let of_store = self.read(TypedKey::StoreScopes { store: secret.store })?;
@@ -96,11 +133,6 @@ impl<'a> View<'a> {
 
     pub(super) fn usage(&self, account: AccountId) -> Result<UsageRecord, Halt> {
         Ok(self.read(TypedKey::Usage { account })?.unwrap_or_default())
-    }
-
-    /// Returns what an account may upload.
-    pub(super) fn worker_limits(&self, account: AccountId) -> Result<WorkerLimitsRecord, Halt> {
-        Ok(self.read(TypedKey::WorkerLimits { account })?.unwrap_or_default())
     }
 
     pub(super) fn totals(&self) -> Result<TotalsRecord, Halt> {
@@ -115,10 +147,6 @@ impl<'a> View<'a> {
             count => self.put(key, &count),
         }
         Ok(())
-    }
-
-    fn differs(&self, key: &Key, value: Option<&Bytes>) -> bool {
-        self.state.stored(key) != value
     }
 
     /// The writes to records that only control nodes hold.
@@ -138,7 +166,7 @@ impl<'a> View<'a> {
                     format!("the command would make a record of {size} bytes; at most {RECORD_BYTES_MAX} are allowed"),
                 );
             }
-            if key.is_propagated() && self.differs(key, value.as_ref()) {
+            if key.is_propagated() && self.state.stored(key) != value.as_ref() {
                 changes.push(Change { key: key.clone(), value: value.clone() });
             }
         }

@@ -6,7 +6,7 @@
 
 use types::{AccountId, BindingName, ConsumerRef, PrincipalName, WorkerName, WorkerVersionId};
 
-use super::{Halt, Identity, Judged, Stop, View, consumers, refuse, stores::account_of};
+use super::{Halt, Identity, Judged, Stop, View, consumers, refuse};
 use crate::{
     NewDeployment, Prefix, Refusal, RefusalKind, ReplyBody, TypedKey, WorkerLimitsEdit,
     limits::{
@@ -41,11 +41,11 @@ pub(super) fn upload(
     version: WorkerVersionId,
     content: &WorkerContent,
 ) -> Judged<ReplyBody> {
-    account_of(view, at.account)?;
+    view.account(at.account)?;
     if let Some(known) = view.read::<WorkerVersionRecord>(at.version_key(version))? {
         return Ok(ReplyBody::WorkerUploaded { number: known.number });
     }
-    let limits = view.worker_limits(at.account)?;
+    let limits = view.state.worker_limits(at.account)?;
     check_content(content, &limits)?;
     check_secrets(view, at, content)?;
     let mut record = match view.read::<WorkerRecord>(at.key())? {
@@ -176,9 +176,8 @@ fn check_shares(new: &NewDeployment) -> Judged<()> {
 
 /// Lets a version read its secrets.
 fn give_identity(view: &mut View<'_>, identity: &Identity, at: Which<'_>, version: WorkerVersionId) -> Judged<()> {
-    let Some(record) = view.read::<WorkerVersionRecord>(at.version_key(version))? else {
-        return refuse(RefusalKind::NotFound, format!("the worker {} has no version {version}", at.worker));
-    };
+    let record: WorkerVersionRecord =
+        view.require(at.version_key(version), format_args!("the worker {} has no version {version}", at.worker))?;
     let consumer = ConsumerRef::worker_version(at.account, at.worker, version);
     consumers::create(view, &consumer)?;
     for binding in &record.content.bindings {
@@ -191,10 +190,7 @@ fn give_identity(view: &mut View<'_>, identity: &Identity, at: Which<'_>, versio
 }
 
 fn worker_of(view: &View<'_>, at: Which<'_>) -> Judged<WorkerRecord> {
-    match view.read(at.key())? {
-        Some(record) => Ok(record),
-        None => refuse(RefusalKind::NotFound, format!("no worker {}", at.worker)),
-    }
+    view.require(at.key(), format_args!("no worker {}", at.worker))
 }
 
 /// Deletes a worker with its versions. Limits keep them within one change set.
@@ -236,14 +232,14 @@ pub(super) fn edit(view: &mut View<'_>, at: Which<'_>, tags: Option<&Vec<String>
 
 /// Changes what an account may upload; what is none stays.
 pub(super) fn edit_limits(view: &mut View<'_>, account: AccountId, edit: &WorkerLimitsEdit) -> Judged<ReplyBody> {
-    account_of(view, account)?;
+    view.account(account)?;
     if edit.version_bytes.is_some_and(|bytes| bytes > WORKER_VERSION_BYTES_MAX) {
         return refuse(RefusalKind::InvalidArgument, format!("a version can have {WORKER_VERSION_BYTES_MAX} bytes at the most"));
     }
     if edit.versions.is_some_and(|versions| !(2..=WORKER_VERSIONS_MAX).contains(&versions)) {
         return refuse(RefusalKind::InvalidArgument, format!("2 to {WORKER_VERSIONS_MAX} versions of a worker can be kept"));
     }
-    let now = view.worker_limits(account)?;
+    let now = view.state.worker_limits(account)?;
     let limits = WorkerLimitsRecord {
         version_bytes: edit.version_bytes.unwrap_or(now.version_bytes),
         versions: edit.versions.unwrap_or(now.versions),

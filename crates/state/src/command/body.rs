@@ -13,7 +13,7 @@ use crate::{
     CallNotes, Grant, GrantScope, JobId, MemberRef, Permission, Recipient,
     limits::Quota,
     record::{
-        AuthorityRecord, BoundTo, EnvelopeRecord, KekState, MemberKey, NodeRole, RecoveryRecord, SetSignature, SettingsRecord,
+        AuthorityRecord, BoundTo, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SetSignature, SettingsRecord,
         VersionShare, WorkerContent, WrappedDek,
     },
 };
@@ -92,6 +92,13 @@ pub struct NewNode {
     pub address: Option<String>,
     /// The highest feature level that it supports.
     pub feature_level: FeatureLevel,
+}
+
+impl NewNode {
+    pub(crate) fn to_record(&self, created: UnixMillis) -> NodeRecord {
+        let Self { id: _, name, role, public_key, envelope_key, labels, address, feature_level } = self.clone();
+        NodeRecord { name, role, public_key, envelope_key, labels, address, feature_level, created, revoked: None }
+    }
 }
 
 /// A join token to create.
@@ -543,18 +550,5 @@ impl fmt::Debug for CommandBody {
     /// Shows only the kind, because a body holds sealed values and hashes of tokens.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "CommandBody({})", self.kind())
-    }
-}
-
-impl KekStep {
-    /// The state of the epoch after this step; `None` if the step does not change it.
-    pub const fn state(&self) -> Option<KekState> {
-        match self {
-            Self::Announce { .. } => Some(KekState::Announced),
-            Self::AddEnvelopes { .. } => None,
-            Self::Activate => Some(KekState::Active),
-            Self::Retire => Some(KekState::Retired),
-            Self::Destroy => Some(KekState::Destroyed),
-        }
     }
 }

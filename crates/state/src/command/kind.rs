@@ -1,4 +1,4 @@
-//! The kinds of commands, with their numbers and names.
+//! The kinds of commands, with their numbers, names and feature levels.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use types::FeatureLevel;
 use super::CommandBody;
 
 macro_rules! kinds {
-    ($($kind:ident = $number:literal, $name:literal;)*) => {
+    ($($kind:ident = $number:literal, $name:literal, level $level:literal;)*) => {
         /// The kind of a command. Its number is stored in commands and audit entries, so numbers never change and are never used again.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "u16", into = "u16")]
@@ -16,7 +16,101 @@ macro_rules! kinds {
             $($kind = $number,)*
         }
 
-        impl CommandBody {
+        impl CommandKind {
+            pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
+
+            /// The feature level that must be in force before the command may be used.
+            pub const fn level(self) -> FeatureLevel {
+                match self {
+                    $(Self::$kind => FeatureLevel::new($level),)*
+                }
+            }
+
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$kind => $name,)*
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    InitCluster = 1, "init-cluster", level 1;
+    CreateAccount = 2, "create-account", level 1;
+    CreateStore = 3, "create-store", level 1;
+    DeleteStore = 4, "delete-store", level 1;
+    CreateSecrets = 5, "create-secrets", level 1;
+    SetValue = 6, "set-value", level 1;
+    EditSecret = 7, "edit-secret", level 1;
+    DeleteSecrets = 8, "delete-secrets", level 1;
+    DuplicateSecret = 9, "duplicate-secret", level 1;
+    MovePointer = 10, "move-pointer", level 1;
+    ResealValue = 11, "reseal-value", level 1;
+    CreateConsumer = 12, "create-consumer", level 1;
+    DeleteConsumer = 13, "delete-consumer", level 1;
+    CreateConsumerToken = 14, "create-consumer-token", level 1;
+    RollConsumerToken = 15, "roll-consumer-token", level 1;
+    RevokeConsumerToken = 16, "revoke-consumer-token", level 1;
+    Bind = 17, "bind", level 1;
+    Unbind = 18, "unbind", level 1;
+    MintDek = 19, "mint-dek", level 1;
+    RewrapDeks = 20, "rewrap-deks", level 1;
+    KekEpoch = 21, "kek-epoch", level 1;
+    RegisterNode = 22, "register-node", level 1;
+    RevokeNode = 23, "revoke-node", level 1;
+    SetSignerSet = 24, "set-signer-set", level 1;
+    CreateOperatorToken = 25, "create-operator-token", level 1;
+    RevokeOperatorToken = 26, "revoke-operator-token", level 1;
+    SetQuota = 27, "set-quota", level 1;
+    RaiseFeatureLevel = 28, "raise-feature-level", level 1;
+    Tick = 29, "tick", level 1;
+    Step = 30, "step", level 1;
+    CreateJoinToken = 31, "create-join-token", level 1;
+    RevokeJoinToken = 32, "revoke-join-token", level 1;
+    EnrolNode = 33, "enrol-node", level 1;
+    UpdateNode = 34, "update-node", level 1;
+    EditQuota = 35, "edit-quota", level 2;
+    RotateAuthority = 36, "rotate-authority", level 1;
+    FinishAuthority = 37, "finish-authority", level 1;
+    NoteCertificate = 38, "note-certificate", level 1;
+    NoteMembership = 39, "change-membership", level 1;
+    BeginGeneration = 40, "begin-generation", level 1;
+    CreateMember = 41, "create-member", level 3;
+    DeleteMember = 42, "delete-member", level 3;
+    GrantRole = 43, "grant-role", level 3;
+    RevokeRole = 44, "revoke-role", level 3;
+    CreateToken = 45, "create-token", level 3;
+    RollOperatorToken = 46, "roll-operator-token", level 3;
+    EditLimits = 47, "edit-limits", level 3;
+    Undelete = 48, "undelete-secret", level 3;
+    Destroy = 49, "destroy-secret", level 3;
+    CreateWithReminders = 50, "create-secrets-with-reminders", level 3;
+    EditWithReminder = 51, "edit-secret-with-reminder", level 3;
+    NoteCalls = 60, "note-calls", level 3;
+    RevokeLostNode = 61, "revoke-lost-node", level 3;
+    UndeleteStore = 62, "undelete-store", level 4;
+    EditStore = 63, "edit-store", level 5;
+    RecoverAccess = 64, "recover-access", level 5;
+    NoteReads = 65, "note-reads", level 6;
+    UploadWorker = 66, "upload-worker", level 7;
+    DeployWorker = 67, "deploy-worker", level 7;
+    DeleteWorker = 68, "delete-worker", level 7;
+    EditWorker = 69, "edit-worker", level 7;
+    EditWorkerLimits = 70, "edit-worker-limits", level 7;
+}
+
+impl CommandKind {
+    pub const fn number(self) -> u16 {
+        self as u16
+    }
+
+    pub fn from_number(number: u16) -> Option<Self> {
+        Self::ALL.iter().copied().find(|kind| kind.number() == number)
+    }
+}
+
+impl CommandBody {
     pub const fn kind(&self) -> CommandKind {
         match self {
             Self::InitCluster(_) => CommandKind::InitCluster,
@@ -81,120 +175,6 @@ macro_rules! kinds {
             Self::EditWorker { .. } => CommandKind::EditWorker,
             Self::EditWorkerLimits { .. } => CommandKind::EditWorkerLimits,
         }
-    }
-}
-
-impl CommandKind {
-            pub const ALL: &'static [Self] = &[$(Self::$kind,)*];
-
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $(Self::$kind => $name,)*
-                }
-            }
-        }
-    };
-}
-
-kinds! {
-    InitCluster = 1, "init-cluster";
-    CreateAccount = 2, "create-account";
-    CreateStore = 3, "create-store";
-    DeleteStore = 4, "delete-store";
-    CreateSecrets = 5, "create-secrets";
-    SetValue = 6, "set-value";
-    EditSecret = 7, "edit-secret";
-    DeleteSecrets = 8, "delete-secrets";
-    DuplicateSecret = 9, "duplicate-secret";
-    MovePointer = 10, "move-pointer";
-    ResealValue = 11, "reseal-value";
-    CreateConsumer = 12, "create-consumer";
-    DeleteConsumer = 13, "delete-consumer";
-    CreateConsumerToken = 14, "create-consumer-token";
-    RollConsumerToken = 15, "roll-consumer-token";
-    RevokeConsumerToken = 16, "revoke-consumer-token";
-    Bind = 17, "bind";
-    Unbind = 18, "unbind";
-    MintDek = 19, "mint-dek";
-    RewrapDeks = 20, "rewrap-deks";
-    KekEpoch = 21, "kek-epoch";
-    RegisterNode = 22, "register-node";
-    RevokeNode = 23, "revoke-node";
-    SetSignerSet = 24, "set-signer-set";
-    CreateOperatorToken = 25, "create-operator-token";
-    RevokeOperatorToken = 26, "revoke-operator-token";
-    SetQuota = 27, "set-quota";
-    RaiseFeatureLevel = 28, "raise-feature-level";
-    Tick = 29, "tick";
-    Step = 30, "step";
-    CreateJoinToken = 31, "create-join-token";
-    RevokeJoinToken = 32, "revoke-join-token";
-    EnrolNode = 33, "enrol-node";
-    UpdateNode = 34, "update-node";
-    EditQuota = 35, "edit-quota";
-    RotateAuthority = 36, "rotate-authority";
-    FinishAuthority = 37, "finish-authority";
-    NoteCertificate = 38, "note-certificate";
-    NoteMembership = 39, "change-membership";
-    BeginGeneration = 40, "begin-generation";
-    CreateMember = 41, "create-member";
-    DeleteMember = 42, "delete-member";
-    GrantRole = 43, "grant-role";
-    RevokeRole = 44, "revoke-role";
-    CreateToken = 45, "create-token";
-    RollOperatorToken = 46, "roll-operator-token";
-    EditLimits = 47, "edit-limits";
-    Undelete = 48, "undelete-secret";
-    Destroy = 49, "destroy-secret";
-    CreateWithReminders = 50, "create-secrets-with-reminders";
-    EditWithReminder = 51, "edit-secret-with-reminder";
-    NoteCalls = 60, "note-calls";
-    RevokeLostNode = 61, "revoke-lost-node";
-    UndeleteStore = 62, "undelete-store";
-    EditStore = 63, "edit-store";
-    RecoverAccess = 64, "recover-access";
-    NoteReads = 65, "note-reads";
-    UploadWorker = 66, "upload-worker";
-    DeployWorker = 67, "deploy-worker";
-    DeleteWorker = 68, "delete-worker";
-    EditWorker = 69, "edit-worker";
-    EditWorkerLimits = 70, "edit-worker-limits";
-}
-
-impl CommandKind {
-    /// The feature level that must be in force before the command may be used.
-    pub const fn level(self) -> FeatureLevel {
-        match self {
-            Self::EditQuota => FeatureLevel::new(2),
-            Self::CreateMember
-            | Self::DeleteMember
-            | Self::GrantRole
-            | Self::RevokeRole
-            | Self::CreateToken
-            | Self::RollOperatorToken
-            | Self::EditLimits
-            | Self::Undelete
-            | Self::Destroy
-            | Self::CreateWithReminders
-            | Self::EditWithReminder
-            | Self::NoteCalls
-            | Self::RevokeLostNode => FeatureLevel::new(3),
-            Self::UndeleteStore => FeatureLevel::new(4),
-            Self::EditStore | Self::RecoverAccess => FeatureLevel::new(5),
-            Self::NoteReads => FeatureLevel::new(6),
-            Self::UploadWorker | Self::DeployWorker | Self::DeleteWorker | Self::EditWorker | Self::EditWorkerLimits => {
-                FeatureLevel::new(7)
-            }
-            _ => FeatureLevel::new(1),
-        }
-    }
-
-    pub const fn number(self) -> u16 {
-        self as u16
-    }
-
-    pub fn from_number(number: u16) -> Option<Self> {
-        Self::ALL.iter().copied().find(|kind| kind.number() == number)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Encodes and decodes keys. Only this module knows which parts the keys of each keyspace have.
+//! Encodes and decodes keys. Only this module knows the bytes of each part.
 
 use types::{
     AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, KekEpoch, LogIndex, NodeId, PrincipalName,
@@ -119,67 +119,6 @@ impl Writer {
 }
 
 impl TypedKey {
-    pub const fn keyspace(&self) -> Keyspace {
-        match self {
-            Self::Settings => Keyspace::Settings,
-            Self::SignerSet { .. } => Keyspace::SignerSet,
-            Self::Node { .. } => Keyspace::Node,
-            Self::KekEpoch { .. } => Keyspace::KekEpoch,
-            Self::Account { .. } => Keyspace::Account,
-            Self::Dek { .. } => Keyspace::Dek,
-            Self::Store { .. } => Keyspace::Store,
-            Self::StoreName { .. } => Keyspace::StoreName,
-            Self::Secret { .. } => Keyspace::Secret,
-            Self::SecretName { .. } => Keyspace::SecretName,
-            Self::Value { .. } => Keyspace::Value,
-            Self::Consumer { .. } => Keyspace::Consumer,
-            Self::ConsumerToken { .. } => Keyspace::ConsumerToken,
-            Self::Binding { .. } => Keyspace::Binding,
-            Self::Recovery => Keyspace::Recovery,
-            Self::Worker { .. } => Keyspace::Worker,
-            Self::WorkerVersion { .. } => Keyspace::WorkerVersion,
-            Self::Generation { .. } => Keyspace::Generation,
-            Self::Trust => Keyspace::Trust,
-            Self::StoreScopes { .. } => Keyspace::StoreScopes,
-            Self::Head => Keyspace::Head,
-            Self::OperatorToken { .. } => Keyspace::OperatorToken,
-            Self::OperatorTokenId { .. } => Keyspace::OperatorTokenId,
-            Self::AuditHead => Keyspace::AuditHead,
-            Self::Request { .. } => Keyspace::Request,
-            Self::RequestAge { .. } => Keyspace::RequestAge,
-            Self::Envelope { .. } => Keyspace::Envelope,
-            Self::DekUses { .. } => Keyspace::DekUses,
-            Self::EpochUses { .. } => Keyspace::EpochUses,
-            Self::Job { .. } => Keyspace::Job,
-            Self::Quota { .. } => Keyspace::Quota,
-            Self::Usage { .. } => Keyspace::Usage,
-            Self::Totals => Keyspace::Totals,
-            Self::BoundBy { .. } => Keyspace::BoundBy,
-            Self::ConsumerUsage { .. } => Keyspace::ConsumerUsage,
-            Self::ConsumerTokenId { .. } => Keyspace::ConsumerTokenId,
-            Self::Authority => Keyspace::Authority,
-            Self::JoinToken { .. } => Keyspace::JoinToken,
-            Self::JoinTokenId { .. } => Keyspace::JoinTokenId,
-            Self::Certified { .. } => Keyspace::Certified,
-            Self::Member { .. } => Keyspace::Member,
-            Self::MemberToken { .. } => Keyspace::MemberToken,
-            Self::TokenTerms { .. } => Keyspace::TokenTerms,
-            Self::Limits { .. } => Keyspace::Limits,
-            Self::Holdings { .. } => Keyspace::Holdings,
-            Self::Deleted { .. } => Keyspace::Deleted,
-            Self::DeletedValue { .. } => Keyspace::DeletedValue,
-            Self::DeletedUntil { .. } => Keyspace::DeletedUntil,
-            Self::DeletedOf { .. } => Keyspace::DeletedOf,
-            Self::Reminder { .. } => Keyspace::Reminder,
-            Self::Due { .. } => Keyspace::Due,
-            Self::DeletedStore { .. } => Keyspace::DeletedStore,
-            Self::DeletedStoreScopes { .. } => Keyspace::DeletedStoreScopes,
-            Self::Readers { .. } => Keyspace::Readers,
-            Self::ReadersSince => Keyspace::ReadersSince,
-            Self::WorkerLimits { .. } => Keyspace::WorkerLimits,
-        }
-    }
-
     /// Encodes the key of a consumer. Unlike [`TypedKey::Consumer`], this does not clone its name.
     pub(crate) fn consumer(consumer: &ConsumerRef) -> Key {
         Writer::new(Keyspace::Consumer).consumer(consumer).end()
@@ -291,7 +230,7 @@ impl<'a> Reader<'a> {
     }
 
     fn consumer(&mut self, name: impl FnOnce(&mut Self, &'static str) -> Result<ConsumerName, KeyError>) -> Result<ConsumerRef, KeyError> {
-        let account = AccountId::from_bytes(self.raw("account")?);
+        let account = self.account()?;
         let kind = ConsumerKind::try_from(self.u8("kind")?).map_err(|_| self.refuse("kind"))?;
         Ok(ConsumerRef { account, kind, name: name(self, "consumer name")? })
     }
@@ -312,8 +251,16 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn secret(&mut self) -> Result<(StoreId, SecretId), KeyError> {
-        Ok((StoreId::from_bytes(self.raw("store")?), SecretId::from_bytes(self.raw("secret")?)))
+    fn account(&mut self) -> Result<AccountId, KeyError> {
+        self.raw("account").map(AccountId::from_bytes)
+    }
+
+    fn store(&mut self) -> Result<StoreId, KeyError> {
+        self.raw("store").map(StoreId::from_bytes)
+    }
+
+    fn secret(&mut self) -> Result<SecretId, KeyError> {
+        self.raw("secret").map(SecretId::from_bytes)
     }
 
     fn reminder_kind(&mut self) -> Result<ReminderKind, KeyError> {
@@ -327,7 +274,7 @@ impl<'a> Reader<'a> {
     fn home(&mut self) -> Result<Option<AccountId>, KeyError> {
         match self.u8("home")? {
             0 if self.wide("home")? == 0 => Ok(None),
-            1 => Ok(Some(AccountId::from_bytes(self.raw("account")?))),
+            1 => Ok(Some(self.account()?)),
             _ => Err(self.refuse("home")),
         }
     }
@@ -347,8 +294,8 @@ impl<'a> Reader<'a> {
 
     fn bound_to(&mut self) -> Result<BoundTo, KeyError> {
         match self.u8("target")? {
-            0 => Ok(BoundTo::Secret(SecretId::from_bytes(self.raw("secret")?))),
-            1 => Ok(BoundTo::Store(StoreId::from_bytes(self.raw("store")?))),
+            0 => Ok(BoundTo::Secret(self.secret()?)),
+            1 => Ok(BoundTo::Store(self.store()?)),
             _ => Err(self.refuse("target")),
         }
     }
@@ -363,29 +310,27 @@ pub(super) fn decode(bytes: &[u8]) -> Result<TypedKey, KeyError> {
         Keyspace::SignerSet => TypedKey::SignerSet { version: r.u32("version")? },
         Keyspace::Node => TypedKey::Node { node: NodeId::new(r.u64("node")?) },
         Keyspace::KekEpoch => TypedKey::KekEpoch { domain: r.name("domain")?, epoch: KekEpoch::new(r.u32("epoch")?) },
-        Keyspace::Account => TypedKey::Account { account: AccountId::from_bytes(r.raw("account")?) },
-        Keyspace::Dek => TypedKey::Dek { account: AccountId::from_bytes(r.raw("account")?), dek: DekId::from_bytes(r.raw("data key")?) },
-        Keyspace::Store => TypedKey::Store { store: StoreId::from_bytes(r.raw("store")?) },
-        Keyspace::StoreName => TypedKey::StoreName { account: AccountId::from_bytes(r.raw("account")?), name: r.last_name("store name")? },
-        Keyspace::Secret => {
-            TypedKey::Secret { store: StoreId::from_bytes(r.raw("store")?), secret: SecretId::from_bytes(r.raw("secret")?) }
-        }
-        Keyspace::SecretName => TypedKey::SecretName { store: StoreId::from_bytes(r.raw("store")?), name: r.last_name("secret name")? },
-        Keyspace::Value => TypedKey::Value { secret: SecretId::from_bytes(r.raw("secret")?), value: ValueId::from_bytes(r.raw("value")?) },
+        Keyspace::Account => TypedKey::Account { account: r.account()? },
+        Keyspace::Dek => TypedKey::Dek { account: r.account()?, dek: DekId::from_bytes(r.raw("data key")?) },
+        Keyspace::Store => TypedKey::Store { store: r.store()? },
+        Keyspace::StoreName => TypedKey::StoreName { account: r.account()?, name: r.last_name("store name")? },
+        Keyspace::Secret => TypedKey::Secret { store: r.store()?, secret: r.secret()? },
+        Keyspace::SecretName => TypedKey::SecretName { store: r.store()?, name: r.last_name("secret name")? },
+        Keyspace::Value => TypedKey::Value { secret: r.secret()?, value: ValueId::from_bytes(r.raw("value")?) },
         Keyspace::Consumer => TypedKey::Consumer { consumer: r.consumer(Reader::last_name)? },
         Keyspace::ConsumerToken => TypedKey::ConsumerToken { hash: r.raw("hash")? },
         Keyspace::Binding => TypedKey::Binding { consumer: r.consumer(Reader::name)?, name: r.last_name("binding name")? },
         Keyspace::Recovery => TypedKey::Recovery,
-        Keyspace::Worker => TypedKey::Worker { account: AccountId::from_bytes(r.raw("account")?), worker: r.last_name("worker name")? },
+        Keyspace::Worker => TypedKey::Worker { account: r.account()?, worker: r.last_name("worker name")? },
         Keyspace::WorkerVersion => TypedKey::WorkerVersion {
-            account: AccountId::from_bytes(r.raw("account")?),
+            account: r.account()?,
             worker: r.name("worker name")?,
             version: WorkerVersionId::from_bytes(r.raw("version")?),
         },
-        Keyspace::WorkerLimits => TypedKey::WorkerLimits { account: AccountId::from_bytes(r.raw("account")?) },
+        Keyspace::WorkerLimits => TypedKey::WorkerLimits { account: r.account()? },
         Keyspace::Generation => TypedKey::Generation { generation: Generation::new(r.u32("generation")?) },
         Keyspace::Trust => TypedKey::Trust,
-        Keyspace::StoreScopes => TypedKey::StoreScopes { store: StoreId::from_bytes(r.raw("store")?) },
+        Keyspace::StoreScopes => TypedKey::StoreScopes { store: r.store()? },
         Keyspace::Head => TypedKey::Head,
         Keyspace::OperatorToken => TypedKey::OperatorToken { hash: r.raw("hash")? },
         Keyspace::OperatorTokenId => TypedKey::OperatorTokenId { token: TokenId::from_bytes(r.raw("token id")?) },
@@ -395,13 +340,11 @@ pub(super) fn decode(bytes: &[u8]) -> Result<TypedKey, KeyError> {
         Keyspace::Envelope => {
             TypedKey::Envelope { domain: r.name("domain")?, epoch: KekEpoch::new(r.u32("epoch")?), recipient: r.recipient()? }
         }
-        Keyspace::DekUses => {
-            TypedKey::DekUses { account: AccountId::from_bytes(r.raw("account")?), dek: DekId::from_bytes(r.raw("data key")?) }
-        }
+        Keyspace::DekUses => TypedKey::DekUses { account: r.account()?, dek: DekId::from_bytes(r.raw("data key")?) },
         Keyspace::EpochUses => TypedKey::EpochUses { domain: r.name("domain")?, epoch: KekEpoch::new(r.u32("epoch")?) },
         Keyspace::Job => TypedKey::Job { job: JobId::new(LogIndex::new(r.u64("index")?)) },
-        Keyspace::Quota => TypedKey::Quota { account: AccountId::from_bytes(r.raw("account")?) },
-        Keyspace::Usage => TypedKey::Usage { account: AccountId::from_bytes(r.raw("account")?) },
+        Keyspace::Quota => TypedKey::Quota { account: r.account()? },
+        Keyspace::Usage => TypedKey::Usage { account: r.account()? },
         Keyspace::Totals => TypedKey::Totals,
         Keyspace::BoundBy => {
             TypedKey::BoundBy { target: r.bound_to()?, consumer: r.consumer(Reader::name)?, name: r.last_name("binding name")? }
@@ -419,39 +362,20 @@ pub(super) fn decode(bytes: &[u8]) -> Result<TypedKey, KeyError> {
         Keyspace::TokenTerms => TypedKey::TokenTerms { token: TokenId::from_bytes(r.raw("token id")?) },
         Keyspace::Limits => TypedKey::Limits { account: r.home()? },
         Keyspace::Holdings => TypedKey::Holdings { account: r.home()? },
-        Keyspace::Deleted => {
-            let (store, secret) = r.secret()?;
-            TypedKey::Deleted { store, secret }
-        }
-        Keyspace::DeletedValue => {
-            TypedKey::DeletedValue { secret: SecretId::from_bytes(r.raw("secret")?), value: ValueId::from_bytes(r.raw("value")?) }
-        }
-        Keyspace::DeletedUntil => {
-            let (until, (store, secret)) = (UnixMillis::new(r.u64("time")?), r.secret()?);
-            TypedKey::DeletedUntil { until, store, secret }
-        }
+        Keyspace::Deleted => TypedKey::Deleted { store: r.store()?, secret: r.secret()? },
+        Keyspace::DeletedValue => TypedKey::DeletedValue { secret: r.secret()?, value: ValueId::from_bytes(r.raw("value")?) },
+        Keyspace::DeletedUntil => TypedKey::DeletedUntil { until: UnixMillis::new(r.u64("time")?), store: r.store()?, secret: r.secret()? },
         Keyspace::DeletedOf => {
-            let (account, index) = (AccountId::from_bytes(r.raw("account")?), LogIndex::new(r.u64("index")?));
-            let (store, secret) = r.secret()?;
-            TypedKey::DeletedOf { account, index, store, secret }
+            TypedKey::DeletedOf { account: r.account()?, index: LogIndex::new(r.u64("index")?), store: r.store()?, secret: r.secret()? }
         }
-        Keyspace::Reminder => {
-            let (store, secret) = r.secret()?;
-            TypedKey::Reminder { store, secret }
-        }
-        Keyspace::Readers => {
-            let (store, secret) = r.secret()?;
-            TypedKey::Readers { store, secret }
-        }
+        Keyspace::Reminder => TypedKey::Reminder { store: r.store()?, secret: r.secret()? },
+        Keyspace::Readers => TypedKey::Readers { store: r.store()?, secret: r.secret()? },
         Keyspace::ReadersSince => TypedKey::ReadersSince,
         Keyspace::Due => {
-            let (at, kind, (store, secret)) = (UnixMillis::new(r.u64("time")?), r.reminder_kind()?, r.secret()?);
-            TypedKey::Due { at, kind, store, secret }
+            TypedKey::Due { at: UnixMillis::new(r.u64("time")?), kind: r.reminder_kind()?, store: r.store()?, secret: r.secret()? }
         }
-        Keyspace::DeletedStore => {
-            TypedKey::DeletedStore { account: AccountId::from_bytes(r.raw("account")?), store: StoreId::from_bytes(r.raw("store")?) }
-        }
-        Keyspace::DeletedStoreScopes => TypedKey::DeletedStoreScopes { store: StoreId::from_bytes(r.raw("store")?) },
+        Keyspace::DeletedStore => TypedKey::DeletedStore { account: r.account()?, store: r.store()? },
+        Keyspace::DeletedStoreScopes => TypedKey::DeletedStoreScopes { store: r.store()? },
     };
     if r.rest.is_empty() { Ok(key) } else { Err(r.refuse("the end")) }
 }

@@ -7,7 +7,8 @@ use types::{
 
 use super::Propagated;
 use crate::{
-    Change, ChangeSet, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, TypedKey,
+    Change, ChangeSet, FEATURE_LEVEL_MAX, FormatError, KeyError, TypedKey,
+    change_set::record_bytes,
     digest::merkle,
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     record::SettingsRecord,
@@ -198,9 +199,4 @@ fn may_be_carried(set: &ChangeSet, change: &Change) -> Result<(), ChainError> {
         }
     }
     Ok(())
-}
-
-/// The size of a record as bounds count it.
-pub(crate) fn record_bytes(key: &Key, value: Option<&[u8]>) -> usize {
-    key.as_bytes().len() + value.map_or(0, <[u8]>::len)
 }

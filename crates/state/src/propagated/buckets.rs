@@ -25,12 +25,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 use types::Hash;
 
-use crate::{
-    Content, Key,
-    digest::{Digest, plain},
-};
+use crate::{Content, Key, digest::Digest};
 
 /// The number of buckets. The state root depends on it, so it can never change.
 pub const BUCKETS: u16 = 4096;
@@ -38,7 +36,7 @@ const FAN: usize = 16;
 
 /// The bucket of a key.
 pub fn bucket_of(key: &Key) -> u16 {
-    let [high, low, ..] = plain(key.as_bytes());
+    let [high, low, ..]: [u8; 32] = Sha256::digest(key.as_bytes()).into();
     u16::from_be_bytes([high, low]) >> 4
 }
 
@@ -80,7 +78,7 @@ struct Node<T> {
 }
 
 impl<T> Node<T> {
-    fn of(child: T, hash: Hash) -> Self {
+    fn repeat(hash: Hash, child: T) -> Self {
         let child = Arc::new(child);
         Self { children: std::array::from_fn(|_| child.clone()), hashes: [hash; FAN] }
     }
@@ -106,11 +104,9 @@ pub(super) struct Buckets {
 
 impl Default for Buckets {
     fn default() -> Self {
-        let low = Node::of(Bucket::new(), hash_of_leaves([].iter()));
-        let (low_hash, middle) = (low.hash(), low);
-        let middle = Node::of(middle, low_hash);
-        let middle_hash = middle.hash();
-        let top = Node::of(middle, middle_hash);
+        let low = Node::repeat(hash_of_leaves([].iter()), Bucket::new());
+        let middle = Node::repeat(low.hash(), low);
+        let top = Node::repeat(middle.hash(), middle);
         let root = top.hash();
         Self { top: Arc::new(top), root, stale: BTreeSet::new(), hashed: OnceLock::new() }
     }

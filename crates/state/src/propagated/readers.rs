@@ -35,11 +35,6 @@ pub enum ReadError {
     },
 }
 
-/// Decodes the stored bytes under a key.
-pub(crate) fn read<T: Stored>(key: &Key, stored: Option<&bytes::Bytes>) -> Result<Option<T>, ReadError> {
-    stored.map(|bytes| decode(key, bytes)).transpose()
-}
-
 pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, ReadError> {
     format::decode(T::WHAT, T::FORMAT, bytes).map_err(|source| ReadError::Format { key: key.clone(), source })
 }
@@ -60,18 +55,13 @@ macro_rules! readers {
             /// # Errors
             /// [`ReadError`] if the record cannot be read.
             pub fn $name(&self, $($arg: $type),*) -> Result<Option<$record>, ReadError> {
-                self.read($key)
+                self.read_key(&$key.encode())
             }
         )*
     };
 }
 
 impl Propagated {
-    fn read<T: Stored>(&self, key: TypedKey) -> Result<Option<T>, ReadError> {
-        let key = key.encode();
-        self.read_key(&key)
-    }
-
     fn read_key<T: Stored>(&self, key: &Key) -> Result<Option<T>, ReadError> {
         self.get(key).map(|content| decode_content(key, content)).transpose()
     }
@@ -139,7 +129,7 @@ impl Propagated {
     /// [`ReadError`] if the record does not decode.
     pub fn value_inline(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, ReadError> {
         let key = TypedKey::Value { secret, value }.encode();
-        read(&key, self.get(&key).and_then(Content::inline))
+        self.get(&key).and_then(Content::inline).map(|bytes| decode(&key, bytes)).transpose()
     }
 
     /// Returns whether reading this value may block for a disk.

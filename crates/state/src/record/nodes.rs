@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, FeatureLevel, NodeId, NodeName, UnixMillis};
 
-use crate::{format::stored, limits::Quota};
+use crate::{
+    format::stored,
+    limits::{Quota, SIGNERS_MAX},
+};
 
 /// The cluster's settings, one record. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +84,13 @@ pub struct NodeRecord {
 }
 stored!(NodeRecord, "a node record");
 
+impl NodeRecord {
+    /// Returns whether this is a control node that was not revoked.
+    pub fn is_active_control(&self) -> bool {
+        self.role == NodeRole::Control && self.revoked.is_none()
+    }
+}
+
 /// A signer: a node and its Ed25519 public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct MemberKey {
@@ -112,6 +122,10 @@ pub struct SignerSetRecord {
 stored!(SignerSetRecord, "a signer set record");
 
 impl SignerSetRecord {
+    pub(crate) fn is_well_formed(keys: &[MemberKey], threshold: u32) -> bool {
+        keys.len() <= SIGNERS_MAX && keys.is_sorted_by(|one, next| one.node < next.node) && (1..=keys.len()).contains(&(threshold as usize))
+    }
+
     pub fn key_of(&self, node: NodeId) -> Option<&[u8; 32]> {
         self.keys.iter().find(|member| member.node == node).map(|member| &member.key)
     }

@@ -224,7 +224,7 @@ impl Propagated {
     /// [`ReadError`].
     pub fn workers(&self, account: AccountId) -> Result<Vec<(WorkerName, WorkerRecord)>, ReadError> {
         let all = Prefix::workers(account);
-        let found = self.scan_after(&all, None).filter_map(|(key, content)| match key.decode() {
+        let found = self.scan(&all).filter_map(|(key, content)| match key.decode() {
             Ok(TypedKey::Worker { worker, .. }) => Some(decode(key, content).map(|record| (worker, record))),
             _ => None,
         });
@@ -242,7 +242,7 @@ impl Propagated {
         worker: &WorkerName,
     ) -> Result<Vec<(WorkerVersionId, WorkerVersionRecord)>, ReadError> {
         let all = Prefix::worker_versions(account, worker);
-        let found = self.scan_after(&all, None).filter_map(|(key, content)| match key.decode() {
+        let found = self.scan(&all).filter_map(|(key, content)| match key.decode() {
             Ok(TypedKey::WorkerVersion { version, .. }) => Some(decode(key, content).map(|record| (version, record))),
             _ => None,
         });
@@ -255,7 +255,7 @@ impl Propagated {
     /// [`ReadError`].
     pub fn worker_scripts(&self) -> Result<BTreeSet<Hash>, ReadError> {
         let mut named = BTreeSet::new();
-        for (key, content) in self.scan_after(&Prefix::keyspace(Keyspace::WorkerVersion), None) {
+        for (key, content) in self.scan(&Prefix::keyspace(Keyspace::WorkerVersion)) {
             let version: WorkerVersionRecord = decode(key, content)?;
             named.extend(version.content.modules.iter().map(|module| module.hash));
         }
@@ -273,14 +273,6 @@ impl Propagated {
         })
     }
 
-    /// KEK epochs of a domain, by number.
-    ///
-    /// # Errors
-    /// [`ReadError`].
-    pub fn kek_epochs(&self, domain: &KeyDomain, after: Option<&Key>, limit: usize) -> Result<Page<KekEpochRecord>, ReadError> {
-        page(self.scan_after(&Prefix::kek_epochs(domain), after), limit, |key, content| decode(key, content).map(Some))
-    }
-
     /// All KEK epochs, by domain and number.
     ///
     /// # Errors
@@ -289,21 +281,13 @@ impl Propagated {
         page(self.scan_after(&Prefix::keyspace(Keyspace::KekEpoch), after), limit, |key, content| decode(key, content).map(Some))
     }
 
-    /// Data keys of an account, by id.
-    ///
-    /// # Errors
-    /// [`ReadError`].
-    pub fn deks(&self, account: AccountId, after: Option<&Key>, limit: usize) -> Result<Page<DekRecord>, ReadError> {
-        page(self.scan_after(&Prefix::deks(account), after), limit, |key, content| decode(key, content).map(Some))
-    }
-
     /// The data keys of all accounts that an epoch wraps, at most `limit` of them.
     ///
     /// # Errors
     /// [`ReadError`].
     pub fn deks_under(&self, domain: &KeyDomain, epoch: KekEpoch, limit: usize) -> Result<Vec<DekRecord>, ReadError> {
         let under = |dek: &DekRecord| dek.wrap(domain).is_some_and(|wrap| wrap.epoch == epoch);
-        let wrapped = page(self.scan_after(&Prefix::keyspace(Keyspace::Dek), None), limit, |key, content| {
+        let wrapped = page(self.scan(&Prefix::keyspace(Keyspace::Dek)), limit, |key, content| {
             decode::<DekRecord>(key, content).map(|dek| Some(dek).filter(under))
         });
         wrapped.map(|page| page.items)
@@ -317,8 +301,7 @@ impl State {
     /// [`ReadError`].
     pub fn join_tokens(&self, after: Option<&Key>, limit: usize) -> Result<Page<JoinTokenRecord>, ReadError> {
         let all = Prefix::keyspace(Keyspace::JoinTokenId);
-        let records = self.control.scan(all.as_bytes(), after.map(Key::as_bytes));
-        page(records, limit, |key, content| self.join_token(decode(key, content)?))
+        page(self.control_after(&all, after), limit, |key, content| self.join_token(decode(key, content)?))
     }
 
     /// Tokens of a consumer, by public id.
@@ -334,12 +317,10 @@ impl State {
     /// The consumers that have a secret or store bound, with the names that they use for it. At most [`PAGE_MAX`] are returned.
     pub fn bound_by(&self, target: BoundTo) -> Vec<(ConsumerRef, BindingName)> {
         let all = Prefix::bound_by(target);
-        let keys = self.scan_control(&all).map(|(key, _)| key.decode());
-        keys.filter_map(|key| match key {
-            Ok(TypedKey::BoundBy { consumer, name, .. }) => Some((consumer, name)),
+        let found = self.keys(&all).filter_map(|key| match key {
+            TypedKey::BoundBy { consumer, name, .. } => Some((consumer, name)),
             _ => None,
-        })
-        .take(PAGE_MAX)
-        .collect()
+        });
+        found.take(PAGE_MAX).collect()
     }
 }

@@ -93,8 +93,7 @@ impl State {
     /// [`ReadError`].
     pub fn operators(&self, after: Option<&Key>, limit: usize, keep: impl Fn(&Operator) -> bool) -> Result<Page<Operator>, ReadError> {
         let all = Prefix::keyspace(Keyspace::OperatorTokenId);
-        let records = self.control.scan(all.as_bytes(), after.map(Key::as_bytes));
-        page(records, limit, |key, content| Ok(self.operator(decode(key, content)?)?.filter(&keep)))
+        page(self.control_after(&all, after), limit, |key, content| Ok(self.operator(decode(key, content)?)?.filter(&keep)))
     }
 
     /// The records by which a restored state gets a new operator's token.
@@ -145,8 +144,7 @@ impl State {
             Some(account) => Prefix::members(Some(account)),
             None => Prefix::keyspace(Keyspace::Member),
         };
-        let records = self.control.scan(some.as_bytes(), after.map(Key::as_bytes));
-        page(records, limit, |key: &Key, content: &Content| match key.decode() {
+        page(self.control_after(&some, after), limit, |key: &Key, content: &Content| match key.decode() {
             Ok(TypedKey::Member { member }) if keep(&member) => Ok(Some((member, decode(key, content)?))),
             _ => Ok(None),
         })
@@ -155,12 +153,11 @@ impl State {
     /// The tokens of a member, by id.
     pub fn member_tokens(&self, member: &MemberRef) -> Vec<TokenId> {
         let all = Prefix::member_tokens(member);
-        let keys = self.scan_control(&all).map(|(key, _)| key.decode());
-        keys.filter_map(|key| match key {
-            Ok(TypedKey::MemberToken { token, .. }) => Some(token),
+        let found = self.keys(&all).filter_map(|key| match key {
+            TypedKey::MemberToken { token, .. } => Some(token),
             _ => None,
-        })
-        .collect()
+        });
+        found.collect()
     }
 
     /// The limits of an account beside its quota. Each one is the account's own, or else the cluster's default, or else the built-in one.

@@ -60,7 +60,7 @@ fn bound_to() -> impl Strategy<Value = BoundTo> {
 
 prop_compose! {
     fn key()(
-        keyspace in prop::sample::select(&Keyspace::ALL[..]),
+        keyspace in prop::sample::select(Keyspace::ALL),
         (one, two) in (bytes16(), bytes16()),
         hash in any::<[u8; 16]>().prop_map(|half| std::array::from_fn(|place| half[place / 2])),
         name in name(),
@@ -156,7 +156,7 @@ proptest! {
     }
 
     #[test]
-    fn key_that_decodes_encodes_to_the_same_bytes(mut bytes in prop::collection::vec(any::<u8>(), 0..80), keyspace in prop::sample::select(&Keyspace::ALL[..])) {
+    fn key_that_decodes_encodes_to_the_same_bytes(mut bytes in prop::collection::vec(any::<u8>(), 0..80), keyspace in prop::sample::select(Keyspace::ALL)) {
         if let Some(first) = bytes.first_mut() {
             *first = keyspace.number();
         }
