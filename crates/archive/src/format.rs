@@ -176,7 +176,7 @@ impl<'a> Fields<'a> {
 }
 
 /// Encodes magic, format and length, and their CRC.
-pub(super) fn prefix(header_bytes: usize) -> Vec<u8> {
+pub(super) fn encode_prefix(header_bytes: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + header_bytes + SIGNED_BYTES);
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&FORMAT.to_be_bytes());
@@ -219,7 +219,7 @@ pub(super) fn record_header(key: &[u8], value: &[u8]) -> [u8; RECORD_HEADER_BYTE
 }
 
 /// Returns the records of an opened chunk, or none if their lengths do not fit.
-pub(super) fn records(mut chunk: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
+pub(super) fn split_records(mut chunk: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
     let mut records = Vec::new();
     while !chunk.is_empty() {
         let mut fields = Fields(chunk);

@@ -42,27 +42,24 @@ fn damaged(part: impl Into<String>, offset: u64, detail: &'static str) -> Archiv
 }
 
 /// Fills `bytes`. If the file ends too early, the error names `part`.
-fn fill(source: &mut impl Read, bytes: &mut [u8], part: &str, offset: u64) -> Result<(), ArchiveError> {
+fn read_part(source: &mut impl Read, bytes: &mut [u8], part: &str, offset: u64) -> Result<(), ArchiveError> {
     source.read_exact(bytes).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => damaged(part, offset, "it ends too early"),
         _ => ArchiveError::io("read")(error),
     })
 }
 
-fn crc_at(bytes: &[u8]) -> bool {
+fn ends_with_valid_crc(bytes: &[u8]) -> bool {
     bytes.split_last_chunk::<CRC_BYTES>().is_some_and(|(content, crc)| crc32c::crc32c(content).to_be_bytes() == *crc)
 }
 
 impl<R: Read> ArchiveReader<R> {
     /// Reads and checks everything before the chunks.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Other`], [`ArchiveError::Newer`], [`ArchiveError::Damaged`], [`ArchiveError::Io`].
     pub fn open(mut source: R) -> Result<Self, ArchiveError> {
         const BEGINNING: &str = "its beginning";
         let mut prefix = [0; PREFIX_BYTES];
-        fill(&mut source, &mut prefix, BEGINNING, 0)?;
-        let whole = crc_at(&prefix);
+        read_part(&mut source, &mut prefix, BEGINNING, 0)?;
+        let whole = ends_with_valid_crc(&prefix);
         if !prefix.starts_with(MAGIC) {
             // If only one byte differs, this is a damaged archive. Otherwise it is a file of another kind.
             let near = prefix.iter().zip(MAGIC).filter(|(got, wanted)| got != wanted).count() <= 1;
@@ -81,8 +78,8 @@ impl<R: Read> ArchiveReader<R> {
         }
         const HEADER: &str = "its header";
         let mut rest = vec![0; length + SIGNED_BYTES];
-        fill(&mut source, &mut rest, HEADER, PREFIX_BYTES as u64)?;
-        if !crc_at(&rest) {
+        read_part(&mut source, &mut rest, HEADER, PREFIX_BYTES as u64)?;
+        if !ends_with_valid_crc(&rest) {
             return Err(damaged(HEADER, PREFIX_BYTES as u64, "its checksum does not match"));
         }
         let (encoded, signed) = rest.split_at(length);
@@ -139,25 +136,25 @@ impl<R: Read> ArchiveReader<R> {
         }
         let (at, part) = (self.offset, if self.ended { "its footer".to_owned() } else { format!("chunk {}", self.chunks) });
         let mut kind = [0];
-        fill(&mut self.source, &mut kind, &part, at)?;
+        read_part(&mut self.source, &mut kind, &part, at)?;
         match kind {
-            [CHUNK | LAST_CHUNK] if !self.ended => self.chunk(kind[0] == LAST_CHUNK, &part).map(Some),
-            [FOOTER] if self.ended => self.footer().map(|()| None),
+            [CHUNK | LAST_CHUNK] if !self.ended => self.read_chunk(kind[0] == LAST_CHUNK, &part).map(Some),
+            [FOOTER] if self.ended => self.read_footer().map(|()| None),
             _ => Err(damaged(part, at, "something else stands in its place")),
         }
     }
 
-    fn chunk(&mut self, last: bool, part: &str) -> Result<Chunk, ArchiveError> {
+    fn read_chunk(&mut self, last: bool, part: &str) -> Result<Chunk, ArchiveError> {
         let at = self.offset;
         let mut bytes = vec![if last { LAST_CHUNK } else { CHUNK }; CHUNK_HEADER_BYTES];
-        fill(&mut self.source, &mut bytes[1..], part, at)?;
+        read_part(&mut self.source, &mut bytes[1..], part, at)?;
         let length = u32::from_be_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize;
         if length > SEALED_BYTES_MAX {
             return Err(damaged(part, at, "it states an impossible length"));
         }
         bytes.resize(CHUNK_HEADER_BYTES + length + CRC_BYTES, 0);
-        fill(&mut self.source, &mut bytes[CHUNK_HEADER_BYTES..], part, at)?;
-        if !crc_at(&bytes) {
+        read_part(&mut self.source, &mut bytes[CHUNK_HEADER_BYTES..], part, at)?;
+        if !ends_with_valid_crc(&bytes) {
             return Err(damaged(part, at, "its checksum does not match"));
         }
         self.file.update(&bytes);
@@ -170,11 +167,11 @@ impl<R: Read> ArchiveReader<R> {
         Ok(Chunk { number, last, sealed: bytes })
     }
 
-    fn footer(&mut self) -> Result<(), ArchiveError> {
+    fn read_footer(&mut self) -> Result<(), ArchiveError> {
         const PART: &str = "its footer";
         let at = self.offset;
         let mut bytes = [FOOTER; FOOTER_BYTES];
-        fill(&mut self.source, &mut bytes[1..], PART, at)?;
+        read_part(&mut self.source, &mut bytes[1..], PART, at)?;
         let (encoded, hash) = bytes.split_at(TOTALS_BYTES);
         self.file.update(encoded);
         if self.file.clone().finalize().as_slice() != hash {

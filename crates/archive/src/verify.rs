@@ -86,14 +86,14 @@ pub struct Opened {
 pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Opened, ArchiveError> {
     let mut reader = ArchiveReader::open(source)?;
     let header = reader.header().clone();
-    let (opened_as, archive_key) = unwrap(&header, key)?;
+    let (opened_as, archive_key) = unwrap_archive_key(&header, key)?;
     let mut opener = ArchiveOpener::new(&archive_key, reader.header_hash());
     let (mut records, mut hash, mut chunks): (Vec<(Key, Bytes)>, _, _) = (Vec::new(), RecordsHash::default(), 0);
     let mut plain = Vec::new();
     while let Some(chunk) = reader.next_chunk()? {
         opener.open(chunk.last, &chunk.sealed, &mut plain)?;
         chunks += 1;
-        for (key, value) in format::records(&plain).ok_or(ArchiveError::Differs { what: "division into records" })? {
+        for (key, value) in format::split_records(&plain).ok_or(ArchiveError::Differs { what: "division into records" })? {
             hash.add(key, value);
             let key = Key::from_bytes(key);
             if records.last().is_some_and(|(before, _)| *before >= key) {
@@ -105,7 +105,7 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
     let same = |same: bool, what| if same { Ok(()) } else { Err(ArchiveError::Differs { what }) };
     same(hash.records == header.records && hash.bytes == header.bytes, "count of records")?;
     same(hash.end() == header.records_hash, "hash of all records")?;
-    let contents = read_each(&records)?;
+    let contents = check_and_count_records(&records)?;
     let state = State::from_records(records)?;
     let settings = state.settings()?.ok_or(ArchiveError::Empty)?;
     same(settings.cluster == header.cluster, "cluster")?;
@@ -129,7 +129,7 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
 }
 
 /// Finds the envelope that this key opens, and returns the archive's key.
-fn unwrap(header: &Header, key: &NodeKeyPair) -> Result<(Recipient, ArchiveKey), ArchiveError> {
+fn unwrap_archive_key(header: &Header, key: &NodeKeyPair) -> Result<(Recipient, ArchiveKey), ArchiveError> {
     for (recipient, envelope) in &header.envelopes {
         match seal::open_archive_key(header.cluster, header.id, *recipient, key, envelope) {
             Ok(opened) => return Ok((*recipient, opened)),
@@ -150,9 +150,6 @@ pub struct KeyEpochs {
 }
 
 /// Counts the key epochs that can be opened with the key that opened the archive. Without them, its values are useless.
-///
-/// # Errors
-/// [`ArchiveError::Record`].
 pub fn key_epochs(opened: &Opened, key: &NodeKeyPair) -> Result<KeyEpochs, ArchiveError> {
     let (cluster, mut found) = (opened.checked.header.cluster, KeyEpochs::default());
     let recipient = match opened.opened_as {
@@ -175,12 +172,12 @@ pub fn key_epochs(opened: &Opened, key: &NodeKeyPair) -> Result<KeyEpochs, Archi
 }
 
 /// Reads every record as the type that its keyspace has, and counts the records.
-fn read_each(records: &[(Key, Bytes)]) -> Result<Contents, ArchiveError> {
+fn check_and_count_records(records: &[(Key, Bytes)]) -> Result<Contents, ArchiveError> {
     let mut counts = BTreeMap::new();
     for (key, value) in records {
         let Some(keyspace) = key.keyspace() else { continue };
         *counts.entry(keyspace.number()).or_insert(0) += 1;
-        reads(keyspace, value).map_err(|source| state::ReadError::Format { key: key.clone(), source })?;
+        check_record(keyspace, value).map_err(|source| state::ReadError::Format { key: key.clone(), source })?;
     }
     let count = |keyspace: Keyspace| counts.get(&keyspace.number()).copied().unwrap_or_default();
     Ok(Contents {
@@ -196,7 +193,7 @@ fn read_each(records: &[(Key, Bytes)]) -> Result<Contents, ArchiveError> {
 
 /// Checks that a record can be read. A sealed value is checked with its record. The other keyspaces are not checked here. Most of them are
 /// indexes of ids and counts, or are read when the state is loaded.
-fn reads(keyspace: Keyspace, value: &[u8]) -> Result<(), FormatError> {
+fn check_record(keyspace: Keyspace, value: &[u8]) -> Result<(), FormatError> {
     match keyspace {
         Keyspace::Settings => record::SettingsRecord::decode(value).map(drop),
         Keyspace::SignerSet => record::SignerSetRecord::decode(value).map(drop),

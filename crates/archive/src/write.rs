@@ -70,7 +70,7 @@ impl Draft {
             envelopes: recipients(&state)?.into_iter().map(envelope).collect::<Result<_, ArchiveError>>()?,
         };
         let encoded = header.encode();
-        let mut beginning = format::prefix(encoded.len());
+        let mut beginning = format::encode_prefix(encoded.len());
         beginning.extend_from_slice(&encoded);
         let header_hash: [u8; 32] = Sha256::digest(&beginning).into();
         let signed = sign(header.statement(header_hash)).filter(|signed| signed.signer == header.saved_by).ok_or(ArchiveError::NoSigner)?;
@@ -97,7 +97,7 @@ impl Draft {
     /// # Errors
     /// Errors of `sink`. A [`SealError`](seal::SealError) only comes from a defect.
     pub fn write(self, sink: &mut Sink<'_>) -> Result<u64, ArchiveError> {
-        let mut out = Counted { sink, file: Sha256::new(), length: 0 };
+        let mut out = HashingSink { sink, file: Sha256::new(), length: 0 };
         out.put(self.beginning)?;
         let chunks = seal_records(&self.state, self.sealer, &mut out)?;
         let mut footer = Totals { chunks, records: self.header.records, length: out.length }.encode().to_vec();
@@ -124,13 +124,13 @@ fn recipients(state: &State) -> Result<Vec<(Recipient, NodePublicKey)>, ArchiveE
 }
 
 /// Passes bytes on, and keeps their number and hash.
-struct Counted<'a, 'b> {
+struct HashingSink<'a, 'b> {
     sink: &'a mut Sink<'b>,
     file: Sha256,
     length: u64,
 }
 
-impl Counted<'_, '_> {
+impl HashingSink<'_, '_> {
     fn put(&mut self, bytes: Vec<u8>) -> Result<(), ArchiveError> {
         self.file.update(&bytes);
         self.length += bytes.len() as u64;
@@ -138,7 +138,7 @@ impl Counted<'_, '_> {
     }
 }
 
-fn seal_records(state: &State, mut sealer: ArchiveSealer, out: &mut Counted<'_, '_>) -> Result<u32, ArchiveError> {
+fn seal_records(state: &State, mut sealer: ArchiveSealer, out: &mut HashingSink<'_, '_>) -> Result<u32, ArchiveError> {
     let mut plain = Vec::with_capacity(CHUNK_BYTES + (128 << 10));
     let mut sealed = Vec::new();
     let mut chunks = 0;

@@ -36,9 +36,6 @@ fn info(cluster: ClusterId, archive: [u8; 16], recipient: Recipient) -> Labelled
 }
 
 /// Seals an archive's key for a recipient. `archive` is the archive's random id.
-///
-/// # Errors
-/// [`SealError::Defect`] only.
 pub fn seal_archive_key(
     entropy: &dyn Entropy,
     cluster: ClusterId,

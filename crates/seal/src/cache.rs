@@ -26,7 +26,7 @@ pub(crate) struct CachedDek {
 impl CachedDek {
     pub(crate) fn new(context: &ValueContext<'_>, wrapped: WrappedDek, dek: &Dek) -> Self {
         let (domain, account) = (context.domain.clone(), context.account);
-        Self { domain, account, wrapped, values: value::prk(dek), used: AtomicBool::new(true) }
+        Self { domain, account, wrapped, values: value::extract_prk(dek), used: AtomicBool::new(true) }
     }
 
     /// True if unwrapping the wrap in this call would give the same DEK. On any difference the caller unwraps it, and gets the proper
@@ -62,7 +62,7 @@ impl DekCache {
 
     /// Adds a DEK. It replaces the one with the same id and epoch. If the cache is full, it replaces the first one that was not used since
     /// the hand last passed it.
-    pub(crate) fn keep(&mut self, place: Place, cached: Arc<CachedDek>) {
+    pub(crate) fn insert(&mut self, place: Place, cached: Arc<CachedDek>) {
         if self.deks.insert(place, cached).is_some() {
             return;
         }
@@ -127,9 +127,9 @@ mod tests {
             }
         }
 
-        fn keep(&self, cache: &mut DekCache, number: u8, epoch: u32) {
+        fn insert(&self, cache: &mut DekCache, number: u8, epoch: u32) {
             let cached = CachedDek::new(&self.context(number), self.wrapped.clone(), &Dek::zeroed());
-            cache.keep((dek(number), KekEpoch::new(epoch)), Arc::new(cached));
+            cache.insert((dek(number), KekEpoch::new(epoch)), Arc::new(cached));
         }
 
         fn finds(&self, cache: &DekCache, number: u8, epoch: u32) -> bool {
@@ -145,12 +145,12 @@ mod tests {
     fn cache_full_drops_what_was_not_used() {
         let (fixture, mut cache) = (Fixture::new(), DekCache::new(3));
         for number in 0..3 {
-            fixture.keep(&mut cache, number, 1);
+            fixture.insert(&mut cache, number, 1);
         }
-        fixture.keep(&mut cache, 3, 1);
+        fixture.insert(&mut cache, 3, 1);
         assert!(!fixture.finds(&cache, 0, 1), "all were used alike, so the oldest goes");
         assert!(fixture.finds(&cache, 1, 1));
-        fixture.keep(&mut cache, 4, 1);
+        fixture.insert(&mut cache, 4, 1);
         assert!(fixture.finds(&cache, 1, 1), "it was used since the hand passed");
         assert!(!fixture.finds(&cache, 2, 1), "it was not");
         assert_eq!(cache.len(), 3);
@@ -161,7 +161,7 @@ mod tests {
         for max in [0, 1, 2, 7] {
             let (fixture, mut cache) = (Fixture::new(), DekCache::new(max));
             for number in 0..100 {
-                fixture.keep(&mut cache, number % 13, u32::from(number % 3));
+                fixture.insert(&mut cache, number % 13, u32::from(number % 3));
                 assert!(fixture.finds(&cache, number % 13, u32::from(number % 3)), "what was kept last is there");
                 assert!(cache.len() <= max.max(1));
             }
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn cache_serves_only_the_same_account_domain_and_wrap() {
         let (fixture, mut cache) = (Fixture::new(), DekCache::new(3));
-        fixture.keep(&mut cache, 1, 1);
+        fixture.insert(&mut cache, 1, 1);
         let (other_domain, context) = (KeyDomain::new("zone").unwrap(), fixture.context(1));
         let (wrap, other_bytes) = (DekWrap { epoch: KekEpoch::new(1), bytes: fixture.wrapped.as_bytes() }, [2; WRAPPED_DEK_BYTES]);
         assert!(cache.find(&context, wrap).is_some());
@@ -185,7 +185,7 @@ mod tests {
     fn cache_drops_the_deks_of_an_epoch_and_no_others() {
         let (fixture, mut cache) = (Fixture::new(), DekCache::new(9));
         for (number, epoch) in [(1, 1), (1, 2), (2, 1), (3, 2)] {
-            fixture.keep(&mut cache, number, epoch);
+            fixture.insert(&mut cache, number, epoch);
         }
         cache.drop_epoch(&KeyDomain::new("zone").unwrap(), KekEpoch::new(1));
         assert_eq!(cache.len(), 4);

@@ -33,9 +33,6 @@ pub struct WrappedDek([u8; WRAPPED_DEK_BYTES]);
 
 impl WrappedDek {
     /// Checks format and length. `dek` appears only in errors.
-    ///
-    /// # Errors
-    /// [`SealError::NewerFormat`], [`SealError::Damaged`].
     pub fn decode(dek: DekId, bytes: &[u8]) -> Result<Self, SealError> {
         let subject = || Subject::Dek(dek);
         check_format(&subject, bytes, FORMAT)?;

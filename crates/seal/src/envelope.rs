@@ -61,7 +61,7 @@ impl NodePublicKey {
     pub fn decode(bytes: &[u8]) -> Result<Self, SealError> {
         let damaged = |detail| SealError::Damaged { subject: Subject::NodePublicKey, detail };
         let (kem, key) = bytes.split_first_chunk().ok_or_else(|| damaged("it is too short"))?;
-        known(Subject::NodePublicKey, *kem, KEM_ID)?;
+        check_algorithm(Subject::NodePublicKey, *kem, KEM_ID)?;
         Deserializable::from_bytes(key).map(Self).map_err(|_| damaged("its bytes are no X-Wing public key"))
     }
 }
@@ -73,8 +73,6 @@ pub struct NodeKeyPair {
 }
 
 impl NodeKeyPair {
-    /// # Errors
-    /// [`SealError::Defect`] only.
     pub fn generate(entropy: &dyn Entropy) -> Result<Self, SealError> {
         Self::from_seed(SecretBytes::generate(entropy))
     }
@@ -105,9 +103,6 @@ impl NodeKeyPair {
     }
 
     /// Reads the content of a node's key file. The caller must wipe `bytes`.
-    ///
-    /// # Errors
-    /// [`SealError::NewerFormat`], [`SealError::UnknownAlgorithm`], [`SealError::Damaged`].
     pub fn from_file_bytes(bytes: &[u8]) -> Result<Self, SealError> {
         let damaged = |detail| SealError::Damaged { subject: Subject::NodeKeyFile, detail };
         if bytes.get(..8) != Some(FILE_MAGIC) {
@@ -121,7 +116,7 @@ impl NodeKeyPair {
         if bytes.len() != NODE_KEY_FILE_BYTES {
             return Err(damaged("it has not the length of its format"));
         }
-        known(Subject::NodeKeyFile, [bytes[9], bytes[10]], KEM_ID)?;
+        check_algorithm(Subject::NodeKeyFile, [bytes[9], bytes[10]], KEM_ID)?;
         let sum: [u8; FILE_SUM_BYTES] = cipher::checksum(&bytes[..FILE_SUM_AT]);
         if !bool::from(sum.ct_eq(&bytes[FILE_SUM_AT..])) {
             return Err(damaged("its checksum does not match"));
@@ -130,7 +125,7 @@ impl NodeKeyPair {
     }
 
     pub(crate) fn from_seed(seed: SecretBytes) -> Result<Self, SealError> {
-        let private = private(seed.expose())?;
+        let private = expand_private_key(seed.expose())?;
         Ok(Self { seed, public: NodePublicKey(XWing::sk_to_pk(&private)) })
     }
 }
@@ -151,9 +146,6 @@ impl ZeroizeOnDrop for NodeKeyPair {}
 /// ```
 ///
 /// HPKE's info is format, cluster, key domain, KEK epoch and recipient. Its associated data is bytes 0 to 6.
-///
-/// # Errors
-/// [`SealError::Defect`] only.
 pub fn seal_envelope(
     entropy: &dyn Entropy,
     name: &KekName<'_>,
@@ -213,7 +205,7 @@ pub(crate) fn open_bytes(
     let buffer = InOutBuf::new(sealed, out).map_err(|_| SealError::Defect { operation: "open an envelope" })?;
     hpke::single_shot_open_inout_detached::<AesGcm256, HkdfSha256, XWing>(
         &OpModeR::Base,
-        &private(key.seed.expose())?,
+        &expand_private_key(key.seed.expose())?,
         &encapsulated,
         info.bytes()?,
         buffer,
@@ -234,7 +226,7 @@ fn check_header(subject: &dyn Fn() -> Subject, envelope: &[u8], bytes: usize) ->
         return Err(SealError::Damaged { subject: subject(), detail: "it is too short" });
     }
     for (at, id) in [(1, KEM_ID), (3, KDF_ID), (5, AEAD_ID)] {
-        known(subject(), [envelope[at], envelope[at + 1]], id)?;
+        check_algorithm(subject(), [envelope[at], envelope[at + 1]], id)?;
     }
     if envelope.len() != bytes {
         return Err(SealError::Damaged { subject: subject(), detail: "it has not the length of its format" });
@@ -242,7 +234,7 @@ fn check_header(subject: &dyn Fn() -> Subject, envelope: &[u8], bytes: usize) ->
     Ok(())
 }
 
-fn known(subject: Subject, got: [u8; 2], known: u16) -> Result<(), SealError> {
+fn check_algorithm(subject: Subject, got: [u8; 2], known: u16) -> Result<(), SealError> {
     match u16::from_be_bytes(got) {
         got if got == known => Ok(()),
         got => Err(SealError::UnknownAlgorithm { subject, got, known }),
@@ -250,7 +242,7 @@ fn known(subject: Subject, got: [u8; 2], known: u16) -> Result<(), SealError> {
 }
 
 /// Expands the private key from its seed, for one use. It is wiped on drop.
-fn private(seed: &[u8]) -> Result<<XWing as Kem>::PrivateKey, SealError> {
+fn expand_private_key(seed: &[u8]) -> Result<<XWing as Kem>::PrivateKey, SealError> {
     Deserializable::from_bytes(seed).map_err(|_| SealError::Defect { operation: "expand a node's key" })
 }
 

@@ -52,10 +52,7 @@ pub enum SealError {
     },
     /// The bytes were changed, or were found in another place than the one for which they were sealed.
     #[error("{subject} cannot be opened: it was changed or moved, or belongs to another key")]
-    NotAuthentic {
-        /// The sealed or wrapped item that did not open.
-        subject: Subject,
-    },
+    NotAuthentic { subject: Subject },
     /// The key does not match the commitment that the chain has for its epoch.
     #[error("the key offered for KEK epoch {epoch} of key domain {domain} does not match the commitment in the chain; it was refused")]
     CommitmentMismatch {
@@ -63,13 +60,8 @@ pub enum SealError {
         /// Epochs are counted separately in each key domain.
         epoch: KekEpoch,
     },
-    /// The ring is full.
     #[error("the key ring holds {max} KEK epochs already; destroy retired epochs before adding one")]
-    TooManyEpochs {
-        /// The most epochs in a ring.
-        max: usize,
-    },
-    /// The plaintext is too long.
+    TooManyEpochs { max: usize },
     #[error("the value has {got} bytes, but at most {max} are allowed")]
     TooLong {
         got: usize,
@@ -121,10 +113,7 @@ pub enum SealError {
     },
     /// Others than the owner may read the root key file.
     #[error("other users can read the root key file {}. Run chmod 600 on it, and replace the root key if they had access", path.display())]
-    RootFileNotPrivate {
-        /// The root key file.
-        path: PathBuf,
-    },
+    RootFileNotPrivate { path: PathBuf },
     /// The text does not start like the expected kind of token.
     #[error("not {what}: it should start with {prefix}")]
     TokenPrefix {

@@ -46,28 +46,26 @@ impl FileRoot {
     /// [`SealError::RootFile`] if the file exists or the disk fails. A file that could not be written completely is removed.
     pub fn create(disk: &dyn Disk, entropy: &dyn Entropy, path: &Path) -> Result<Self, SealError> {
         let root = Self { id: RootKeyId::from_bytes(entropy.id()), key: RootKey::generate(entropy) };
-        let file = disk.open(path, OpenMode::CreateNew).map_err(|source| failed("create", path, source))?;
+        let file = disk.open(path, OpenMode::CreateNew).map_err(|source| file_error("create", path, source))?;
         let written = file.write_all_at(&root.encode()[..], 0).and_then(|()| file.sync_data()).and_then(|()| disk.sync_dir(folder(path)));
         if let Err(source) = written {
             // If the file cannot be removed either, it is incomplete, and will be refused.
             let _ = disk.remove_file(path);
-            return Err(failed("write", path, source));
+            return Err(file_error("write", path, source));
         }
         Ok(root)
     }
 
-    /// # Errors
-    /// [`SealError::RootFile`], [`SealError::RootFileNotPrivate`], [`SealError::NewerFormat`], [`SealError::Damaged`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, SealError> {
-        let file = disk.open(path, OpenMode::Read).map_err(|source| failed("open", path, source))?;
-        if !file.is_private().map_err(|source| failed("check the permissions of", path, source))? {
+        let file = disk.open(path, OpenMode::Read).map_err(|source| file_error("open", path, source))?;
+        if !file.is_private().map_err(|source| file_error("check the permissions of", path, source))? {
             return Err(SealError::RootFileNotPrivate { path: path.to_owned() });
         }
-        let len = file.len().map_err(|source| failed("read", path, source))?;
+        let len = file.len().map_err(|source| file_error("read", path, source))?;
         // First read the bytes that all formats have in common, so that the error can say if the format is newer.
         let mut bytes = Zeroizing::new([0; FILE_BYTES]);
         let have = usize::try_from(len).unwrap_or(usize::MAX).min(FILE_BYTES);
-        file.read_exact_at(&mut bytes[..have], 0).map_err(|source| failed("read", path, source))?;
+        file.read_exact_at(&mut bytes[..have], 0).map_err(|source| file_error("read", path, source))?;
         Self::decode(&bytes[..have], len)
     }
 
@@ -128,7 +126,7 @@ impl RootProvider for FileRoot {
     }
 }
 
-fn failed(operation: &'static str, path: &Path, source: io::Error) -> SealError {
+fn file_error(operation: &'static str, path: &Path, source: io::Error) -> SealError {
     SealError::RootFile { operation, path: PathBuf::from(path), source }
 }
 

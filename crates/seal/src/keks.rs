@@ -15,9 +15,6 @@ use crate::{Kek, KekName, SealError, cipher::Prk};
 
 /// The commitment to an epoch's KEK, which the signed chain carries: 32 bytes that reveal nothing about the KEK. HMAC-SHA256 is collision
 /// resistant, so no other KEK, cluster, domain or epoch gives the same bytes.
-///
-/// # Errors
-/// [`SealError::Defect`] only.
 pub fn commitment(name: &KekName<'_>, kek: &Kek) -> Result<Hash, SealError> {
     let bytes = Prk::extract(b"cinnabar kek commitment", kek.expose()).expand(name.commitment_info().bytes()?)?;
     Ok(Hash::from_bytes(*bytes))
@@ -32,7 +29,7 @@ pub(crate) struct Epoch {
 
 impl Epoch {
     /// Checks that the KEK matches the commitment, and then derives the other keys.
-    pub(crate) fn verified(name: &KekName<'_>, announced: &Hash, kek: Kek) -> Result<Self, SealError> {
+    pub(crate) fn from_committed_kek(name: &KekName<'_>, announced: &Hash, kek: Kek) -> Result<Self, SealError> {
         if !bool::from(commitment(name, &kek)?.as_bytes().ct_eq(announced.as_bytes())) {
             return Err(SealError::CommitmentMismatch { domain: name.domain.clone(), epoch: name.epoch });
         }

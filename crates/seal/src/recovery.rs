@@ -37,16 +37,11 @@ impl RecoveryKey {
     /// The prefix of the text of every recovery key.
     pub const PREFIX: &str = RECOVERY.prefix;
 
-    /// # Errors
-    /// [`SealError::Defect`] only.
     pub fn generate(entropy: &dyn Entropy) -> Result<Self, SealError> {
         Self::from_seed(SecretBytes::generate(entropy))
     }
 
     /// Parses a key's text. The caller must remove spaces around it.
-    ///
-    /// # Errors
-    /// [`SealError::TokenPrefix`], [`SealError::TokenLength`], [`SealError::TokenCharacter`], [`SealError::TokenChecksum`].
     pub fn parse(text: &str) -> Result<Self, SealError> {
         Self::from_seed(SecretBytes::copy_of(&RECOVERY.decode(text)?))
     }

@@ -82,7 +82,7 @@ impl KeyRing {
     /// # Errors
     /// [`SealError::CommitmentMismatch`], or [`SealError::TooManyEpochs`] if the ring has 64 epochs already.
     pub fn install_kek(&self, domain: &KeyDomain, epoch: KekEpoch, commitment: &Hash, kek: Kek) -> Result<(), SealError> {
-        let installed = Arc::new(Epoch::verified(&self.name(domain, epoch), commitment, kek)?);
+        let installed = Arc::new(Epoch::from_committed_kek(&self.name(domain, epoch), commitment, kek)?);
         let mut keys = self.write();
         let place = (domain.clone(), epoch);
         if keys.epochs.contains_key(&place) {
@@ -97,9 +97,6 @@ impl KeyRing {
 
     /// Unwraps an epoch with the root key, and adds it if it matches the commitment. This is how a control node unlocks. It blocks as long
     /// as the provider does.
-    ///
-    /// # Errors
-    /// Those of [`WrappedKek::decode`], [`RootProvider::unwrap_kek`] and [`KeyRing::install_kek`].
     pub fn unlock_kek(
         &self,
         root: &dyn RootProvider,
@@ -114,9 +111,6 @@ impl KeyRing {
     }
 
     /// Opens an envelope, and adds the epoch in it if it matches the commitment. This is how a node receives its keys.
-    ///
-    /// # Errors
-    /// Those of [`crate::open_envelope`] and [`KeyRing::install_kek`].
     pub fn open_envelope(
         &self,
         recipient: impl Into<Recipient>,
@@ -162,9 +156,6 @@ impl KeyRing {
     }
 
     /// Creates a DEK for an account, and wraps it under an epoch.
-    ///
-    /// # Errors
-    /// [`SealError::KeyUnavailable`].
     pub fn mint_dek(&self, entropy: &dyn Entropy, domain: &KeyDomain, epoch: KekEpoch, account: AccountId) -> Result<MintedDek, SealError> {
         let kek = self.epoch(domain, epoch)?;
         let id = DekId::from_bytes(entropy.id());
@@ -231,17 +222,11 @@ impl KeyRing {
     /// Bytes 0 to 3 are the epoch, big-endian. A retry after a rotation is compared under the epoch of the first request, which
     /// [`fingerprint_epoch`] returns. The rest are the first 28 bytes of HMAC-SHA256 over the parts, each preceded by its length as eight
     /// bytes, big-endian.
-    ///
-    /// # Errors
-    /// [`SealError::KeyUnavailable`].
     pub fn fingerprint(&self, domain: &KeyDomain, epoch: KekEpoch, content: &[&[u8]]) -> Result<[u8; 32], SealError> {
         Ok(make_fingerprint(self.epoch(domain, epoch)?.fingerprints.clone(), epoch, content))
     }
 
     /// Wraps an epoch of the ring under a root key.
-    ///
-    /// # Errors
-    /// [`SealError::KeyUnavailable`], and those of [`RootProvider::wrap_kek`].
     pub fn wrap_kek(
         &self,
         entropy: &dyn Entropy,
@@ -253,9 +238,6 @@ impl KeyRing {
     }
 
     /// Seals an epoch of the ring to a node or to the recovery key.
-    ///
-    /// # Errors
-    /// [`SealError::KeyUnavailable`].
     pub fn seal_envelope(
         &self,
         entropy: &dyn Entropy,
@@ -289,7 +271,7 @@ impl KeyRing {
         let mut keys = self.write();
         // While the DEK was being unwrapped, the epoch may have been removed, or removed and installed again.
         if keys.epochs.get(&(context.domain.clone(), wrap.epoch)).is_some_and(|there| Arc::ptr_eq(there, &kek)) {
-            keys.deks.keep((context.dek, wrap.epoch), cached.clone());
+            keys.deks.insert((context.dek, wrap.epoch), cached.clone());
         }
         Ok(cached)
     }

@@ -54,9 +54,6 @@ pub struct WrappedKek([u8; WRAPPED_KEK_BYTES]);
 
 impl WrappedKek {
     /// Checks format and length. `name` appears only in errors.
-    ///
-    /// # Errors
-    /// [`SealError::NewerFormat`], [`SealError::Damaged`].
     pub fn decode(name: &KekName<'_>, bytes: &[u8]) -> Result<Self, SealError> {
         let subject = || Subject::Kek(name.domain.clone(), name.epoch);
         check_format(&subject, bytes, FORMAT)?;
@@ -84,9 +81,6 @@ impl fmt::Debug for WrappedKek {
 
 impl RootKey {
     /// Wraps a KEK in the format of [`WrappedKek`]. Every provider that has its root key in memory uses this.
-    ///
-    /// # Errors
-    /// [`SealError::Defect`] only.
     pub fn wrap_kek(&self, entropy: &dyn Entropy, id: RootKeyId, name: &KekName<'_>, kek: &Kek) -> Result<WrappedKek, SealError> {
         let associated = name.root_wrap(FORMAT, id);
         let nonce = cipher::nonce(entropy);
@@ -98,8 +92,6 @@ impl RootKey {
         Ok(WrappedKek(wrapped))
     }
 
-    /// # Errors
-    /// [`SealError::OtherRoot`], [`SealError::NotAuthentic`].
     pub fn unwrap_kek(&self, id: RootKeyId, name: &KekName<'_>, wrapped: &WrappedKek) -> Result<Kek, SealError> {
         let subject = || Subject::Kek(name.domain.clone(), name.epoch);
         if wrapped.root_key_id() != id {

@@ -82,10 +82,6 @@ macro_rules! token {
             }
 
             /// Parses a token's text. The caller must remove spaces around it.
-            ///
-            /// # Errors
-            /// [`SealError::TokenPrefix`], [`SealError::TokenLength`], [`SealError::TokenCharacter`],
-            /// [`SealError::TokenChecksum`].
             pub fn parse(text: &str) -> Result<Self, SealError> {
                 Ok(Self(SecretBytes::copy_of(&$kind.decode(text)?[..SECRET_BYTES])))
             }
@@ -130,9 +126,6 @@ impl JoinToken {
     }
 
     /// Parses a token's text. The caller must remove spaces around it.
-    ///
-    /// # Errors
-    /// [`SealError::TokenPrefix`], [`SealError::TokenLength`], [`SealError::TokenCharacter`], [`SealError::TokenChecksum`].
     pub fn parse(text: &str) -> Result<Self, SealError> {
         let payload = JOIN.decode(text)?;
         let hash = |at: usize| {
@@ -231,15 +224,15 @@ impl Kind {
     }
 
     fn sum(&self, payload: &[u8]) -> [u8; 32] {
-        labelled("cinnabar token checksum", self.prefix, payload)
+        hash_with_label("cinnabar token checksum", self.prefix, payload)
     }
 
     fn hash(&self, secret: &SecretBytes) -> [u8; 32] {
-        labelled("cinnabar token hash", self.prefix, secret.expose())
+        hash_with_label("cinnabar token hash", self.prefix, secret.expose())
     }
 }
 
-fn labelled(label: &str, prefix: &str, bytes: &[u8]) -> [u8; 32] {
+fn hash_with_label(label: &str, prefix: &str, bytes: &[u8]) -> [u8; 32] {
     let mut hasher = Sha256::new();
     for field in [label.as_bytes(), prefix.as_bytes(), bytes] {
         // No field is longer than 112 bytes, so this cast is safe.

@@ -20,7 +20,7 @@ use crate::{
     cipher::{self, NONCE_BYTES, Prk, TAG_BYTES},
 };
 
-pub(crate) fn prk(dek: &Dek) -> Prk {
+pub(crate) fn extract_prk(dek: &Dek) -> Prk {
     Prk::extract(b"cinnabar value", dek.expose())
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn prk(dek: &Dek) -> Prk {
 /// # Errors
 /// [`SealError::TooLong`] above 65,536 bytes.
 pub fn seal_value(entropy: &dyn Entropy, dek: &Dek, context: &ValueContext<'_>, plaintext: &[u8]) -> Result<SealedValue, SealError> {
-    seal_with(entropy, &prk(dek), context, plaintext)
+    seal_with(entropy, &extract_prk(dek), context, plaintext)
 }
 
 /// Opens a value with a DEK in memory. [`crate::KeyRing::open_value`] does it with a wrapped DEK.
@@ -37,7 +37,7 @@ pub fn seal_value(entropy: &dyn Entropy, dek: &Dek, context: &ValueContext<'_>, 
 /// # Errors
 /// [`SealError::NotAuthentic`] if the context, the bytes or the DEK differ from those at sealing.
 pub fn open_value(dek: &Dek, context: &ValueContext<'_>, sealed: &SealedValue) -> Result<Plaintext, SealError> {
-    open_with(&prk(dek), context, sealed)
+    open_with(&extract_prk(dek), context, sealed)
 }
 
 pub(crate) fn seal_with(entropy: &dyn Entropy, prk: &Prk, context: &ValueContext<'_>, plaintext: &[u8]) -> Result<SealedValue, SealError> {
@@ -100,7 +100,6 @@ impl ReadyValue {
         open_into(&self.cipher, &self.associated, self.id, &self.sealed, out)
     }
 
-    /// The length of the plaintext.
     pub fn plaintext_len(&self) -> usize {
         self.sealed.plaintext_len()
     }

@@ -207,7 +207,7 @@ impl Rights {
 pub struct RoleSet(u8);
 
 impl RoleSet {
-    const fn of(roles: &[Role]) -> Self {
+    const fn new(roles: &[Role]) -> Self {
         let (mut bits, mut place) = (0, 0);
         while place < roles.len() {
             bits |= 1 << roles[place] as u8;
@@ -282,7 +282,7 @@ pub enum Operation {
     DeployWorkers,
 }
 
-struct Row {
+struct OperationRule {
     /// The operation's number is its place in the table. A test checks this.
     operation: Operation,
     name: &'static str,
@@ -292,22 +292,22 @@ struct Row {
     nodes: bool,
 }
 
-const SUPER: RoleSet = RoleSet::of(&[Role::SuperAdministrator]);
-const ADMIN: RoleSet = RoleSet::of(&[Role::SuperAdministrator, Role::Admin]);
-const DEPLOY: RoleSet = RoleSet::of(&[Role::SuperAdministrator, Role::Deployer]);
-const ALL: RoleSet = RoleSet::of(&Role::ALL);
-const NONE: RoleSet = RoleSet::of(&[]);
+const SUPER: RoleSet = RoleSet::new(&[Role::SuperAdministrator]);
+const ADMIN: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Admin]);
+const DEPLOY: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Deployer]);
+const ALL: RoleSet = RoleSet::new(&Role::ALL);
+const NONE: RoleSet = RoleSet::new(&[]);
 const READ: Permission = Permission::Read;
 const EDIT: Permission = Permission::Edit;
 
 /// Keeps the rows of the table short.
-const fn row(operation: Operation, name: &'static str, roles: RoleSet, permission: Permission, nodes: bool) -> Row {
-    Row { operation, name, roles, permission, nodes }
+const fn row(operation: Operation, name: &'static str, roles: RoleSet, permission: Permission, nodes: bool) -> OperationRule {
+    OperationRule { operation, name, roles, permission, nodes }
 }
 
 /// The table of operations. Each row has the operation, its name, the roles that may do it, the permission that it needs, and
 /// whether a control node may do it on its own.
-const TABLE: [Row; 23] = [
+const TABLE: [OperationRule; 23] = [
     row(Operation::ReadMetadata, "read metadata", ALL, READ, true),
     row(Operation::ManageAccounts, "manage accounts", SUPER, EDIT, false),
     row(Operation::ManageStores, "manage stores", ADMIN, EDIT, false),
@@ -343,7 +343,7 @@ impl Operation {
         all
     };
 
-    fn row(self) -> &'static Row {
+    fn row(self) -> &'static OperationRule {
         &TABLE[self as usize]
     }
 

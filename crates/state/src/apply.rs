@@ -48,7 +48,7 @@ use types::{
 
 use gate::Identity;
 pub use verdict::Halt;
-use verdict::{Judged, Stop, refuse};
+use verdict::{Stop, Verdict, refuse};
 use view::View;
 
 use crate::{
@@ -84,10 +84,10 @@ impl State {
         // Remove some of the expired records. The number is bounded, so that no command takes long.
         requests::sweep(&mut view)?;
         deleted::sweep(&mut view)?;
-        let audit = if is_retry { None } else { entry::record(&mut view, identity.as_ref().ok(), command, &result)? };
+        let audit = if is_retry { None } else { entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result)? };
 
         // The state changes only from here on, where nothing can fail.
-        for (key, value) in view.into_control() {
+        for (key, value) in view.into_control_writes() {
             self.control.set(key, value);
         }
         if let Some(set) = &change_set {
@@ -99,10 +99,7 @@ impl State {
     }
 
     /// Checks that a node that knows feature levels up to `known` may apply `command`, and can continue after it. A node that is held
-    /// below [`FEATURE_LEVEL_MAX`](crate::FEATURE_LEVEL_MAX) must call this before [`State::apply`].
-    ///
-    /// # Errors
-    /// [`Halt::Level`] if the node must stop before applying. [`Halt::Damaged`] if a record does not decode.
+    /// below [`FEATURE_LEVEL_MAX`] must call this before [`State::apply`].
     pub fn may_follow(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
         let brought = match &command.body {
             CommandBody::InitCluster(init) => init.settings.feature_level,
@@ -126,12 +123,12 @@ impl State {
             return Ok(Err(Refusal::new(RefusalKind::Level, message)));
         }
         let view = View::new(self, self.applied, now.max(self.time));
-        split_refusal(gate::identify(self, principal, view.time).and_then(|identity| gate::permit_body(&view, &identity, body)))
+        split_refusal(gate::identify_principal(self, principal, view.time).and_then(|identity| gate::permit_body(&view, &identity, body)))
     }
 }
 
 /// Separates refusals, which are outcomes for the caller, from halts, which stop the node.
-fn split_refusal<T>(result: Judged<T>) -> Result<Result<T, Refusal>, Halt> {
+fn split_refusal<T>(result: Verdict<T>) -> Result<Result<T, Refusal>, Halt> {
     match result {
         Ok(value) => Ok(Ok(value)),
         Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
@@ -160,12 +157,12 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
             (Err(refusal), None)
         }
     };
-    requests::remember(view, identity, command, &result)?;
+    requests::remember_answer(view, identity, command, &result)?;
     Ok((result, change_set))
 }
 
 /// Calls the handler for this kind of command.
-fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Judged<ReplyBody> {
+fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),
@@ -173,24 +170,24 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::DeleteStore { account, store, force } => cascade::delete_store(view, *account, *store, *force),
         CommandBody::CreateSecrets { account, store, items, new_dek } => secrets::create(view, *account, *store, items, new_dek.as_ref()),
         CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek } => {
-            deks::bring(view, *account, new_dek.as_ref())?;
-            let at = secrets::At { account: *account, store: *store, secret: *secret };
+            deks::install_if_new(view, *account, new_dek.as_ref())?;
+            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
             secrets::set_value(view, at, value, *expect, *stage, &secrets::Edit { scopes: *scopes, comment: comment.clone() })
         }
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {
-            let at = secrets::At { account: *account, store: *store, secret: *secret };
+            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
             secrets::edit(view, at, &secrets::Edit { scopes: *scopes, comment: comment.clone() })
         }
         CommandBody::DeleteSecrets { account, store, secrets, force } => cascade::delete_secrets(view, *account, *store, secrets, *force),
         CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek } => {
-            let at = secrets::At { account: *account, store: *store, secret: *source };
+            let at = secrets::SecretRef { account: *account, store: *store, secret: *source };
             secrets::duplicate(view, at, *source_version, item, new_dek.as_ref())
         }
         CommandBody::MovePointer { account, store, secret, to, expect } => {
-            secrets::move_pointer(view, secrets::At { account: *account, store: *store, secret: *secret }, *to, *expect)
+            secrets::move_pointer(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, *to, *expect)
         }
         CommandBody::ResealValue { account, store, secret, version, replaces, value } => {
-            let at = secrets::At { account: *account, store: *store, secret: *secret };
+            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
             secrets::reseal(view, at, *version, *replaces, value)
         }
         CommandBody::CreateConsumer { consumer } => consumers::create(view, consumer),
@@ -212,10 +209,10 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::Unbind { consumer, name } => consumers::unbind(view, consumer, name),
         CommandBody::MintDek { account, dek, grace } => deks::mint(view, *account, dek, *grace),
         CommandBody::RewrapDeks { items } => deks::rewrap(view, items),
-        CommandBody::KekEpoch { domain, epoch, step } => keks::step(view, domain, *epoch, step),
+        CommandBody::KekEpoch { domain, epoch, step } => keks::step_epoch(view, domain, *epoch, step),
         CommandBody::RotateAuthority(new) => authorities::rotate(view, identity, new),
         CommandBody::FinishAuthority { number, force } => authorities::finish(view, identity, *number, *force),
-        CommandBody::NoteCertificate { node, authority } => authorities::note(view, *node, *authority),
+        CommandBody::NoteCertificate { node, authority } => authorities::note_certificate(view, *node, *authority),
         CommandBody::NoteMembership(note) => nodes::note_membership(note),
         CommandBody::NoteCalls(notes) => nodes::note_calls(notes),
         CommandBody::RegisterNode { node } => nodes::register(view, node),
@@ -233,7 +230,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::SetQuota { account, quota } => stores::set_quota(view, *account, *quota),
         CommandBody::RaiseFeatureLevel { to } => nodes::raise_level(view, *to),
         CommandBody::Tick => Ok(ReplyBody::Ticked),
-        CommandBody::Step { job } => cascade::step(view, *job),
+        CommandBody::Step { job } => cascade::step_job(view, *job),
         CommandBody::EditQuota { account, stores, secrets, value_bytes } => stores::edit_quota(
             view,
             *account,
@@ -248,7 +245,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::RevokeRole { member, grant } => members::revoke(view, member, *grant),
         CommandBody::CreateToken { token, hash, holder, permission, reach, expires } => {
             let new = operators::NewToken { token: *token, hash: *hash, expires: *expires };
-            operators::create_with(view, &new, holder, *permission, reach)
+            operators::create_with_terms(view, &new, holder, *permission, reach)
         }
         CommandBody::RollOperatorToken { replaces, token, hash, expires, old_until } => {
             let new = operators::NewToken { token: *token, hash: *hash, expires: *expires };
@@ -256,31 +253,31 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         }
         CommandBody::EditLimits { account, edit } => limits::edit(view, *account, edit),
         CommandBody::Undelete { account, store, secret } => {
-            deleted::undelete(view, secrets::At { account: *account, store: *store, secret: *secret })
+            deleted::undelete(view, secrets::SecretRef { account: *account, store: *store, secret: *secret })
         }
         CommandBody::Destroy { account, store, secret, version } => {
-            deleted::destroy_what(view, secrets::At { account: *account, store: *store, secret: *secret }, *version)
+            deleted::destroy_secret_or_version(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, *version)
         }
         CommandBody::CreateWithReminders { account, store, items, new_dek, reminders } => {
-            secrets::create_reminded(view, (*account, *store), items, new_dek.as_ref(), reminders)
+            secrets::create_with_reminders(view, (*account, *store), items, new_dek.as_ref(), reminders)
         }
         CommandBody::EditWithReminder { account, store, secret, scopes, comment, reminder } => {
-            let at = secrets::At { account: *account, store: *store, secret: *secret };
-            secrets::edit_reminded(view, at, &secrets::Edit { scopes: *scopes, comment: comment.clone() }, reminder)
+            let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
+            secrets::edit_with_reminder(view, at, &secrets::Edit { scopes: *scopes, comment: comment.clone() }, reminder)
         }
         CommandBody::UndeleteStore { account, store, name } => deleted::undelete_store(view, (*account, *store), name.as_ref()),
         CommandBody::UpdateNode { node, address, feature_level } => nodes::update(view, *node, address.as_ref(), *feature_level),
         CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
-        CommandBody::NoteReads { reads } => readers::note(view, reads),
+        CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {
-            workers::upload(view, identity, workers::Which { account: *account, worker }, *version, content)
+            workers::upload(view, identity, workers::WorkerRef { account: *account, worker }, *version, content)
         }
         CommandBody::DeployWorker { account, worker, deployment } => {
-            workers::deploy(view, identity, workers::Which { account: *account, worker }, deployment)
+            workers::deploy(view, identity, workers::WorkerRef { account: *account, worker }, deployment)
         }
-        CommandBody::DeleteWorker { account, worker } => workers::delete(view, workers::Which { account: *account, worker }),
+        CommandBody::DeleteWorker { account, worker } => workers::delete(view, workers::WorkerRef { account: *account, worker }),
         CommandBody::EditWorker { account, worker, tags, routes } => {
-            workers::edit(view, workers::Which { account: *account, worker }, tags.as_ref(), routes.as_ref())
+            workers::edit(view, workers::WorkerRef { account: *account, worker }, tags.as_ref(), routes.as_ref())
         }
         CommandBody::EditWorkerLimits { account, edit } => workers::edit_limits(view, *account, edit),
         CommandBody::RecoverAccess { token, hash, expires } => {

@@ -20,17 +20,9 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuditPrincipal {
     /// The holder of an operator's token.
-    Operator {
-        /// The token's public id.
-        token: TokenId,
-        /// The holder's name.
-        name: PrincipalName,
-    },
+    Operator { token: TokenId, name: PrincipalName },
     /// The node that the command names. If the registry does not know it, the outcome says so.
-    Node {
-        /// Its id.
-        node: NodeId,
-    },
+    Node { node: NodeId },
     /// The bootstrap.
     System,
     /// The holder of a token that the state does not know.
@@ -147,10 +139,6 @@ impl AuditEntry {
         }
     }
 
-    /// Decodes stored bytes.
-    ///
-    /// # Errors
-    /// [`FormatError`] for a newer format, damage, or bytes left over.
     pub fn decode(bytes: &[u8]) -> Result<Self, FormatError> {
         let what = "an audit entry";
         match bytes.first() {

@@ -120,19 +120,9 @@ pub struct ChangeSet {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeSetError {
     #[error("change set of format {got}, newest known is {FORMAT}; a newer Cinnabar wrote it")]
-    Newer {
-        /// The format byte.
-        got: u8,
-    },
+    Newer { got: u8 },
     #[error("change set has {what} of {got}, at most {max} are allowed")]
-    TooLarge {
-        /// The quantity that is too large.
-        what: &'static str,
-        /// Its size.
-        got: usize,
-        /// The largest size that is allowed.
-        max: usize,
-    },
+    TooLarge { what: &'static str, got: usize, max: usize },
     #[error("change set of {bytes} bytes is damaged at byte {at}: {what}")]
     Damaged {
         bytes: usize,
@@ -179,11 +169,8 @@ impl ChangeSet {
     }
 
     /// Decodes stored bytes, which the values share. The claims of the header are checked when the set is accepted.
-    ///
-    /// # Errors
-    /// [`ChangeSetError`] for a newer format, a broken bound, or damage.
     pub fn decode(bytes: Bytes) -> Result<Self, ChangeSetError> {
-        bounded("a size in bytes", bytes.len(), CHANGE_SET_BYTES_MAX)?;
+        check_bound("a size in bytes", bytes.len(), CHANGE_SET_BYTES_MAX)?;
         let mut reader = Reader { bytes: &bytes, at: 0 };
         let [format] = reader.array("format")?;
         if format != FORMAT {
@@ -196,7 +183,7 @@ impl ChangeSet {
         let previous = Hash::from_bytes(reader.array("previous hash")?);
         let changes_root = Hash::from_bytes(reader.array("Merkle root")?);
         let count = u32::from_be_bytes(reader.array("number of changes")?);
-        bounded("a number of changes", count as usize, CHANGES_MAX)?;
+        check_bound("a number of changes", count as usize, CHANGES_MAX)?;
         let hash = Hash::from_bytes(reader.array("own hash")?);
         let changes = (0..count).map(|_| reader.change()).collect::<Result<Vec<_>, _>>()?;
         if reader.at != bytes.len() {
@@ -218,7 +205,7 @@ pub(crate) fn record_bytes(key: &Key, value: Option<&[u8]>) -> usize {
     key.as_bytes().len() + value.map_or(0, <[u8]>::len)
 }
 
-fn bounded(what: &'static str, got: usize, max: usize) -> Result<(), ChangeSetError> {
+fn check_bound(what: &'static str, got: usize, max: usize) -> Result<(), ChangeSetError> {
     if got <= max { Ok(()) } else { Err(ChangeSetError::TooLarge { what, got, max }) }
 }
 
@@ -254,7 +241,7 @@ impl Reader<'_> {
             [0] => None,
             [1] => {
                 let length = u32::from_be_bytes(self.array("value length")?) as usize;
-                bounded("a record in bytes", key.as_bytes().len() + length, RECORD_BYTES_MAX)?;
+                check_bound("a record in bytes", key.as_bytes().len() + length, RECORD_BYTES_MAX)?;
                 Some(self.slice(length, "value")?)
             }
             _ => return Err(self.damaged("kind of change")),

@@ -95,20 +95,11 @@ pub struct Command {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CommandError {
     #[error("the log has a command of feature level {got}, but this node knows levels only up to {}: update this node", FEATURE_LEVEL_MAX)]
-    Level {
-        /// The command's level.
-        got: FeatureLevel,
-    },
+    Level { got: FeatureLevel },
     #[error("the log has a command that this node does not know (kind {number}): update this node")]
-    Kind {
-        /// The kind's number.
-        number: u16,
-    },
+    Kind { number: u16 },
     #[error("a command of {bytes} bytes; at most {CHANGE_SET_BYTES_MAX} are allowed")]
-    TooLarge {
-        /// Its length.
-        bytes: usize,
-    },
+    TooLarge { bytes: usize },
     #[error(transparent)]
     Format(#[from] FormatError),
 }

@@ -8,19 +8,9 @@ use serde::{Serialize, de::DeserializeOwned};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     #[error("{what}: no bytes")]
-    Empty {
-        /// The kind of record.
-        what: &'static str,
-    },
+    Empty { what: &'static str },
     #[error("{what} of format {got}, newest known is {known}; a newer Cinnabar wrote it")]
-    Newer {
-        /// The kind of record.
-        what: &'static str,
-        /// The format byte found.
-        got: u8,
-        /// The newest format known here.
-        known: u8,
-    },
+    Newer { what: &'static str, got: u8, known: u8 },
     #[error("{what} of {bytes} bytes is damaged: {detail}")]
     Damaged {
         what: &'static str,
@@ -31,12 +21,12 @@ pub enum FormatError {
 }
 
 /// Most encodings fit into this many bytes. A buffer that grows has to be copied, and the allocator wipes the old one.
-const ROOM: usize = 512;
+const BUFFER_BYTES: usize = 512;
 
 /// The buffer that postcard writes to. Postcard's own vector starts empty and checks its capacity for every byte.
-struct Room(Vec<u8>);
+struct Buffer(Vec<u8>);
 
-impl Flavor for Room {
+impl Flavor for Buffer {
     type Output = Vec<u8>;
 
     #[inline]
@@ -63,10 +53,10 @@ pub(crate) fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
 
 /// Encodes a value as postcard behind the bytes of `head`.
 pub(crate) fn encode_behind<T: Serialize>(head: &[u8], value: &T) -> Vec<u8> {
-    let mut room = Vec::with_capacity(ROOM);
-    room.extend_from_slice(head);
+    let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+    buffer.extend_from_slice(head);
     // Postcard fails here only for sequences of unknown length, and none of our types has one.
-    postcard::serialize_with_flavor(value, Room(room)).unwrap_or_default()
+    postcard::serialize_with_flavor(value, Buffer(buffer)).unwrap_or_default()
 }
 
 /// Checks the format byte, decodes the body and refuses bytes after it.
@@ -95,7 +85,7 @@ pub(crate) trait Stored: Serialize + DeserializeOwned {
     const FORMAT: u8;
 }
 
-macro_rules! plain {
+macro_rules! stored_values {
     ($($type:ty, $what:literal;)*) => {
         $(impl Stored for $type {
             const WHAT: &'static str = $what;
@@ -104,7 +94,7 @@ macro_rules! plain {
     };
 }
 
-plain! {
+stored_values! {
     (), "a mark";
     u64, "a count";
     [u8; 32], "a token hash";
@@ -128,10 +118,6 @@ macro_rules! stored {
                 $crate::format::encode(<Self as $crate::format::Stored>::FORMAT, self)
             }
 
-            /// Decodes stored bytes.
-            ///
-            /// # Errors
-            /// [`FormatError`](crate::FormatError) for a newer format, damage, or bytes left over.
             pub fn decode(bytes: &[u8]) -> Result<Self, $crate::FormatError> {
                 $crate::format::decode(<Self as $crate::format::Stored>::WHAT, <Self as $crate::format::Stored>::FORMAT, bytes)
             }

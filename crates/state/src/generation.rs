@@ -120,12 +120,9 @@ impl SignedGeneration {
     }
 
     /// Decodes stored bytes. This does not verify the signature.
-    ///
-    /// # Errors
-    /// [`StatementError`] for a newer format, another type, or a wrong length.
     pub fn decode(bytes: &[u8]) -> Result<Self, StatementError> {
         let length = StatementError::Length { bytes: bytes.len() };
-        let mut fields = Fields::of::<GenerationStatement>(bytes)?;
+        let mut fields = Fields::behind_header::<GenerationStatement>(bytes)?;
         let statement = GenerationStatement::read(&mut fields).ok_or(length)?;
         let signature = fields.take().ok_or(length)?;
         if fields.is_empty() { Ok(Self { statement, signature }) } else { Err(length) }
@@ -142,9 +139,6 @@ impl SignerSetRecord {
 impl Propagated {
     /// The first signer set of the current generation; `None` in an empty state. A node that joins pins this set, and follows the
     /// chain of signer sets from there.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn first_signer_set(&self) -> Result<Option<SignerSetRecord>, ReadError> {
         let begun = self.generation_begun(self.generation())?.and_then(|record| SignedGeneration::decode(&record.signed).ok());
         self.signer_set_of(begun.map_or(1, |signed| signed.statement.signer_set))
@@ -210,12 +204,7 @@ pub enum GenerationError {
     #[error(
         "cannot restore this archive: the first step needs {changes} changes of {bytes} bytes, which is more than one change set can hold"
     )]
-    TooLarge {
-        /// How many changes there are.
-        changes: usize,
-        /// Their bytes.
-        bytes: usize,
-    },
+    TooLarge { changes: usize, bytes: usize },
 }
 
 /// Moves a restored state into the next generation. `sign` must return the recovery key's signature over the bytes that it gets.
@@ -235,7 +224,7 @@ pub fn begin_generation(restored: &State, beginning: &Beginning, sign: impl FnOn
     let time = restored.last_time().max(beginning.time);
 
     let mut state = restored.clone();
-    let (records, set) = brought(restored, beginning, &settings, time)?;
+    let (records, set) = collect_records(restored, beginning, &settings, time)?;
     let begins = Position::new(generation, first);
     let propagated = records.iter().filter(|(key, _)| key.is_propagated());
     let changes: Vec<Change> = propagated.map(|(key, value)| Change { key: key.clone(), value: value.clone() }).collect();
@@ -288,7 +277,7 @@ pub fn begin_generation(restored: &State, beginning: &Beginning, sign: impl FnOn
 type Records = BTreeMap<Key, Option<Bytes>>;
 
 /// All records that change before the statement is added, and the new signer set.
-fn brought(
+fn collect_records(
     restored: &State,
     beginning: &Beginning,
     settings: &SettingsRecord,
@@ -303,8 +292,8 @@ fn brought(
         }
         records.insert(write.key.clone(), write.value.clone());
     }
-    let nodes = nodes(restored, beginning, time)?;
-    let set = signers(beginning, settings, &nodes)?;
+    let nodes = collect_nodes(restored, beginning, time)?;
+    let set = build_signer_set(beginning, settings, &nodes)?;
     for (node, record) in nodes {
         records.insert(TypedKey::Node { node }.encode(), Some(record.encode()));
     }
@@ -328,7 +317,7 @@ fn brought(
 }
 
 /// The node records that change, and those of the signers.
-fn nodes(restored: &State, beginning: &Beginning, time: UnixMillis) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
+fn collect_nodes(restored: &State, beginning: &Beginning, time: UnixMillis) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
     let mut nodes = BTreeMap::new();
     for node in &beginning.remove {
         let Some(record) = restored.node(*node)? else {
@@ -351,7 +340,7 @@ fn nodes(restored: &State, beginning: &Beginning, time: UnixMillis) -> Result<BT
     Ok(nodes)
 }
 
-fn signers(
+fn build_signer_set(
     beginning: &Beginning,
     settings: &SettingsRecord,
     nodes: &BTreeMap<NodeId, NodeRecord>,

@@ -258,17 +258,9 @@ impl ReminderKind {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     #[error("a key of unknown keyspace {number:#04x}; a newer Cinnabar wrote it, or it is damaged")]
-    Keyspace {
-        /// The first byte.
-        number: u8,
-    },
+    Keyspace { number: u8 },
     #[error("a key of {bytes} bytes is damaged: {part} does not fit")]
-    Part {
-        /// The length of the key.
-        bytes: usize,
-        /// The part that is wrong or missing.
-        part: &'static str,
-    },
+    Part { bytes: usize, part: &'static str },
 }
 
 /// An encoded key. Keys sort by their bytes. Most keys are so short that they are stored in place. Creating, copying and comparing them

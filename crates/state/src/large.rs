@@ -34,9 +34,6 @@ pub trait LargeValues: Send + Sync {
     fn keep(self: Arc<Self>, leaf: Hash, bytes: Bytes) -> Arc<LargeValue>;
 
     /// Returns the bytes that were stored under a hash. The caller must check that they have not changed.
-    ///
-    /// # Errors
-    /// [`Unreadable`].
     fn read(&self, leaf: &Hash) -> Result<Bytes, Unreadable>;
 
     /// Reports that the bytes under this hash are not those that were stored.
@@ -135,9 +132,6 @@ impl Content {
     }
 
     /// Returns the bytes. This may block for a disk if they are elsewhere.
-    ///
-    /// # Errors
-    /// [`Unreadable`].
     pub fn bytes(&self, key: &Key) -> Result<Bytes, Unreadable> {
         match self {
             Self::Inline(bytes) => Ok(bytes.clone()),

@@ -69,7 +69,7 @@ impl Records {
         loop {
             match node {
                 Node::Leaf(records) => return find(records, key).ok().and_then(|at| records.get(at)).map(|(_, value)| value),
-                Node::Branch(branch) => node = branch.children.get(branch.place(key))?,
+                Node::Branch(branch) => node = branch.children.get(branch.child_index(key))?,
             }
         }
     }
@@ -95,7 +95,7 @@ impl Records {
         let (before, split) = insert(Arc::make_mut(&mut self.root), key, value);
         if let Some((bound, upper)) = split {
             let children = vec![self.root.clone(), upper];
-            let records = records_of(&children);
+            let records = count_records(&children);
             self.root = Arc::new(Node::Branch(Branch { bounds: Arc::new(vec![bound]), children, records }));
         }
         before
@@ -120,7 +120,7 @@ impl Records {
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key, &Content)> {
-        Rising::from(&self.root, Bound::Unbounded)
+        RecordIter::from(&self.root, Bound::Unbounded)
     }
 
     /// Returns the records whose keys start with `prefix`. With `after`, it starts behind that key.
@@ -130,28 +130,28 @@ impl Records {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
-        Rising::from(&self.root, start).take_while(move |(key, _)| key.as_bytes().starts_with(prefix))
+        RecordIter::from(&self.root, start).take_while(move |(key, _)| key.as_bytes().starts_with(prefix))
     }
 
     /// Like `scan`, but skips the first `skip` records. It also returns how many records it could skip.
-    pub(crate) fn scan_behind<'a>(&'a self, prefix: &'a [u8], skip: usize) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
+    pub(crate) fn scan_skipping<'a>(&'a self, prefix: &'a [u8], skip: usize) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
         reads::note(true, prefix);
-        let first = self.root.below(prefix);
-        let end = end_of(prefix).map_or(self.len, |end| self.root.below(&end));
+        let first = self.root.count_below(prefix);
+        let end = prefix_end(prefix).map_or(self.len, |end| self.root.count_below(&end));
         let skipped = skip.min(end - first);
-        (skipped, Rising::behind(&self.root, first + skipped).take(end - first - skipped))
+        (skipped, RecordIter::skipping(&self.root, first + skipped).take(end - first - skipped))
     }
 }
 
 /// The lowest key above all keys that start with `prefix`; `None` if no key is above them.
-fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
+fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;
     Some(end)
 }
 
-fn records_of(children: &[Arc<Node>]) -> usize {
+fn count_records(children: &[Arc<Node>]) -> usize {
     children.iter().map(|child| child.records()).sum()
 }
 
@@ -172,7 +172,7 @@ fn insert(node: &mut Node, key: Key, value: Content) -> (Option<Content>, Split)
             }
         },
         Node::Branch(branch) => {
-            let at = branch.place(&key);
+            let at = branch.child_index(&key);
             let (before, split) = insert(Arc::make_mut(&mut branch.children[at]), key, value);
             if let Some((bound, upper)) = split {
                 Arc::make_mut(&mut branch.bounds).insert(at, bound);
@@ -184,15 +184,15 @@ fn insert(node: &mut Node, key: Key, value: Content) -> (Option<Content>, Split)
     }
 }
 
-/// Removes a key that exists. The node may be too small or empty afterwards, and its parent must call [`Branch::mend`].
+/// Removes a key that exists. The node may be too small or empty afterwards, and its parent must call [`Branch::rebalance_child`].
 fn remove(node: &mut Node, key: &Key) -> Option<Content> {
     match node {
         Node::Leaf(records) => find(records, key).ok().map(|at| records.remove(at).1),
         Node::Branch(branch) => {
-            let at = branch.place(key);
+            let at = branch.child_index(key);
             let before = remove(Arc::make_mut(&mut branch.children[at]), key);
             branch.records -= usize::from(before.is_some());
-            branch.mend(at);
+            branch.rebalance_child(at);
             before
         }
     }
@@ -209,7 +209,7 @@ fn split_leaf(records: &mut Vec<(Key, Content)>) -> Split {
 
 impl Branch {
     /// The child that a key belongs to.
-    fn place(&self, key: &Key) -> usize {
+    fn child_index(&self, key: &Key) -> usize {
         self.bounds.iter().position(|bound| bound > key).unwrap_or(self.bounds.len())
     }
 
@@ -223,13 +223,13 @@ impl Branch {
         let upper = bounds.split_off(half);
         // The key between the two halves moves up to the parent.
         let bound = bounds.pop()?;
-        let records = records_of(&children);
+        let records = count_records(&children);
         self.records -= records;
         Some((bound, Arc::new(Node::Branch(Self { bounds: Arc::new(upper), children, records }))))
     }
 
     /// Removes the child at `at` if it is empty, and joins it to a neighbour if it is small.
-    fn mend(&mut self, at: usize) {
+    fn rebalance_child(&mut self, at: usize) {
         let len = self.children[at].len();
         if len == 0 {
             self.children.remove(at);
@@ -264,14 +264,14 @@ impl Node {
     }
 
     /// Counts the records whose keys are below `start`.
-    fn below(&self, start: &[u8]) -> usize {
+    fn count_below(&self, start: &[u8]) -> usize {
         let (mut below, mut node) = (0, self);
         loop {
             match node {
                 Self::Leaf(records) => return below + records.partition_point(|(key, _)| key.as_bytes() < start),
                 Self::Branch(branch) => {
                     let at = branch.bounds.partition_point(|bound| bound.as_bytes() <= start);
-                    below += records_of(&branch.children[..at]);
+                    below += count_records(&branch.children[..at]);
                     let Some(child) = branch.children.get(at) else { return below };
                     node = child;
                 }
@@ -311,13 +311,13 @@ impl Clone for Node {
 }
 
 /// An iterator over the records by rising key.
-struct Rising<'a> {
+struct RecordIter<'a> {
     /// For each branch on the path to the current leaf, the children that are still to come.
     above: Vec<slice::Iter<'a, Arc<Node>>>,
     leaf: slice::Iter<'a, (Key, Content)>,
 }
 
-impl<'a> Rising<'a> {
+impl<'a> RecordIter<'a> {
     fn from(root: &'a Node, start: Bound<&[u8]>) -> Self {
         let before = |key: &Key| match start {
             Bound::Included(start) => key.as_bytes() < start,
@@ -346,7 +346,7 @@ impl<'a> Rising<'a> {
     }
 
     /// Starts behind the first `skip` records.
-    fn behind(root: &'a Node, mut skip: usize) -> Self {
+    fn skipping(root: &'a Node, mut skip: usize) -> Self {
         let (mut above, mut node) = (Vec::new(), root);
         loop {
             match node {
@@ -381,7 +381,7 @@ impl<'a> Rising<'a> {
     }
 }
 
-impl<'a> Iterator for Rising<'a> {
+impl<'a> Iterator for RecordIter<'a> {
     type Item = (&'a Key, &'a Content);
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -433,7 +433,7 @@ mod tests {
             }
             Node::Branch(branch) => {
                 assert_eq!(branch.bounds.len() + 1, branch.children.len());
-                assert_eq!(branch.records, records_of(&branch.children));
+                assert_eq!(branch.records, count_records(&branch.children));
                 let bound = |at: usize| branch.bounds.get(at);
                 let depths = branch.children.iter().enumerate().map(|(at, child)| {
                     let low = if at == 0 { low } else { bound(at - 1) };
@@ -519,7 +519,7 @@ mod tests {
                 let scanned = plain.iter().filter(|(key, _)| key.as_bytes().starts_with(&prefix));
                 prop_assert!(bytes(records.scan(&prefix, None)).eq(scanned.clone()));
                 for skip in [0, 1, NODE_MAX, usize::from(number_of(after))] {
-                    let (skipped, rest) = records.scan_behind(&prefix, skip);
+                    let (skipped, rest) = records.scan_skipping(&prefix, skip);
                     prop_assert_eq!(skipped, skip.min(scanned.clone().count()));
                     prop_assert!(bytes(rest).eq(scanned.clone().skip(skip)));
                 }

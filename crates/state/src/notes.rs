@@ -50,16 +50,8 @@ pub struct CallRow {
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NotedPrincipal {
-    Operator {
-        /// The token's public id.
-        token: TokenId,
-        /// The holder's name.
-        name: PrincipalName,
-    },
-    Node {
-        /// Its id.
-        node: NodeId,
-    },
+    Operator { token: TokenId, name: PrincipalName },
+    Node { node: NodeId },
 }
 
 impl CallNotes {
@@ -69,7 +61,7 @@ impl CallNotes {
     }
 
     /// Checks that the number of rows and the lengths of texts are within their bounds.
-    pub fn fits(&self) -> bool {
+    pub fn is_within_bounds(&self) -> bool {
         let fits = |row: &CallRow| [&row.call, &row.peer, &row.request].iter().all(|text| text.len() <= NOTE_TEXT_BYTES_MAX);
         self.rows.len() <= NOTE_ROWS_MAX && self.rows.iter().all(fits)
     }

@@ -55,7 +55,7 @@ impl Default for ChainHead {
 pub struct Propagated {
     pub(crate) records: Records,
     buckets: buckets::Buckets,
-    changed: changed::Changed,
+    changed: changed::ChangeTracker,
     head: ChainHead,
     /// The place for large values; `None` if all values are in memory.
     place: Option<Arc<dyn LargeValues>>,
@@ -173,8 +173,8 @@ impl Propagated {
     }
 
     /// Like [`Propagated::scan`], but skips the first `skip` records. It also returns how many records it could skip.
-    pub(crate) fn scan_behind<'a>(&'a self, prefix: &'a Prefix, skip: usize) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
-        self.records.scan_behind(prefix.as_bytes(), skip)
+    pub(crate) fn scan_skipping<'a>(&'a self, prefix: &'a Prefix, skip: usize) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
+        self.records.scan_skipping(prefix.as_bytes(), skip)
     }
 
     /// All records, by rising key.

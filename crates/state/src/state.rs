@@ -21,7 +21,7 @@ pub use load::LoadError;
 pub use operators::Operator;
 pub(crate) use operators::{managed_within, member_of, own_account};
 pub use preview::DeletionPreview;
-pub(crate) use preview::keepable;
+pub(crate) use preview::trim_to_fit;
 
 use crate::{
     AuditEntry, ChangeSet, Content, JobId, Key, Prefix, Propagated, ReadError, Recipient, Refusal, Reply, TypedKey,
@@ -155,22 +155,20 @@ impl State {
         records.scan(prefix.as_bytes(), None).filter_map(|(key, _)| key.decode().ok())
     }
 
-    pub(crate) fn control_after<'a>(&'a self, prefix: &'a Prefix, after: Option<&'a Key>) -> impl Iterator<Item = (&'a Key, &'a Content)> {
+    pub(crate) fn scan_control_after<'a>(
+        &'a self,
+        prefix: &'a Prefix,
+        after: Option<&'a Key>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Content)> {
         self.control.scan(prefix.as_bytes(), after.map(Key::as_bytes))
     }
 
     /// Finds an operator's token by its SHA-256, even if it has expired.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn operator_by_token(&self, hash: [u8; 32]) -> Result<Option<OperatorTokenRecord>, ReadError> {
         self.read_control(TypedKey::OperatorToken { hash })
     }
 
     /// Finds an operator's token by its public id, even if it has expired.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn operator_by_id(&self, token: TokenId) -> Result<Option<OperatorTokenRecord>, ReadError> {
         match self.read_control(TypedKey::OperatorTokenId { token })? {
             Some(hash) => self.operator_by_token(hash),
@@ -179,50 +177,31 @@ impl State {
     }
 
     /// Finds a join token by the hash of its secret, even if it can no longer be used.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn join_token(&self, hash: [u8; 32]) -> Result<Option<JoinTokenRecord>, ReadError> {
         self.read_control(TypedKey::JoinToken { hash })
     }
 
     /// The certificate authority that issues now; `None` in an empty state.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn authority(&self) -> Result<Option<AuthorityRecord>, ReadError> {
         self.read_control(TypedKey::Authority)
     }
 
     /// The number of the certificate authority that issued a node's certificate.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn certified_by(&self, node: NodeId) -> Result<u32, ReadError> {
         let record: Option<CertifiedRecord> = self.read_control(TypedKey::Certified { node })?;
         Ok(record.map_or(1, |record| record.authority))
     }
 
-    /// The head of the audit chain.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn audit_head(&self) -> Result<AuditHeadRecord, ReadError> {
         Ok(self.read_control(TypedKey::AuditHead)?.unwrap_or_default())
     }
 
     /// The envelope of a KEK epoch for one recipient.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn envelope(&self, domain: &KeyDomain, epoch: KekEpoch, recipient: Recipient) -> Result<Option<EnvelopeRecord>, ReadError> {
         self.read_control(TypedKey::Envelope { domain: domain.clone(), epoch, recipient })
     }
 
     /// The quota in force for an account: its own, or the cluster's default.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn quota(&self, account: AccountId) -> Result<Quota, ReadError> {
         match self.read_control(TypedKey::Quota { account })? {
             Some(quota) => Ok(quota),
@@ -231,25 +210,16 @@ impl State {
     }
 
     /// The feature level in force; 1 in an empty state.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn feature_level(&self) -> Result<FeatureLevel, ReadError> {
         Ok(self.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
     }
 
     /// How many stores, secrets and consumers an account has.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn usage(&self, account: AccountId) -> Result<UsageRecord, ReadError> {
         Ok(self.read_control(TypedKey::Usage { account })?.unwrap_or_default())
     }
 
     /// How many accounts, nodes, operator tokens and remembered requests the cluster has.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn totals(&self) -> Result<TotalsRecord, ReadError> {
         Ok(self.read_control(TypedKey::Totals)?.unwrap_or_default())
     }
@@ -263,18 +233,12 @@ impl State {
     }
 
     /// How many values were sealed under a data key.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn dek_uses(&self, account: AccountId, dek: DekId) -> Result<u64, ReadError> {
         Ok(self.read_control(TypedKey::DekUses { account, dek })?.unwrap_or_default())
     }
 
     /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply` refuses a key for
     /// its use count, its era or the end of its grace period, but never for its age.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn sealing_dek(&self, account: AccountId, now: UnixMillis) -> Result<SealingDek, ReadError> {
         let current = self.account(account)?.and_then(|account| account.current_dek);
         let (Some(id), Some(settings)) = (current, self.settings()?) else { return Ok(SealingDek::Mint { replaces: current }) };
@@ -290,9 +254,6 @@ impl State {
     }
 
     /// The answer that a request got the first time; `None` if it is not remembered.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, ReadError> {
         self.read_control(TypedKey::Request { owner, request })
     }

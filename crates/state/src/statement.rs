@@ -6,13 +6,13 @@
 //! ```text
 //! offset  bytes  content of an encoded signed statement; numbers are big-endian
 //! 0       1      format: 1
-//! 1       1      type: 1 seal, 2 checkpoint, 3 acknowledgement, 5 archive, 7 revocation (4, a generation: see `generation.rs`)
+//! 1       1      type: 1 seal, 2 checkpoint, 5 archive, 7 revocation (4, a generation: see `generation.rs`)
 //! 2       n      fields: cluster 16, chain 4, generation 4, revision 8, hash 32, and then
-//!                seal: state root 32; checkpoint: state root 32, time 8; acknowledgement: node 8;
+//!                seal: state root 32; checkpoint: state root 32, time 8;
 //!                archive: state root 32, header 32
 //!                revocation: cluster 16 and node 8, nothing else
 //! 2+n     8      signer's node id
-//! 10+n    4      version of the signer set; 0 for an acknowledgement
+//! 10+n    4      version of the signer set
 //! 14+n    64     Ed25519 signature
 //! ```
 
@@ -38,19 +38,19 @@ pub trait Statement: Sized + Copy {
 
     /// The bytes that are signed.
     fn signing_bytes(&self) -> Vec<u8> {
-        let mut bytes = labelled(Self::LABEL);
-        self.fields(&mut |field| push(&mut bytes, field));
+        let mut bytes = start_with_label(Self::LABEL);
+        self.fields(&mut |field| push_part(&mut bytes, field));
         bytes
     }
 }
 
-fn labelled(label: &str) -> Vec<u8> {
+fn start_with_label(label: &str) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(256);
-    push(&mut bytes, label.as_bytes());
+    push_part(&mut bytes, label.as_bytes());
     bytes
 }
 
-fn push(bytes: &mut Vec<u8>, part: &[u8]) {
+fn push_part(bytes: &mut Vec<u8>, part: &[u8]) {
     bytes.extend_from_slice(&(part.len() as u32).to_be_bytes());
     bytes.extend_from_slice(part);
 }
@@ -61,7 +61,7 @@ pub struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
     /// Checks the format and the type of a stored statement, and returns the rest.
-    pub(crate) const fn of<T: Statement>(bytes: &'a [u8]) -> Result<Self, StatementError> {
+    pub(crate) const fn behind_header<T: Statement>(bytes: &'a [u8]) -> Result<Self, StatementError> {
         match bytes {
             [] | [_] => Err(StatementError::Length { bytes: bytes.len() }),
             [1, kind, rest @ ..] if *kind == T::TYPE => Ok(Self(rest)),
@@ -229,7 +229,6 @@ impl Statement for RevocationStatement {
 /// recovery key. Only a restored copy of a cluster has the same key, and accepts the same statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessStatement {
-    /// The token's public id.
     pub token: TokenId,
     /// SHA-256 of the token.
     pub hash: Hash,
@@ -262,13 +261,13 @@ impl Statement for AccessStatement {
 impl SignerSetRecord {
     /// The bytes that members of the previous set sign to approve this one. Each member signs once.
     pub fn signing_bytes(&self, cluster: ClusterId) -> Vec<u8> {
-        let mut bytes = labelled("cinnabar signer set v1");
-        push(&mut bytes, cluster.as_bytes());
-        push(&mut bytes, &self.version.to_be_bytes());
-        push(&mut bytes, &self.threshold.to_be_bytes());
+        let mut bytes = start_with_label("cinnabar signer set v1");
+        push_part(&mut bytes, cluster.as_bytes());
+        push_part(&mut bytes, &self.version.to_be_bytes());
+        push_part(&mut bytes, &self.threshold.to_be_bytes());
         for member in &self.keys {
-            push(&mut bytes, &member.node.get().to_be_bytes());
-            push(&mut bytes, &member.key);
+            push_part(&mut bytes, &member.node.get().to_be_bytes());
+            push_part(&mut bytes, &member.key);
         }
         bytes
     }
@@ -289,22 +288,11 @@ pub struct Signed<T> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum StatementError {
     #[error("signed statement of format {got}, newest known is 1; a newer Cinnabar wrote it")]
-    Newer {
-        /// The format byte.
-        got: u8,
-    },
+    Newer { got: u8 },
     #[error("signed statement of type {got}, expected {expected}")]
-    Type {
-        /// The type found.
-        got: u8,
-        /// The type wanted.
-        expected: u8,
-    },
+    Type { got: u8, expected: u8 },
     #[error("signed statement of {bytes} bytes is cut off or too long")]
-    Length {
-        /// Its length.
-        bytes: usize,
-    },
+    Length { bytes: usize },
 }
 
 impl<T: Statement> Signed<T> {
@@ -320,12 +308,9 @@ impl<T: Statement> Signed<T> {
     }
 
     /// Decodes stored bytes. This does not verify the signature.
-    ///
-    /// # Errors
-    /// [`StatementError`] for a newer format, another type, or a wrong length.
     pub fn decode(bytes: &[u8]) -> Result<Self, StatementError> {
         let length = StatementError::Length { bytes: bytes.len() };
-        let mut fields = Fields::of::<T>(bytes)?;
+        let mut fields = Fields::behind_header::<T>(bytes)?;
         let read = |fields: &mut Fields<'_>| {
             Some(Self {
                 statement: T::read(fields)?,

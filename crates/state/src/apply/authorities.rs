@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use types::NodeId;
 
-use super::{Identity, Judged, View, enrolment, refuse};
+use super::{Identity, Verdict, View, enrolment, refuse};
 use crate::{
     Keyspace, Prefix, Recipient, RefusalKind, ReplyBody, RotateAuthority, TypedKey,
     limits::{FORMER_AUTHORITIES_MAX, WRAP_BYTES_MAX},
@@ -16,7 +16,7 @@ use crate::{
 const NAMED_MAX: usize = 8;
 
 /// The current authorities, even if none of them was ever replaced.
-fn standing(view: &View<'_>) -> Judged<(TrustRecord, AuthorityRecord)> {
+fn read_authorities(view: &View<'_>) -> Verdict<(TrustRecord, AuthorityRecord)> {
     let authority = view.authority()?;
     let trust = view.read(TypedKey::Trust)?.unwrap_or_else(|| TrustRecord::first(authority.certificate.clone()));
     Ok((trust, authority))
@@ -24,9 +24,9 @@ fn standing(view: &View<'_>) -> Judged<(TrustRecord, AuthorityRecord)> {
 
 /// Lets a new authority take over. The proposer has made and checked the certificates. Here it is only checked for whom the key
 /// was encrypted.
-pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAuthority) -> Judged<ReplyBody> {
+pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAuthority) -> Verdict<ReplyBody> {
     view.settings()?;
-    let (mut trust, before) = standing(view)?;
+    let (mut trust, before) = read_authorities(view)?;
     if matches!(identity, Identity::Node(_)) && trust.exposed.is_none() {
         return refuse(RefusalKind::Denied, "a node replaces the certificate authority only after one that had its key was revoked");
     }
@@ -68,7 +68,7 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
 
 /// The new key must be encrypted for everyone who had the old one. Apart from the recovery key, only control nodes in good
 /// standing may get it.
-fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRecord) -> Judged<()> {
+fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRecord) -> Verdict<()> {
     for (recipient, _) in &new.envelopes {
         match recipient {
             Recipient::Recovery => {}
@@ -91,7 +91,7 @@ fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRe
 
 /// Revokes the join tokens, because they pin the old authority. With its stolen key, somebody could pose as the cluster and take
 /// the token from a joining node.
-fn void_join_tokens(view: &mut View<'_>) -> Judged<()> {
+fn void_join_tokens(view: &mut View<'_>) -> Verdict<()> {
     for key in view.state.keys(&Prefix::keyspace(Keyspace::JoinToken)) {
         if let Some(token) = view.read::<JoinTokenRecord>(key.clone())?
             && token.is_usable(view.time)
@@ -103,8 +103,8 @@ fn void_join_tokens(view: &mut View<'_>) -> Judged<()> {
 }
 
 /// Drops former authorities: all of them for an operator, and otherwise those whose time is over.
-pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, force: bool) -> Judged<ReplyBody> {
-    let (mut trust, _) = standing(view)?;
+pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, force: bool) -> Verdict<ReplyBody> {
+    let (mut trust, _) = read_authorities(view)?;
     if trust.issuing != number {
         let message =
             format!("certificate authority {} issues now, not {number}: look again with `cinnabar cluster ca show`", trust.issuing);
@@ -113,7 +113,7 @@ pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, forc
     if trust.former.is_empty() {
         return refuse(RefusalKind::Precondition, "no former certificate authority is trusted any more; there is nothing to finish");
     }
-    let behind = nodes_behind(view, trust.issuing)?;
+    let behind = list_nodes_behind(view, trust.issuing)?;
     match identity {
         Identity::Operator(_) if !behind.is_empty() && !force => {
             let named: Vec<_> = behind.iter().take(NAMED_MAX).map(|node| node.as_str()).collect();
@@ -141,7 +141,7 @@ pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, forc
 }
 
 /// The names of the nodes in good standing without a certificate by this authority.
-fn nodes_behind(view: &View<'_>, issuing: u32) -> Judged<Vec<types::NodeName>> {
+fn list_nodes_behind(view: &View<'_>, issuing: u32) -> Verdict<Vec<types::NodeName>> {
     let mut found = Vec::new();
     for node in view.state.each_node() {
         let (node, record) = node?;
@@ -153,8 +153,8 @@ fn nodes_behind(view: &View<'_>, issuing: u32) -> Judged<Vec<types::NodeName>> {
 }
 
 /// Records that a node has a certificate by this authority.
-pub(super) fn note(view: &mut View<'_>, node: NodeId, authority: u32) -> Judged<ReplyBody> {
-    let (trust, _) = standing(view)?;
+pub(super) fn note_certificate(view: &mut View<'_>, node: NodeId, authority: u32) -> Verdict<ReplyBody> {
+    let (trust, _) = read_authorities(view)?;
     if view.node(node)?.revoked.is_some() {
         return refuse(RefusalKind::Precondition, format!("node {node} is revoked"));
     }
@@ -166,7 +166,7 @@ pub(super) fn note(view: &mut View<'_>, node: NodeId, authority: u32) -> Judged<
 }
 
 /// Records that a joining node has got its certificate from the new authority, if there was a replacement.
-pub(super) fn joined(view: &mut View<'_>, node: NodeId) -> Judged<()> {
+pub(super) fn note_joined_node(view: &mut View<'_>, node: NodeId) -> Verdict<()> {
     if let Some(trust) = view.read::<TrustRecord>(TypedKey::Trust)? {
         view.put(TypedKey::Certified { node }, &CertifiedRecord { authority: trust.issuing });
     }
@@ -174,8 +174,8 @@ pub(super) fn joined(view: &mut View<'_>, node: NodeId) -> Judged<()> {
 }
 
 /// Marks the authority as exposed, because a revoked node could open its key. It must then be replaced.
-pub(super) fn expose(view: &mut View<'_>) -> Judged<()> {
-    let (mut trust, _) = standing(view)?;
+pub(super) fn mark_exposed(view: &mut View<'_>) -> Verdict<()> {
+    let (mut trust, _) = read_authorities(view)?;
     trust.exposed = Some(view.time);
     trust.version = trust.version.saturating_add(1);
     view.put(TypedKey::Trust, &trust);
@@ -183,8 +183,8 @@ pub(super) fn expose(view: &mut View<'_>) -> Judged<()> {
 }
 
 /// Checks that an envelope was made for the key of the authority that issues now.
-pub(super) fn check_number(view: &View<'_>, number: u32) -> Judged<()> {
-    let (trust, _) = standing(view)?;
+pub(super) fn check_number(view: &View<'_>, number: u32) -> Verdict<()> {
+    let (trust, _) = read_authorities(view)?;
     if trust.issuing == number {
         return Ok(());
     }

@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use types::{AccountId, SecretId, StoreId};
 
 use super::{
-    Halt, Judged, View,
-    deleted::{self, Keeper},
+    Halt, Verdict, View,
+    deleted::{self, Trash},
     readers, refuse, reminders,
-    secrets::{At, secret_of},
+    secrets::{SecretRef, find_secret},
 };
 use crate::{
     JobId, Prefix, RefusalKind, ReplyBody, TypedKey,
@@ -20,13 +20,13 @@ use crate::{
     record::{BoundTo, JobKind, JobRecord, SecretRecord, StoreRecord, UsageRecord},
 };
 
-pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: StoreId, force: bool) -> Judged<ReplyBody> {
+pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: StoreId, force: bool) -> Verdict<ReplyBody> {
     let record = view.store(account, store)?;
     if !force && view.state.has_secrets(store) {
         let message = format!("the store {} is not empty; delete its secrets first, or use force", record.name);
         return refuse(RefusalKind::Precondition, message);
     }
-    if !force && let Some(users) = users(view, BoundTo::Store(store)) {
+    if !force && let Some(users) = describe_bindings(view, BoundTo::Store(store)) {
         let message = format!("the store {} is bound by {users}; unbind it first, or use force", record.name);
         return refuse(RefusalKind::Precondition, message);
     }
@@ -34,7 +34,7 @@ pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: Store
     view.delete(TypedKey::StoreName { account, name: record.name.clone() });
     deleted::keep_store(view, store, &record)?;
     view.put(TypedKey::Store { store }, &StoreRecord { deleting: true, modified: view.time, ..record });
-    let job = begin(view, JobRecord { account, kind: JobKind::ClearStore { store } })?;
+    let job = begin_job(view, JobRecord { account, kind: JobKind::ClearStore { store } })?;
     Ok(ReplyBody::StoreDeleted { store, job })
 }
 
@@ -44,27 +44,27 @@ pub(super) fn delete_secrets(
     store: StoreId,
     secrets: &[SecretId],
     force: bool,
-) -> Judged<ReplyBody> {
+) -> Verdict<ReplyBody> {
     if secrets.is_empty() || secrets.len() > ITEMS_MAX || BTreeSet::from_iter(secrets).len() != secrets.len() {
         let message = format!("{} secrets in one command; 1 to {ITEMS_MAX} are allowed, each once", secrets.len());
         return refuse(RefusalKind::InvalidArgument, message);
     }
-    let mut keeper = Keeper::new(view, account)?;
+    let mut trash = Trash::new(view, account)?;
     for &secret in secrets {
-        let at = At { account, store, secret };
-        let record = secret_of(view, at)?;
-        if !force && let Some(users) = users(view, BoundTo::Secret(secret)) {
+        let at = SecretRef { account, store, secret };
+        let record = find_secret(view, at)?;
+        if !force && let Some(users) = describe_bindings(view, BoundTo::Secret(secret)) {
             return refuse(RefusalKind::Precondition, format!("{} is bound by {users}; unbind it first, or use force", record.name));
         }
-        release_secret(view, at, &record, Some(&mut keeper))?;
+        release_secret(view, at, &record, Some(&mut trash))?;
         view.put(TypedKey::Secret { store, secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
     }
-    let job = begin(view, JobRecord { account, kind: JobKind::ClearSecrets { store, secrets: secrets.to_vec() } })?;
+    let job = begin_job(view, JobRecord { account, kind: JobKind::ClearSecrets { store, secrets: secrets.to_vec() } })?;
     Ok(ReplyBody::SecretsDeleted { job })
 }
 
 /// Describes what is bound to `target`, for the caller who wants to delete it. The first few are named, and the others counted.
-fn users(view: &View<'_>, target: BoundTo) -> Option<String> {
+fn describe_bindings(view: &View<'_>, target: BoundTo) -> Option<String> {
     const NAMED_MAX: usize = 3;
     let bound = view.state.bound_by(target);
     let (named, others) = bound.split_at(bound.len().min(NAMED_MAX));
@@ -77,16 +77,16 @@ fn users(view: &View<'_>, target: BoundTo) -> Option<String> {
 }
 
 /// Runs the first step at once, and leaves a job if more is to be done.
-fn begin(view: &mut View<'_>, record: JobRecord) -> Judged<Option<JobId>> {
+fn begin_job(view: &mut View<'_>, record: JobRecord) -> Verdict<Option<JobId>> {
     let job = JobId::new(view.index);
-    let Some(rest) = clear(view, record)? else { return Ok(None) };
+    let Some(rest) = clear_records(view, record)? else { return Ok(None) };
     view.put(TypedKey::Job { job }, &rest);
     Ok(Some(job))
 }
 
-pub(super) fn step(view: &mut View<'_>, job: JobId) -> Judged<ReplyBody> {
+pub(super) fn step_job(view: &mut View<'_>, job: JobId) -> Verdict<ReplyBody> {
     let record: JobRecord = view.require(TypedKey::Job { job }, format_args!("no job {job}; it may be finished"))?;
-    let rest = clear(view, record)?;
+    let rest = clear_records(view, record)?;
     match &rest {
         Some(rest) => view.put(TypedKey::Job { job }, rest),
         None => view.delete(TypedKey::Job { job }),
@@ -95,14 +95,14 @@ pub(super) fn step(view: &mut View<'_>, job: JobId) -> Judged<ReplyBody> {
 }
 
 /// Removes as much as one step may. Returns what is left to do.
-fn clear(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRecord>, Halt> {
+fn clear_records(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRecord>, Halt> {
     let mut left = STEP_CHANGES_MAX;
     let kind = match record.kind {
         JobKind::ClearStore { store } => {
-            let keeps = deleted::keeps_store(view, record.account, store);
-            let mut keeper = if keeps { Some(Keeper::new(view, record.account)?) } else { None };
+            let keeps = deleted::is_store_kept(view, record.account, store);
+            let mut trash = if keeps { Some(Trash::new(view, record.account)?) } else { None };
             for secret in first_secrets(view, &Prefix::secrets(store)) {
-                if !remove(view, store, secret, keeper.as_mut(), &mut left)? {
+                if !remove_secret(view, store, secret, trash.as_mut(), &mut left)? {
                     return Ok(Some(record));
                 }
             }
@@ -121,7 +121,7 @@ fn clear(view: &mut View<'_>, record: JobRecord) -> Result<Option<JobRecord>, Ha
             let mut done = 0;
             // An unmarked secret was removed with its store before, and has been undeleted since.
             while let Some(secret) = secrets.get(done)
-                && (!is_marked(view, store, *secret)? || remove(view, store, *secret, None, &mut left)?)
+                && (!is_marked(view, store, *secret)? || remove_secret(view, store, *secret, None, &mut left)?)
             {
                 done += 1;
             }
@@ -147,8 +147,8 @@ fn is_marked(view: &View<'_>, store: StoreId, secret: SecretId) -> Result<bool, 
 }
 
 /// Removes a secret with all its versions, if the remaining changes suffice. Returns whether the secret is gone. If it was not
-/// deleted before, `keeper` keeps a copy.
-fn remove(view: &mut View<'_>, store: StoreId, secret: SecretId, keeper: Option<&mut Keeper>, left: &mut usize) -> Result<bool, Halt> {
+/// deleted before, `trash` keeps a copy.
+fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: Option<&mut Trash>, left: &mut usize) -> Result<bool, Halt> {
     let key = TypedKey::Secret { store, secret };
     let Some(record) = view.read::<SecretRecord>(key.clone())? else { return Ok(true) };
     let changes = record.versions.len() + 2;
@@ -157,7 +157,7 @@ fn remove(view: &mut View<'_>, store: StoreId, secret: SecretId, keeper: Option<
     }
     *left -= changes;
     if !record.deleting {
-        release_secret(view, At { account: record.account, store, secret }, &record, keeper)?;
+        release_secret(view, SecretRef { account: record.account, store, secret }, &record, trash)?;
     }
     for version in &record.versions {
         view.delete(TypedKey::Value { secret, value: version.value_id });
@@ -166,11 +166,11 @@ fn remove(view: &mut View<'_>, store: StoreId, secret: SecretId, keeper: Option<
     Ok(true)
 }
 
-/// Frees the name of a secret and its place in the quota, and removes its reminder and its readers. `keeper` keeps a copy.
-fn release_secret(view: &mut View<'_>, at: At, record: &SecretRecord, keeper: Option<&mut Keeper>) -> Result<(), Halt> {
+/// Frees the name of a secret and its place in the quota, and removes its reminder and its readers. `trash` keeps a copy.
+fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, trash: Option<&mut Trash>) -> Result<(), Halt> {
     view.update(TypedKey::Usage { account: record.account }, |usage: &mut UsageRecord| usage.secrets = usage.secrets.saturating_sub(1))?;
     view.delete(TypedKey::SecretName { store: at.store, name: record.name.clone() });
     let reminder = reminders::take(view, at)?;
     readers::forget(view, at);
-    keeper.map_or(Ok(()), |keeper| keeper.keep(view, at, record, reminder))
+    trash.map_or(Ok(()), |trash| trash.keep_secret(view, at, record, reminder))
 }

@@ -3,10 +3,10 @@
 use types::{BindingName, ConsumerRef, Scope, StoreId, TokenId, UnixMillis};
 
 use super::{
-    Halt, Identity, Judged, View, gate,
-    operators::in_future,
+    Halt, Identity, Verdict, View, gate,
+    operators::check_expiry,
     refuse,
-    secrets::{At, secret_of},
+    secrets::{SecretRef, find_secret},
 };
 use crate::{
     GrantScope, Operation, Prefix, RefusalKind, ReplyBody, TypedKey,
@@ -14,7 +14,7 @@ use crate::{
     record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, UsageRecord},
 };
 
-pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Judged<ReplyBody> {
+pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
     let account = consumer.account;
     view.account(account)?;
     let key = TypedKey::Consumer { consumer: consumer.clone() };
@@ -33,8 +33,8 @@ pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Judged<Repl
 }
 
 /// Deletes a consumer with everything that belongs to it. The limits ensure that this fits into one change set.
-pub(super) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Judged<ReplyBody> {
-    consumer_of(view, consumer)?;
+pub(super) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
+    check_consumer_exists(view, consumer)?;
     for key in view.state.keys(&Prefix::bindings(consumer)) {
         if let TypedKey::Binding { name, .. } = key {
             remove_binding(view, consumer, &name)?;
@@ -53,14 +53,14 @@ pub(super) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Judged<Repl
     Ok(ReplyBody::ConsumerDeleted)
 }
 
-fn consumer_of(view: &View<'_>, consumer: &ConsumerRef) -> Judged<()> {
+fn check_consumer_exists(view: &View<'_>, consumer: &ConsumerRef) -> Verdict<()> {
     if view.has(TypedKey::Consumer { consumer: consumer.clone() }) {
         return Ok(());
     }
     refuse(RefusalKind::NotFound, format!("no consumer {consumer}; make it first (`cinnabar consumer create {consumer}`)"))
 }
 
-fn usage_of(view: &View<'_>, consumer: &ConsumerRef) -> Result<ConsumerUsageRecord, Halt> {
+fn read_usage(view: &View<'_>, consumer: &ConsumerRef) -> Result<ConsumerUsageRecord, Halt> {
     Ok(view.read(TypedKey::ConsumerUsage { consumer: consumer.clone() })?.unwrap_or_default())
 }
 
@@ -75,16 +75,16 @@ pub(super) fn create_token(
     token: TokenId,
     hash: [u8; 32],
     expires: Option<UnixMillis>,
-) -> Judged<ReplyBody> {
-    consumer_of(view, consumer)?;
-    in_future(view, expires)?;
+) -> Verdict<ReplyBody> {
+    check_consumer_exists(view, consumer)?;
+    check_expiry(view, expires)?;
     drop_expired(view, consumer)?;
     let key = TypedKey::ConsumerToken { hash };
     let by_id = TypedKey::ConsumerTokenId { consumer: consumer.clone(), token };
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return refuse(RefusalKind::AlreadyExists, format!("the token {token} exists already"));
     }
-    let mut usage = usage_of(view, consumer)?;
+    let mut usage = read_usage(view, consumer)?;
     if usage.tokens >= TOKENS_PER_CONSUMER_MAX {
         let message = format!("{consumer} has {TOKENS_PER_CONSUMER_MAX} tokens, the most that it can have; revoke one");
         return refuse(RefusalKind::QuotaExceeded, message);
@@ -97,7 +97,7 @@ pub(super) fn create_token(
 }
 
 /// Ends a token, at once or at a later time.
-pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, until: Option<UnixMillis>) -> Judged<()> {
+pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, until: Option<UnixMillis>) -> Verdict<()> {
     let by_id = TypedKey::ConsumerTokenId { consumer: consumer.clone(), token };
     let hash: [u8; 32] = view.require(by_id.clone(), format_args!("{consumer} has no token {token}"))?;
     let key = TypedKey::ConsumerToken { hash };
@@ -114,7 +114,7 @@ pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: T
 fn remove_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, hash: [u8; 32]) -> Result<(), Halt> {
     view.delete(TypedKey::ConsumerToken { hash });
     view.delete(TypedKey::ConsumerTokenId { consumer: consumer.clone(), token });
-    let mut usage = usage_of(view, consumer)?;
+    let mut usage = read_usage(view, consumer)?;
     usage.tokens = usage.tokens.saturating_sub(1);
     put_usage(view, consumer, usage);
     Ok(())
@@ -140,9 +140,9 @@ pub(super) fn bind(
     name: &BindingName,
     (store, target): (StoreId, BoundTo),
     replace: bool,
-) -> Judged<ReplyBody> {
-    consumer_of(view, consumer)?;
-    let target = resolve(view, consumer, store, target)?;
+) -> Verdict<ReplyBody> {
+    check_consumer_exists(view, consumer)?;
+    let target = resolve_target(view, consumer, store, target)?;
     let key = TypedKey::Binding { consumer: consumer.clone(), name: name.clone() };
     match view.read::<BindingRecord>(key.clone())? {
         Some(bound) if bound.target == target => return Ok(ReplyBody::Bound { target }),
@@ -157,7 +157,7 @@ pub(super) fn bind(
         }
         None => {}
     }
-    let mut usage = usage_of(view, consumer)?;
+    let mut usage = read_usage(view, consumer)?;
     if usage.bindings >= BINDINGS_PER_CONSUMER_MAX {
         let message = format!("{consumer} has {BINDINGS_PER_CONSUMER_MAX} bindings, the most that it can have; unbind some");
         return refuse(RefusalKind::QuotaExceeded, message);
@@ -170,14 +170,14 @@ pub(super) fn bind(
 }
 
 /// Finds the target and its name, and checks that the consumer may use it. For a whole store, lookups check the scopes of each secret.
-pub(super) fn resolve(view: &View<'_>, consumer: &ConsumerRef, store: StoreId, target: BoundTo) -> Judged<BindingTarget> {
+pub(super) fn resolve_target(view: &View<'_>, consumer: &ConsumerRef, store: StoreId, target: BoundTo) -> Verdict<BindingTarget> {
     let account = consumer.account;
     let record = view.store(account, store)?;
     match target {
         BoundTo::Store(same) if same == store => Ok(BindingTarget::Store { store, name: record.name }),
         BoundTo::Store(_) => refuse(RefusalKind::InvalidArgument, "the binding names two stores"),
         BoundTo::Secret(secret) => {
-            let record = secret_of(view, At { account, store, secret })?;
+            let record = find_secret(view, SecretRef { account, store, secret })?;
             let scope = Scope::of_kind(consumer.kind);
             if !view.scopes_of(&record)?.contains(scope) {
                 let message = format!(
@@ -191,7 +191,7 @@ pub(super) fn resolve(view: &View<'_>, consumer: &ConsumerRef, store: StoreId, t
     }
 }
 
-pub(super) fn unbind(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingName) -> Judged<ReplyBody> {
+pub(super) fn unbind(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingName) -> Verdict<ReplyBody> {
     if !view.has(TypedKey::Binding { consumer: consumer.clone(), name: name.clone() }) {
         return refuse(RefusalKind::NotFound, format!("{consumer} has nothing bound to {name}"));
     }
@@ -204,7 +204,7 @@ fn remove_binding(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingNam
     let Some(bound) = view.read::<BindingRecord>(key.clone())? else { return Ok(()) };
     view.delete(TypedKey::BoundBy { target: bound.target.bound_to(), consumer: consumer.clone(), name: name.clone() });
     view.delete(key);
-    let mut usage = usage_of(view, consumer)?;
+    let mut usage = read_usage(view, consumer)?;
     usage.bindings = usage.bindings.saturating_sub(1);
     put_usage(view, consumer, usage);
     Ok(())

@@ -7,7 +7,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Judged, View, refuse};
+use super::{Halt, Verdict, View, refuse};
 use crate::{
     NewDek, RefusalKind, ReplyBody, Rewrap, SealedInput, TypedKey,
     limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Counts a use of the data key that has sealed a value, if this key is still accepted.
-pub(super) fn use_once(view: &mut View<'_>, account: AccountId, value: &SealedInput) -> Judged<()> {
+pub(super) fn count_use(view: &mut View<'_>, account: AccountId, value: &SealedInput) -> Verdict<()> {
     let record = view.account(account)?;
     let settings = view.settings()?;
     let previous = record.previous_dek.filter(|previous| previous.dek == value.dek && view.time < previous.until);
@@ -42,20 +42,20 @@ pub(super) fn use_once(view: &mut View<'_>, account: AccountId, value: &SealedIn
 }
 
 /// Installs the data key that a command brings with its value. If another key has become current meanwhile, the sealer must use that one.
-pub(super) fn bring(view: &mut View<'_>, account: AccountId, new_dek: Option<&NewDek>) -> Judged<()> {
+pub(super) fn install_if_new(view: &mut View<'_>, account: AccountId, new_dek: Option<&NewDek>) -> Verdict<()> {
     match new_dek {
         Some(dek) => install(view, account, dek, true, RefusalKind::Reseal),
         None => Ok(()),
     }
 }
 
-pub(super) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace: bool) -> Judged<ReplyBody> {
+pub(super) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace: bool) -> Verdict<ReplyBody> {
     install(view, account, dek, grace, RefusalKind::Precondition)?;
     Ok(ReplyBody::DekMinted { dek: dek.id })
 }
 
 /// Makes a data key current. `stale` is the refusal for a proposer that did not know the newest data key or epoch.
-fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RefusalKind) -> Judged<()> {
+fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RefusalKind) -> Verdict<()> {
     let mut record = view.account(account)?;
     let settings = view.settings()?;
     if new.replaces != record.current_dek {
@@ -67,9 +67,9 @@ fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, s
     }
     check_wraps(view, &new.wraps, stale)?;
     for wrap in &new.wraps {
-        view.count(epoch_uses(wrap), |uses| uses.checked_add(1))?;
+        view.change_count(epoch_uses_key(wrap), |uses| uses.checked_add(1))?;
     }
-    replace(view, account, &mut record, new, grace)?;
+    replace_current(view, account, &mut record, new, grace)?;
     view.put(TypedKey::Account { account }, &record);
     let dek =
         DekRecord { account, id: new.id, wraps: new.wraps.clone(), created: view.time, state: DekState::Active, era: settings.dek_era };
@@ -78,7 +78,7 @@ fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, s
 }
 
 /// Replaces the current data key of an account. Keys that may not seal any longer are retired.
-fn replace(view: &mut View<'_>, account: AccountId, record: &mut AccountRecord, new: &NewDek, grace: bool) -> Result<(), Halt> {
+fn replace_current(view: &mut View<'_>, account: AccountId, record: &mut AccountRecord, new: &NewDek, grace: bool) -> Result<(), Halt> {
     let before = record.previous_dek.take().map(|previous| previous.dek);
     let (kept, dropped) = if grace { (record.current_dek, None) } else { (None, record.current_dek) };
     record.previous_dek = kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) });
@@ -92,7 +92,7 @@ fn replace(view: &mut View<'_>, account: AccountId, record: &mut AccountRecord, 
     Ok(())
 }
 
-fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], stale: RefusalKind) -> Judged<()> {
+fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], stale: RefusalKind) -> Verdict<()> {
     let domains: BTreeSet<_> = wraps.iter().map(|wrap| &wrap.domain).collect();
     if wraps.is_empty() || wraps.len() > WRAPS_MAX || domains.len() != wraps.len() {
         let message = format!("a data key needs one wrap for each of 1 to {WRAPS_MAX} key domains");
@@ -101,7 +101,7 @@ fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], stale: RefusalKind) -> Jud
     wraps.iter().try_for_each(|wrap| check_wrap(view, wrap, stale))
 }
 
-fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RefusalKind) -> Judged<()> {
+fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RefusalKind) -> Verdict<()> {
     if wrap.bytes.is_empty() || wrap.bytes.len() > WRAP_BYTES_MAX {
         let message = format!("a wrapped data key of {} bytes; 1 to {WRAP_BYTES_MAX} are allowed", wrap.bytes.len());
         return refuse(RefusalKind::InvalidArgument, message);
@@ -116,12 +116,12 @@ fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RefusalKind) -> Judged<
     }
 }
 
-fn epoch_uses(wrap: &WrappedDek) -> TypedKey {
+fn epoch_uses_key(wrap: &WrappedDek) -> TypedKey {
     TypedKey::EpochUses { domain: wrap.domain.clone(), epoch: wrap.epoch }
 }
 
 /// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody else has done the work.
-pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Judged<ReplyBody> {
+pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody> {
     if items.is_empty() || items.len() > ITEMS_MAX {
         let message = format!("{} data keys in one command; 1 to {ITEMS_MAX} are allowed", items.len());
         return refuse(RefusalKind::InvalidArgument, message);
@@ -132,8 +132,8 @@ pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Judged<ReplyBody>
         let key = TypedKey::Dek { account: item.account, dek: item.dek };
         let mut dek: DekRecord = view.require(key.clone(), format_args!("no data key {}", item.dek))?;
         let Some(wrap) = dek.wraps.iter_mut().find(|wrap| wrap.domain == item.wrap.domain && wrap.epoch == item.from) else { continue };
-        view.count(epoch_uses(wrap), |uses| uses.checked_sub(1))?;
-        view.count(epoch_uses(&item.wrap), |uses| uses.checked_add(1))?;
+        view.change_count(epoch_uses_key(wrap), |uses| uses.checked_sub(1))?;
+        view.change_count(epoch_uses_key(&item.wrap), |uses| uses.checked_add(1))?;
         *wrap = item.wrap.clone();
         view.put(key, &dek);
         count += 1;

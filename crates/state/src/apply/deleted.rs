@@ -16,22 +16,22 @@ use std::collections::VecDeque;
 use types::{AccountId, FeatureLevel, ScopeSet, SecretId, StoreId, StoreName, Version};
 
 use super::{
-    Halt, Judged, View, limits, refuse, reminders,
-    secrets::{At, room_for, secret_of},
+    Halt, Verdict, View, limits, refuse, reminders,
+    secrets::{SecretRef, find_secret, reserve_quota},
     stores,
 };
 use crate::{
     Key, Keyspace, Prefix, RefusalKind, Reminder, ReplyBody, TypedKey,
     limits::{DELETED_SWEPT_MAX, Limits},
     record::{DeletedRecord, DeletedStoreRecord, HoldingsRecord, SecretRecord, StoreRecord},
-    state::keepable,
+    state::trim_to_fit,
 };
 
 /// The level since which stores can be undeleted. Below it, the deleted secrets of a store are destroyed with the store.
 const STORES_LEVEL: FeatureLevel = FeatureLevel::new(4);
 
 /// Keeps copies of the secrets that one command deletes.
-pub(super) struct Keeper {
+pub(super) struct Trash {
     account: AccountId,
     /// The limits of the account; `None` if nothing is kept.
     limits: Option<Limits>,
@@ -41,7 +41,7 @@ pub(super) struct Keeper {
     kept: VecDeque<(StoreId, SecretId)>,
 }
 
-impl Keeper {
+impl Trash {
     pub(super) fn new(view: &View<'_>, account: AccountId) -> Result<Self, Halt> {
         let limits = match view.level()? >= limits::LEVEL {
             true => Some(view.state.limits(account)?).filter(|limits| limits.undelete_window_ms > 0 && limits.undelete_secrets > 0),
@@ -51,11 +51,17 @@ impl Keeper {
     }
 
     /// Keeps a secret that is being deleted, if it fits. If not all versions fit, only the current and the previous one are kept.
-    pub(super) fn keep(&mut self, view: &mut View<'_>, at: At, record: &SecretRecord, reminder: Reminder) -> Result<(), Halt> {
+    pub(super) fn keep_secret(
+        &mut self,
+        view: &mut View<'_>,
+        at: SecretRef,
+        record: &SecretRecord,
+        reminder: Reminder,
+    ) -> Result<(), Halt> {
         let Some(limits) = self.limits else { return Ok(()) };
-        let At { account, store, secret } = at;
+        let SecretRef { account, store, secret } = at;
         let bytes_of = |value| view.stored(&TypedKey::Value { secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
-        let Some((copy, bytes)) = keepable(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
+        let Some((copy, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
         for entry in &copy.versions {
             view.copy_record(TypedKey::Value { secret, value: entry.value_id }, TypedKey::DeletedValue { secret, value: entry.value_id });
         }
@@ -78,7 +84,7 @@ impl Keeper {
         let full = |held: &HoldingsRecord| held.deleted_secrets > limits.undelete_secrets || held.deleted_bytes > limits.undelete_bytes;
         while full(&limits::holdings(view, self.account)?) {
             let all = Prefix::deleted_of(self.account);
-            if let Some((key, _)) = view.state.control_after(&all, self.after.clone().as_ref()).next() {
+            if let Some((key, _)) = view.state.scan_control_after(&all, self.after.clone().as_ref()).next() {
                 self.after = Some(key.clone());
                 if let Ok(TypedKey::DeletedOf { store, secret, .. }) = key.decode() {
                     destroy(view, store, secret)?;
@@ -120,7 +126,7 @@ pub(super) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreReco
 
 /// Returns whether a store that is being removed can be undeleted. This depends on the level at which it was deleted, not on the
 /// current one.
-pub(super) fn keeps_store(view: &View<'_>, account: AccountId, store: StoreId) -> bool {
+pub(super) fn is_store_kept(view: &View<'_>, account: AccountId, store: StoreId) -> bool {
     view.has(TypedKey::DeletedStore { account, store })
 }
 
@@ -145,7 +151,7 @@ pub(super) fn remove_store(view: &mut View<'_>, account: AccountId, store: Store
 }
 
 /// Undeletes a store, under its own name or another one. Its secrets stay deleted.
-pub(super) fn undelete_store(view: &mut View<'_>, (account, store): (AccountId, StoreId), name: Option<&StoreName>) -> Judged<ReplyBody> {
+pub(super) fn undelete_store(view: &mut View<'_>, (account, store): (AccountId, StoreId), name: Option<&StoreName>) -> Verdict<ReplyBody> {
     view.account(account)?;
     let key = TypedKey::DeletedStore { account, store };
     let record = match view.read::<DeletedStoreRecord>(key.clone())? {
@@ -183,7 +189,7 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
 }
 
 /// Finds a deleted secret of this account and store that can be undeleted.
-fn deleted_of(view: &View<'_>, At { account, store, secret }: At) -> Judged<DeletedRecord> {
+fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef) -> Verdict<DeletedRecord> {
     view.store(account, store)?;
     match view.read::<DeletedRecord>(TypedKey::Deleted { store, secret })? {
         Some(record) if record.secret.account == account && view.time < record.until => Ok(record),
@@ -191,9 +197,9 @@ fn deleted_of(view: &View<'_>, At { account, store, secret }: At) -> Judged<Dele
     }
 }
 
-pub(super) fn undelete(view: &mut View<'_>, at: At) -> Judged<ReplyBody> {
-    let record = deleted_of(view, at)?;
-    let At { account, store, secret } = at;
+pub(super) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody> {
+    let record = find_deleted(view, at)?;
+    let SecretRef { account, store, secret } = at;
     let (key, name) = (TypedKey::Secret { store, secret }, record.secret.name.clone());
     if view.has(key.clone()) {
         return refuse(RefusalKind::Precondition, format!("{name} is still being cleared away; try again in a moment"));
@@ -203,7 +209,7 @@ pub(super) fn undelete(view: &mut View<'_>, at: At) -> Judged<ReplyBody> {
         let message = format!("a secret named {name} exists already in this store; delete it first, or copy what you need of it");
         return refuse(RefusalKind::AlreadyExists, message);
     }
-    room_for(view, account, 1)?;
+    reserve_quota(view, account, 1)?;
     for entry in &record.secret.versions {
         view.copy_record(TypedKey::DeletedValue { secret, value: entry.value_id }, TypedKey::Value { secret, value: entry.value_id });
     }
@@ -216,11 +222,11 @@ pub(super) fn undelete(view: &mut View<'_>, at: At) -> Judged<ReplyBody> {
 }
 
 /// Destroys a deleted secret, or one version of a secret that exists.
-pub(super) fn destroy_what(view: &mut View<'_>, at: At, version: Option<Version>) -> Judged<ReplyBody> {
+pub(super) fn destroy_secret_or_version(view: &mut View<'_>, at: SecretRef, version: Option<Version>) -> Verdict<ReplyBody> {
     let Some(version) = version else {
-        if let Err(missing) = deleted_of(view, at) {
+        if let Err(missing) = find_deleted(view, at) {
             // A secret must be deleted first, because destroying it cannot be undone.
-            let record = secret_of(view, at).map_err(|_| missing)?;
+            let record = find_secret(view, at).map_err(|_| missing)?;
             return refuse(
                 RefusalKind::Precondition,
                 format!("{} is not deleted; delete it first (`cinnabar secret delete`)", record.name),
@@ -229,7 +235,7 @@ pub(super) fn destroy_what(view: &mut View<'_>, at: At, version: Option<Version>
         destroy(view, at.store, at.secret)?;
         return Ok(ReplyBody::SecretDestroyed);
     };
-    let mut record = secret_of(view, at)?;
+    let mut record = find_secret(view, at)?;
     if version == record.current {
         let message = format!("version {version} of {} is current; give it a new value, or roll back, first", record.name);
         return refuse(RefusalKind::Precondition, message);

@@ -2,20 +2,20 @@
 
 use types::{NodeId, TokenId};
 
-use super::{Halt, Identity, Judged, View, authorities, keks, nodes, refuse};
+use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, refuse};
 use crate::{
     EnrolNode, Keyspace, NewJoinToken, NewNode, Prefix, Recipient, RefusalKind, ReplyBody, TypedKey,
     limits::{JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, WRAP_BYTES_MAX},
     record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
 
-pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJoinToken, hash: [u8; 32]) -> Judged<ReplyBody> {
+pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJoinToken, hash: [u8; 32]) -> Verdict<ReplyBody> {
     view.settings()?;
     let Identity::Operator(creator) = identity else {
         return refuse(RefusalKind::Denied, "join tokens are made by people");
     };
     check_token(view, new)?;
-    let kept = sweep(view)?;
+    let kept = sweep_tokens(view)?;
     if kept >= JOIN_TOKENS_MAX {
         let message =
             format!("there are {JOIN_TOKENS_MAX} join tokens, the most that there can be; those that have expired go after a day");
@@ -42,7 +42,7 @@ pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJo
     Ok(ReplyBody::JoinTokenCreated { token: new.id })
 }
 
-fn check_token(view: &View<'_>, new: &NewJoinToken) -> Judged<()> {
+fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
     let hours = JOIN_TOKEN_AGE_MAX.as_secs() / 3600;
     let wrong = if new.expires <= view.time || new.expires > view.time.plus(JOIN_TOKEN_AGE_MAX) {
         format!("a join token is good for a while, at most {hours} hours")
@@ -57,7 +57,7 @@ fn check_token(view: &View<'_>, new: &NewJoinToken) -> Judged<()> {
 }
 
 /// Removes tokens that expired so long ago that nobody needs to see them. Returns how many are left.
-fn sweep(view: &mut View<'_>) -> Result<usize, Halt> {
+fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
     let mut kept = 0;
     for key in view.state.keys(&Prefix::keyspace(Keyspace::JoinToken)) {
         match view.read::<JoinTokenRecord>(key.clone())? {
@@ -71,7 +71,7 @@ fn sweep(view: &mut View<'_>) -> Result<usize, Halt> {
     Ok(kept)
 }
 
-pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Judged<ReplyBody> {
+pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
     let Some(hash) = view.read(TypedKey::JoinTokenId { token })? else {
         return refuse(RefusalKind::NotFound, format!("no join token {token}"));
     };
@@ -86,16 +86,16 @@ pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Judged<ReplyB
 
 /// Lets a node join in one command: it uses the token, and gives the node its registration, its envelopes and its place in the
 /// signer set. If a node missed the answer and asks again, it gets the same answer, and the token is not used again.
-pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Judged<ReplyBody> {
+pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let key = TypedKey::JoinToken { hash: enrol.token };
-    let Some(mut token) = view.read::<JoinTokenRecord>(key.clone())? else { return no_token() };
-    if let Some(node) = enrolled_before(view, &token, &enrol.node.public_key)? {
+    let Some(mut token) = view.read::<JoinTokenRecord>(key.clone())? else { return refuse_token() };
+    if let Some(node) = find_enrolled_node(view, &token, &enrol.node.public_key)? {
         return Ok(ReplyBody::NodeEnrolled { node });
     }
     if !token.is_usable(view.time) {
-        return no_token();
+        return refuse_token();
     }
-    check_against(&token, &enrol.node)?;
+    check_node_matches_token(&token, &enrol.node)?;
     if view.has(TypedKey::Node { node: enrol.node.id }) {
         return refuse(RefusalKind::Precondition, format!("node {} is registered already; the next free id is another", enrol.node.id));
     }
@@ -103,18 +103,18 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Judged<ReplyBody>
     token.uses_left -= 1;
     token.enrolled.push(enrol.node.id);
     view.put(key, &token);
-    hand_over(view, enrol)?;
-    authorities::joined(view, enrol.node.id)?;
+    hand_over_keys(view, enrol)?;
+    authorities::note_joined_node(view, enrol.node.id)?;
     Ok(ReplyBody::NodeEnrolled { node: enrol.node.id })
 }
 
 /// The answer for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing from it.
-fn no_token<T>() -> Judged<T> {
+fn refuse_token<T>() -> Verdict<T> {
     refuse(RefusalKind::Unauthenticated, "the join token is not valid; `cinnabar node token list` shows what became of it")
 }
 
 /// Finds the node that has joined with this token and this key, unless it was revoked.
-fn enrolled_before(view: &View<'_>, token: &JoinTokenRecord, public_key: &[u8]) -> Result<Option<NodeId>, Halt> {
+fn find_enrolled_node(view: &View<'_>, token: &JoinTokenRecord, public_key: &[u8]) -> Result<Option<NodeId>, Halt> {
     for node in &token.enrolled {
         let record = view.read::<NodeRecord>(TypedKey::Node { node: *node })?;
         if record.is_some_and(|record| record.public_key == public_key && record.revoked.is_none()) {
@@ -124,7 +124,7 @@ fn enrolled_before(view: &View<'_>, token: &JoinTokenRecord, public_key: &[u8]) 
     Ok(None)
 }
 
-fn check_against(token: &JoinTokenRecord, node: &NewNode) -> Judged<()> {
+fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<()> {
     if node.role != token.role || token.name.as_ref().is_some_and(|name| *name != node.name) || node.labels != token.labels {
         return refuse(RefusalKind::InvalidArgument, "the node has not the role, name and labels that its join token gives it");
     }
@@ -132,7 +132,7 @@ fn check_against(token: &JoinTokenRecord, node: &NewNode) -> Judged<()> {
 }
 
 /// Gives a node the keys that its role needs.
-fn hand_over(view: &mut View<'_>, enrol: &EnrolNode) -> Judged<()> {
+fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
     let (node, role) = (enrol.node.id, enrol.node.role);
     if role == NodeRole::Relay && !enrol.envelopes.is_empty() {
         return refuse(RefusalKind::InvalidArgument, "a relay holds no key epoch and gets no envelope");
@@ -158,14 +158,14 @@ fn hand_over(view: &mut View<'_>, enrol: &EnrolNode) -> Judged<()> {
     }
 }
 
-fn share_authority(view: &mut View<'_>, node: NodeId, envelope: &EnvelopeRecord) -> Judged<()> {
+fn share_authority(view: &mut View<'_>, node: NodeId, envelope: &EnvelopeRecord) -> Verdict<()> {
     let mut authority = view.authority()?;
     authority.envelopes.push((Recipient::Node(node), envelope.clone()));
     put_authority(view, authority)
 }
 
 /// Deletes a node's envelope of the authority's key. Returns whether it had one.
-pub(super) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Judged<bool> {
+pub(super) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Verdict<bool> {
     let Some(mut authority) = view.read::<AuthorityRecord>(TypedKey::Authority)? else { return Ok(false) };
     if authority.envelope(Recipient::Node(node)).is_none() {
         return Ok(false);
@@ -176,7 +176,7 @@ pub(super) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Judged<boo
 }
 
 /// Stores the authority, with its envelopes in order.
-pub(super) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord) -> Judged<()> {
+pub(super) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord) -> Verdict<()> {
     authority.envelopes.sort_by_key(|(recipient, _)| *recipient);
     let fits = |bytes: &[u8]| !bytes.is_empty() && bytes.len() <= WRAP_BYTES_MAX;
     let distinct = authority.envelopes.is_sorted_by(|(one, _), (next, _)| one < next);

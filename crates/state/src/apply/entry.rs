@@ -18,7 +18,7 @@ const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
 
 /// Builds the entry and moves the head of the audit chain. There is no entry for a tick or a report of reads that succeeds,
 /// because these change nothing that people manage.
-pub(super) fn record(
+pub(super) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
     command: &Command,
@@ -28,9 +28,9 @@ pub(super) fn record(
         return Ok(None);
     }
     let head: AuditHeadRecord = view.read(TypedKey::AuditHead)?.unwrap_or_default();
-    let (mut target, mut detail) = (target(&command.body), detail(&command.body));
+    let (mut target, mut detail) = (describe_target(&command.body), describe_detail(&command.body));
     if view.level()? >= RIGHTS_LEVEL
-        && let Some(about) = about_rights(view, &command.body)?
+        && let Some(about) = find_affected_rights(view, &command.body)?
     {
         target.account = target.account.or(about.account);
         let known = detail.unwrap_or_default();
@@ -41,7 +41,7 @@ pub(super) fn record(
         previous: head.hash,
         index: view.index,
         time: view.time,
-        principal: principal(view, identity, command)?,
+        principal: describe_caller(view, identity, command)?,
         action: command.body.kind(),
         target: AuditTarget { value_modified: result.is_ok() && modifies_value(&command.body), ..target },
         outcome: match result {
@@ -52,7 +52,7 @@ pub(super) fn record(
             Err(refusal) => AuditOutcome::Refused { kind: refusal.kind, message: refusal.message.clone() },
         },
         request: command.request.map(|request| request.id),
-        origin: Origin { peer: shorten(&command.origin.peer), request: shorten(&command.origin.request) },
+        origin: Origin { peer: truncate_text(&command.origin.peer), request: truncate_text(&command.origin.request) },
         detail,
     };
     view.put(TypedKey::AuditHead, &AuditHeadRecord { sequence: entry.sequence, hash: AuditEntry::hash_of(&entry.encode()) });
@@ -60,7 +60,7 @@ pub(super) fn record(
 }
 
 /// Names the caller, even if the gate has refused it: an expired token still has a known owner.
-fn principal(view: &View<'_>, identity: Option<&Identity>, command: &Command) -> Result<AuditPrincipal, Halt> {
+fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Command) -> Result<AuditPrincipal, Halt> {
     if matches!(command.body, CommandBody::RecoverAccess { .. }) {
         return Ok(AuditPrincipal::RecoveryKey);
     }
@@ -85,7 +85,7 @@ fn modifies_value(body: &CommandBody) -> bool {
 }
 
 /// More about the target, for commands since level 3.
-fn detail(body: &CommandBody) -> Option<AuditDetail> {
+fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
     let none = AuditDetail::default();
     match body {
         CommandBody::CreateMember { member, grants } => {
@@ -105,67 +105,73 @@ fn detail(body: &CommandBody) -> Option<AuditDetail> {
 }
 
 /// The rights that a command is about.
-struct AboutRights {
+struct AffectedRights {
     /// The account that the rights belong to, if they reach nothing else.
     account: Option<AccountId>,
     member: Option<MemberRef>,
     rights: AuditRights,
 }
 
-impl AboutRights {
-    fn of_member(member: &MemberRef, grants: &[Grant]) -> Self {
-        let rights = AuditRights { grants: first_few(grants, GRANTS_MAX), ..AuditRights::default() };
+impl AffectedRights {
+    fn from_member(member: &MemberRef, grants: &[Grant]) -> Self {
+        let rights = AuditRights { grants: copy_at_most(grants, GRANTS_MAX), ..AuditRights::default() };
         Self { account: member.account.or_else(|| own_account(grants, None)), member: Some(member.clone()), rights }
     }
 
     /// `grants` are the token's own, or those of its member.
-    fn of_token(name: &PrincipalName, grants: &[Grant], member: Option<&MemberRef>, permission: Permission, reach: &[GrantScope]) -> Self {
-        let (grants_kept, reach) = (first_few(grants, GRANTS_MAX), first_few(reach, REACH_MAX));
+    fn from_token(
+        name: &PrincipalName,
+        grants: &[Grant],
+        member: Option<&MemberRef>,
+        permission: Permission,
+        reach: &[GrantScope],
+    ) -> Self {
+        let (grants_kept, reach) = (copy_at_most(grants, GRANTS_MAX), copy_at_most(reach, REACH_MAX));
         let rights = AuditRights { name: Some(name.clone()), grants: grants_kept, permission: Some(permission), reach };
         Self { account: own_account(grants, member), member: member.cloned(), rights }
     }
 }
 
 /// Limits the size of an entry, because a refused command may list more than anybody can have.
-fn first_few<T: Clone>(all: &[T], most: usize) -> Vec<T> {
+fn copy_at_most<T: Clone>(all: &[T], most: usize) -> Vec<T> {
     all.iter().take(most).cloned().collect()
 }
 
 /// The rights that a command gives or takes away. They are read from the state before the command.
-fn about_rights(view: &View<'_>, body: &CommandBody) -> Result<Option<AboutRights>, Halt> {
+fn find_affected_rights(view: &View<'_>, body: &CommandBody) -> Result<Option<AffectedRights>, Halt> {
     let state = view.state;
     let roles = |member: &MemberRef| state.member(member).map(|record| record.map(|record| record.grants).unwrap_or_default());
     Ok(Some(match body {
-        CommandBody::CreateMember { member, grants } => AboutRights::of_member(member, grants),
-        CommandBody::DeleteMember { member } => AboutRights::of_member(member, &roles(member)?),
-        CommandBody::CreateOperatorToken { name, grants, .. } => AboutRights::of_token(name, grants, None, Permission::Edit, &[]),
+        CommandBody::CreateMember { member, grants } => AffectedRights::from_member(member, grants),
+        CommandBody::DeleteMember { member } => AffectedRights::from_member(member, &roles(member)?),
+        CommandBody::CreateOperatorToken { name, grants, .. } => AffectedRights::from_token(name, grants, None, Permission::Edit, &[]),
         CommandBody::RecoverAccess { .. } => {
-            AboutRights::of_token(&operators::recovery_name()?, &[operators::RECOVERY_GRANT], None, Permission::Edit, &[])
+            AffectedRights::from_token(&operators::recovery_name()?, &[operators::RECOVERY_GRANT], None, Permission::Edit, &[])
         }
         CommandBody::CreateToken { holder: TokenHolder::Own { name, grants }, permission, reach, .. } => {
-            AboutRights::of_token(name, grants, None, *permission, reach)
+            AffectedRights::from_token(name, grants, None, *permission, reach)
         }
         CommandBody::CreateToken { holder: TokenHolder::Member(member), permission, reach, .. } => {
-            AboutRights::of_token(&member.name, &roles(member)?, Some(member), *permission, reach)
+            AffectedRights::from_token(&member.name, &roles(member)?, Some(member), *permission, reach)
         }
         CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
             let Some(record) = state.operator_by_id(*token)? else { return Ok(None) };
             let terms = state.token_terms(*token)?;
             let (permission, reach) = terms.as_ref().map_or((Permission::Edit, &[][..]), |terms| (terms.permission, &terms.reach));
             match member_of(terms.as_ref()) {
-                Some(member) => AboutRights::of_token(&record.name, &roles(member)?, Some(member), permission, reach),
-                None => AboutRights::of_token(&record.name, &record.grants, None, permission, reach),
+                Some(member) => AffectedRights::from_token(&record.name, &roles(member)?, Some(member), permission, reach),
+                None => AffectedRights::from_token(&record.name, &record.grants, None, permission, reach),
             }
         }
         _ => return Ok(None),
     }))
 }
 
-fn shorten(text: &str) -> String {
+fn truncate_text(text: &str) -> String {
     text[..text.floor_char_boundary(TEXT_BYTES_MAX)].to_owned()
 }
 
-fn target(body: &CommandBody) -> AuditTarget {
+fn describe_target(body: &CommandBody) -> AuditTarget {
     let none = AuditTarget::default();
     match body {
         CommandBody::CreateAccount { account, .. }

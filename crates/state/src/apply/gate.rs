@@ -5,7 +5,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Judged, Stop, View, operators, refuse, workers};
+use super::{Stop, Verdict, View, operators, refuse, workers};
 use crate::{
     Command, CommandBody, GrantScope, Operation, Operator, Principal, Refusal, RefusalKind, State, TokenHolder, TypedKey,
     record::{BindingRecord, RequestOwner},
@@ -31,19 +31,19 @@ impl Identity {
 }
 
 /// Identifies the caller, and checks that the command's feature level is in force.
-pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Judged<Identity> {
+pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
     let (needed, level) = (command.level.max(command.body.kind().level()), view.state.feature_level()?);
     if needed > level {
         let message = format!("the command {} needs feature level {needed}, in force is {level}", command.body.kind());
         return refuse(RefusalKind::Level, message);
     }
-    match identify(view.state, command.principal, view.time) {
+    match identify_principal(view.state, command.principal, view.time) {
         Err(Stop::Refused(_)) if mutation::is_on(Mutation::StaleGrantAccepted) => Ok(Identity::System),
         identified => identified,
     }
 }
 
-pub(super) fn identify(state: &State, principal: Principal, now: UnixMillis) -> Judged<Identity> {
+pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixMillis) -> Verdict<Identity> {
     match principal {
         Principal::System => Ok(Identity::System),
         Principal::Node { node } => match state.node(node)? {
@@ -64,7 +64,7 @@ pub(super) fn identify(state: &State, principal: Principal, now: UnixMillis) -> 
 
 /// Checks that a caller may do `operation` on `target`. A caller without any rights there gets the same answer as if the target
 /// did not exist.
-pub(super) fn permit(identity: &Identity, operation: Operation, target: GrantScope) -> Judged<()> {
+pub(super) fn permit(identity: &Identity, operation: Operation, target: GrantScope) -> Verdict<()> {
     match identity {
         Identity::System if operation == Operation::Housekeep => Ok(()),
         Identity::System => refuse(RefusalKind::Denied, "the bootstrap may only set up an empty cluster"),
@@ -109,8 +109,8 @@ fn reaches_into(grant: GrantScope, account: GrantScope) -> bool {
 }
 
 /// Checks that the caller may do everything that a command needs.
-pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBody) -> Judged<()> {
-    let permitted = needs(view, body)?.into_iter().try_for_each(|(operation, target)| permit(identity, operation, target));
+pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<()> {
+    let permitted = list_needs(view, body)?.into_iter().try_for_each(|(operation, target)| permit(identity, operation, target));
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
         (CommandBody::InitCluster(_), _) => refuse(RefusalKind::Denied, "only the bootstrap sets up a cluster"),
@@ -121,14 +121,14 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
         ) => match view.state.operator_by_id(*token)? {
             // The caller can list this token, so say what is missing: the permission to change it.
             Some(_) if may_list(view, identity, *token)? => refuse(kind, message),
-            _ => operators::no_token(*token),
+            _ => operators::refuse_unknown_token(*token),
         },
         (_, permitted) => permitted,
     }
 }
 
 /// The operations that a command needs, each with its reach.
-fn needs(view: &View<'_>, body: &CommandBody) -> Judged<Vec<(Operation, GrantScope)>> {
+fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Operation, GrantScope)>> {
     let need = match body {
         CommandBody::InitCluster(_) => return Ok(Vec::new()),
         CommandBody::CreateAccount { .. } => (Operation::ManageAccounts, GrantScope::Cluster),
@@ -159,11 +159,11 @@ fn needs(view: &View<'_>, body: &CommandBody) -> Judged<Vec<(Operation, GrantSco
             (Operation::Bind, bound.map_or(GrantScope::Account(consumer.account), reach))
         }
         CommandBody::UploadWorker { account, content, .. } => {
-            return Ok(deploying(*account, workers::stores_of(content)));
+            return Ok(needs_to_deploy(*account, workers::bound_stores(content)));
         }
         CommandBody::DeployWorker { account, worker, deployment } => {
-            let at = workers::Which { account: *account, worker };
-            return Ok(deploying(*account, workers::stores_of_deployment(view, at, deployment)?));
+            let at = workers::WorkerRef { account: *account, worker };
+            return Ok(needs_to_deploy(*account, workers::list_deployed_stores(view, at, deployment)?));
         }
         CommandBody::DeleteWorker { account, .. } | CommandBody::EditWorker { account, .. } => {
             (Operation::DeployWorkers, GrantScope::Account(*account))
@@ -182,10 +182,10 @@ fn needs(view: &View<'_>, body: &CommandBody) -> Judged<Vec<(Operation, GrantSco
         CommandBody::RevokeNode { .. } | CommandBody::RevokeLostNode { .. } => (Operation::RevokeNode, GrantScope::Cluster),
         // Nobody may give away more than they have, so every grant must lie within the caller's own reach.
         CommandBody::CreateOperatorToken { grants, .. } | CommandBody::CreateToken { holder: TokenHolder::Own { grants, .. }, .. } => {
-            return Ok(manage(managed_within(grants, None)));
+            return Ok(needs_to_manage_token(managed_within(grants, None)));
         }
         CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
-            return Ok(manage(scopes_of(view, *token)?));
+            return Ok(needs_to_manage_token(read_token_scopes(view, *token)?));
         }
         // All roles of a member lie within its home. So an administrator of the home can give away nothing else.
         CommandBody::CreateToken { holder: TokenHolder::Member(member), .. }
@@ -208,25 +208,25 @@ fn needs(view: &View<'_>, body: &CommandBody) -> Judged<Vec<(Operation, GrantSco
 }
 
 /// Whoever deploys a worker also needs the right to bind in each store that it reads.
-fn deploying(account: AccountId, stores: impl IntoIterator<Item = StoreId>) -> Vec<(Operation, GrantScope)> {
+fn needs_to_deploy(account: AccountId, stores: impl IntoIterator<Item = StoreId>) -> Vec<(Operation, GrantScope)> {
     let binds = stores.into_iter().map(|store| (Operation::Bind, GrantScope::Store(account, store)));
     [(Operation::DeployWorkers, GrantScope::Account(account))].into_iter().chain(binds).collect()
 }
 
 /// The operations that are needed to manage a token with these scopes.
-fn manage(scopes: Vec<GrantScope>) -> Vec<(Operation, GrantScope)> {
+fn needs_to_manage_token(scopes: Vec<GrantScope>) -> Vec<(Operation, GrantScope)> {
     scopes.into_iter().map(|scope| (Operation::ManageTokens, scope)).collect()
 }
 
 /// Everything that a caller must administer to manage a token. It is empty if there is no such token.
-fn scopes_of(view: &View<'_>, token: TokenId) -> Judged<Vec<GrantScope>> {
+fn read_token_scopes(view: &View<'_>, token: TokenId) -> Verdict<Vec<GrantScope>> {
     let Some(record) = view.state.operator_by_id(token)? else { return Ok(Vec::new()) };
     let terms = view.state.token_terms(token)?;
     Ok(managed_within(&record.grants, member_of(terms.as_ref())))
 }
 
 /// Returns whether the caller can list a token.
-fn may_list(view: &View<'_>, identity: &Identity, token: TokenId) -> Judged<bool> {
+fn may_list(view: &View<'_>, identity: &Identity, token: TokenId) -> Verdict<bool> {
     let Identity::Operator(operator) = identity else { return Ok(false) };
-    Ok(scopes_of(view, token)?.into_iter().all(|scope| operator.rights.allows(Operation::ReadTokens, scope)))
+    Ok(read_token_scopes(view, token)?.into_iter().all(|scope| operator.rights.allows(Operation::ReadTokens, scope)))
 }

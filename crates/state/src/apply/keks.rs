@@ -2,31 +2,31 @@
 
 use types::{KekEpoch, KeyDomain};
 
-use super::{Judged, View, refuse};
+use super::{Verdict, View, refuse};
 use crate::{
     KekStep, Keyspace, NewEpoch, Prefix, Recipient, RefusalKind, ReplyBody, TypedKey,
     limits::{ENVELOPES_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
     record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
 
-pub(super) fn step(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch, step: &KekStep) -> Judged<ReplyBody> {
+pub(super) fn step_epoch(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch, step: &KekStep) -> Verdict<ReplyBody> {
     match step {
         KekStep::Announce { commitment, envelopes } => {
             let new = NewEpoch { domain: domain.clone(), epoch, commitment: *commitment, envelopes: envelopes.clone() };
             announce(view, &new, KekState::Announced)?;
         }
         KekStep::AddEnvelopes { envelopes } => {
-            epoch_in(view, domain, epoch, &[KekState::Announced, KekState::Active, KekState::Retired])?;
+            find_epoch(view, domain, epoch, &[KekState::Announced, KekState::Active, KekState::Retired])?;
             put_envelopes(view, domain, epoch, envelopes)?;
         }
         KekStep::Activate => {
-            let record = epoch_in(view, domain, epoch, &[KekState::Announced])?;
+            let record = find_epoch(view, domain, epoch, &[KekState::Announced])?;
             activate(view, record)?;
         }
         // An active epoch retires only when another one becomes active. So there is always one for new data keys.
         KekStep::Retire => {
-            let record = epoch_in(view, domain, epoch, &[KekState::Announced])?;
-            put(view, KekEpochRecord { state: KekState::Retired, ..record });
+            let record = find_epoch(view, domain, epoch, &[KekState::Announced])?;
+            put_epoch(view, KekEpochRecord { state: KekState::Retired, ..record });
         }
         KekStep::Destroy => destroy(view, domain, epoch)?,
     }
@@ -34,7 +34,7 @@ pub(super) fn step(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch, ste
 }
 
 /// Creates the next epoch of a domain.
-pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> Judged<()> {
+pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> Verdict<()> {
     let (mut newest, mut pending) = (None, None);
     for key in view.state.keys(&Prefix::kek_epochs(&new.domain)) {
         if let Some(record) = view.read::<KekEpochRecord>(key)? {
@@ -52,7 +52,7 @@ pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
         let message = format!("epoch {pending} of the key domain {} is announced already; activate or retire it first", new.domain);
         return refuse(RefusalKind::Precondition, message);
     }
-    if open_epochs(view)? >= OPEN_EPOCHS_MAX {
+    if count_open_epochs(view)? >= OPEN_EPOCHS_MAX {
         let message = format!(
             "{OPEN_EPOCHS_MAX} key epochs are open, the most that nodes can hold; the leader clears away those that are over if it is unlocked: try again in a minute"
         );
@@ -65,14 +65,14 @@ pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
     match state {
         KekState::Active => activate(view, record),
         _ => {
-            put(view, record);
+            put_epoch(view, record);
             Ok(())
         }
     }
 }
 
 /// Counts the epochs of all domains that are not destroyed. A node with a full key ring could not take another one.
-fn open_epochs(view: &View<'_>) -> Judged<usize> {
+fn count_open_epochs(view: &View<'_>) -> Verdict<usize> {
     let mut open = 0;
     for key in view.state.keys(&Prefix::keyspace(Keyspace::KekEpoch)) {
         open += usize::from(view.read::<KekEpochRecord>(key)?.is_some_and(|epoch| epoch.state != KekState::Destroyed));
@@ -80,31 +80,31 @@ fn open_epochs(view: &View<'_>) -> Judged<usize> {
     Ok(open)
 }
 
-fn activate(view: &mut View<'_>, record: KekEpochRecord) -> Judged<()> {
+fn activate(view: &mut View<'_>, record: KekEpochRecord) -> Verdict<()> {
     if let Some(before) = view.state.active_kek_epoch(&record.domain)? {
-        put(view, KekEpochRecord { state: KekState::Retired, ..before });
+        put_epoch(view, KekEpochRecord { state: KekState::Retired, ..before });
     }
-    put(view, KekEpochRecord { state: KekState::Active, ..record });
+    put_epoch(view, KekEpochRecord { state: KekState::Active, ..record });
     Ok(())
 }
 
-fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Judged<()> {
-    let record = epoch_in(view, domain, epoch, &[KekState::Retired])?;
+fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<()> {
+    let record = find_epoch(view, domain, epoch, &[KekState::Retired])?;
     let uses = view.read(TypedKey::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
     if uses > 0 {
         let message = format!("epoch {epoch} of the key domain {domain} still wraps {uses} data keys; rewrap them first");
         return refuse(RefusalKind::Precondition, message);
     }
     view.state.keys(&Prefix::envelopes(domain, epoch)).for_each(|key| view.delete(key));
-    put(view, KekEpochRecord { state: KekState::Destroyed, ..record });
+    put_epoch(view, KekEpochRecord { state: KekState::Destroyed, ..record });
     Ok(())
 }
 
-fn put(view: &mut View<'_>, record: KekEpochRecord) {
+fn put_epoch(view: &mut View<'_>, record: KekEpochRecord) {
     view.put(TypedKey::KekEpoch { domain: record.domain.clone(), epoch: record.n }, &record);
 }
 
-fn epoch_in(view: &View<'_>, domain: &KeyDomain, epoch: KekEpoch, states: &[KekState]) -> Judged<KekEpochRecord> {
+fn find_epoch(view: &View<'_>, domain: &KeyDomain, epoch: KekEpoch, states: &[KekState]) -> Verdict<KekEpochRecord> {
     match view.read::<KekEpochRecord>(TypedKey::KekEpoch { domain: domain.clone(), epoch })? {
         Some(record) if states.contains(&record.state) => Ok(record),
         Some(record) => {
@@ -120,7 +120,7 @@ pub(super) fn put_envelopes(
     domain: &KeyDomain,
     epoch: KekEpoch,
     envelopes: &[(Recipient, EnvelopeRecord)],
-) -> Judged<()> {
+) -> Verdict<()> {
     if envelopes.len() > ENVELOPES_MAX {
         return refuse(RefusalKind::TooLarge, format!("{} envelopes; at most {ENVELOPES_MAX} are allowed", envelopes.len()));
     }
@@ -130,7 +130,7 @@ pub(super) fn put_envelopes(
             return refuse(RefusalKind::InvalidArgument, message);
         }
         if let Recipient::Node(node) = recipient {
-            may_hold_keys(view, *node)?;
+            check_key_holder(view, *node)?;
         }
         view.put(TypedKey::Envelope { domain: domain.clone(), epoch, recipient: *recipient }, envelope);
     }
@@ -138,7 +138,7 @@ pub(super) fn put_envelopes(
 }
 
 /// Only control nodes and edges in good standing may have key epochs. A node that was revoked a moment ago must not get one.
-fn may_hold_keys(view: &View<'_>, node: types::NodeId) -> Judged<()> {
+fn check_key_holder(view: &View<'_>, node: types::NodeId) -> Verdict<()> {
     match view.read::<NodeRecord>(TypedKey::Node { node })? {
         Some(record) if record.revoked.is_none() && record.role != NodeRole::Relay => Ok(()),
         _ => refuse(RefusalKind::Precondition, format!("node {node} may hold no key epoch: it is unknown, revoked or a relay")),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use types::{AccountId, FeatureLevel};
 
-use super::{Halt, Judged, View, operators, refuse, stores};
+use super::{Halt, Verdict, View, operators, refuse, stores};
 use crate::{
     LimitsEdit, RefusalKind, ReplyBody, TypedKey,
     limits::{UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX},
@@ -15,7 +15,7 @@ use crate::{
 /// The level since which these limits exist. Below it, nothing is counted or limited by them.
 pub(super) const LEVEL: FeatureLevel = FeatureLevel::new(3);
 
-pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &LimitsEdit) -> Judged<ReplyBody> {
+pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &LimitsEdit) -> Verdict<ReplyBody> {
     let LimitsEdit { stores, secrets, value_bytes, tokens, undelete_window_ms, undelete_secrets, undelete_bytes } = *edit;
     let of_quota = stores.or(secrets).or(value_bytes).is_some();
     let more = tokens.or(undelete_secrets).is_some() || undelete_window_ms.or(undelete_bytes).is_some();
@@ -59,7 +59,7 @@ pub(super) fn holdings(view: &View<'_>, account: AccountId) -> Result<HoldingsRe
 }
 
 /// Counts a new token that belongs to an account. If there is no room for it, expired tokens are removed.
-pub(super) fn take_token(view: &mut View<'_>, account: Option<AccountId>) -> Judged<()> {
+pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> Verdict<()> {
     let Some(account) = account else { return Ok(()) };
     if view.level()? < LEVEL {
         return Ok(());
@@ -79,7 +79,7 @@ pub(super) fn take_token(view: &mut View<'_>, account: Option<AccountId>) -> Jud
 }
 
 /// Stops counting a token that is removed.
-pub(super) fn give_token(view: &mut View<'_>, account: Option<AccountId>) -> Result<(), Halt> {
+pub(super) fn release_token(view: &mut View<'_>, account: Option<AccountId>) -> Result<(), Halt> {
     let Some(account) = account else { return Ok(()) };
     if view.level()? < LEVEL {
         return Ok(());
@@ -88,9 +88,9 @@ pub(super) fn give_token(view: &mut View<'_>, account: Option<AccountId>) -> Res
 }
 
 /// Counts the existing tokens when the cluster reaches [`LEVEL`].
-pub(super) fn begin_to_count(view: &mut View<'_>) -> Result<(), Halt> {
+pub(super) fn count_existing_tokens(view: &mut View<'_>) -> Result<(), Halt> {
     let mut tokens = BTreeMap::<AccountId, u32>::new();
-    operators::each(view, |operator| {
+    operators::visit_operators(view, |operator| {
         if let Some(account) = own_account(&operator.token.grants, operator.member()) {
             *tokens.entry(account).or_default() += 1;
         }

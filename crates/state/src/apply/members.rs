@@ -3,22 +3,22 @@
 //! All roles of a member lie within its home. So whoever administers the home can give away nothing beyond it. A member's tokens
 //! have the roles that it has at the moment of use, so a change of a role changes only one record.
 
-use super::{Judged, View, operators, refuse};
+use super::{Verdict, View, operators, refuse};
 use crate::{
     Grant, GrantScope, MemberRef, RefusalKind, ReplyBody, TypedKey,
     limits::{GRANTS_MAX, MEMBERS_MAX},
     record::{HoldingsRecord, MemberRecord},
 };
 
-pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) -> Judged<ReplyBody> {
-    operators::is_there(view, member.home())?;
+pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) -> Verdict<ReplyBody> {
+    operators::check_scope_exists(view, member.home())?;
     let key = TypedKey::Member { member: member.clone() };
     if view.has(key.clone()) {
         return refuse(RefusalKind::AlreadyExists, format!("a member {} exists already", member.name));
     }
     let mut record = MemberRecord { grants: Vec::new(), created: view.time, modified: view.time };
     for grant in grants {
-        add(view, member, &mut record, *grant)?;
+        add_grant(view, member, &mut record, *grant)?;
     }
     let holdings = TypedKey::Holdings { account: member.account };
     let mut held: HoldingsRecord = view.read(holdings.clone())?.unwrap_or_default();
@@ -31,9 +31,9 @@ pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
     Ok(ReplyBody::MemberCreated)
 }
 
-pub(super) fn delete(view: &mut View<'_>, member: &MemberRef) -> Judged<ReplyBody> {
-    member_of(view, member)?;
-    let before = operators::administrators(view)?;
+pub(super) fn delete(view: &mut View<'_>, member: &MemberRef) -> Verdict<ReplyBody> {
+    find_member(view, member)?;
+    let before = operators::list_administrators(view)?;
     let mut voided = 0;
     for token in view.state.member_tokens(member) {
         if let Some(hash) = view.read(TypedKey::OperatorTokenId { token })? {
@@ -43,38 +43,38 @@ pub(super) fn delete(view: &mut View<'_>, member: &MemberRef) -> Judged<ReplyBod
     }
     view.delete(TypedKey::Member { member: member.clone() });
     view.update(TypedKey::Holdings { account: member.account }, |held: &mut HoldingsRecord| held.members = held.members.saturating_sub(1))?;
-    someone_administers(view, &before)?;
+    check_administrator_left(view, &before)?;
     Ok(ReplyBody::MemberDeleted { tokens: voided })
 }
 
-pub(super) fn grant(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Judged<ReplyBody> {
-    let mut record = member_of(view, member)?;
-    if add(view, member, &mut record, grant)? {
+pub(super) fn grant(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Verdict<ReplyBody> {
+    let mut record = find_member(view, member)?;
+    if add_grant(view, member, &mut record, grant)? {
         record.modified = view.time;
         view.put(TypedKey::Member { member: member.clone() }, &record);
     }
     Ok(ReplyBody::RoleGranted)
 }
 
-pub(super) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Judged<ReplyBody> {
-    let mut record = member_of(view, member)?;
+pub(super) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Verdict<ReplyBody> {
+    let mut record = find_member(view, member)?;
     let Ok(place) = record.grants.binary_search(&grant) else {
         return refuse(RefusalKind::NotFound, format!("{member} has not the role {} there", grant.role.name()));
     };
-    let before = operators::administrators(view)?;
+    let before = operators::list_administrators(view)?;
     record.grants.remove(place);
     record.modified = view.time;
     view.put(TypedKey::Member { member: member.clone() }, &record);
-    someone_administers(view, &before)?;
+    check_administrator_left(view, &before)?;
     Ok(ReplyBody::RoleRevoked)
 }
 
 /// Adds a role that lies within the member's home. Returns whether it is new.
-fn add(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, grant: Grant) -> Judged<bool> {
+fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, grant: Grant) -> Verdict<bool> {
     if !member.home().covers(grant.scope) {
-        return beyond_home(member, grant.scope);
+        return refuse_beyond_home(member, grant.scope);
     }
-    operators::is_there(view, grant.scope)?;
+    operators::check_scope_exists(view, grant.scope)?;
     let Err(place) = record.grants.binary_search(&grant) else { return Ok(false) };
     if record.grants.len() >= GRANTS_MAX {
         return refuse(RefusalKind::QuotaExceeded, format!("{member} has {GRANTS_MAX} roles, the most that a member can have"));
@@ -84,7 +84,7 @@ fn add(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, grant: Gr
 }
 
 /// The refusal of a reach that lies outside a member's home.
-pub(super) fn beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Judged<T> {
+pub(super) fn refuse_beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Verdict<T> {
     let what = match scope {
         GrantScope::Cluster => "the whole cluster".to_owned(),
         GrantScope::Account(account) => format!("account {account}"),
@@ -93,8 +93,7 @@ pub(super) fn beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Judged<T>
     refuse(RefusalKind::InvalidArgument, format!("{what} is beyond the home of {member}; all roles of a member lie within it"))
 }
 
-/// Finds a member.
-pub(super) fn member_of(view: &View<'_>, member: &MemberRef) -> Judged<MemberRecord> {
+pub(super) fn find_member(view: &View<'_>, member: &MemberRef) -> Verdict<MemberRecord> {
     view.require(
         TypedKey::Member { member: member.clone() },
         format_args!("no member {}; make it first (`cinnabar role grant`)", member.name),
@@ -102,8 +101,8 @@ pub(super) fn member_of(view: &View<'_>, member: &MemberRef) -> Judged<MemberRec
 }
 
 /// Refuses to take away the last token that can administer the cluster.
-fn someone_administers(view: &View<'_>, before: &[types::TokenId]) -> Judged<()> {
-    if !before.is_empty() && operators::administrators(view)?.is_empty() {
+fn check_administrator_left(view: &View<'_>, before: &[types::TokenId]) -> Verdict<()> {
+    if !before.is_empty() && operators::list_administrators(view)?.is_empty() {
         let message = "no token of a Super Administrator of the cluster would be left; make another one first";
         return refuse(RefusalKind::Precondition, message);
     }

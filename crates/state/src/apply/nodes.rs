@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{FeatureLevel, NodeId, VALUE_BYTES_MAX};
 
-use super::{Judged, View, authorities, enrolment, keks, limits, readers, refuse};
+use super::{Verdict, View, authorities, enrolment, keks, limits, readers, refuse};
 use crate::{
     CallNotes, ChangePhase, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode, NewSignerSet, Prefix,
     Recipient, RefusalKind, ReplyBody, Role, TypedKey,
@@ -16,7 +16,7 @@ use crate::{
 const REASON_BYTES_MAX: usize = 255;
 
 /// Changes nothing. The audit log has the note, because this command was accepted.
-pub(super) fn note_membership(note: &MemberNote) -> Judged<ReplyBody> {
+pub(super) fn note_membership(note: &MemberNote) -> Verdict<ReplyBody> {
     let address = matches!(&note.change, MemberChange::Add { address } if address.len() > ADDRESS_BYTES_MAX);
     let reason = matches!(&note.phase, ChangePhase::Failed { reason } if reason.len() > REASON_BYTES_MAX);
     if address || reason {
@@ -25,14 +25,14 @@ pub(super) fn note_membership(note: &MemberNote) -> Judged<ReplyBody> {
     Ok(ReplyBody::MembershipNoted)
 }
 
-pub(super) fn note_calls(notes: &CallNotes) -> Judged<ReplyBody> {
-    if notes.fits() {
+pub(super) fn note_calls(notes: &CallNotes) -> Verdict<ReplyBody> {
+    if notes.is_within_bounds() {
         return Ok(ReplyBody::CallsNoted);
     }
     refuse(RefusalKind::InvalidArgument, "a note of calls has too many rows, or a text that is too long")
 }
 
-pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Judged<ReplyBody> {
+pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody> {
     if view.has(TypedKey::Settings) {
         return refuse(RefusalKind::AlreadyExists, "the cluster is set up already");
     }
@@ -71,12 +71,12 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Judged<ReplyBody>
     };
     super::operators::insert(view, init.operator_token, &token, None)?;
     if init.settings.feature_level >= readers::LEVEL {
-        readers::begin_to_keep(view);
+        readers::begin_recording(view);
     }
     Ok(ReplyBody::Initialized)
 }
 
-fn check_settings(init: &InitCluster) -> Judged<()> {
+fn check_settings(init: &InitCluster) -> Verdict<()> {
     let SettingsRecord { cluster, feature_level, quota, dek_uses_max, dek_era, signer_set, .. } = &init.settings;
     let wrong = if *cluster != init.cluster {
         "name another cluster"
@@ -94,7 +94,7 @@ fn check_settings(init: &InitCluster) -> Judged<()> {
     refuse(RefusalKind::InvalidArgument, format!("the settings of the new cluster {wrong}"))
 }
 
-pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Judged<ReplyBody> {
+pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody> {
     check_node(node)?;
     if view.has(TypedKey::Node { node: node.id }) {
         return refuse(RefusalKind::AlreadyExists, format!("node {} is registered already; ids are never given again", node.id));
@@ -119,7 +119,7 @@ pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Judged<ReplyBody>
     Ok(ReplyBody::NodeRegistered { node: node.id })
 }
 
-fn check_node(node: &NewNode) -> Judged<()> {
+fn check_node(node: &NewNode) -> Verdict<()> {
     if node.public_key.is_empty() || node.public_key.len() > WRAP_BYTES_MAX || node.envelope_key.len() > WRAP_BYTES_MAX {
         return refuse(RefusalKind::InvalidArgument, format!("node {} has keys of impossible length", node.id));
     }
@@ -127,7 +127,7 @@ fn check_node(node: &NewNode) -> Judged<()> {
     check_labels(&node.labels)
 }
 
-pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Judged<()> {
+pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Verdict<()> {
     const LABEL_BYTES_MAX: usize = 255;
     if labels.len() > LABELS_MAX || labels.iter().any(|(key, value)| key.len().max(value.len()) > LABEL_BYTES_MAX) {
         let message = format!("too many labels, or too long ones: at most {LABELS_MAX}, of {LABEL_BYTES_MAX} bytes each side");
@@ -136,7 +136,7 @@ pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Judged<()> {
     Ok(())
 }
 
-fn check_address(role: NodeRole, address: Option<&String>) -> Judged<()> {
+fn check_address(role: NodeRole, address: Option<&String>) -> Verdict<()> {
     let wrong = match address {
         Some(_) if role != NodeRole::Control => "only control nodes have an address in the registry",
         Some(address) if address.is_empty() || address.len() > ADDRESS_BYTES_MAX => "the node's address is empty or too long",
@@ -146,7 +146,7 @@ fn check_address(role: NodeRole, address: Option<&String>) -> Judged<()> {
 }
 
 /// Stores what a node reports about itself.
-pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>, feature_level: FeatureLevel) -> Judged<ReplyBody> {
+pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>, feature_level: FeatureLevel) -> Verdict<ReplyBody> {
     let record = view.node(node)?;
     if record.revoked.is_some() {
         return refuse(RefusalKind::Precondition, format!("node {node} is revoked"));
@@ -173,7 +173,7 @@ pub(super) fn revoke(
     epochs: &[NewEpoch],
     signer_set: Option<&NewSignerSet>,
     keys: NodeKeys,
-) -> Judged<ReplyBody> {
+) -> Verdict<ReplyBody> {
     let record = view.node(node)?;
     if record.revoked.is_some() {
         return refuse(RefusalKind::Precondition, format!("node {node} is revoked already"));
@@ -191,7 +191,7 @@ pub(super) fn revoke(
     settings.dek_era = settings.dek_era.saturating_add(1);
     view.put(TypedKey::Settings, &settings);
     if enrolment::unshare_authority(view, node)? && keys == NodeKeys::Exposed {
-        authorities::expose(view)?;
+        authorities::mark_exposed(view)?;
     }
     view.delete(TypedKey::Certified { node });
     stop_signing(view, node, signer_set)?;
@@ -212,7 +212,7 @@ pub(super) fn revoke(
 }
 
 /// Removes a node from the signers, if it is one. The current signers have signed the set without it.
-fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSignerSet>) -> Judged<()> {
+fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSignerSet>) -> Verdict<()> {
     let signs = view.state.signer_set()?.is_some_and(|set| set.key_of(node).is_some());
     match signer_set {
         Some(set) => set_signers(view, set).map(drop),
@@ -225,7 +225,7 @@ fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSigner
 }
 
 /// Deletes a node's envelopes. Returns the domains whose active epoch it could open.
-fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Judged<BTreeSet<types::KeyDomain>> {
+fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Verdict<BTreeSet<types::KeyDomain>> {
     let mut opened = BTreeSet::new();
     for key in view.state.keys(&Prefix::keyspace(Keyspace::Envelope)) {
         if let TypedKey::Envelope { domain, epoch, recipient } = &key
@@ -242,7 +242,7 @@ fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Judged<BTreeSet<types::K
 
 /// Adopts the next signer set. The proposer has verified the signatures, because that takes keys and time. Here only their number
 /// and their signers are checked. Everyone who follows the chain of signer sets verifies the signatures again.
-pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Judged<ReplyBody> {
+pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<ReplyBody> {
     let NewSignerSet { version, threshold, keys, signatures } = new;
     let mut settings = view.settings()?;
     if settings.signer_set.checked_add(1) != Some(*version) {
@@ -271,7 +271,7 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Judged<Rep
     Ok(ReplyBody::SignerSetAdopted { version: *version })
 }
 
-fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Judged<()> {
+fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Verdict<()> {
     if !SignerSetRecord::is_well_formed(&set.keys, set.threshold) {
         let message = format!("a signer set needs 1 to {SIGNERS_MAX} members by rising node id, and a threshold from 1 to their number");
         return refuse(RefusalKind::InvalidArgument, message);
@@ -285,7 +285,7 @@ fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Judged<()> {
 }
 
 /// Raises the feature level. A level that this build does not know has already stopped the node.
-pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Judged<ReplyBody> {
+pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<ReplyBody> {
     let mut settings = view.settings()?;
     if settings.feature_level.next() != Some(to) {
         let message = format!("feature level {} is in force; levels rise by one, not to {to}", settings.feature_level);
@@ -300,16 +300,16 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Judged<Reply
     settings.feature_level = to;
     view.put(TypedKey::Settings, &settings);
     if to == limits::LEVEL {
-        limits::begin_to_count(view)?;
+        limits::count_existing_tokens(view)?;
     }
     if to == readers::LEVEL {
-        readers::begin_to_keep(view);
+        readers::begin_recording(view);
     }
     Ok(ReplyBody::LevelRaised)
 }
 
 /// The control nodes that were in good standing before this command.
-fn control_nodes(view: &View<'_>) -> Judged<Vec<(NodeId, NodeRecord)>> {
+fn control_nodes(view: &View<'_>) -> Verdict<Vec<(NodeId, NodeRecord)>> {
     let mut nodes = view.state.each_node().collect::<Result<Vec<_>, _>>()?;
     nodes.retain(|(_, record)| record.is_active_control());
     Ok(nodes)

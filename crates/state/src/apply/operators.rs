@@ -2,7 +2,7 @@
 
 use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
-use super::{Halt, Judged, View, limits, members, refuse};
+use super::{Halt, Verdict, View, limits, members, refuse};
 use crate::{
     Grant, GrantScope, Keyspace, Operation, Operator, Permission, Prefix, RefusalKind, ReplyBody, Role, TokenHolder, TypedKey,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
@@ -22,16 +22,16 @@ pub(super) struct NewToken {
     pub(super) expires: Option<UnixMillis>,
 }
 
-pub(super) fn create(view: &mut View<'_>, new: &NewToken, name: &PrincipalName, grants: &[Grant]) -> Judged<ReplyBody> {
-    check_own(grants)?;
-    in_future(view, new.expires)?;
-    each_is_there(view, grants)?;
-    insert(view, new.hash, &record(view, new, name, grants), None)?;
+pub(super) fn create(view: &mut View<'_>, new: &NewToken, name: &PrincipalName, grants: &[Grant]) -> Verdict<ReplyBody> {
+    check_grant_count(grants)?;
+    check_expiry(view, new.expires)?;
+    check_scopes_exist(view, grants)?;
+    insert(view, new.hash, &build_record(view, new, name, grants), None)?;
     Ok(ReplyBody::OperatorTokenCreated { token: new.token })
 }
 
 /// Creates a Super Administrator's token for the holder of the recovery key.
-pub(super) fn recover(view: &mut View<'_>, new: &NewToken) -> Judged<ReplyBody> {
+pub(super) fn recover(view: &mut View<'_>, new: &NewToken) -> Verdict<ReplyBody> {
     create(view, new, &recovery_name()?, &[RECOVERY_GRANT])
 }
 
@@ -40,40 +40,40 @@ pub(super) fn recovery_name() -> Result<PrincipalName, Halt> {
     "recovery".parse().map_err(|_| Halt::Broken { what: "the name of a recovery's token" })
 }
 
-fn check_own(grants: &[Grant]) -> Judged<()> {
+fn check_grant_count(grants: &[Grant]) -> Verdict<()> {
     if grants.is_empty() || grants.len() > GRANTS_MAX {
         return refuse(RefusalKind::InvalidArgument, format!("{} grants on a token; 1 to {GRANTS_MAX} are allowed", grants.len()));
     }
     Ok(())
 }
 
-fn record(view: &View<'_>, new: &NewToken, name: &PrincipalName, grants: &[Grant]) -> OperatorTokenRecord {
+fn build_record(view: &View<'_>, new: &NewToken, name: &PrincipalName, grants: &[Grant]) -> OperatorTokenRecord {
     let NewToken { token, expires, .. } = *new;
     OperatorTokenRecord { token_id: token, name: name.clone(), grants: grants.to_vec(), created: view.time, expires }
 }
 
 /// Creates a token with a permission, either with roles of its own or with those of a member.
-pub(super) fn create_with(
+pub(super) fn create_with_terms(
     view: &mut View<'_>,
     new: &NewToken,
     holder: &TokenHolder,
     permission: Permission,
     reach: &[GrantScope],
-) -> Judged<ReplyBody> {
-    in_future(view, new.expires)?;
+) -> Verdict<ReplyBody> {
+    check_expiry(view, new.expires)?;
     if reach.len() > REACH_MAX {
         return refuse(RefusalKind::InvalidArgument, format!("a reach of {} parts; at most {REACH_MAX} are allowed", reach.len()));
     }
     let (record, member) = match holder {
         TokenHolder::Own { name, grants } => {
-            check_own(grants)?;
-            each_is_there(view, grants)?;
-            (record(view, new, name, grants), None)
+            check_grant_count(grants)?;
+            check_scopes_exist(view, grants)?;
+            (build_record(view, new, name, grants), None)
         }
         TokenHolder::Member(member) => {
-            members::member_of(view, member)?;
+            members::find_member(view, member)?;
             if let Some(beyond) = reach.iter().find(|reach| !member.home().covers(**reach)) {
-                return members::beyond_home(member, *beyond);
+                return members::refuse_beyond_home(member, *beyond);
             }
             let mut held = view.state.member_tokens(member).len();
             if held >= TOKENS_PER_MEMBER_MAX && view.level()? >= LEVEL {
@@ -83,21 +83,21 @@ pub(super) fn create_with(
                 let message = format!("{member} has {TOKENS_PER_MEMBER_MAX} tokens, the most that a member can have; revoke one");
                 return refuse(RefusalKind::QuotaExceeded, message);
             }
-            (record(view, new, &member.name, &[]), Some(member.clone()))
+            (build_record(view, new, &member.name, &[]), Some(member.clone()))
         }
     };
-    reach.iter().try_for_each(|scope| is_there(view, *scope))?;
+    reach.iter().try_for_each(|scope| check_scope_exists(view, *scope))?;
     let terms = TokenTermsRecord { member, permission, reach: reach.to_vec() };
     insert(view, new.hash, &record, Some(&terms))?;
     Ok(ReplyBody::OperatorTokenCreated { token: new.token })
 }
 
-fn each_is_there(view: &View<'_>, grants: &[Grant]) -> Judged<()> {
-    grants.iter().try_for_each(|grant| is_there(view, grant.scope))
+fn check_scopes_exist(view: &View<'_>, grants: &[Grant]) -> Verdict<()> {
+    grants.iter().try_for_each(|grant| check_scope_exists(view, grant.scope))
 }
 
 /// Checks that the target of a grant exists.
-pub(super) fn is_there(view: &View<'_>, scope: GrantScope) -> Judged<()> {
+pub(super) fn check_scope_exists(view: &View<'_>, scope: GrantScope) -> Verdict<()> {
     match scope {
         GrantScope::Cluster => Ok(()),
         GrantScope::Account(account) => view.account(account).map(drop),
@@ -106,13 +106,13 @@ pub(super) fn is_there(view: &View<'_>, scope: GrantScope) -> Judged<()> {
 }
 
 /// Stores a token under its hash and its id.
-pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorTokenRecord, terms: Option<&TokenTermsRecord>) -> Judged<()> {
+pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorTokenRecord, terms: Option<&TokenTermsRecord>) -> Verdict<()> {
     let token = record.token_id;
     let (key, by_id) = (TypedKey::OperatorToken { hash }, TypedKey::OperatorTokenId { token });
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return refuse(RefusalKind::AlreadyExists, format!("the token {token} exists already"));
     }
-    limits::take_token(view, own_account(&record.grants, member_of(terms)))?;
+    limits::reserve_token(view, own_account(&record.grants, member_of(terms)))?;
     if view.totals()?.operator_tokens >= OPERATOR_TOKENS_MAX && view.level()? >= LEVEL {
         drop_expired(view, |_| true)?;
     }
@@ -134,16 +134,16 @@ pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorToken
     Ok(())
 }
 
-pub(super) fn in_future(view: &View<'_>, expires: Option<UnixMillis>) -> Judged<()> {
+pub(super) fn check_expiry(view: &View<'_>, expires: Option<UnixMillis>) -> Verdict<()> {
     match expires {
         Some(expires) if expires <= view.time => refuse(RefusalKind::InvalidArgument, "the token would have expired before it is made"),
         _ => Ok(()),
     }
 }
 
-pub(super) fn revoke(view: &mut View<'_>, token: TokenId) -> Judged<ReplyBody> {
-    let Some(hash) = view.read(TypedKey::OperatorTokenId { token })? else { return no_token(token) };
-    let before = administrators(view)?;
+pub(super) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
+    let Some(hash) = view.read(TypedKey::OperatorTokenId { token })? else { return refuse_unknown_token(token) };
+    let before = list_administrators(view)?;
     if before == [token] {
         let message = "this is the last token of a Super Administrator of the cluster; make another one first";
         return refuse(RefusalKind::Precondition, message);
@@ -157,7 +157,7 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
     let record: Option<OperatorTokenRecord> = view.read(TypedKey::OperatorToken { hash })?;
     let terms: Option<TokenTermsRecord> = view.read(TypedKey::TokenTerms { token })?;
     if let Some(record) = &record {
-        limits::give_token(view, own_account(&record.grants, member_of(terms.as_ref())))?;
+        limits::release_token(view, own_account(&record.grants, member_of(terms.as_ref())))?;
     }
     view.update(TypedKey::Totals, |totals: &mut TotalsRecord| totals.operator_tokens = totals.operator_tokens.saturating_sub(1))?;
     view.delete(TypedKey::OperatorToken { hash });
@@ -172,12 +172,12 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
 }
 
 /// Creates a token that replaces another one and has the same rights.
-pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_until: Option<UnixMillis>) -> Judged<ReplyBody> {
-    let Some(hash) = view.read(TypedKey::OperatorTokenId { token: replaces })? else { return no_token(replaces) };
-    let Some(old) = view.read::<OperatorTokenRecord>(TypedKey::OperatorToken { hash })? else { return no_token(replaces) };
+pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_until: Option<UnixMillis>) -> Verdict<ReplyBody> {
+    let Some(hash) = view.read(TypedKey::OperatorTokenId { token: replaces })? else { return refuse_unknown_token(replaces) };
+    let Some(old) = view.read::<OperatorTokenRecord>(TypedKey::OperatorToken { hash })? else { return refuse_unknown_token(replaces) };
     let terms: Option<TokenTermsRecord> = view.read(TypedKey::TokenTerms { token: replaces })?;
     let expires = new.expires.or(old.expires);
-    in_future(view, expires)?;
+    check_expiry(view, expires)?;
     let old_until = old_until.filter(|until| *until > view.time);
     match old_until {
         None => remove(view, replaces, hash)?,
@@ -197,14 +197,14 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
 }
 
 /// The answer for a token that does not exist, or that the caller must not know of.
-pub(super) fn no_token<T>(token: TokenId) -> Judged<T> {
+pub(super) fn refuse_unknown_token<T>(token: TokenId) -> Verdict<T> {
     refuse(RefusalKind::NotFound, format!("no token {token}"))
 }
 
 /// The tokens that can administer the cluster.
-pub(super) fn administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt> {
+pub(super) fn list_administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt> {
     let mut found = Vec::new();
-    each(view, |operator| {
+    visit_operators(view, |operator| {
         let alive = operator.token.expires.is_none_or(|expires| view.time < expires);
         if alive && operator.rights.allows(Operation::ManageTokens, GrantScope::Cluster) {
             found.push(operator.token.token_id);
@@ -216,7 +216,7 @@ pub(super) fn administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt> {
 /// Removes the expired tokens among those that `belongs` chooses, as far as they fit into one command. Returns their number.
 pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> bool) -> Result<usize, Halt> {
     let mut expired = Vec::new();
-    each(view, |operator| {
+    visit_operators(view, |operator| {
         if operator.token.expires.is_some_and(|expires| expires <= view.time) && belongs(operator) {
             expired.push(operator.token.token_id);
         }
@@ -233,7 +233,7 @@ pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> b
 }
 
 /// Calls `look` for each token that existed before this command. It sees the changes that this command has made to them.
-pub(super) fn each(view: &View<'_>, mut look: impl FnMut(&Operator)) -> Result<(), Halt> {
+pub(super) fn visit_operators(view: &View<'_>, mut look: impl FnMut(&Operator)) -> Result<(), Halt> {
     for key in view.state.keys(&Prefix::keyspace(Keyspace::OperatorToken)) {
         let Some(record) = view.read::<OperatorTokenRecord>(key)? else { continue };
         let terms: Option<TokenTermsRecord> = view.read(TypedKey::TokenTerms { token: record.token_id })?;

@@ -2,7 +2,7 @@
 
 use types::FeatureLevel;
 
-use super::{Judged, View, refuse, secrets::At};
+use super::{Verdict, View, refuse, secrets::SecretRef};
 use crate::{
     RefusalKind, ReplyBody, SeenRead, TypedKey,
     limits::READS_NOTED_MAX,
@@ -13,12 +13,12 @@ use crate::{
 pub(super) const LEVEL: FeatureLevel = FeatureLevel::new(6);
 
 /// Remembers when recording began. A secret without readers may have been read before that.
-pub(super) fn begin_to_keep(view: &mut View<'_>) {
+pub(super) fn begin_recording(view: &mut View<'_>) {
     let since = view.time;
     view.put(TypedKey::ReadersSince, &ReadersSinceRecord { since });
 }
 
-pub(super) fn note(view: &mut View<'_>, reads: &[SeenRead]) -> Judged<ReplyBody> {
+pub(super) fn note_reads(view: &mut View<'_>, reads: &[SeenRead]) -> Verdict<ReplyBody> {
     if reads.len() > READS_NOTED_MAX {
         let message = format!("{} reads in one command; at most {READS_NOTED_MAX} are allowed", reads.len());
         return refuse(RefusalKind::InvalidArgument, message);
@@ -40,7 +40,7 @@ pub(super) fn note(view: &mut View<'_>, reads: &[SeenRead]) -> Judged<ReplyBody>
 }
 
 /// Forgets the readers of a secret that is deleted.
-pub(super) fn forget(view: &mut View<'_>, At { store, secret, .. }: At) {
+pub(super) fn forget(view: &mut View<'_>, SecretRef { store, secret, .. }: SecretRef) {
     let key = TypedKey::Readers { store, secret };
     if view.has(key.clone()) {
         view.delete(key);

@@ -2,44 +2,44 @@
 
 use std::time::Duration;
 
-use super::{Halt, Judged, View, refuse, secrets::At};
+use super::{Halt, Verdict, View, refuse, secrets::SecretRef};
 use crate::{
     RefusalKind, Reminder, ReminderEdit, ReminderKind, TypedKey,
     limits::{ROTATE_EVERY_MAX_MS, ROTATE_EVERY_MIN_MS},
     record::{ReminderRecord, SecretRecord},
 };
 
-const fn key(at: At) -> TypedKey {
+const fn key(at: SecretRef) -> TypedKey {
     TypedKey::Reminder { store: at.store, secret: at.secret }
 }
 
 /// Gives a reminder to a secret that has none.
-pub(super) fn put(view: &mut View<'_>, at: At, secret: &SecretRecord, reminder: Reminder) {
+pub(super) fn put(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, reminder: Reminder) {
     if reminder == Reminder::default() {
         return;
     }
     let record = make_record(secret, reminder);
-    index(view, at, &record, true);
+    update_index(view, at, &record, true);
     view.put(key(at), &record);
 }
 
 /// Removes the reminder of a secret, and returns it.
-pub(super) fn take(view: &mut View<'_>, at: At) -> Result<Reminder, Halt> {
+pub(super) fn take(view: &mut View<'_>, at: SecretRef) -> Result<Reminder, Halt> {
     let Some(record) = view.read::<ReminderRecord>(key(at))? else { return Ok(Reminder::default()) };
-    index(view, at, &record, false);
+    update_index(view, at, &record, false);
     view.delete(key(at));
     Ok(record.reminder)
 }
 
 /// Computes the due time again after the secret's current value has changed.
-pub(super) fn follow(view: &mut View<'_>, at: At, secret: &SecretRecord) -> Result<(), Halt> {
+pub(super) fn update_due_time(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord) -> Result<(), Halt> {
     let reminder = take(view, at)?;
     put(view, at, secret, reminder);
     Ok(())
 }
 
-pub(super) fn edit(view: &mut View<'_>, at: At, secret: &SecretRecord, edit: &ReminderEdit) -> Judged<()> {
-    check(edit.rotate_every_ms.flatten())?;
+pub(super) fn edit(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, edit: &ReminderEdit) -> Verdict<()> {
+    check_interval(edit.rotate_every_ms.flatten())?;
     let mut reminder = take(view, at)?;
     if let Some(expires) = edit.expires {
         reminder.expires = expires;
@@ -51,7 +51,7 @@ pub(super) fn edit(view: &mut View<'_>, at: At, secret: &SecretRecord, edit: &Re
     Ok(())
 }
 
-pub(super) fn check(rotate_every_ms: Option<u64>) -> Judged<()> {
+pub(super) fn check_interval(rotate_every_ms: Option<u64>) -> Verdict<()> {
     match rotate_every_ms {
         Some(every) if !(ROTATE_EVERY_MIN_MS..=ROTATE_EVERY_MAX_MS).contains(&every) => refuse(
             RefusalKind::InvalidArgument,
@@ -67,7 +67,7 @@ fn make_record(secret: &SecretRecord, reminder: Reminder) -> ReminderRecord {
 }
 
 /// Adds or removes the entries that find reminders by time.
-fn index(view: &mut View<'_>, At { store, secret, .. }: At, record: &ReminderRecord, there: bool) {
+fn update_index(view: &mut View<'_>, SecretRef { store, secret, .. }: SecretRef, record: &ReminderRecord, there: bool) {
     let dues = [(ReminderKind::Expiry, record.reminder.expires), (ReminderKind::Rotation, record.rotate_due)];
     for (kind, at) in dues.into_iter().filter_map(|(kind, at)| Some((kind, at?))) {
         let key = TypedKey::Due { at, kind, store, secret };

@@ -7,7 +7,7 @@
 
 use types::mutation::{self, Mutation};
 
-use super::{Halt, Identity, Judged, View, refuse};
+use super::{Halt, Identity, Verdict, View, refuse};
 use crate::{
     Command, Keyspace, Prefix, Refusal, RefusalKind, Reply, TypedKey,
     limits::{REQUEST_AGE, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Returns the first answer if this is a retry, and `None` if the request is new. Refuses an id that was used for a different request.
-pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Command) -> Judged<Option<Result<Reply, Refusal>>> {
+pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Command) -> Verdict<Option<Result<Reply, Refusal>>> {
     let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(None) };
     let first: Option<RequestRecord> = view.read(TypedKey::Request { owner, request: request.id })?;
     match first.filter(|first| view.time < first.expires) {
@@ -28,7 +28,12 @@ pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Comm
     }
 }
 
-pub(super) fn remember(view: &mut View<'_>, identity: &Identity, command: &Command, result: &Result<Reply, Refusal>) -> Result<(), Halt> {
+pub(super) fn remember_answer(
+    view: &mut View<'_>,
+    identity: &Identity,
+    command: &Command,
+    result: &Result<Reply, Refusal>,
+) -> Result<(), Halt> {
     let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(()) };
     if matches!(result, Err(Refusal { kind: RefusalKind::Reseal | RefusalKind::NotFound, .. }))
         || mutation::is_on(Mutation::RequestForgotten)

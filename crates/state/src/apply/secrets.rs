@@ -5,7 +5,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Judged, View, deks, refuse, reminders};
+use super::{Halt, Verdict, View, deks, refuse, reminders};
 use crate::{
     CommandKind, NewDek, NewSecret, PointerMove, RefusalKind, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, TypedKey,
     limits::{ITEMS_MAX, VERSIONS_MAX},
@@ -17,13 +17,13 @@ use crate::{
 const LEVEL: FeatureLevel = CommandKind::EditStore.level();
 
 #[derive(Clone, Copy)]
-pub(super) struct At {
+pub(super) struct SecretRef {
     pub(super) account: AccountId,
     pub(super) store: StoreId,
     pub(super) secret: SecretId,
 }
 
-impl At {
+impl SecretRef {
     const fn key(self) -> TypedKey {
         TypedKey::Secret { store: self.store, secret: self.secret }
     }
@@ -36,22 +36,22 @@ pub(super) struct Edit {
 }
 
 /// Creates secrets, each with its reminder.
-pub(super) fn create_reminded(
+pub(super) fn create_with_reminders(
     view: &mut View<'_>,
     (account, store): (AccountId, StoreId),
     items: &[NewSecret],
     new_dek: Option<&NewDek>,
     reminders: &[Reminder],
-) -> Judged<ReplyBody> {
+) -> Verdict<ReplyBody> {
     if reminders.len() != items.len() {
         let message = format!("{} reminders for {} secrets; give one for each", reminders.len(), items.len());
         return refuse(RefusalKind::InvalidArgument, message);
     }
-    reminders.iter().try_for_each(|reminder| reminders::check(reminder.rotate_every_ms))?;
+    reminders.iter().try_for_each(|reminder| reminders::check_interval(reminder.rotate_every_ms))?;
     let reply = create(view, account, store, items, new_dek)?;
     for (item, reminder) in items.iter().zip(reminders) {
-        let at = At { account, store, secret: item.id };
-        let record = secret_of(view, at)?;
+        let at = SecretRef { account, store, secret: item.id };
+        let record = find_secret(view, at)?;
         reminders::put(view, at, &record, *reminder);
     }
     Ok(reply)
@@ -63,14 +63,14 @@ pub(super) fn create(
     store: StoreId,
     items: &[NewSecret],
     new_dek: Option<&NewDek>,
-) -> Judged<ReplyBody> {
+) -> Verdict<ReplyBody> {
     view.store(account, store)?;
     if items.is_empty() || items.len() > ITEMS_MAX {
         let message = format!("{} secrets in one command; 1 to {ITEMS_MAX} are allowed", items.len());
         return refuse(RefusalKind::InvalidArgument, message);
     }
-    room_for(view, account, items.len())?;
-    deks::bring(view, account, new_dek)?;
+    reserve_quota(view, account, items.len())?;
+    deks::install_if_new(view, account, new_dek)?;
     let mut secrets = Vec::with_capacity(items.len());
     for item in items {
         secrets.push((item.id, insert(view, account, store, item)?));
@@ -79,7 +79,7 @@ pub(super) fn create(
 }
 
 /// Counts new secrets, if the account's quota has room for them.
-pub(super) fn room_for(view: &mut View<'_>, account: AccountId, more: usize) -> Judged<()> {
+pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize) -> Verdict<()> {
     let (mut usage, quota) = (view.usage(account)?, view.state.quota(account)?);
     if usage.secrets as usize + more > quota.secrets as usize && !mutation::is_on(Mutation::QuotaIgnored) {
         let message = format!("the account has {} of {} secrets; delete some, or raise the quota", usage.secrets, quota.secrets);
@@ -91,8 +91,8 @@ pub(super) fn room_for(view: &mut View<'_>, account: AccountId, more: usize) -> 
 }
 
 /// Creates a secret with its first version.
-fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSecret) -> Judged<Version> {
-    let at = At { account, store, secret: item.id };
+fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSecret) -> Verdict<Version> {
+    let at = SecretRef { account, store, secret: item.id };
     check_scopes(view, item.scopes)?;
     let by_name = TypedKey::SecretName { store, name: item.name.clone() };
     if view.has(by_name.clone()) {
@@ -102,7 +102,7 @@ fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSec
     if view.has(at.key()) || view.has(TypedKey::Deleted { store, secret: item.id }) {
         return refuse(RefusalKind::AlreadyExists, format!("the secret id {} is taken", item.id));
     }
-    take_value(view, at, &item.value)?;
+    store_value(view, at, &item.value)?;
     let version = Version::new(1);
     let record = SecretRecord {
         account,
@@ -125,13 +125,13 @@ fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSec
 }
 
 /// Stores a sealed value, if its data key is accepted and its id is new.
-fn take_value(view: &mut View<'_>, at: At, value: &SealedInput) -> Judged<()> {
+fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdict<()> {
     let max = view.state.quota(at.account)?.value_bytes as usize;
     let length = value.sealed.plaintext_len();
     if length > max {
         return refuse(RefusalKind::TooLarge, format!("a value of {length} bytes; at most {max} are allowed"));
     }
-    deks::use_once(view, at.account, value)?;
+    deks::count_use(view, at.account, value)?;
     let key = TypedKey::Value { secret: at.secret, value: value.value_id };
     if view.has(key.clone()) {
         return refuse(RefusalKind::AlreadyExists, format!("the value id {} is taken; seal again under another", value.value_id));
@@ -141,7 +141,7 @@ fn take_value(view: &mut View<'_>, at: At, value: &SealedInput) -> Judged<()> {
     Ok(())
 }
 
-fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Judged<()> {
+fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
     if scopes.within(ScopeSet::default()).is_empty() && view.level()? < LEVEL {
         return refuse(RefusalKind::InvalidArgument, "a secret needs at least one scope; name where it may be used");
     }
@@ -149,7 +149,7 @@ fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Judged<()> {
 }
 
 /// Finds a secret of this account and store, unless it is being deleted.
-pub(super) fn secret_of(view: &View<'_>, at: At) -> Judged<SecretRecord> {
+pub(super) fn find_secret(view: &View<'_>, at: SecretRef) -> Verdict<SecretRecord> {
     view.store(at.account, at.store)?;
     match view.read::<SecretRecord>(at.key())? {
         Some(record) if !record.deleting => Ok(record),
@@ -157,7 +157,7 @@ pub(super) fn secret_of(view: &View<'_>, at: At) -> Judged<SecretRecord> {
     }
 }
 
-fn expected(record: &SecretRecord, expect: Option<Version>) -> Judged<()> {
+fn check_expected_version(record: &SecretRecord, expect: Option<Version>) -> Verdict<()> {
     match expect {
         Some(expect) if expect != record.current && !mutation::is_on(Mutation::ExpectationIgnored) => refuse(
             RefusalKind::Precondition,
@@ -167,7 +167,7 @@ fn expected(record: &SecretRecord, expect: Option<Version>) -> Judged<()> {
     }
 }
 
-fn change(view: &View<'_>, record: &mut SecretRecord, edit: &Edit) -> Judged<()> {
+fn apply_edit(view: &View<'_>, record: &mut SecretRecord, edit: &Edit) -> Verdict<()> {
     if let Some(scopes) = edit.scopes {
         check_scopes(view, scopes)?;
         record.scopes = scopes;
@@ -179,55 +179,55 @@ fn change(view: &View<'_>, record: &mut SecretRecord, edit: &Edit) -> Judged<()>
     Ok(())
 }
 
-pub(super) fn edit(view: &mut View<'_>, at: At, edit: &Edit) -> Judged<ReplyBody> {
-    let mut record = secret_of(view, at)?;
+pub(super) fn edit(view: &mut View<'_>, at: SecretRef, edit: &Edit) -> Verdict<ReplyBody> {
+    let mut record = find_secret(view, at)?;
     let changes = edit.scopes.is_some_and(|scopes| scopes != record.scopes)
         || edit.comment.as_ref().is_some_and(|comment| *comment != record.comment);
     if changes {
-        change(view, &mut record, edit)?;
+        apply_edit(view, &mut record, edit)?;
         view.put(at.key(), &record);
     }
     Ok(ReplyBody::SecretEdited)
 }
 
-pub(super) fn edit_reminded(view: &mut View<'_>, at: At, change: &Edit, reminder: &ReminderEdit) -> Judged<ReplyBody> {
+pub(super) fn edit_with_reminder(view: &mut View<'_>, at: SecretRef, change: &Edit, reminder: &ReminderEdit) -> Verdict<ReplyBody> {
     let reply = edit(view, at, change)?;
-    let record = secret_of(view, at)?;
+    let record = find_secret(view, at)?;
     reminders::edit(view, at, &record, reminder)?;
     Ok(reply)
 }
 
 pub(super) fn set_value(
     view: &mut View<'_>,
-    at: At,
+    at: SecretRef,
     value: &SealedInput,
     expect: Option<Version>,
     stage: Stage,
     edit: &Edit,
-) -> Judged<ReplyBody> {
-    let mut record = secret_of(view, at)?;
-    expected(&record, expect)?;
-    change(view, &mut record, edit)?;
-    take_value(view, at, value)?;
+) -> Verdict<ReplyBody> {
+    let mut record = find_secret(view, at)?;
+    check_expected_version(&record, expect)?;
+    apply_edit(view, &mut record, edit)?;
+    store_value(view, at, value)?;
     let version = record.newest.next().ok_or(Halt::Broken { what: "a version is at the end of its range" })?;
     record.newest = version;
     record.versions.push(VersionEntry { version, value_id: value.value_id, created: view.time });
     match stage {
         Stage::Current => set_current(&mut record, version),
         Stage::Candidate => {
-            give_up_candidate(view, at, &mut record)?;
+            drop_candidate(view, at, &mut record)?;
             record.candidate = Some(version);
         }
     }
-    prune(view, at, &mut record);
+    prune_versions(view, at, &mut record);
     view.put(at.key(), &record);
-    reminders::follow(view, at, &record)?;
+    reminders::update_due_time(view, at, &record)?;
     Ok(ReplyBody::ValueSet { version })
 }
 
 /// Drops the candidate, if there is one. If it was never live, its value may have been staged by mistake. So delete it, because
 /// it could still be read by its version number.
-fn give_up_candidate(view: &mut View<'_>, at: At, record: &mut SecretRecord) -> Result<(), Halt> {
+fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
     let Some(staged) = record.candidate.take() else { return Ok(()) };
     let was_live = staged == record.current || record.previous == Some(staged);
     if view.level()? < LEVEL || was_live {
@@ -246,7 +246,7 @@ fn set_current(record: &mut SecretRecord, version: Version) {
 }
 
 /// While there are too many versions, drops the oldest one that no pointer names.
-fn prune(view: &mut View<'_>, at: At, record: &mut SecretRecord) {
+fn prune_versions(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) {
     while record.versions.len() > VERSIONS_MAX {
         let pointed = [Some(record.current), record.previous, record.candidate];
         let Some(oldest) = record.versions.iter().position(|entry| !pointed.contains(&Some(entry.version))) else { return };
@@ -257,12 +257,12 @@ fn prune(view: &mut View<'_>, at: At, record: &mut SecretRecord) {
 
 pub(super) fn duplicate(
     view: &mut View<'_>,
-    source: At,
+    source: SecretRef,
     source_version: Version,
     item: &NewSecret,
     new_dek: Option<&NewDek>,
-) -> Judged<ReplyBody> {
-    let record = secret_of(view, source)?;
+) -> Verdict<ReplyBody> {
+    let record = find_secret(view, source)?;
     if record.version(source_version).is_none() {
         let message = format!("version {source_version} of {} is gone, from which the value was taken; try again", record.name);
         return refuse(RefusalKind::Precondition, message);
@@ -270,9 +270,9 @@ pub(super) fn duplicate(
     create(view, source.account, source.store, std::slice::from_ref(item), new_dek)
 }
 
-pub(super) fn move_pointer(view: &mut View<'_>, at: At, to: PointerMove, expect: Option<Version>) -> Judged<ReplyBody> {
-    let mut record = secret_of(view, at)?;
-    expected(&record, expect)?;
+pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, expect: Option<Version>) -> Verdict<ReplyBody> {
+    let mut record = find_secret(view, at)?;
+    check_expected_version(&record, expect)?;
     match to {
         PointerMove::Rollback { to } => {
             if record.version(to).is_none() {
@@ -300,27 +300,27 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: At, to: PointerMove, expect:
             if record.candidate.is_none() {
                 return refuse(RefusalKind::Precondition, format!("{} has no candidate to drop", record.name));
             }
-            give_up_candidate(view, at, &mut record)?;
+            drop_candidate(view, at, &mut record)?;
         }
     }
     let moved = ReplyBody::PointersMoved { current: record.current, previous: record.previous, candidate: record.candidate };
     if view.read::<SecretRecord>(at.key())?.as_ref() != Some(&record) {
         record.modified = view.time;
         view.put(at.key(), &record);
-        reminders::follow(view, at, &record)?;
+        reminders::update_due_time(view, at, &record)?;
     }
     Ok(moved)
 }
 
 /// Replaces the sealed value of a version with the same plaintext, sealed again.
-pub(super) fn reseal(view: &mut View<'_>, at: At, version: Version, replaces: ValueId, value: &SealedInput) -> Judged<ReplyBody> {
-    let mut record = secret_of(view, at)?;
+pub(super) fn reseal(view: &mut View<'_>, at: SecretRef, version: Version, replaces: ValueId, value: &SealedInput) -> Verdict<ReplyBody> {
+    let mut record = find_secret(view, at)?;
     let gone = format!("version {version} of {} is gone, or was sealed anew since", record.name);
     let Some(entry) = record.versions.iter_mut().find(|entry| entry.version == version && entry.value_id == replaces) else {
         return refuse(RefusalKind::Precondition, gone);
     };
     entry.value_id = value.value_id;
-    take_value(view, at, value)?;
+    store_value(view, at, value)?;
     view.delete(TypedKey::Value { secret: at.secret, value: replaces });
     view.put(at.key(), &record);
     Ok(ReplyBody::ValueResealed { version })

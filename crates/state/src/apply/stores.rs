@@ -2,14 +2,14 @@
 
 use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MAX};
 
-use super::{Judged, View, refuse};
+use super::{Verdict, View, refuse};
 use crate::{
     LimitsEdit, Prefix, RefusalKind, ReplyBody, TypedKey,
     limits::{ACCOUNTS_MAX, Quota},
     record::{AccountRecord, StoreRecord},
 };
 
-pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &AccountName) -> Judged<ReplyBody> {
+pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &AccountName) -> Verdict<ReplyBody> {
     view.settings()?;
     if view.has(TypedKey::Account { account }) {
         return refuse(RefusalKind::AlreadyExists, format!("account {account} exists already"));
@@ -25,7 +25,7 @@ pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &Acc
     Ok(ReplyBody::AccountCreated { account })
 }
 
-pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: StoreId, name: &StoreName) -> Judged<ReplyBody> {
+pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: StoreId, name: &StoreName) -> Verdict<ReplyBody> {
     view.account(account)?;
     // Deleted secrets that can be undeleted are stored under the id of their store.
     if view.has(TypedKey::Store { store }) || view.any(&Prefix::deleted(store)) {
@@ -40,7 +40,7 @@ pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: Store
 }
 
 /// Changes the scopes of a store.
-pub(super) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scopes: ScopeSet) -> Judged<ReplyBody> {
+pub(super) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scopes: ScopeSet) -> Verdict<ReplyBody> {
     let record = view.store(account, store)?;
     let key = TypedKey::StoreScopes { store };
     if view.read(key.clone())?.unwrap_or(ScopeSet::WORKERS) != scopes {
@@ -55,7 +55,7 @@ pub(super) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scop
 }
 
 /// Stores a store under its id and its name, if the quota has room for it.
-pub(super) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Judged<()> {
+pub(super) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Verdict<()> {
     let account = record.account;
     let (mut usage, quota) = (view.usage(account)?, view.state.quota(account)?);
     if usage.stores >= quota.stores {
@@ -69,7 +69,7 @@ pub(super) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) 
     Ok(())
 }
 
-pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Quota>) -> Judged<ReplyBody> {
+pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Quota>) -> Verdict<ReplyBody> {
     view.account(account)?;
     match quota {
         None => view.delete(TypedKey::Quota { account }),
@@ -83,7 +83,7 @@ pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Q
 }
 
 /// Changes the named limits of a quota. The others stay as they are now, so two edits of different limits do not undo each other.
-pub(super) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: &LimitsEdit) -> Judged<ReplyBody> {
+pub(super) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: &LimitsEdit) -> Verdict<ReplyBody> {
     let LimitsEdit { stores, secrets, value_bytes, .. } = *edit;
     view.account(account)?;
     if stores.or(secrets).or(value_bytes).is_none() {

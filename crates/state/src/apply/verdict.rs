@@ -9,12 +9,7 @@ use crate::{ReadError, Refusal, RefusalKind};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Halt {
     #[error("applying index {index}: index {applied} was applied already; the log and the state do not belong together")]
-    Order {
-        /// The command's index.
-        index: LogIndex,
-        /// The state's.
-        applied: LogIndex,
-    },
+    Order { index: LogIndex, applied: LogIndex },
     #[error("applying index {index}: it needs feature level {level}, this node knows up to {known}: update this node")]
     Level {
         index: LogIndex,
@@ -25,10 +20,7 @@ pub enum Halt {
     #[error("applying a command: the state is damaged")]
     Damaged(#[from] ReadError),
     #[error("applying a command: the state is damaged: {what}")]
-    Broken {
-        /// The contradiction.
-        what: &'static str,
-    },
+    Broken { what: &'static str },
 }
 
 pub(super) enum Stop {
@@ -36,7 +28,7 @@ pub(super) enum Stop {
     Halt(Halt),
 }
 
-pub(super) type Judged<T> = Result<T, Stop>;
+pub(super) type Verdict<T> = Result<T, Stop>;
 
 impl From<Refusal> for Stop {
     fn from(refusal: Refusal) -> Self {
@@ -51,6 +43,6 @@ impl<T: Into<Halt>> From<T> for Stop {
 }
 
 /// Ends a handler with a refusal. The audit chain covers the message. If its text changes, replaying an old log gives other hashes.
-pub(super) fn refuse<T>(kind: RefusalKind, message: impl Into<String>) -> Judged<T> {
+pub(super) fn refuse<T>(kind: RefusalKind, message: impl Into<String>) -> Verdict<T> {
     Err(Stop::Refused(Refusal::new(kind, message)))
 }

@@ -8,7 +8,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Judged, refuse};
+use super::{Halt, Verdict, refuse};
 use crate::{
     Change, ChangeSet, Key, Prefix, RefusalKind, State, TypedKey,
     change_set::record_bytes,
@@ -19,13 +19,13 @@ use crate::{
 };
 
 /// The written records, by rising key. `None` stands for a deleted one.
-pub(crate) type Written = BTreeMap<Key, Option<Bytes>>;
+pub(crate) type Overlay = BTreeMap<Key, Option<Bytes>>;
 
 pub(super) struct View<'a> {
     pub(super) state: &'a State,
     pub(super) index: LogIndex,
     pub(super) time: UnixMillis,
-    overlay: Written,
+    overlay: Overlay,
 }
 
 impl<'a> View<'a> {
@@ -39,7 +39,7 @@ impl<'a> View<'a> {
     }
 
     /// Like [`View::read`], but refuses the command with `message` if there is no such record.
-    pub(super) fn require<T: Stored>(&self, key: TypedKey, message: fmt::Arguments<'_>) -> Judged<T> {
+    pub(super) fn require<T: Stored>(&self, key: TypedKey, message: fmt::Arguments<'_>) -> Verdict<T> {
         match self.read(key)? {
             Some(record) => Ok(record),
             None => refuse(RefusalKind::NotFound, message.to_string()),
@@ -87,7 +87,7 @@ impl<'a> View<'a> {
     }
 
     /// The settings. Only the very first command finds a cluster without them.
-    pub(super) fn settings(&self) -> Judged<SettingsRecord> {
+    pub(super) fn settings(&self) -> Verdict<SettingsRecord> {
         match self.read(TypedKey::Settings)? {
             Some(settings) => Ok(settings),
             None => refuse(RefusalKind::Precondition, "the cluster is not set up yet; run `cinnabar cluster init`"),
@@ -100,12 +100,12 @@ impl<'a> View<'a> {
         Ok(settings.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
     }
 
-    pub(super) fn account(&self, account: AccountId) -> Judged<AccountRecord> {
+    pub(super) fn account(&self, account: AccountId) -> Verdict<AccountRecord> {
         self.require(TypedKey::Account { account }, format_args!("no account {account}"))
     }
 
     /// Finds a store of this account, unless it is being deleted.
-    pub(super) fn store(&self, account: AccountId, store: StoreId) -> Judged<StoreRecord> {
+    pub(super) fn store(&self, account: AccountId, store: StoreId) -> Verdict<StoreRecord> {
         match self.read::<StoreRecord>(TypedKey::Store { store })? {
             Some(record) if record.account == account && !record.deleting => Ok(record),
             _ => refuse(RefusalKind::NotFound, format!("no store {store}")),
@@ -113,7 +113,7 @@ impl<'a> View<'a> {
     }
 
     /// Finds a node, even if it was revoked.
-    pub(super) fn node(&self, node: NodeId) -> Judged<NodeRecord> {
+    pub(super) fn node(&self, node: NodeId) -> Verdict<NodeRecord> {
         self.require(TypedKey::Node { node }, format_args!("no node {node}"))
     }
 
@@ -140,7 +140,7 @@ impl<'a> View<'a> {
     }
 
     /// Changes a count. There is no record for a count of zero.
-    pub(super) fn count(&mut self, key: TypedKey, change: impl FnOnce(u64) -> Option<u64>) -> Result<(), Halt> {
+    pub(super) fn change_count(&mut self, key: TypedKey, change: impl FnOnce(u64) -> Option<u64>) -> Result<(), Halt> {
         let count = self.read(key.clone())?.unwrap_or(0_u64);
         match change(count).ok_or(Halt::Broken { what: "a count would leave its range" })? {
             0 => self.delete(key),
@@ -150,13 +150,13 @@ impl<'a> View<'a> {
     }
 
     /// The writes to records that only control nodes hold.
-    pub(super) fn into_control(mut self) -> Written {
+    pub(super) fn into_control_writes(mut self) -> Overlay {
         self.overlay.retain(|key, _| !key.is_propagated());
         self.overlay
     }
 
     /// Builds the change set from the writes to propagated records; `None` if they have changed nothing.
-    pub(super) fn change_set(&self) -> Judged<Option<Arc<ChangeSet>>> {
+    pub(super) fn change_set(&self) -> Verdict<Option<Arc<ChangeSet>>> {
         let mut changes = Vec::new();
         for (key, value) in &self.overlay {
             let size = record_bytes(key, value.as_deref());
@@ -178,7 +178,7 @@ impl<'a> View<'a> {
             return refuse(RefusalKind::TooLarge, message);
         }
         let head = self.state.head();
-        let position = next(head.position).ok_or(Halt::Broken { what: "the revision is at the end of its range" })?;
+        let position = next_position(head.position).ok_or(Halt::Broken { what: "the revision is at the end of its range" })?;
         let position =
             if mutation::is_on(Mutation::RevisionReused) && position.revision.get().is_multiple_of(16) { head.position } else { position };
         let set = ChangeSet::new(head.chain, position, self.time, head.hash, changes);
@@ -194,7 +194,7 @@ impl<'a> View<'a> {
 }
 
 /// The position that follows this one. The first one is 1.1.
-fn next(position: Position) -> Option<Position> {
+fn next_position(position: Position) -> Option<Position> {
     let generation = if position == Position::default() { position.generation.next()? } else { position.generation };
     Some(Position::new(generation, position.revision.next()?))
 }

@@ -6,7 +6,7 @@
 
 use types::{AccountId, BindingName, ConsumerRef, PrincipalName, WorkerName, WorkerVersionId};
 
-use super::{Halt, Identity, Judged, Stop, View, consumers, refuse};
+use super::{Halt, Identity, Stop, Verdict, View, consumers, refuse};
 use crate::{
     NewDeployment, Prefix, Refusal, RefusalKind, ReplyBody, TypedKey, WorkerLimitsEdit,
     limits::{
@@ -18,12 +18,12 @@ use crate::{
 
 /// The worker that a command is about.
 #[derive(Clone, Copy)]
-pub(super) struct Which<'a> {
+pub(super) struct WorkerRef<'a> {
     pub(super) account: AccountId,
     pub(super) worker: &'a WorkerName,
 }
 
-impl Which<'_> {
+impl WorkerRef<'_> {
     fn key(self) -> TypedKey {
         TypedKey::Worker { account: self.account, worker: self.worker.clone() }
     }
@@ -37,10 +37,10 @@ impl Which<'_> {
 pub(super) fn upload(
     view: &mut View<'_>,
     identity: &Identity,
-    at: Which<'_>,
+    at: WorkerRef<'_>,
     version: WorkerVersionId,
     content: &WorkerContent,
-) -> Judged<ReplyBody> {
+) -> Verdict<ReplyBody> {
     view.account(at.account)?;
     if let Some(known) = view.read::<WorkerVersionRecord>(at.version_key(version))? {
         return Ok(ReplyBody::WorkerUploaded { number: known.number });
@@ -60,7 +60,7 @@ pub(super) fn upload(
     Ok(ReplyBody::WorkerUploaded { number: uploaded.number })
 }
 
-fn new_record(view: &View<'_>, at: Which<'_>) -> Judged<WorkerRecord> {
+fn new_record(view: &View<'_>, at: WorkerRef<'_>) -> Verdict<WorkerRecord> {
     if view.state.scan(&Prefix::workers(at.account)).count() >= WORKERS_PER_ACCOUNT_MAX {
         let message = format!("the account has {WORKERS_PER_ACCOUNT_MAX} workers, the most that it can have; delete some");
         return refuse(RefusalKind::QuotaExceeded, message);
@@ -68,14 +68,14 @@ fn new_record(view: &View<'_>, at: Which<'_>) -> Judged<WorkerRecord> {
     Ok(WorkerRecord { created: view.time, newest: 0, tags: Vec::new(), routes: Vec::new(), deployments: Vec::new() })
 }
 
-fn author(identity: &Identity) -> Judged<PrincipalName> {
+fn author(identity: &Identity) -> Verdict<PrincipalName> {
     match identity {
         Identity::Operator(operator) => Ok(operator.token.name.clone()),
         Identity::Node(_) | Identity::System => refuse(RefusalKind::Denied, "only an operator deploys workers"),
     }
 }
 
-fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Judged<()> {
+fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Verdict<()> {
     let too_large = |message: String| refuse(RefusalKind::TooLarge, message);
     let bytes: u64 = content.modules.iter().map(|module| module.bytes).sum();
     if bytes > limits.version_bytes {
@@ -97,31 +97,32 @@ fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Judged
 }
 
 /// Checks that each secret is there and that workers may use it.
-fn check_secrets(view: &View<'_>, at: Which<'_>, content: &WorkerContent) -> Judged<()> {
-    // Its name stands in messages: versions have no identity before they run.
+fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Verdict<()> {
+    // Messages name the worker itself, because a version has no identity before it runs.
     let consumer = ConsumerRef::worker(at.account, at.worker);
     for binding in &content.bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
         binding_name(&binding.name)?;
-        consumers::resolve(view, &consumer, store, BoundTo::Secret(secret)).map_err(|stop| about_binding(&binding.name, stop))?;
+        consumers::resolve_target(view, &consumer, store, BoundTo::Secret(secret))
+            .map_err(|stop| name_binding_in_refusal(&binding.name, stop))?;
     }
     Ok(())
 }
 
-fn binding_name(name: &str) -> Judged<BindingName> {
+fn binding_name(name: &str) -> Verdict<BindingName> {
     BindingName::new(name).map_err(|error| Refusal::new(RefusalKind::InvalidArgument, format!("the binding {name}: {error}")).into())
 }
 
 /// Says in a refusal which binding it is about.
-fn about_binding(name: &str, stop: Stop) -> Stop {
+fn name_binding_in_refusal(name: &str, stop: Stop) -> Stop {
     match stop {
         Stop::Refused(Refusal { kind, message }) => Refusal::new(kind, format!("the binding {name}: {message}")).into(),
         halt @ Stop::Halt(_) => halt,
     }
 }
 
-/// Makes room for one more version. Those that run stay, and a deployment goes with the first of its versions.
-fn drop_old_versions(view: &mut View<'_>, at: Which<'_>, record: &mut WorkerRecord, most: u32) -> Judged<()> {
+/// Makes room for one more version. Running versions stay. A deployment is removed as soon as one of its versions is.
+fn drop_old_versions(view: &mut View<'_>, at: WorkerRef<'_>, record: &mut WorkerRecord, most: u32) -> Verdict<()> {
     let mut kept = Vec::new();
     for (version, stored) in view.state.worker_versions(at.account, at.worker)? {
         kept.push((stored.number, version));
@@ -138,8 +139,8 @@ fn drop_old_versions(view: &mut View<'_>, at: Which<'_>, record: &mut WorkerReco
 }
 
 /// Decides which versions answer requests from now on.
-pub(super) fn deploy(view: &mut View<'_>, identity: &Identity, at: Which<'_>, new: &NewDeployment) -> Judged<ReplyBody> {
-    let mut record = worker_of(view, at)?;
+pub(super) fn deploy(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, new: &NewDeployment) -> Verdict<ReplyBody> {
+    let mut record = find_worker(view, at)?;
     if record.deployments.first().is_some_and(|newest| newest.id == new.id) {
         return Ok(ReplyBody::WorkerDeployed);
     }
@@ -160,7 +161,7 @@ pub(super) fn deploy(view: &mut View<'_>, identity: &Identity, at: Which<'_>, ne
     Ok(ReplyBody::WorkerDeployed)
 }
 
-fn check_shares(new: &NewDeployment) -> Judged<()> {
+fn check_shares(new: &NewDeployment) -> Verdict<()> {
     let sum: u32 = new.shares.iter().map(|share| u32::from(share.basis_points)).sum();
     if new.shares.is_empty() || new.shares.len() > WORKER_SHARES_MAX {
         return refuse(RefusalKind::InvalidArgument, format!("a deployment has one to {WORKER_SHARES_MAX} versions"));
@@ -175,7 +176,7 @@ fn check_shares(new: &NewDeployment) -> Judged<()> {
 }
 
 /// Lets a version read its secrets.
-fn give_identity(view: &mut View<'_>, identity: &Identity, at: Which<'_>, version: WorkerVersionId) -> Judged<()> {
+fn give_identity(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<()> {
     let record: WorkerVersionRecord =
         view.require(at.version_key(version), format_args!("the worker {} has no version {version}", at.worker))?;
     let consumer = ConsumerRef::worker_version(at.account, at.worker, version);
@@ -184,18 +185,18 @@ fn give_identity(view: &mut View<'_>, identity: &Identity, at: Which<'_>, versio
         let Some((store, secret)) = binding.target.secret() else { continue };
         let name = binding_name(&binding.name)?;
         consumers::bind(view, identity, &consumer, &name, (store, BoundTo::Secret(secret)), false)
-            .map_err(|stop| about_binding(&binding.name, stop))?;
+            .map_err(|stop| name_binding_in_refusal(&binding.name, stop))?;
     }
     Ok(())
 }
 
-fn worker_of(view: &View<'_>, at: Which<'_>) -> Judged<WorkerRecord> {
+fn find_worker(view: &View<'_>, at: WorkerRef<'_>) -> Verdict<WorkerRecord> {
     view.require(at.key(), format_args!("no worker {}", at.worker))
 }
 
 /// Deletes a worker with its versions. Limits keep them within one change set.
-pub(super) fn delete(view: &mut View<'_>, at: Which<'_>) -> Judged<ReplyBody> {
-    let record = worker_of(view, at)?;
+pub(super) fn delete(view: &mut View<'_>, at: WorkerRef<'_>) -> Verdict<ReplyBody> {
+    let record = find_worker(view, at)?;
     for version in record.running() {
         consumers::delete(view, &ConsumerRef::worker_version(at.account, at.worker, version))?;
     }
@@ -206,9 +207,9 @@ pub(super) fn delete(view: &mut View<'_>, at: Which<'_>) -> Judged<ReplyBody> {
     Ok(ReplyBody::WorkerDeleted)
 }
 
-/// Changes labels and routes; what is none stays.
-pub(super) fn edit(view: &mut View<'_>, at: Which<'_>, tags: Option<&Vec<String>>, routes: Option<&Vec<String>>) -> Judged<ReplyBody> {
-    let mut record = worker_of(view, at)?;
+/// Changes labels and routes. `None` leaves a field as it is.
+pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<String>>, routes: Option<&Vec<String>>) -> Verdict<ReplyBody> {
+    let mut record = find_worker(view, at)?;
     for (what, list) in [("tags", tags), ("routes", routes)] {
         if list.is_some_and(|list| list.len() > WORKER_LABELS_MAX) {
             return refuse(RefusalKind::TooLarge, format!("a worker has at most {WORKER_LABELS_MAX} {what}"));
@@ -230,8 +231,8 @@ pub(super) fn edit(view: &mut View<'_>, at: Which<'_>, tags: Option<&Vec<String>
     Ok(ReplyBody::WorkerEdited)
 }
 
-/// Changes what an account may upload; what is none stays.
-pub(super) fn edit_limits(view: &mut View<'_>, account: AccountId, edit: &WorkerLimitsEdit) -> Judged<ReplyBody> {
+/// Changes what an account may upload. `None` leaves a field as it is.
+pub(super) fn edit_limits(view: &mut View<'_>, account: AccountId, edit: &WorkerLimitsEdit) -> Verdict<ReplyBody> {
     view.account(account)?;
     if edit.version_bytes.is_some_and(|bytes| bytes > WORKER_VERSION_BYTES_MAX) {
         return refuse(RefusalKind::InvalidArgument, format!("a version can have {WORKER_VERSION_BYTES_MAX} bytes at the most"));
@@ -248,20 +249,20 @@ pub(super) fn edit_limits(view: &mut View<'_>, account: AccountId, edit: &Worker
     Ok(ReplyBody::LimitsSet)
 }
 
-/// The stores into which a version reaches. Whoever deploys it needs the right to bind there; a worker's own secrets are its own.
-pub(super) fn stores_of(content: &WorkerContent) -> impl Iterator<Item = types::StoreId> + '_ {
+/// The stores whose secrets a version binds. Deploying it needs the right to bind there. A worker's own secrets need no such right.
+pub(super) fn bound_stores(content: &WorkerContent) -> impl Iterator<Item = types::StoreId> + '_ {
     content.bindings.iter().filter_map(|binding| match binding.target {
         WorkerTarget::Secret { store, .. } => Some(store),
         _ => None,
     })
 }
 
-/// The stores into which the versions of a deployment reach.
-pub(super) fn stores_of_deployment(view: &View<'_>, at: Which<'_>, new: &NewDeployment) -> Result<Vec<types::StoreId>, Halt> {
+/// The stores whose secrets the versions of a deployment bind.
+pub(super) fn list_deployed_stores(view: &View<'_>, at: WorkerRef<'_>, new: &NewDeployment) -> Result<Vec<types::StoreId>, Halt> {
     let mut stores = Vec::new();
     for share in &new.shares {
         if let Some(record) = view.read::<WorkerVersionRecord>(at.version_key(share.version))? {
-            stores.extend(stores_of(&record.content));
+            stores.extend(bound_stores(&record.content));
         }
     }
     Ok(stores)

@@ -65,10 +65,7 @@ pub enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PointerMove {
     /// An older version becomes current.
-    Rollback {
-        /// The version to return to.
-        to: Version,
-    },
+    Rollback { to: Version },
     /// The candidate becomes current.
     Promote,
     /// The current and the previous version change places.

@@ -18,39 +18,16 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     #[error("change set {got} is of chain {chain}, this state is of chain {own}")]
-    Chain {
-        /// The set's position.
-        got: Position,
-        /// The set's chain.
-        chain: ChainId,
-        /// The state's chain.
-        own: ChainId,
-    },
+    Chain { got: Position, chain: ChainId, own: ChainId },
     /// The set belongs to another generation. Only a statement by the offline recovery key moves an edge to a new generation.
     #[error("change set {got} is of another generation than this state's {own}")]
-    Generation {
-        /// The set's position.
-        got: Position,
-        /// The state's generation.
-        own: Generation,
-    },
+    Generation { got: Position, own: Generation },
     #[error("gap: this copy is at {have}, so it cannot take change set {got} yet; the sets between them are missing")]
-    Gap {
-        /// The state's position.
-        have: Position,
-        /// The set's position.
-        got: Position,
-    },
+    Gap { have: Position, got: Position },
     #[error("repeat: this state is at {have}, change set {got} came again")]
-    Repeat {
-        /// The state's position.
-        have: Position,
-        /// The set's position.
-        got: Position,
-    },
+    Repeat { have: Position, got: Position },
     #[error("fork: change set {got} follows {previous}, this state's last is {own}")]
     Previous {
-        /// The set's position.
         got: Position,
         /// The hash that it follows.
         previous: Hash,
@@ -58,55 +35,25 @@ pub enum ChainError {
         own: Hash,
     },
     #[error("change set {got} does not have the hash it claims")]
-    OwnHash {
-        /// The set's position.
-        got: Position,
-    },
+    OwnHash { got: Position },
     #[error("change set {got}: its changes do not have the Merkle root and number that its header claims")]
-    ChangesRoot {
-        /// The set's position.
-        got: Position,
-    },
+    ChangesRoot { got: Position },
     #[error("change set {got} carries a control-only record of keyspace {keyspace:#04x}")]
-    ControlOnly {
-        /// The set's position.
-        got: Position,
-        /// The keyspace's number.
-        keyspace: u8,
-    },
+    ControlOnly { got: Position, keyspace: u8 },
     #[error("change set {got} carries a key that is not understood")]
     Key {
-        /// The set's position.
         got: Position,
         #[source]
         source: KeyError,
     },
     #[error("change set {got}: its changes are not in rising order of keys")]
-    Order {
-        /// The set's position.
-        got: Position,
-    },
+    Order { got: Position },
     #[error("change set {got} has {what} of {size}, at most {max} are allowed")]
-    Oversize {
-        /// The set's position.
-        got: Position,
-        /// The quantity that is too large.
-        what: &'static str,
-        /// Its size.
-        size: usize,
-        /// The largest size that is allowed.
-        max: usize,
-    },
+    Oversize { got: Position, what: &'static str, size: usize, max: usize },
     #[error("change set {got} raises the feature level to {level}; this build knows up to {}: update this node", FEATURE_LEVEL_MAX)]
-    Level {
-        /// The set's position.
-        got: Position,
-        /// The new level.
-        level: FeatureLevel,
-    },
+    Level { got: Position, level: FeatureLevel },
     #[error("change set {got}: the settings do not decode")]
     Settings {
-        /// The set's position.
         got: Position,
         #[source]
         source: FormatError,
@@ -125,16 +72,16 @@ impl Propagated {
     /// [`ChainError`]. Nothing has changed then.
     pub fn accept(&mut self, set: &ChangeSet) -> Result<(), ChainError> {
         if !mutation::is_on(Mutation::ChainUnchecked) {
-            self.follows(set)?;
+            self.check_follows(set)?;
         }
-        is_as_claimed(set)?;
-        set.changes.iter().try_for_each(|change| may_be_carried(set, change))?;
+        check_claims(set)?;
+        set.changes.iter().try_for_each(|change| check_change(set, change))?;
         self.advance(set);
         Ok(())
     }
 
     /// Checks that the set is the next one of this chain.
-    fn follows(&self, set: &ChangeSet) -> Result<(), ChainError> {
+    fn check_follows(&self, set: &ChangeSet) -> Result<(), ChainError> {
         let (header, have, got) = (&set.header, self.head.position, set.header.position);
         if header.chain != self.head.chain {
             return Err(ChainError::Chain { got, chain: header.chain, own: self.head.chain });
@@ -158,7 +105,7 @@ impl Propagated {
 }
 
 /// Checks that the set is what its header claims, and within all bounds.
-fn is_as_claimed(set: &ChangeSet) -> Result<(), ChainError> {
+fn check_claims(set: &ChangeSet) -> Result<(), ChainError> {
     let got = set.header.position;
     for (what, size, max) in
         [("a size in bytes", set.encoded().len(), CHANGE_SET_BYTES_MAX), ("a number of changes", set.changes.len(), CHANGES_MAX)]
@@ -181,7 +128,7 @@ fn is_as_claimed(set: &ChangeSet) -> Result<(), ChainError> {
 }
 
 /// Checks that a change set may contain this change.
-fn may_be_carried(set: &ChangeSet, change: &Change) -> Result<(), ChainError> {
+fn check_change(set: &ChangeSet, change: &Change) -> Result<(), ChainError> {
     let got = set.header.position;
     if !change.key.is_propagated() {
         let keyspace = change.key.as_bytes().first().copied().unwrap_or_default();

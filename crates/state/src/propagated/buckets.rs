@@ -161,7 +161,7 @@ impl Buckets {
             let bucket = bucket_of(key);
             let (top, middle, low) = path(bucket);
             let entries = Arc::make_mut(&mut Arc::make_mut(&mut Arc::make_mut(&mut tree.children[top]).children[middle]).children[low]);
-            place(entries, key, content.as_ref());
+            update_bucket(entries, key, content.as_ref());
             self.stale.insert(bucket);
         }
     }
@@ -197,7 +197,7 @@ impl Buckets {
     }
 }
 
-fn place(entries: &mut Bucket, key: &Key, content: Option<&Content>) {
+fn update_bucket(entries: &mut Bucket, key: &Key, content: Option<&Content>) {
     let found = entries.binary_search_by(|(own, _)| own.cmp(key));
     match (content, found) {
         (Some(content), Ok(at)) => entries[at].1 = content.leaf(key),

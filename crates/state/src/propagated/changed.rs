@@ -33,14 +33,14 @@ fn part_of(hash: u64) -> u16 {
 
 /// Remembers when the records of a state last changed.
 #[derive(Clone)]
-pub(super) struct Changed {
+pub(super) struct ChangeTracker {
     /// The moment at which this state was empty. Its clones have the same beginning.
     begin: u64,
     last: u64,
     groups: Arc<[Arc<[u64; PARTS_TOGETHER]>; GROUPS]>,
 }
 
-impl Default for Changed {
+impl Default for ChangeTracker {
     fn default() -> Self {
         let begin = next_moment();
         let group = Arc::new([begin; PARTS_TOGETHER]);
@@ -48,7 +48,7 @@ impl Default for Changed {
     }
 }
 
-impl Changed {
+impl ChangeTracker {
     pub(super) fn note<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
         self.last = next_moment();
         let groups = Arc::make_mut(&mut self.groups);
@@ -58,7 +58,7 @@ impl Changed {
         }
     }
 
-    fn of(&self, part: u16) -> u64 {
+    fn last_change(&self, part: u16) -> u64 {
         let part = usize::from(part);
         self.groups[part / PARTS_TOGETHER][part % PARTS_TOGETHER]
     }
@@ -77,7 +77,7 @@ impl Propagated {
     pub fn with_basis<T>(&self, query: impl FnOnce() -> T) -> (T, Option<Basis>) {
         let (result, reads) = reads_of(query);
         let parts = || reads.iter().map(|read| part_of(read.hash)).collect();
-        let Changed { begin, last, .. } = self.changed;
+        let ChangeTracker { begin, last, .. } = self.changed;
         let basis = (!reads.iter().any(|read| read.is_scan)).then(|| Basis { begin, at: last, parts: parts() });
         (result, basis)
     }
@@ -87,7 +87,7 @@ impl Propagated {
     #[inline]
     pub fn has_same(&self, basis: &Basis) -> bool {
         let changed = &self.changed;
-        basis.begin == changed.begin && basis.at <= changed.last && basis.parts.iter().all(|part| changed.of(*part) <= basis.at)
+        basis.begin == changed.begin && basis.at <= changed.last && basis.parts.iter().all(|part| changed.last_change(*part) <= basis.at)
     }
 }
 

@@ -51,9 +51,6 @@ macro_rules! readers {
     ($($(#[$doc:meta])* $name:ident($($arg:ident: $type:ty),*) -> $record:ty = $key:expr;)*) => {
         $(
             $(#[$doc])*
-            ///
-            /// # Errors
-            /// [`ReadError`] if the record cannot be read.
             pub fn $name(&self, $($arg: $type),*) -> Result<Option<$record>, ReadError> {
                 self.read_key(&$key.encode())
             }
@@ -66,26 +63,17 @@ impl Propagated {
         self.get(key).map(|content| decode_content(key, content)).transpose()
     }
 
-    /// A consumer.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record cannot be read.
     pub fn consumer(&self, consumer: &ConsumerRef) -> Result<Option<ConsumerRecord>, ReadError> {
         self.read_key(&TypedKey::consumer(consumer))
     }
 
     /// The target of a consumer's binding.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record cannot be read.
     pub fn binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<Option<BindingRecord>, ReadError> {
         self.read_key(&TypedKey::binding(consumer, name))
     }
 
     readers! {
-        /// A worker.
         worker(account: AccountId, worker: &WorkerName) -> WorkerRecord = TypedKey::Worker { account, worker: worker.clone() };
-        /// A version of a worker.
         worker_version(account: AccountId, worker: &WorkerName, version: WorkerVersionId) -> WorkerVersionRecord =
             TypedKey::WorkerVersion { account, worker: worker.clone(), version };
         /// The cluster's settings; `None` in an empty state.
@@ -101,9 +89,7 @@ impl Propagated {
         signer_set_of(version: u32) -> SignerSetRecord = TypedKey::SignerSet { version };
         /// A node, even if it was revoked.
         node(node: NodeId) -> NodeRecord = TypedKey::Node { node };
-        /// A KEK epoch.
         kek_epoch(domain: &KeyDomain, epoch: KekEpoch) -> KekEpochRecord = TypedKey::KekEpoch { domain: domain.clone(), epoch };
-        /// An account.
         account(account: AccountId) -> AccountRecord = TypedKey::Account { account };
         /// A wrapped data key.
         dek(account: AccountId, dek: DekId) -> DekRecord = TypedKey::Dek { account, dek };
@@ -124,9 +110,6 @@ impl Propagated {
     }
 
     /// A sealed value, but only if it is in memory.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn value_inline(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, ReadError> {
         let key = TypedKey::Value { secret, value }.encode();
         self.get(&key).and_then(Content::inline).map(|bytes| decode(&key, bytes)).transpose()
@@ -138,9 +121,6 @@ impl Propagated {
     }
 
     /// The signer set in force; `None` in an empty state.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn signer_set(&self) -> Result<Option<SignerSetRecord>, ReadError> {
         match self.settings()? {
             Some(settings) => self.signer_set_of(settings.signer_set),
@@ -149,9 +129,6 @@ impl Propagated {
     }
 
     /// The KEK epoch of a domain that new data keys are wrapped under.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn active_kek_epoch(&self, domain: &KeyDomain) -> Result<Option<KekEpochRecord>, ReadError> {
         for (key, content) in self.scan(&Prefix::kek_epochs(domain)) {
             let epoch: KekEpochRecord = decode_content(key, content)?;
@@ -163,17 +140,11 @@ impl Propagated {
     }
 
     /// A store, unless it is being deleted.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode.
     pub fn store(&self, store: StoreId) -> Result<Option<StoreRecord>, ReadError> {
         Ok(self.store_even_deleting(store)?.filter(|record| !record.deleting))
     }
 
     /// A store by its name in an account, with its id.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn store_by_name(&self, account: AccountId, name: &StoreName) -> Result<Option<(StoreId, StoreRecord)>, ReadError> {
         match self.store_id(account, name)? {
             Some(store) => Ok(self.store(store)?.map(|record| (store, record))),
@@ -182,9 +153,6 @@ impl Propagated {
     }
 
     /// A secret, unless it or its store is being deleted.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn secret(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, ReadError> {
         match self.store(store)? {
             Some(_) => Ok(self.secret_even_deleting(store, secret)?.filter(|record| !record.deleting)),
@@ -193,9 +161,6 @@ impl Propagated {
     }
 
     /// Returns the scopes that count for a secret: its own, or those of its store.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, ReadError> {
         match secret.scopes {
             SecretScopes::Own(own) => Ok(own),
@@ -204,9 +169,6 @@ impl Propagated {
     }
 
     /// A secret by its name in a store, with its id.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn secret_by_name(&self, store: StoreId, name: &SecretName) -> Result<Option<(SecretId, SecretRecord)>, ReadError> {
         match self.secret_id(store, name)? {
             Some(secret) => Ok(self.secret(store, secret)?.map(|record| (secret, record))),

@@ -73,7 +73,6 @@ stored!(RequestRecord, "a request record");
 pub struct RequestAgeRecord {
     pub owner: RequestOwner,
     pub request: RequestId,
-    /// When it expires.
     pub expires: UnixMillis,
 }
 stored!(RequestAgeRecord, "a request age record");
@@ -82,10 +81,7 @@ stored!(RequestAgeRecord, "a request age record");
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum JobKind {
     /// Removes a store that is marked as deleting, with everything in it.
-    ClearStore {
-        /// The store that is marked.
-        store: StoreId,
-    },
+    ClearStore { store: StoreId },
     /// Removes secrets that are marked as deleting.
     ClearSecrets {
         store: StoreId,

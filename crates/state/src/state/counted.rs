@@ -12,27 +12,21 @@ use crate::{
 
 impl Propagated {
     /// How many secrets a store has, without those that are being deleted.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the store's record does not decode.
     pub fn secrets_number(&self, store: StoreId) -> Result<usize, ReadError> {
         Ok(match self.store(store)? {
-            Some(_) => self.scan_behind(&Prefix::secret_names(store), usize::MAX).0,
+            Some(_) => self.scan_skipping(&Prefix::secret_names(store), usize::MAX).0,
             None => 0,
         })
     }
 
     /// Secrets of a store by name. The first `skip` are left out, and at most `limit` and at most [`PAGE_MAX`] are returned.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn secrets_from(&self, store: StoreId, skip: usize, limit: usize) -> Result<Vec<(SecretId, SecretRecord)>, ReadError> {
         let mut found = Vec::new();
         if self.store(store)?.is_none() {
             return Ok(found);
         }
         let names = Prefix::secret_names(store);
-        for (key, content) in self.scan_behind(&names, skip).1.take(limit.min(PAGE_MAX)) {
+        for (key, content) in self.scan_skipping(&names, skip).1.take(limit.min(PAGE_MAX)) {
             let secret: SecretId = decode(key, content)?;
             if let Some(record) = self.secret_even_deleting(store, secret)?.filter(|record| !record.deleting) {
                 found.push((secret, record));
@@ -43,13 +37,10 @@ impl Propagated {
 
     /// Counts the bindings of all consumers of an account.
     pub fn bindings_number(&self, account: AccountId) -> usize {
-        self.scan_behind(&Prefix::bindings_of_account(account), usize::MAX).0
+        self.scan_skipping(&Prefix::bindings_of_account(account), usize::MAX).0
     }
 
     /// Bindings of an account by consumer and name. The first `skip` are left out, and at most `limit` and at most [`PAGE_MAX`] are returned.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn bindings_from(
         &self,
         account: AccountId,
@@ -57,7 +48,7 @@ impl Propagated {
         limit: usize,
     ) -> Result<Vec<(ConsumerRef, BindingName, BindingRecord)>, ReadError> {
         let mut found = Vec::new();
-        for (key, content) in self.scan_behind(&Prefix::bindings_of_account(account), skip).1.take(limit.min(PAGE_MAX)) {
+        for (key, content) in self.scan_skipping(&Prefix::bindings_of_account(account), skip).1.take(limit.min(PAGE_MAX)) {
             if let Ok(TypedKey::Binding { consumer, name }) = key.decode() {
                 found.push((consumer, name, decode(key, content)?));
             }

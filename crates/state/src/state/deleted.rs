@@ -22,9 +22,6 @@ pub struct DeletedStore {
 
 impl State {
     /// A deleted secret that can be undeleted.
-    ///
-    /// # Errors
-    /// [`ReadError`] if the record does not decode. This holds for all functions here.
     pub fn deleted_secret(&self, store: StoreId, secret: SecretId) -> Result<Option<DeletedRecord>, ReadError> {
         if self.store(store)?.is_none() {
             return Ok(None);
@@ -34,15 +31,12 @@ impl State {
     }
 
     /// The deleted secrets of a store that can be undeleted, by id.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn deleted_secrets(&self, store: StoreId, after: Option<&Key>, limit: usize) -> Result<Page<(SecretId, DeletedRecord)>, ReadError> {
         if self.store(store)?.is_none() {
             return Ok(Page { items: Vec::new(), next: None });
         }
         let all = Prefix::deleted(store);
-        page(self.control_after(&all, after), limit, |key, content| match key.decode() {
+        page(self.scan_control_after(&all, after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Deleted { secret, .. }) => {
                 let record: DeletedRecord = decode(key, content)?;
                 Ok((self.time < record.until).then_some((secret, record)))
@@ -53,9 +47,6 @@ impl State {
 
     /// The deleted secrets of all accounts and stores that can be undeleted, by store and id. `keep` returns `None` to leave a secret
     /// out, or something to return with it.
-    ///
-    /// # Errors
-    /// [`ReadError`], also from `keep`.
     pub fn all_deleted_secrets<T>(
         &self,
         after: Option<&Key>,
@@ -63,7 +54,7 @@ impl State {
         keep: impl Fn(SecretId, &DeletedRecord) -> Result<Option<T>, ReadError>,
     ) -> Result<Page<(SecretId, DeletedRecord, T)>, ReadError> {
         let all = Prefix::keyspace(Keyspace::Deleted);
-        page(self.control_after(&all, after), limit, |key, content| match key.decode() {
+        page(self.scan_control_after(&all, after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Deleted { store, secret }) => {
                 let record: DeletedRecord = decode(key, content)?;
                 // Secrets of a deleted store count too, if the store can be undeleted first.
@@ -79,17 +70,11 @@ impl State {
     }
 
     /// The record of a deleted store that can be undeleted.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn store_deleted(&self, account: AccountId, store: StoreId) -> Result<Option<DeletedStoreRecord>, ReadError> {
         self.read_control(TypedKey::DeletedStore { account, store })
     }
 
     /// A deleted store, with the number of its secrets that can be undeleted. This has to read all of them.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn deleted_store(&self, store: StoreId) -> Result<Option<DeletedStore>, ReadError> {
         let (mut secrets, mut last) = (0, None);
         for (key, content) in self.scan_control(&Prefix::deleted(store)) {
@@ -104,9 +89,6 @@ impl State {
     }
 
     /// The deleted stores of an account that can be undeleted, by id. Only those that `keep` accepts are returned.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn deleted_stores(
         &self,
         account: AccountId,
@@ -115,7 +97,7 @@ impl State {
         keep: impl Fn(StoreId) -> bool,
     ) -> Result<Page<(StoreId, DeletedStore)>, ReadError> {
         let all = Prefix::deleted_stores(account);
-        page(self.control_after(&all, after), limit, |key, _| match key.decode() {
+        page(self.scan_control_after(&all, after), limit, |key, _| match key.decode() {
             Ok(TypedKey::DeletedStore { store, .. }) if keep(store) => Ok(self.deleted_store(store)?.map(|found| (store, found))),
             _ => Ok(None),
         })
@@ -132,17 +114,11 @@ impl State {
     }
 
     /// A sealed value of a deleted secret.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn deleted_value(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, ReadError> {
         self.read_control(TypedKey::DeletedValue { secret, value })
     }
 
     /// The reminder of a secret, if it has one.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn reminder(&self, store: StoreId, secret: SecretId) -> Result<Option<ReminderRecord>, ReadError> {
         self.read_control(TypedKey::Reminder { store, secret })
     }

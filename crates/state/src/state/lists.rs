@@ -79,9 +79,6 @@ impl Propagated {
     }
 
     /// Accounts by id. Only those that `keep` accepts are returned.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode. This holds for all lists here.
     pub fn accounts(
         &self,
         after: Option<&Key>,
@@ -95,9 +92,6 @@ impl Propagated {
     }
 
     /// Finds all accounts with this name.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn accounts_named(&self, name: &AccountName) -> Result<Vec<AccountId>, ReadError> {
         let all = Prefix::keyspace(Keyspace::Account);
         let mut found = Vec::new();
@@ -112,9 +106,6 @@ impl Propagated {
     }
 
     /// The stores of an account, by name. Only those that `keep` accepts are returned, and none that are being deleted.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn stores(
         &self,
         account: AccountId,
@@ -132,9 +123,6 @@ impl Propagated {
     }
 
     /// The secrets of a store, by name, without those that are being deleted.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn secrets(&self, store: StoreId, after: Option<&Key>, limit: usize) -> Result<Page<(SecretId, SecretRecord)>, ReadError> {
         if self.store(store)?.is_none() {
             return Ok(Page { items: Vec::new(), next: None });
@@ -147,9 +135,6 @@ impl Propagated {
 
     /// The secrets of all accounts and stores, by store and id, including those that are being deleted. `keep` returns `None` to
     /// leave a secret out, or something to return with it.
-    ///
-    /// # Errors
-    /// [`ReadError`], also from `keep`.
     pub fn all_secrets<T>(
         &self,
         after: Option<&Key>,
@@ -166,9 +151,6 @@ impl Propagated {
     }
 
     /// Consumers of an account, by kind and name.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn consumers(
         &self,
         account: AccountId,
@@ -182,9 +164,6 @@ impl Propagated {
     }
 
     /// The bindings of a consumer, by name. Only those that `keep` accepts are returned.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn bindings(
         &self,
         consumer: &ConsumerRef,
@@ -199,9 +178,6 @@ impl Propagated {
     }
 
     /// The bindings of all consumers of an account, by consumer and name. Only those that `keep` accepts are returned.
-    ///
-    /// # Errors
-    /// [`ReadError`] when a record is damaged.
     pub fn bindings_of_account(
         &self,
         account: AccountId,
@@ -219,9 +195,6 @@ impl Propagated {
 
     /// Lists the workers of an account, sorted by name. There are at most
     /// [`WORKERS_PER_ACCOUNT_MAX`](crate::limits::WORKERS_PER_ACCOUNT_MAX).
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn workers(&self, account: AccountId) -> Result<Vec<(WorkerName, WorkerRecord)>, ReadError> {
         let all = Prefix::workers(account);
         let found = self.scan(&all).filter_map(|(key, content)| match key.decode() {
@@ -233,9 +206,6 @@ impl Propagated {
 
     /// Lists the versions of a worker, sorted by id. There are at most
     /// [`WORKER_VERSIONS_MAX`](crate::limits::WORKER_VERSIONS_MAX).
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn worker_versions(
         &self,
         account: AccountId,
@@ -250,9 +220,6 @@ impl Propagated {
     }
 
     /// Lists the scripts that versions of workers name, of all accounts.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn worker_scripts(&self) -> Result<BTreeSet<Hash>, ReadError> {
         let mut named = BTreeSet::new();
         for (key, content) in self.scan(&Prefix::keyspace(Keyspace::WorkerVersion)) {
@@ -263,9 +230,6 @@ impl Propagated {
     }
 
     /// Nodes by id, revoked ones included.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn nodes(&self, after: Option<&Key>, limit: usize) -> Result<Page<(types::NodeId, NodeRecord)>, ReadError> {
         page(self.scan_after(&Prefix::keyspace(Keyspace::Node), after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Node { node }) => Ok(Some((node, decode(key, content)?))),
@@ -274,17 +238,11 @@ impl Propagated {
     }
 
     /// All KEK epochs, by domain and number.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn all_kek_epochs(&self, after: Option<&Key>, limit: usize) -> Result<Page<KekEpochRecord>, ReadError> {
         page(self.scan_after(&Prefix::keyspace(Keyspace::KekEpoch), after), limit, |key, content| decode(key, content).map(Some))
     }
 
     /// The data keys of all accounts that an epoch wraps, at most `limit` of them.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn deks_under(&self, domain: &KeyDomain, epoch: KekEpoch, limit: usize) -> Result<Vec<DekRecord>, ReadError> {
         let under = |dek: &DekRecord| dek.wrap(domain).is_some_and(|wrap| wrap.epoch == epoch);
         let wrapped = page(self.scan(&Prefix::keyspace(Keyspace::Dek)), limit, |key, content| {
@@ -296,18 +254,12 @@ impl Propagated {
 
 impl State {
     /// Join tokens by public id, including those that can no longer be used.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn join_tokens(&self, after: Option<&Key>, limit: usize) -> Result<Page<JoinTokenRecord>, ReadError> {
         let all = Prefix::keyspace(Keyspace::JoinTokenId);
-        page(self.control_after(&all, after), limit, |key, content| self.join_token(decode(key, content)?))
+        page(self.scan_control_after(&all, after), limit, |key, content| self.join_token(decode(key, content)?))
     }
 
     /// Tokens of a consumer, by public id.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn consumer_tokens(&self, consumer: &ConsumerRef) -> Result<Vec<ConsumerTokenRecord>, ReadError> {
         let all = Prefix::consumer_tokens(consumer);
         let found = self.scan_control(&all).map(|(key, content)| self.consumer_by_token(decode(key, content)?));

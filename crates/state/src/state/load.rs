@@ -14,29 +14,17 @@ pub enum LoadError {
     #[error("loading a state: a key is not understood")]
     Key(#[from] KeyError),
     #[error("the saved state is incomplete: the head is missing among its {records} records")]
-    NoHead {
-        /// How many records there are.
-        records: usize,
-    },
+    NoHead { records: usize },
     #[error("the saved state is damaged: it has {records} records, but its head says that there was never a command")]
-    Unapplied {
-        /// How many records there are.
-        records: usize,
-    },
+    Unapplied { records: usize },
     #[error("loading a state: the head does not decode")]
     Head(#[from] FormatError),
     #[error("loading a state: the settings do not decode")]
     Settings(#[from] ReadError),
     #[error("the saved state at {position} is damaged: its records do not have the expected hash")]
-    Root {
-        /// The head's position.
-        position: types::Position,
-    },
+    Root { position: types::Position },
     #[error("loading a state of feature level {got}; this build knows up to {}: update this node", FEATURE_LEVEL_MAX)]
-    Level {
-        /// The state's level.
-        got: types::FeatureLevel,
-    },
+    Level { got: types::FeatureLevel },
 }
 
 impl State {
@@ -55,9 +43,6 @@ impl State {
     }
 
     /// Builds a state from records in any order. The propagated ones must have the root that the head names.
-    ///
-    /// # Errors
-    /// [`LoadError`].
     pub fn from_records(records: impl IntoIterator<Item = (Key, Bytes)>) -> Result<Self, LoadError> {
         let (mut head, mut count, mut control) = (None, 0_usize, Records::default());
         let mut unknown = None;

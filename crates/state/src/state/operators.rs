@@ -74,9 +74,6 @@ pub(crate) fn own_account(grants: &[Grant], member: Option<&MemberRef>) -> Optio
 
 impl State {
     /// Finds an operator by the SHA-256 of the token, even if the token has expired.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode. This holds for all functions here.
     pub fn operator(&self, hash: [u8; 32]) -> Result<Option<Operator>, ReadError> {
         let Some(token) = self.operator_by_token(hash)? else { return Ok(None) };
         let terms = self.token_terms(token.token_id)?;
@@ -88,18 +85,12 @@ impl State {
     }
 
     /// Operators' tokens, by public id. Only those that `keep` accepts are returned.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn operators(&self, after: Option<&Key>, limit: usize, keep: impl Fn(&Operator) -> bool) -> Result<Page<Operator>, ReadError> {
         let all = Prefix::keyspace(Keyspace::OperatorTokenId);
-        page(self.control_after(&all, after), limit, |key, content| Ok(self.operator(decode(key, content)?)?.filter(&keep)))
+        page(self.scan_control_after(&all, after), limit, |key, content| Ok(self.operator(decode(key, content)?)?.filter(&keep)))
     }
 
     /// The records by which a restored state gets a new operator's token.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn writes_of_operator_token(&self, hash: [u8; 32], record: &OperatorTokenRecord) -> Result<Vec<Write>, ReadError> {
         let mut totals = self.totals()?;
         totals.operator_tokens += 1;
@@ -113,26 +104,16 @@ impl State {
     }
 
     /// The member, permission and reach of a token; `None` if nothing restricts its own grants.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn token_terms(&self, token: TokenId) -> Result<Option<TokenTermsRecord>, ReadError> {
         self.read_control(TypedKey::TokenTerms { token })
     }
 
-    /// A member.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn member(&self, member: &MemberRef) -> Result<Option<MemberRecord>, ReadError> {
         self.read_control(TypedKey::Member { member: member.clone() })
     }
 
     /// The members of an account, by name. With `None`, all members: first those of the cluster, then those of accounts. Only those
     /// that `keep` accepts are returned.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn members(
         &self,
         home: Option<AccountId>,
@@ -144,7 +125,7 @@ impl State {
             Some(account) => Prefix::members(Some(account)),
             None => Prefix::keyspace(Keyspace::Member),
         };
-        page(self.control_after(&some, after), limit, |key: &Key, content: &Content| match key.decode() {
+        page(self.scan_control_after(&some, after), limit, |key: &Key, content: &Content| match key.decode() {
             Ok(TypedKey::Member { member }) if keep(&member) => Ok(Some((member, decode(key, content)?))),
             _ => Ok(None),
         })
@@ -161,9 +142,6 @@ impl State {
     }
 
     /// The limits of an account beside its quota. Each one is the account's own, or else the cluster's default, or else the built-in one.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn limits(&self, account: AccountId) -> Result<Limits, ReadError> {
         let own: LimitsRecord = self.limits_set(Some(account))?;
         let (all, built_in) = (self.limits_set(None)?, Limits::default());
@@ -176,25 +154,16 @@ impl State {
     }
 
     /// The limits that were set for an account. With `None`, the defaults that were set for all accounts.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn limits_set(&self, account: Option<AccountId>) -> Result<LimitsRecord, ReadError> {
         Ok(self.read_control(TypedKey::Limits { account })?.unwrap_or_default())
     }
 
     /// Returns what an account may upload.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn worker_limits(&self, account: AccountId) -> Result<WorkerLimitsRecord, ReadError> {
         Ok(self.read_control(TypedKey::WorkerLimits { account })?.unwrap_or_default())
     }
 
     /// How much an account holds, for these limits.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn holdings(&self, account: AccountId) -> Result<HoldingsRecord, ReadError> {
         Ok(self.read_control(TypedKey::Holdings { account: Some(account) })?.unwrap_or_default())
     }

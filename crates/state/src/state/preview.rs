@@ -27,7 +27,7 @@ pub struct DeletionPreview {
 
 /// Returns the part of a deleted secret that is kept, and the bytes of its sealed values. All versions are kept if they fit into
 /// `bytes_max`. Otherwise only the current and the previous one are kept, or nothing if these do not fit either.
-pub(crate) fn keepable(record: &SecretRecord, bytes_max: u64, bytes_of: impl Fn(ValueId) -> u64) -> Option<(SecretRecord, u64)> {
+pub(crate) fn trim_to_fit(record: &SecretRecord, bytes_max: u64, bytes_of: impl Fn(ValueId) -> u64) -> Option<(SecretRecord, u64)> {
     let mut secret = SecretRecord { deleting: false, ..record.clone() };
     let total = |secret: &SecretRecord| secret.versions.iter().map(|entry| bytes_of(entry.value_id)).sum::<u64>();
     let mut bytes = total(&secret);
@@ -42,9 +42,6 @@ pub(crate) fn keepable(record: &SecretRecord, bytes_max: u64, bytes_of: impl Fn(
 impl State {
     /// Tells what deleting these secrets would destroy for good. `None` stands for the whole store. This has to read everything that
     /// would be deleted, and all deleted secrets that the account keeps.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a record does not decode.
     pub fn preview_deletion(&self, account: AccountId, store: StoreId, secrets: Option<&[SecretId]>) -> Result<DeletionPreview, ReadError> {
         let limits = self.limits(account)?;
         let records = match secrets {
@@ -73,7 +70,7 @@ impl State {
         let mut preview = DeletionPreview { secrets: records.len(), ..DeletionPreview::default() };
         for (secret, record) in &records {
             let bytes_of = |value| self.stored(&TypedKey::Value { secret: *secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
-            let Some((_, bytes)) = keepable(record, limits.undelete_bytes, bytes_of) else { continue };
+            let Some((_, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { continue };
             queue.push_back((bytes, true));
             held += bytes;
             preview.kept += 1;

@@ -10,9 +10,6 @@ use crate::{
 
 impl State {
     /// The consumers that read a secret lately, the latest first.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn readers(&self, store: StoreId, secret: SecretId) -> Result<Vec<ReaderRecord>, ReadError> {
         let record: Option<ReadersRecord> = self.read_control(TypedKey::Readers { store, secret })?;
         let mut readers = record.unwrap_or_default().readers;
@@ -21,18 +18,12 @@ impl State {
     }
 
     /// The time since which readers are recorded; `None` if they are not.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn readers_since(&self) -> Result<Option<UnixMillis>, ReadError> {
         let record: Option<ReadersSinceRecord> = self.read_control(TypedKey::ReadersSince)?;
         Ok(record.map(|record| record.since))
     }
 
     /// Returns whether noting this read would change anything now.
-    ///
-    /// # Errors
-    /// [`ReadError`].
     pub fn is_new_read(&self, read: &SeenRead) -> Result<bool, ReadError> {
         if self.secret(read.store, read.secret)?.is_none() {
             return Ok(false);
