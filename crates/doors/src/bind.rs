@@ -30,8 +30,7 @@ pub struct Doors {
     unix: Option<UnixSocket>,
     /// The socket for systemd, and the units that may load credentials from it.
     credentials: Option<(UnixSocket, Vec<UnitRule>)>,
-    tls: Option<TcpListener>,
-    address: Option<SocketAddr>,
+    tls: Option<(TcpListener, SocketAddr)>,
     entrance: Entrance,
 }
 
@@ -42,14 +41,11 @@ impl Doors {
     /// Returns [`BindError`] for the first address that is not free. The other address is then released.
     pub async fn bind(unix: Option<(&'static str, &UnixListen)>, tls: Option<(&'static str, SocketAddr)>) -> Result<Self, BindError> {
         let unix = unix.map(|(key, listen)| bind_socket(key, listen)).transpose()?;
-        let (tls, address) = match tls {
-            Some((key, address)) => {
-                let (listener, bound) = bind_tcp(key, address).await?;
-                (Some(listener), Some(bound))
-            }
-            None => (None, None),
+        let tls = match tls {
+            Some((key, address)) => Some(bind_tcp(key, address).await?),
+            None => None,
         };
-        Ok(Self { unix, credentials: None, tls, address, entrance: Entrance::default() })
+        Ok(Self { unix, credentials: None, tls, entrance: Entrance::default() })
     }
 
     /// Binds the socket for systemd if the configuration has units that load credentials.
@@ -63,7 +59,7 @@ impl Doors {
 
     /// Returns the address of the TLS door. If the configured port is 0, it has the port that the system chose.
     pub fn address(&self) -> Option<SocketAddr> {
-        self.address
+        self.tls.as_ref().map(|(_, address)| *address)
     }
 
     /// Returns a handle that tells if callers were turned away.
@@ -74,7 +70,7 @@ impl Doors {
     /// Serves until the token of `tasks` is cancelled.
     pub fn open(self, offer: Offer, limits: &ConnectionLimits, tls: ServerTls, tasks: &TokioSpawn, clock: &Arc<dyn Clock>) {
         let accept = AcceptLimits { entrance: self.entrance, ..AcceptLimits::from(limits) };
-        let (service, routes) = offer.into_parts();
+        let (service, routes) = (offer.service, offer.routes.prepare());
         if let Some((socket, units)) = self.credentials {
             credentials::serve(accept_unix(socket, &accept, tasks), service.clone(), units, tasks);
         }
@@ -82,7 +78,7 @@ impl Doors {
             let connections = socket::divide(accept_unix(unix, &accept, tasks), service, limits, tasks, clock);
             grpc::serve("lookups_unix", routes.clone(), limits, connections, tasks, Arc::clone(clock));
         }
-        if let Some(listener) = self.tls {
+        if let Some((listener, _)) = self.tls {
             grpc::serve("lookups_tls", routes, limits, accept_tls(listener, tls.with_http1(), accept, tasks), tasks, Arc::clone(clock));
         }
     }

@@ -42,17 +42,15 @@ pub(crate) fn serve(
     tasks: &TokioSpawn,
 ) {
     let (rules, spawn) = (Arc::new(rules), tasks.clone());
-    tasks.spawn(
-        "credentials",
-        Box::pin(async move {
-            let mut incoming = std::pin::pin!(incoming);
-            while let Some(accepted) = incoming.next().await {
-                let Ok(connection) = accepted else { continue };
-                let (service, rules) = (service.clone(), Arc::clone(&rules));
-                spawn.spawn("credential", Box::pin(async move { answer(connection, &service, &rules).await }));
-            }
-        }),
-    );
+    let accepting = async move {
+        let mut incoming = std::pin::pin!(incoming);
+        while let Some(accepted) = incoming.next().await {
+            let Ok(connection) = accepted else { continue };
+            let (service, rules) = (service.clone(), Arc::clone(&rules));
+            spawn.spawn("credential", Box::pin(async move { answer(connection, &service, &rules).await }));
+        }
+    };
+    tasks.spawn("credentials", Box::pin(accepting));
 }
 
 async fn answer(mut connection: UnixConnection, service: &Service, rules: &[UnitRule]) {

@@ -27,7 +27,7 @@ use tower::util::MapRequestLayer;
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// When the node stops, open connections have this long to end. After that they are cut.
-pub(crate) const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(3);
+const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(3);
 /// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their places.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The connection is closed if a probe has no answer after this time.
@@ -80,25 +80,26 @@ pub(crate) fn serve<S>(
         .layer(MapRequestLayer::new(with_connection))
         .add_routes(routes)
         .serve_with_incoming_shutdown(incoming, cancel.cancelled_owned());
-    tasks.spawn(
-        name,
-        Box::pin(async move {
-            let mut server = std::pin::pin!(server);
-            let ended = tokio::select! {
-                ended = &mut server => ended,
-                () = async {
-                    ending.cancelled().await;
-                    clock.sleep(CONNECTIONS_END_WITHIN).await;
-                } => {
-                    cut.cancel();
-                    server.await
-                }
-            };
-            if let Err(error) = ended {
-                tracing::error!(name, %error, "a listener for lookups has stopped unexpectedly: restart this node");
+    let serving = async move {
+        let mut server = std::pin::pin!(server);
+        let ended = tokio::select! {
+            ended = &mut server => ended,
+            () = wait_for_cutoff(&ending, &*clock) => {
+                cut.cancel();
+                server.await
             }
-        }),
-    );
+        };
+        if let Err(error) = ended {
+            tracing::error!(name, %error, "a listener for lookups has stopped unexpectedly: restart this node");
+        }
+    };
+    tasks.spawn(name, Box::pin(serving));
+}
+
+/// Completes when the node stops and open connections have had their time to end.
+pub(crate) async fn wait_for_cutoff(stop: &CancellationToken, clock: &dyn Clock) {
+    stop.cancelled().await;
+    clock.sleep(CONNECTIONS_END_WITHIN).await;
 }
 
 /// Gives the services the identity that the transport has proved.

@@ -27,8 +27,10 @@ pub struct LookupLimits {
 
 /// The services that the doors offer.
 pub struct Offer {
-    service: Service,
-    routes: Routes,
+    /// Answers frames and systemd.
+    pub(crate) service: Service,
+    /// Answers gRPC and HTTP.
+    pub(crate) routes: Routes,
 }
 
 impl Offer {
@@ -65,10 +67,5 @@ impl Offer {
     #[must_use]
     pub fn with_http(self, paths: Router) -> Self {
         Self { routes: Routes::from(self.routes.into_axum_router().merge(paths)), ..self }
-    }
-
-    /// Returns the service for frames and credentials, and the routes for gRPC and HTTP.
-    pub(crate) fn into_parts(self) -> (Service, Routes) {
-        (self.service, self.routes.prepare())
     }
 }

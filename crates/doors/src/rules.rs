@@ -1,6 +1,6 @@
 //! This module converts the `[[peer]]` rules of the configuration.
 
-use lookup::{Authenticator, PeerPattern, PeerRule, PeerRules};
+use lookup::{Authenticator, PeerPattern, PeerRule};
 use runtime::config::{self, ConsumerPattern};
 
 /// Creates an authenticator that accepts certificates, tokens, and uids by these rules.
@@ -15,5 +15,36 @@ pub fn authenticator(peers: &[config::PeerRule]) -> Authenticator {
             PeerRule { uid: rule.uid, account: rule.account, pattern }
         })
     });
-    Authenticator::new(PeerRules::new(rules.collect()))
+    Authenticator::new(rules.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use lookup::{Connection, ConsumerTarget};
+    use types::{AccountId, ConsumerRef};
+    use wire::parse::IdOrName;
+
+    use super::*;
+
+    #[test]
+    fn peer_rule_needs_uid_account_and_a_pattern_that_fits() {
+        let (own, other) = (AccountId::from_bytes([7; 16]), AccountId::from_bytes([8; 16]));
+        let cases: [(&[&str], _, _, _, _); 8] = [
+            (&["*"], 1000, own, "worker/web", true),
+            (&["*"], 0, own, "worker/web", false),
+            (&["*"], 1000, other, "worker/web", false),
+            (&["worker/*"], 1000, own, "worker/web", true),
+            (&["worker/*"], 1000, own, "gateway/web", false),
+            (&["gateway/a", "worker/web"], 1000, own, "worker/web", true),
+            (&["worker/web"], 1000, own, "worker/web2", false),
+            (&[], 1000, own, "worker/web", false),
+        ];
+        for (patterns, uid, account, consumer, allowed) in cases {
+            let rule = config::PeerRule { uid: 1000, account: own, consumers: patterns.iter().map(|text| text.parse().unwrap()).collect() };
+            let ConsumerRef { kind, name, .. } = ConsumerRef::parse(account, consumer).unwrap();
+            let wanted = ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), kind, name };
+            let caller = authenticator(&[rule]).caller(&Connection { uid: Some(uid), ..Connection::default() }, None, Some(wanted));
+            assert_eq!(caller.is_ok(), allowed, "{patterns:?} {uid} {consumer}");
+        }
+    }
 }

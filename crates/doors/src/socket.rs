@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use wire::frames;
 
 use crate::{
-    grpc::{CONNECTIONS_END_WITHIN, connection},
+    grpc::{connection, wait_for_cutoff},
     http2::AnyAuthority,
 };
 
@@ -32,57 +32,41 @@ pub(crate) fn divide(
     let within = limits.handshake_timeout;
     let limits = FrameLimits { hello_timeout: within, write_timeout: limits.request_timeout, age_max: limits.connection_age_max };
     let (spawn, clock, cancel) = (tasks.clone(), Arc::clone(clock), tasks.token().child_token());
-    tasks.spawn(
-        "divide_unix",
-        Box::pin(async move {
-            let mut incoming = std::pin::pin!(incoming);
-            while let Some(Some(accepted)) = cancel.run_until_cancelled(incoming.next()).await {
-                let Ok(accepted) = accepted else { continue };
-                let (ready, service, clock) = (ready.clone(), service.clone(), Arc::clone(&clock));
-                let cancel = cancel.clone();
-                spawn.spawn(
-                    "unix_connection",
-                    Box::pin(async move {
-                        let (mut accepted, begun) = (accepted, Begun { within, clock: &*clock });
-                        let Some(Some(preface)) = cancel.run_until_cancelled(begun.preface(&mut accepted)).await else { return };
-                        if preface == frames::PREFACE {
-                            let peer = accepted.peer().clone();
-                            let proved = connection(&peer);
-                            // It ends by itself when the node stops, unless its caller does not read.
-                            tokio::select! {
-                                () = service.frames(accepted, proved, limits, || peer.keep_place()) => {}
-                                () = async {
-                                    cancel.cancelled().await;
-                                    clock.sleep(CONNECTIONS_END_WITHIN).await;
-                                } => {}
-                            }
-                        } else {
-                            // The HTTP server also handles invalid data, and reports what is wrong. If that server is gone, the connection
-                            // is dropped.
-                            let _ = ready.send(Ok(AnyAuthority::new(&preface, accepted))).await;
-                        }
-                    }),
-                );
-            }
-        }),
-    );
+    let accepting = async move {
+        let mut incoming = std::pin::pin!(incoming);
+        while let Some(Some(accepted)) = cancel.run_until_cancelled(incoming.next()).await {
+            let Ok(mut accepted) = accepted else { continue };
+            let (ready, service, clock) = (ready.clone(), service.clone(), Arc::clone(&clock));
+            let cancel = cancel.clone();
+            let serving = async move {
+                let Some(Some(preface)) = cancel.run_until_cancelled(read_preface(&mut accepted, within, &*clock)).await else { return };
+                if preface == frames::PREFACE {
+                    let peer = accepted.peer().clone();
+                    let proved = connection(&peer);
+                    // It ends by itself when the node stops, unless its caller does not read.
+                    tokio::select! {
+                        () = service.frames(accepted, proved, limits, || peer.keep_place()) => {}
+                        () = wait_for_cutoff(&cancel, &*clock) => {}
+                    }
+                } else {
+                    // The HTTP server also handles invalid data, and reports what is wrong. If that server is gone, the connection
+                    // is dropped.
+                    let _ = ready.send(Ok(AnyAuthority::new(&preface, accepted))).await;
+                }
+            };
+            spawn.spawn("unix_connection", Box::pin(serving));
+        }
+    };
+    tasks.spawn("divide_unix", Box::pin(accepting));
     ReceiverStream::new(taken)
 }
 
-/// The settings for waiting for the first bytes of a connection.
-struct Begun<'a> {
-    within: Duration,
-    clock: &'a dyn Clock,
-}
-
-impl Begun<'_> {
-    /// Reads the first four bytes. Returns none if the connection ends or the time is over.
-    async fn preface(&self, stream: &mut UnixConnection) -> Option<[u8; 4]> {
-        let mut preface = [0; 4];
-        tokio::select! {
-            biased;
-            read = stream.read_exact(&mut preface) => read.ok().map(|_| preface),
-            () = self.clock.sleep(self.within) => None,
-        }
+/// Reads the first four bytes. Returns none if the connection ends or the time is over.
+async fn read_preface(stream: &mut UnixConnection, within: Duration, clock: &dyn Clock) -> Option<[u8; 4]> {
+    let mut preface = [0; 4];
+    tokio::select! {
+        biased;
+        read = stream.read_exact(&mut preface) => read.ok().map(|_| preface),
+        () = clock.sleep(within) => None,
     }
 }

@@ -59,47 +59,11 @@ pub struct PeerRule {
     pub pattern: PeerPattern,
 }
 
-/// The rules for callers on the UNIX socket, in the order of the configuration. Without rules, a uid proves nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PeerRules(Vec<PeerRule>);
-
-impl PeerRules {
-    pub fn new(rules: Vec<PeerRule>) -> Self {
-        Self(rules)
-    }
-
-    /// Finds the consumer that `uid` acts as.
-    fn consumer(&self, uid: u32, wanted: Option<&ConsumerTarget>) -> Result<ConsumerRef, LookupError> {
-        let mine = || self.0.iter().filter(|rule| rule.uid == uid);
-        let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.map_or_else(|| "any consumer".to_owned(), describe) };
-        if let Some(wanted) = wanted {
-            // The name of an account is compared later, when there is a state that knows it.
-            let account = wanted.account.as_ref().and_then(|account| account.id);
-            let allows = |rule: &&PeerRule| account.is_none_or(|account| account == rule.account) && rule.pattern.fits(wanted);
-            let mut accounts: Vec<_> = mine().filter(allows).map(|rule| rule.account).collect();
-            accounts.sort();
-            accounts.dedup();
-            return match accounts[..] {
-                [] => Err(not_mapped()),
-                [account] => Ok(ConsumerRef { account, kind: wanted.kind, name: wanted.name.clone() }),
-                _ => Err(LookupError::PeerAmbiguous { uid }),
-            };
-        }
-        let mut rules = mine();
-        match (rules.next(), rules.next()) {
-            (None, _) => Err(not_mapped()),
-            (Some(PeerRule { account, pattern: PeerPattern::One(kind, name), .. }), None) => {
-                Ok(ConsumerRef { account: *account, kind: *kind, name: name.clone() })
-            }
-            _ => Err(LookupError::PeerAmbiguous { uid }),
-        }
-    }
-}
-
 /// Verifies callers.
 #[derive(Clone, Debug, Default)]
 pub struct Authenticator {
-    peers: PeerRules,
+    /// The rules for callers on the UNIX socket, in the order of the configuration. Without rules, a uid proves nothing.
+    peers: Vec<PeerRule>,
 }
 
 /// A verified caller. Only [`Authenticator::caller`] creates it.
@@ -131,7 +95,7 @@ impl fmt::Debug for Caller {
 
 impl Authenticator {
     /// Creates an authenticator with these rules for uids.
-    pub fn new(peers: PeerRules) -> Self {
+    pub fn new(peers: Vec<PeerRule>) -> Self {
         Self { peers }
     }
 
@@ -145,30 +109,58 @@ impl Authenticator {
         let proof = match (bearer, &connection.identity, connection.uid) {
             (Some(text), _, _) => Proof::Token(token_hash(text)?),
             (None, Some(identity), _) => Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after },
-            (None, None, Some(uid)) => Proof::Consumer { consumer: self.peers.consumer(uid, wanted.as_ref())?, not_after: None },
+            (None, None, Some(uid)) => Proof::Consumer { consumer: self.consumer_for_uid(uid, wanted.as_ref())?, not_after: None },
             (None, None, None) => return Err(LookupError::Unauthenticated),
         };
         let hash = hash_of((&proof, &wanted));
         Ok(Caller { hash, proof, wanted })
     }
-}
 
-impl Authenticator {
+    fn rules_for_uid(&self, uid: u32) -> impl Iterator<Item = &PeerRule> {
+        self.peers.iter().filter(move |rule| rule.uid == uid)
+    }
+
+    /// Finds the consumer that `uid` acts as.
+    fn consumer_for_uid(&self, uid: u32, wanted: Option<&ConsumerTarget>) -> Result<ConsumerRef, LookupError> {
+        let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.map_or_else(|| "any consumer".to_owned(), describe) };
+        if let Some(wanted) = wanted {
+            // The name of an account is compared later, when there is a state that knows it.
+            let account = wanted.account.as_ref().and_then(|account| account.id);
+            let allows = |rule: &&PeerRule| account.is_none_or(|account| account == rule.account) && rule.pattern.fits(wanted);
+            let mut accounts: Vec<_> = self.rules_for_uid(uid).filter(allows).map(|rule| rule.account).collect();
+            accounts.sort();
+            accounts.dedup();
+            return match accounts[..] {
+                [] => Err(not_mapped()),
+                [account] => Ok(ConsumerRef { account, kind: wanted.kind, name: wanted.name.clone() }),
+                _ => Err(LookupError::PeerAmbiguous { uid }),
+            };
+        }
+        let mut rules = self.rules_for_uid(uid);
+        match (rules.next(), rules.next()) {
+            (None, _) => Err(not_mapped()),
+            (Some(PeerRule { account, pattern: PeerPattern::One(kind, name), .. }), None) => {
+                Ok(ConsumerRef { account: *account, kind: *kind, name: name.clone() })
+            }
+            _ => Err(LookupError::PeerAmbiguous { uid }),
+        }
+    }
+
     /// Returns the accounts in which processes of `uid` may act as consumers.
     pub(crate) fn accounts_of(&self, uid: u32) -> BTreeSet<AccountId> {
-        self.peers.0.iter().filter(|rule| rule.uid == uid).map(|rule| rule.account).collect()
+        self.rules_for_uid(uid).map(|rule| rule.account).collect()
     }
 
     /// Returns the accounts in which processes of `uid` may act as every worker, and so run all of them.
     pub fn accounts_of_workers(&self, uid: u32) -> BTreeSet<AccountId> {
         let every = |pattern: &PeerPattern| matches!(pattern, PeerPattern::Any | PeerPattern::Kind(ConsumerKind::Worker));
-        self.peers.0.iter().filter(|rule| rule.uid == uid && every(&rule.pattern)).map(|rule| rule.account).collect()
+        self.rules_for_uid(uid).filter(|rule| every(&rule.pattern)).map(|rule| rule.account).collect()
     }
 
     /// Tells if a rule lets processes of `uid` act as `consumer`.
     pub(crate) fn may_act_as(&self, uid: u32, consumer: &ConsumerRef) -> bool {
         let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
-        self.peers.0.iter().any(|rule| rule.uid == uid && rule.account == consumer.account && rule.pattern.fits(&wanted))
+        self.rules_for_uid(uid).any(|rule| rule.account == consumer.account && rule.pattern.fits(&wanted))
     }
 }
 

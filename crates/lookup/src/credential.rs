@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tonic::{
     Request,
-    metadata::{AsciiMetadataValue, MetadataMap},
+    codegen::http::{Extensions, HeaderMap, HeaderValue},
 };
 use wire::parse::ConsumerTarget;
 
@@ -23,10 +23,15 @@ pub struct Credential {
 impl Credential {
     /// Reads the credential from the extensions and metadata of a request. It verifies nothing yet.
     pub fn of<T>(request: &Request<T>) -> Self {
+        Self::from_head(request.metadata().as_ref(), request.extensions())
+    }
+
+    /// Reads the credential before the message has arrived, or from a request of plain HTTP.
+    pub(crate) fn from_head(headers: &HeaderMap, extensions: &Extensions) -> Self {
         Self {
-            connection: request.extensions().get::<Connection>().cloned().unwrap_or_default(),
-            bearer: request.metadata().get("authorization").map(|value| bearer(value.as_bytes())),
-            timeout: timeout(request.metadata()),
+            connection: extensions.get::<Connection>().cloned().unwrap_or_default(),
+            bearer: headers.get("authorization").map(|value| bearer(value.as_bytes())),
+            timeout: timeout(headers),
         }
     }
 
@@ -54,14 +59,14 @@ impl Credential {
 }
 
 /// The id of a call in the logs of both sides. The metadata value is shared and not copied, because only a failed call reads it.
-pub(crate) struct Label(Option<AsciiMetadataValue>);
+pub(crate) struct Label(Option<HeaderValue>);
 
 /// The longest id that is taken from a caller. Control nodes have the same limit.
 const LABEL_BYTES_MAX: usize = 64;
 
 impl Label {
-    pub(crate) fn of<T>(request: &Request<T>) -> Self {
-        Self(request.metadata().get(wire::REQUEST_ID_METADATA).cloned())
+    pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
+        Self(headers.get(wire::REQUEST_ID_METADATA).cloned())
     }
 
     /// Returns the id, or none if it is missing or could break a log line.
@@ -78,25 +83,23 @@ fn bearer(value: &[u8]) -> Result<zeroize::Zeroizing<String>, LookupError> {
         return Err(refuse("longer than any token"));
     }
     let text = std::str::from_utf8(value).map_err(|_| refuse("not text"))?;
-    let (scheme, token) = text.split_once(' ').ok_or_else(|| refuse("not of the form `Bearer TOKEN`"))?;
-    if !scheme.eq_ignore_ascii_case("bearer") {
-        return Err(refuse("not of the form `Bearer TOKEN`"));
-    }
+    let parts = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let (_, token) = parts.ok_or_else(|| refuse("not of the form `Bearer TOKEN`"))?;
     Ok(zeroize::Zeroizing::new(token.trim().to_owned()))
 }
 
 /// Reads the deadline in the format of gRPC: at most eight digits and a unit.
-fn timeout(metadata: &MetadataMap) -> Option<Duration> {
+fn timeout(metadata: &HeaderMap) -> Option<Duration> {
     let text = metadata.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let number = digits.parse::<u32>().ok().filter(|_| digits.len() <= 8)?;
+    let number = digits.parse::<u64>().ok().filter(|_| digits.len() <= 8)?;
     Some(match unit {
-        "H" => Duration::from_secs(u64::from(number) * 3600),
-        "M" => Duration::from_secs(u64::from(number) * 60),
-        "S" => Duration::from_secs(u64::from(number)),
-        "m" => Duration::from_millis(u64::from(number)),
-        "u" => Duration::from_micros(u64::from(number)),
-        "n" => Duration::from_nanos(u64::from(number)),
+        "H" => Duration::from_secs(number * 3600),
+        "M" => Duration::from_secs(number * 60),
+        "S" => Duration::from_secs(number),
+        "m" => Duration::from_millis(number),
+        "u" => Duration::from_micros(number),
+        "n" => Duration::from_nanos(number),
         _ => return None,
     })
 }
@@ -108,7 +111,7 @@ mod tests {
     #[test]
     fn timeout_of_a_call_is_read_in_all_units_and_nonsense_ignored() {
         let read = |text: &str| {
-            let mut metadata = MetadataMap::new();
+            let mut metadata = HeaderMap::new();
             metadata.insert("grpc-timeout", text.parse().unwrap());
             timeout(&metadata)
         };

@@ -5,7 +5,7 @@
 //! top to bottom. [`Service`] offers it over gRPC, in frames and over plain HTTP.
 //!
 //! **Invariants**
-//! 1. One lookup, one `get_many` and one event of a watch each read a single root (P3).
+//! 1. One lookup, one `fetch_many` and one event of a watch each read a single root (P3).
 //! 2. No value is opened before binding, consumer and scope were checked in that same root (P6). Checks of an earlier lookup count if every record
 //!    behind them is still the same.
 //! 3. A secret is reported as absent only from a complete copy. A node without a root answers "not synced" (P5).
@@ -32,20 +32,17 @@ mod prepared;
 mod served;
 mod service;
 mod serving;
-mod stages;
 mod watch;
 
 pub use age::{Age, Checkpoint};
-pub use caller::{Authenticator, Caller, Connection, PeerPattern, PeerRule, PeerRules};
+pub use caller::{Authenticator, Caller, Connection, PeerPattern, PeerRule};
 pub use credential::Credential;
 pub use error::LookupError;
 pub use found::{Found, Tag};
-pub use listing::{Bound, Listed, Unreadable};
-pub use path::Lookup;
+pub use path::{Lookup, Stage};
 pub use served::{Served, ServedRow};
-pub use service::{BoundedRequests, FrameLimits, HeldReplies, Service, ServiceOptions, refusal};
-pub use serving::{Bounds, Serving};
-pub use stages::{Stage, Stages};
+pub use service::{BoundedRequests, FrameLimits, Service, ServiceOptions, refusal};
+pub use serving::Serving;
 pub use watch::Watch;
 pub use wire::parse::{ConsumerTarget, FreshnessTarget, WantedTarget, Which};
 

@@ -19,27 +19,27 @@ use crate::{
 const LISTED_MAX: usize = 10_000;
 
 /// A name under which a consumer reads a secret.
-pub struct Bound {
-    pub binding: BindingName,
+pub(crate) struct Bound {
+    pub(crate) binding: BindingName,
     /// The name of the secret in the store, if the binding is to a store.
-    pub secret: Option<SecretName>,
+    pub(crate) secret: Option<SecretName>,
     /// The current version of the secret.
-    pub version: Version,
-    pub tag: Tag,
+    pub(crate) version: Version,
+    pub(crate) tag: Tag,
 }
 
 /// A binding that cannot be read, and the reason.
-pub type Unreadable = (BindingName, LookupError);
+pub(crate) type Unreadable = (BindingName, LookupError);
 
 /// The names under which a consumer reads secrets.
-pub struct Listed {
-    pub consumer: ConsumerRef,
+pub(crate) struct Listed {
+    pub(crate) consumer: ConsumerRef,
     /// Sorted by binding, then by secret.
-    pub bound: Vec<Bound>,
+    pub(crate) bound: Vec<Bound>,
     /// The bindings to single secrets that cannot be read.
-    pub unreadable: Vec<Unreadable>,
+    pub(crate) unreadable: Vec<Unreadable>,
     /// The position of the root that had these names.
-    pub position: Position,
+    pub(crate) position: Position,
 }
 
 impl Listed {
@@ -55,7 +55,7 @@ impl Lookup {
     ///
     /// # Errors
     /// Returns the same [`LookupError`]s as a lookup, and [`LookupError::TooManyNames`].
-    pub fn list(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<Listed, LookupError> {
+    pub(crate) fn list(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<Listed, LookupError> {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         if self.serving().is_revoked() {

@@ -3,13 +3,11 @@
 //!
 //! **Concurrency**: everything is in memory except large values, which an edge keeps in its table on disk. Reading one takes microseconds
 //! if the table has the page in memory. Otherwise it takes as long as the disk, or as the table's copying of itself. Async callers use
-//! [`Lookup::fetch`] and [`Lookup::fetch_many`], which read large values on a thread that may block. [`Lookup::get`] and
-//! [`Lookup::get_many`] read them on the calling thread.
+//! [`Lookup::fetch`] and [`Lookup::fetch_many`], which read large values on a thread that may block. [`Lookup::get`] reads them on the calling thread.
 
 use std::{sync::Arc, time::Duration};
 
 use seal::SealError;
-use seams::Clock;
 use tokio::sync::Semaphore;
 use types::{ConsumerRef, Generation, NodeName, Position, SecretId, UnixMillis, Version};
 use wire::{
@@ -18,17 +16,29 @@ use wire::{
 };
 
 use crate::{
-    Age, Caller, Found, LookupError, Served, Serving, Stages, Tag,
+    Age, Caller, Found, LookupError, Served, Serving, Tag,
     counters::Counters,
-    prepare::{Disk, choose, fresh, identify, not_opened, permit, prepare, served},
+    prepare::{Disk, Query, choose, fresh, identify, not_opened, permit, prepare, served},
     prepared::{Asked, Prepared},
     serving::View,
-    stages::{NoProbe, Probe, Stage, Stopwatch},
 };
 
 /// The number of large values that may be read at the same time. Others wait. Each of them is in memory twice, sealed and open. A batch
 /// takes one permit for each of its values, or all permits if it has more values than that.
 const DISK_READS_MAX: usize = 64;
+
+/// The stages of a lookup, in order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// Find what was prepared for the same lookup before.
+    Find,
+    /// Prepare it, if there is nothing.
+    Prepare,
+    /// Check the position and the age of the root.
+    Fresh,
+    /// Decrypt the value.
+    Open,
+}
 
 /// Answers callers from the root in [`Serving`].
 pub struct Lookup {
@@ -60,8 +70,7 @@ impl Lookup {
     /// # Errors
     /// Returns [`LookupError`], whose variants name the causes.
     pub fn get(&self, caller: &Caller, wanted: &WantedTarget, freshness: FreshnessTarget) -> Result<Found, LookupError> {
-        let view = self.serving.view();
-        self.get_in(view.as_deref(), caller, wanted, freshness)
+        self.open(&self.allow_blocking(self.serving.view().as_deref(), &Query { caller, wanted, freshness }, |_| ())?)
     }
 
     /// Looks up one value as [`Lookup::get`] does, but reads a large value on another thread.
@@ -69,7 +78,7 @@ impl Lookup {
     /// # Errors
     /// Returns the errors of [`Lookup::get`].
     pub async fn fetch(self: &Arc<Self>, caller: &Caller, wanted: &WantedTarget, freshness: FreshnessTarget) -> Result<Found, LookupError> {
-        let allowed = self.allow(caller, wanted, freshness).await?;
+        let allowed = self.allow(&Query { caller, wanted, freshness }).await?;
         self.open(&allowed)
     }
 
@@ -77,28 +86,53 @@ impl Lookup {
     ///
     /// # Errors
     /// Returns the errors of [`Lookup::get`].
-    pub(crate) async fn allow(
-        self: &Arc<Self>,
-        caller: &Caller,
-        wanted: &WantedTarget,
-        freshness: FreshnessTarget,
-    ) -> Result<Allowed, LookupError> {
-        if let Some(outcome) = self.allow_at_once(caller, wanted, freshness) {
+    pub(crate) async fn allow(self: &Arc<Self>, query: &Query<'_>) -> Result<Allowed, LookupError> {
+        if let Some(outcome) = self.allow_in_memory(self.serving.view().as_deref(), query) {
             return outcome;
         }
-        let (caller, wanted) = (caller.clone(), wanted.clone());
-        self.from_disk(1, move |lookup| lookup.allow_in(lookup.serving.view().as_deref(), &caller, &wanted, freshness)).await?
+        let (caller, wanted, freshness) = (query.caller.clone(), query.wanted.clone(), query.freshness);
+        let allow = move |lookup: &Self| {
+            lookup.allow_blocking(lookup.serving.view().as_deref(), &Query { caller: &caller, wanted: &wanted, freshness }, |_| ())
+        };
+        self.from_disk(1, allow).await?
     }
 
-    /// Decides one lookup in the current root. Returns none, and counts nothing, if the value is on the disk.
-    pub(crate) fn allow_at_once(
+    /// Returns none, and counts nothing, if the value is on the disk.
+    pub(crate) fn allow_in_memory(&self, view: Option<&View>, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
+        self.decide(view, query, Disk::MayNot, |_| ()).map_err(|error| self.count_refusal(error)).transpose()
+    }
+
+    /// Reads a large value on the calling thread.
+    fn allow_blocking(&self, view: Option<&View>, query: &Query<'_>, end_stage: impl FnMut(Stage)) -> Result<Allowed, LookupError> {
+        let decided = self.decide(view, query, Disk::May, end_stage);
+        // `Disk::May` always gives an outcome, so this error never occurs.
+        decided.and_then(|allowed| allowed.ok_or(LookupError::Unreadable)).map_err(|error| self.count_refusal(error))
+    }
+
+    /// Decides one lookup in one root. Returns none if the value is on the disk and `disk` forbids to wait for it. Outside the bench,
+    /// `end_stage` does nothing.
+    fn decide(
         &self,
-        caller: &Caller,
-        wanted: &WantedTarget,
-        freshness: FreshnessTarget,
-    ) -> Option<Result<Allowed, LookupError>> {
-        let view = self.serving.view();
-        self.allow_in_memory(view.as_deref(), caller, wanted, freshness)
+        view: Option<&View>,
+        query: &Query<'_>,
+        disk: Disk,
+        mut end_stage: impl FnMut(Stage),
+    ) -> Result<Option<Allowed>, LookupError> {
+        let serving = &*self.serving;
+        let view = served(serving, view, query)?;
+        let kept = serving.prepared().find(serving, view, query.caller, query.wanted.into());
+        end_stage(Stage::Find);
+        let prepared = match kept {
+            Some(kept) => kept,
+            None => match prepare(serving, view, query, disk)? {
+                Some(prepared) => serving.prepared().keep(prepared),
+                None => return Ok(None),
+            },
+        };
+        end_stage(Stage::Prepare);
+        let age = fresh(serving, view, query.freshness)?;
+        end_stage(Stage::Fresh);
+        Ok(Some(Allowed { prepared, position: view.position(), age }))
     }
 
     /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be refused: [`Lookup::allow`] says why.
@@ -111,12 +145,6 @@ impl Lookup {
     }
 
     /// Looks up several values in one root, so all have the same position. The outcomes are in the order of `wanted`.
-    pub fn get_many(&self, caller: &Caller, wanted: &[WantedTarget], freshness: FreshnessTarget) -> Vec<Result<Found, LookupError>> {
-        let view = self.serving.view();
-        wanted.iter().map(|wanted| self.get_in(view.as_deref(), caller, wanted, freshness)).collect()
-    }
-
-    /// Looks up several values as [`Lookup::get_many`] does, but reads the large ones on another thread.
     pub async fn fetch_many(
         self: &Arc<Self>,
         caller: &Caller,
@@ -126,14 +154,14 @@ impl Lookup {
         let mut on_disk = Vec::new();
         let (outcomes, view) = {
             let view = self.serving.view();
-            let one = |wanted: &WantedTarget| {
-                let decided = self.allow_in_memory(view.as_deref(), caller, wanted, freshness);
+            let get_from_memory = |wanted: &WantedTarget| {
+                let decided = self.allow_in_memory(view.as_deref(), &Query { caller, wanted, freshness });
                 if decided.is_none() {
                     on_disk.push(wanted.clone());
                 }
                 decided.map(|allowed| self.open(&allowed?))
             };
-            let outcomes: Vec<_> = wanted.iter().map(one).collect();
+            let outcomes: Vec<_> = wanted.iter().map(get_from_memory).collect();
             // The values on the disk must come from the same root, so the view is kept for them.
             let view = view.as_ref().filter(|_| !on_disk.is_empty()).cloned();
             (outcomes, view)
@@ -143,10 +171,12 @@ impl Lookup {
             Ok(Vec::new())
         } else {
             let caller = caller.clone();
-            let one = move |lookup: &Self, wanted: &WantedTarget| lookup.get_in(view.as_deref(), &caller, wanted, freshness);
-            self.from_disk(count, move |lookup| on_disk.iter().map(|wanted| one(lookup, wanted)).collect::<Vec<_>>()).await
+            let get = move |lookup: &Self, wanted: &WantedTarget| {
+                lookup.open(&lookup.allow_blocking(view.as_deref(), &Query { caller: &caller, wanted, freshness }, |_| ())?)
+            };
+            self.from_disk(count, move |lookup| on_disk.iter().map(|wanted| get(lookup, wanted)).collect::<Vec<_>>()).await
         };
-        let mut read = read.unwrap_or_else(|error| vec![(); count].into_iter().map(|()| Err(error.clone())).collect()).into_iter();
+        let mut read = read.unwrap_or_else(|error| (0..count).map(|_| Err(error.clone())).collect()).into_iter();
         outcomes.into_iter().filter_map(|outcome| outcome.or_else(|| read.next())).collect()
     }
 
@@ -214,7 +244,7 @@ impl Lookup {
         }
     }
 
-    /// Looks up one value and measures each stage, for `cinnabar bench lookup`.
+    /// Looks up one value and reports the end of each stage, for `cinnabar bench lookup`.
     ///
     /// # Errors
     /// Returns the errors of [`Lookup::get`].
@@ -223,15 +253,11 @@ impl Lookup {
         caller: &Caller,
         wanted: &WantedTarget,
         freshness: FreshnessTarget,
-        stages: &mut Stages,
+        end_stage: &mut dyn FnMut(Stage),
     ) -> Result<Found, LookupError> {
-        *stages = Stages::default();
-        let clock: &dyn Clock = &**self.serving.clock();
-        let mut stopwatch = Stopwatch { clock, last: clock.monotonic(), stages };
         let view = self.serving.view();
-        let allowed = self.decide(view.as_deref(), caller, wanted, freshness, Disk::May, &mut stopwatch)?;
-        let found = self.open(&allowed.ok_or(LookupError::Unreadable)?);
-        stopwatch.finish(Stage::Open);
+        let found = self.open(&self.allow_blocking(view.as_deref(), &Query { caller, wanted, freshness }, &mut *end_stage)?);
+        end_stage(Stage::Open);
         found
     }
 
@@ -239,78 +265,11 @@ impl Lookup {
     ///
     /// # Errors
     /// Returns the errors of [`Lookup::get`], except those that only opening the value can show.
-    pub(crate) fn peek(
-        &self,
-        caller: &Caller,
-        wanted: &WantedTarget,
-        freshness: FreshnessTarget,
-    ) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
+    pub(crate) fn peek(&self, query: &Query<'_>) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
         let view = self.serving.view();
-        let permitted = permit(&self.serving, served(&self.serving, view.as_deref(), caller, wanted)?, caller, wanted, freshness)?;
-        let (version, value) = choose(&permitted, wanted)?;
+        let permitted = permit(&self.serving, served(&self.serving, view.as_deref(), query)?, query)?;
+        let (version, value) = choose(&permitted, query.wanted)?;
         Ok((permitted.id, version, permitted.view.position().generation, value.into()))
-    }
-
-    /// Looks up one value in one root, and reads it from the disk if necessary.
-    fn get_in(
-        &self,
-        view: Option<&View>,
-        caller: &Caller,
-        wanted: &WantedTarget,
-        freshness: FreshnessTarget,
-    ) -> Result<Found, LookupError> {
-        self.open(&self.allow_in(view, caller, wanted, freshness)?)
-    }
-
-    fn allow_in(
-        &self,
-        view: Option<&View>,
-        caller: &Caller,
-        wanted: &WantedTarget,
-        freshness: FreshnessTarget,
-    ) -> Result<Allowed, LookupError> {
-        let decided = self.decide(view, caller, wanted, freshness, Disk::May, &mut NoProbe);
-        // `Disk::May` always gives an outcome, so this error never occurs.
-        decided.and_then(|allowed| allowed.ok_or(LookupError::Unreadable)).map_err(|error| self.count_refusal(error))
-    }
-
-    /// Returns none, and counts nothing, if the value is on the disk.
-    fn allow_in_memory(
-        &self,
-        view: Option<&View>,
-        caller: &Caller,
-        wanted: &WantedTarget,
-        freshness: FreshnessTarget,
-    ) -> Option<Result<Allowed, LookupError>> {
-        let decided = self.decide(view, caller, wanted, freshness, Disk::MayNot, &mut NoProbe).transpose()?;
-        Some(decided.map_err(|error| self.count_refusal(error)))
-    }
-
-    /// Decides one lookup in one root. Returns none if the value is on the disk and `disk` forbids to wait for it.
-    fn decide(
-        &self,
-        view: Option<&View>,
-        caller: &Caller,
-        wanted: &WantedTarget,
-        freshness: FreshnessTarget,
-        disk: Disk,
-        probe: &mut impl Probe,
-    ) -> Result<Option<Allowed>, LookupError> {
-        let serving = &*self.serving;
-        let view = served(serving, view, caller, wanted)?;
-        let kept = serving.prepared().find(serving, view, caller, wanted.into());
-        probe.finish(Stage::Find);
-        let prepared = match kept {
-            Some(kept) => kept,
-            None => match prepare(serving, view, caller, wanted, freshness, disk)? {
-                Some(prepared) => serving.prepared().keep(prepared),
-                None => return Ok(None),
-            },
-        };
-        probe.finish(Stage::Prepare);
-        let age = fresh(serving, view, freshness)?;
-        probe.finish(Stage::Fresh);
-        Ok(Some(Allowed { prepared, position: view.position(), age }))
     }
 
     /// Runs `work` on a thread that may block, with permits for `values` reads. If the caller gives up, the work still runs to its end.

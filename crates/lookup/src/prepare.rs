@@ -22,6 +22,13 @@ use crate::{
     serving::View,
 };
 
+/// The arguments of one lookup.
+pub(crate) struct Query<'a> {
+    pub(crate) caller: &'a Caller,
+    pub(crate) wanted: &'a WantedTarget,
+    pub(crate) freshness: FreshnessTarget,
+}
+
 /// Says if a lookup may wait for the disk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Disk {
@@ -30,31 +37,20 @@ pub(crate) enum Disk {
 }
 
 /// Returns the root that this node serves.
-pub(crate) fn served<'a>(
-    serving: &Serving,
-    view: Option<&'a View>,
-    caller: &Caller,
-    wanted: &WantedTarget,
-) -> Result<&'a View, LookupError> {
+pub(crate) fn served<'a>(serving: &Serving, view: Option<&'a View>, query: &Query<'_>) -> Result<&'a View, LookupError> {
     if serving.is_revoked() && !mutation::is_on(Mutation::RevocationIgnored) {
         return Err(LookupError::NodeRevoked);
     }
-    view.ok_or_else(|| not_synced(caller, wanted))
+    view.ok_or_else(|| not_synced(query.caller, query.wanted))
 }
 
 /// Makes all decisions of a lookup, and gets its value ready to be opened.
 /// Returns none if the value is on the disk and `disk` forbids to wait for it.
-pub(crate) fn prepare(
-    serving: &Serving,
-    view: &View,
-    caller: &Caller,
-    wanted: &WantedTarget,
-    freshness: FreshnessTarget,
-    disk: Disk,
-) -> Result<Option<Prepared>, LookupError> {
+pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: Disk) -> Result<Option<Prepared>, LookupError> {
+    let Query { caller, wanted, .. } = *query;
     let removals = serving.keys().removals();
     let (decided, basis) = view.state.with_basis(|| {
-        let permitted = permit(serving, view, caller, wanted, freshness)?;
+        let permitted = permit(serving, view, query)?;
         let (version, value_id) = choose(&permitted, wanted)?;
         let Some((record, dek)) = sealed(&permitted, value_id, disk)? else { return Ok(None) };
         let value = ready(serving, &permitted, value_id, record, &dek)?;
@@ -86,13 +82,8 @@ pub(crate) struct Permitted<'a> {
 }
 
 /// Decides if the caller may read the secret.
-pub(crate) fn permit<'a>(
-    serving: &Serving,
-    view: &'a View,
-    caller: &Caller,
-    wanted: &WantedTarget,
-    freshness: FreshnessTarget,
-) -> Result<Permitted<'a>, LookupError> {
+pub(crate) fn permit<'a>(serving: &Serving, view: &'a View, query: &Query<'_>) -> Result<Permitted<'a>, LookupError> {
+    let Query { caller, wanted, freshness } = *query;
     let state = &view.state;
     let consumer = identify(serving, view, caller, freshness)?;
     // An old root may lack the binding, so its age comes first.
@@ -131,7 +122,7 @@ pub(crate) fn fresh(serving: &Serving, view: &View, freshness: FreshnessTarget) 
     }
     // The cluster's limit refuses a state only if that is certainly too old. A caller's limit accepts a state only if that is certainly new
     // enough.
-    let too_old = view.bounds.edge_offline_max.filter(|bound| !age.may_be_within(*bound)).map(|bound| ("edge_offline_max", bound));
+    let too_old = view.edge_offline_max.filter(|bound| !age.may_be_within(*bound)).map(|bound| ("edge_offline_max", bound));
     let unproven = freshness.max_age.filter(|bound| !age.within(*bound)).map(|bound| ("max_age", bound));
     for (name, bound) in too_old.into_iter().chain(unproven) {
         if !mutation::is_on(Mutation::AgeUnbounded) {

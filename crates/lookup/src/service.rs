@@ -4,7 +4,7 @@
 //! The server that mounts [`Service`] puts a [`Connection`](crate::Connection) into the extensions of each request. The other part of a
 //! credential is the `authorization` metadata. `Stream` has no task and no channel of its own. Its reply stream pulls the request stream,
 //! so the flow control of HTTP/2 limits the work in progress, and replies that are ready together leave in one frame. A unary reply has no
-//! such limit: it is in memory until its reader has taken it. So the bytes of replies with values are counted (`held.rs`).
+//! such limit: it is in memory until its reader has taken it. So the bytes of replies with values are counted (`bounds.rs`).
 //!
 //! Watches, streams and reply bytes are limited. Only callers that the current root knows get a part of them, and one caller gets at most a
 //! quarter (`places.rs`).
@@ -14,7 +14,6 @@
 
 mod bounds;
 mod frames;
-mod held;
 mod http;
 mod patient;
 mod pipeline;
@@ -39,13 +38,12 @@ use wire::{
     v1,
 };
 
-pub use self::{bounds::BoundedRequests, frames::FrameLimits, held::HeldReplies, http::refusal};
+pub use self::{bounds::BoundedRequests, frames::FrameLimits, http::refusal};
 use self::{
-    held::Held,
     pipeline::{Asking, Pipeline},
     places::{Holder, Place, Places},
 };
-use crate::{Authenticator, Caller, Credential, Found, Lookup, LookupError, Watch, credential::Label};
+use crate::{Authenticator, Caller, Credential, Found, Lookup, LookupError, Watch, credential::Label, prepare::Query};
 
 /// The bytes that a reply counts in addition to its values.
 const REPLY_WEIGHT: usize = 1024;
@@ -119,8 +117,8 @@ impl Service {
     }
 
     /// Returns the service for tonic's router.
-    pub fn into_server(self) -> HeldReplies<BoundedRequests> {
-        HeldReplies(BoundedRequests::new(self))
+    pub fn into_server(self) -> BoundedRequests {
+        BoundedRequests::new(self)
     }
 
     /// Verifies who calls, and counts a refusal.
@@ -147,12 +145,6 @@ impl Service {
         self.reply_bytes.take(|| Holder::Consumer(reader), REPLY_WEIGHT + bytes)
     }
 
-    /// Creates a reply that counts against `reply_bytes` until its reader has taken it. `bytes` is the length of its values or names.
-    fn held<T>(&self, caller: &Caller, bytes: usize, reply: impl FnOnce() -> T) -> Result<Response<T>, LookupError> {
-        let place = self.reply_place(caller, bytes)?;
-        Ok(held(place, reply()))
-    }
-
     fn found(&self, found: &Found) -> v1::Found {
         v1::Found {
             // This is the only copy of the plaintext. The message owns it until prost has encoded it. P2 names this exception.
@@ -173,7 +165,7 @@ impl Service {
         let get = GetTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
         let caller = self.caller(&credential, get.consumer)?;
         self.lookup.ready(get.freshness, credential.patience(&self.options)).await;
-        let allowed = self.lookup.allow(&caller, &get.wanted, get.freshness).await?;
+        let allowed = self.lookup.allow(&Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness }).await?;
         let place = self.reply_bytes.take(|| Holder::Consumer(allowed.reader().clone()), REPLY_WEIGHT + allowed.value_bytes())?;
         Ok(held(place, self.found(&self.lookup.open(&allowed)?)))
     }
@@ -195,7 +187,8 @@ impl Service {
             return Ok(Response::new(self.reply(many.wanted, found)));
         }
         let values = found.iter().flatten().map(|found| found.value.expose().len()).sum();
-        self.held(&caller, values, || self.reply(many.wanted, found))
+        let place = self.reply_place(&caller, values)?;
+        Ok(held(place, self.reply(many.wanted, found)))
     }
 
     /// Puts the outcomes in the order of the request. `found` has one for each entry of `wanted` that was valid.
@@ -230,7 +223,8 @@ impl Service {
             v1::Unreadable { binding: name.to_string(), reason: format!("{reason}. {advice}").trim_end_matches([' ', '.']).to_owned() }
         });
         let unreadable = unreadable.collect();
-        self.held(&caller, bytes, || v1::ListBoundReply { consumer: Some(consumer), bound: bound.collect(), position, unreadable })
+        let place = self.reply_place(&caller, bytes)?;
+        Ok(held(place, v1::ListBoundReply { consumer: Some(consumer), bound: bound.collect(), position, unreadable }))
     }
 
     async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<Watching, LookupError> {
@@ -241,11 +235,6 @@ impl Service {
         let place = self.watches.take(|| Holder::Consumer(known), 1)?;
         let watch = Watch::new(Arc::clone(&self.lookup), caller, get.wanted, get.freshness);
         Ok(Watching { service: self.clone(), watch, ended: false, _place: place })
-    }
-
-    fn begin_stream(&self, credential: Credential, requests: Streaming<v1::StreamRequest>) -> Result<Pipeline, LookupError> {
-        let place = self.stream_place(&credential)?;
-        Ok(Pipeline { asking: Asking::new(self.clone(), credential), requests, ended: false, _place: place })
     }
 
     /// Takes a place among the open streams, for the consumer that the credential stands for in the current root.
@@ -266,7 +255,7 @@ impl Service {
 /// Creates a reply that keeps its place until its reader has taken it.
 fn held<T>(place: Place, reply: T) -> Response<T> {
     let mut response = Response::new(reply);
-    response.extensions_mut().insert(Held::new(place));
+    response.extensions_mut().insert(Arc::new(place));
     response
 }
 
@@ -297,17 +286,17 @@ impl Watching {
 #[tonic::async_trait]
 impl v1::lookup_server::Lookup for Service {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Found>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::of(&request));
+        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
         self.answer_get(credential, request.into_inner()).await.map_err(|error| self.status("get", label.text(), &error))
     }
 
     async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Result<Response<v1::GetManyReply>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::of(&request));
+        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
         self.answer_get_many(credential, request.into_inner()).await.map_err(|error| self.status("get_many", label.text(), &error))
     }
 
     async fn list(&self, request: Request<v1::ListBoundRequest>) -> Result<Response<v1::ListBoundReply>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::of(&request));
+        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
         let listed = self.list_bound(credential, request.into_inner()).await;
         listed.map_err(|error| self.status("list", label.text(), &error))
     }
@@ -315,7 +304,7 @@ impl v1::lookup_server::Lookup for Service {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchReply, Status>> + Send>>;
 
     async fn watch(&self, request: Request<v1::GetRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::of(&request));
+        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
         let begun = self.begin_watch(credential, request.into_inner()).await;
         let watching = begun.map_err(|error| self.status("watch", label.text(), &error))?;
         Ok(Response::new(Box::pin(stream::unfold(watching, Watching::step))))
@@ -324,9 +313,10 @@ impl v1::lookup_server::Lookup for Service {
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 
     async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> Result<Response<Self::StreamStream>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::of(&request));
-        let begun = self.begin_stream(credential, request.into_inner());
-        let pipeline = begun.map_err(|error| self.status("stream", label.text(), &error))?;
+        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
+        let place = self.stream_place(&credential).map_err(|error| self.status("stream", label.text(), &error))?;
+        let asking = Asking::new(self.clone(), credential);
+        let pipeline = Pipeline { asking, requests: request.into_inner(), ended: false, _place: place };
         Ok(Response::new(Box::pin(stream::unfold(pipeline, Pipeline::step))))
     }
 }

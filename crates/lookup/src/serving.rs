@@ -23,24 +23,16 @@ use types::{Position, UnixMillis};
 
 use crate::{Age, Checkpoint, prepared::PreparedLookups};
 
-/// The maximum age of a state, as the cluster's settings say.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Bounds {
-    /// Lookups are refused if the state is older than this. None means no limit.
-    pub edge_offline_max: Option<Duration>,
-}
-
-impl Bounds {
-    /// These bounds apply while the state has no settings record. A new cluster starts with the same values.
-    pub const DEFAULT: Self = Self { edge_offline_max: Some(Duration::from_secs(7 * 24 * 3600)) };
-}
+/// This limit applies while the state has no settings record. A new cluster starts with the same value.
+const EDGE_OFFLINE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// One root and the settings that every lookup needs, which are decoded only once.
 pub(crate) struct View {
     pub(crate) state: Propagated,
     /// The signed root of an edge. It is none on a control node, which has applied the state itself.
     root: Option<Arc<Root>>,
-    pub(crate) bounds: Bounds,
+    /// Lookups are refused if the state is older than this. None means no limit.
+    pub(crate) edge_offline_max: Option<Duration>,
 }
 
 impl View {
@@ -91,8 +83,8 @@ impl Serving {
             tracing::error!(%served, offered = %position, "ignored a state that is older than the current one; this is a bug: please report it");
             return;
         }
-        let bounds = bounds_of(&state);
-        self.view.store(Some(Arc::new(View { state, root, bounds })));
+        let edge_offline_max = read_offline_max(&state);
+        self.view.store(Some(Arc::new(View { state, root, edge_offline_max })));
         self.position.send_replace(Some(position));
     }
 
@@ -143,20 +135,10 @@ impl Serving {
         self.checkpoint.load().as_ref().map_or(Duration::ZERO, |checkpoint| checkpoint.clock_behind(&*self.clock))
     }
 
-    /// Returns the time of the last checkpoint.
-    pub fn checkpoint_time(&self) -> Option<UnixMillis> {
-        self.checkpoint.load().as_ref().map(|checkpoint| checkpoint.time())
-    }
-
-    /// Returns the limits on age that the current state sets.
-    pub fn bounds(&self) -> Bounds {
-        self.view.load().as_ref().map_or(Bounds::DEFAULT, |view| view.bounds)
-    }
-
     /// Tells if the node answers lookups that make no demands on age or position. It needs a root that is not too old.
     pub fn fresh_enough(&self) -> bool {
         let view = self.view.load();
-        view.as_ref().is_some_and(|view| view.bounds.edge_offline_max.is_none_or(|bound| self.age().may_be_within(bound)))
+        view.as_ref().is_some_and(|view| view.edge_offline_max.is_none_or(|bound| self.age().may_be_within(bound)))
     }
 
     pub fn keys(&self) -> &Arc<KeyRing> {
@@ -214,14 +196,14 @@ impl Serving {
     }
 }
 
-/// Returns the bounds in a state, or those of a new cluster if it has none. If the record cannot be read, nothing is served.
-fn bounds_of(state: &Propagated) -> Bounds {
+/// Reads the cluster's limit on the age of a state. If the settings cannot be read, nothing is served.
+fn read_offline_max(state: &Propagated) -> Option<Duration> {
     match state.settings() {
-        Ok(Some(settings)) => Bounds { edge_offline_max: settings.edge_offline_max_ms.map(Duration::from_millis) },
-        Ok(None) => Bounds::DEFAULT,
+        Ok(Some(settings)) => settings.edge_offline_max_ms.map(Duration::from_millis),
+        Ok(None) => Some(EDGE_OFFLINE_MAX),
         Err(error) => {
             tracing::error!(%error, "cannot read the settings of the cluster, so this node refuses lookups: its copy is damaged");
-            Bounds { edge_offline_max: Some(Duration::ZERO) }
+            Some(Duration::ZERO)
         }
     }
 }

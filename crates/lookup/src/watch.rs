@@ -5,24 +5,24 @@
 //!
 //! **Concurrency**: one task reads a watch. [`Watch::next`] is safe to cancel, because an answer counts as seen only when it is returned.
 
-use std::{mem::Discriminant, sync::Arc, time::Duration};
+use std::{
+    mem::{Discriminant, discriminant},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::sync::watch;
 use types::{Generation, Position, SecretId, Version};
 use wire::parse::{FreshnessTarget, WantedTarget};
 
-use crate::{Caller, Found, Lookup, LookupError};
+use crate::{Caller, Found, Lookup, LookupError, prepare::Query};
 
 /// The time between two checks without a new root. The age, an expired token or a new key can change the answer without one.
 const RECHECK: Duration = Duration::from_secs(2);
 
-/// The last answer. For a value it holds the version and not the id, because encrypting the same value again must not wake readers. After
+/// Tells answers apart. For a value it holds the version and not the id, because encrypting the same value again must not wake readers. After
 /// the cluster was restored from a backup, a version number can come again with another value. So the generation counts too.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Told {
-    Value(SecretId, Version, Generation),
-    Error(Discriminant<LookupError>),
-}
+type Fingerprint = Result<(SecretId, Version, Generation), Discriminant<LookupError>>;
 
 pub struct Watch {
     lookup: Arc<Lookup>,
@@ -30,14 +30,14 @@ pub struct Watch {
     wanted: WantedTarget,
     freshness: FreshnessTarget,
     positions: watch::Receiver<Option<Position>>,
-    told: Option<Told>,
+    last: Option<Fingerprint>,
 }
 
 impl Watch {
     /// Watches the answer that a lookup with the same arguments would get.
     pub fn new(lookup: Arc<Lookup>, caller: Caller, wanted: WantedTarget, freshness: FreshnessTarget) -> Self {
         let positions = lookup.serving().watch_position();
-        Self { lookup, caller, wanted, freshness, positions, told: None }
+        Self { lookup, caller, wanted, freshness, positions, last: None }
     }
 
     /// Returns the current answer at the first call. Each later call waits until the answer has changed.
@@ -65,26 +65,13 @@ impl Watch {
     /// Returns the answer if it differs from the last one. It first checks without opening the value, because most roots change something
     /// else.
     async fn look(&mut self) -> Option<Result<Found, LookupError>> {
-        let peeked = self.lookup.peek(&self.caller, &self.wanted, self.freshness);
-        if self.told == Some(Told::of(peeked.as_ref().map(|(secret, version, generation, _)| (*secret, *version, *generation)))) {
+        let peeked = self.lookup.peek(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness });
+        if self.last == Some(peeked.as_ref().map(|&(secret, version, generation, _)| (secret, version, generation)).map_err(discriminant)) {
             return None;
         }
         // This lookup may read a newer root than the check above, so its own answer is compared again.
         let answer = self.lookup.fetch(&self.caller, &self.wanted, self.freshness).await;
-        let told = Told::of(answer.as_ref().map(|found| (found.secret, found.version, found.position.generation)));
-        if self.told == Some(told) {
-            return None;
-        }
-        self.told = Some(told);
-        Some(answer)
-    }
-}
-
-impl Told {
-    fn of(answer: Result<(SecretId, Version, Generation), &LookupError>) -> Self {
-        match answer {
-            Ok((secret, version, generation)) => Self::Value(secret, version, generation),
-            Err(error) => Self::Error(std::mem::discriminant(error)),
-        }
+        let fingerprint = answer.as_ref().map(|found| (found.secret, found.version, found.position.generation)).map_err(discriminant);
+        (self.last.replace(fingerprint) != Some(fingerprint)).then_some(answer)
     }
 }

@@ -19,7 +19,7 @@ use types::{
     RequestId, RootKeyId, Scope, SealedValue, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId,
 };
 
-use super::ground::Ground;
+use super::{ground::Ground, records::random_bytes};
 
 const NODE: NodeId = NodeId::new(1);
 /// All commands name this feature level. The founding command cannot name a higher one, because no level is in force yet.
@@ -33,11 +33,8 @@ const ENVELOPE_BYTES: usize = 1200;
 /// Create this many secrets with one command.
 const SECRETS_A_COMMAND: usize = 200;
 
-/// The voter and its records. Clones share them.
-#[derive(Clone)]
-pub(super) struct Bare(Arc<Inner>);
-
-struct Inner {
+/// The voter and its records.
+pub(super) struct Bare {
     consensus: Consensus,
     clock: RealClock,
     account: AccountId,
@@ -49,7 +46,7 @@ struct Inner {
 
 impl Bare {
     /// Starts the voter and creates `secrets` secrets.
-    pub(super) async fn start(ground: &Ground, secrets: u32, value_bytes: u32) -> Result<Self> {
+    pub(super) async fn start(ground: &Ground, secrets: u32, value_bytes: u32) -> Result<Arc<Self>> {
         let (disk, folder) = (Arc::new(ground.disk.clone()), ground.folder().join("bare"));
         disk.create_dir_all(&folder)?;
         let audit = AuditLog::open(disk.clone(), AuditOptions::new(folder.join("audit"))).context("cannot open the audit log")?;
@@ -68,7 +65,7 @@ impl Bare {
         })
         .await
         .context("the voter did not start")?;
-        let inner = Inner {
+        let bare = Self {
             consensus,
             clock: ground.clock,
             account: AccountId::from_bytes(OsEntropy.id()),
@@ -77,38 +74,33 @@ impl Bare {
             dek: DekId::from_bytes(OsEntropy.id()),
             value_bytes: value_bytes as usize,
         };
-        inner.found().await?;
-        inner.fill().await?;
-        Ok(Self(Arc::new(inner)))
+        bare.found().await?;
+        bare.fill().await?;
+        Ok(Arc::new(bare))
     }
 
     /// Gives a secret a new value, under a request id, as a client does.
     pub(super) async fn set(&self, number: u32) -> Result<()> {
-        let inner = &self.0;
-        let secret = *inner.secrets.get(number as usize).context("no such secret")?;
-        let mut fingerprint = [0; 32];
-        OsEntropy.fill(&mut fingerprint);
-        let request = Some(RequestKey { id: RequestId::from_bytes(OsEntropy.id()), fingerprint });
+        let secret = *self.secrets.get(number as usize).context("no such secret")?;
+        let request = Some(RequestKey { id: RequestId::from_bytes(OsEntropy.id()), fingerprint: OsEntropy::bytes() });
         let body = CommandBody::SetValue {
-            account: inner.account,
-            store: inner.store,
+            account: self.account,
+            store: self.store,
             secret,
-            value: inner.value()?,
+            value: self.value()?,
             expect: None,
             stage: Stage::Current,
             scopes: None,
             comment: None,
             new_dek: None,
         };
-        inner.propose(Principal::Operator { token: OPERATOR }, request, body).await
+        self.propose(Principal::Operator { token: OPERATOR }, request, body).await
     }
 
     pub(super) async fn stop(&self) {
-        self.0.consensus.shutdown().await;
+        self.consensus.shutdown().await;
     }
-}
 
-impl Inner {
     async fn propose(&self, principal: Principal, request: Option<RequestKey>, body: CommandBody) -> Result<()> {
         let command = Command { level: FOUNDING_LEVEL, principal, stamp: self.clock.wall(), request, origin: Origin::default(), body };
         self.consensus.propose(command).await.map(drop).context("a proposal was not applied")
@@ -120,8 +112,8 @@ impl Inner {
             id: NODE,
             name: NodeName::new("bench")?,
             role: NodeRole::Control,
-            public_key: random(KEY_BYTES),
-            envelope_key: random(KEY_BYTES),
+            public_key: random_bytes(KEY_BYTES),
+            envelope_key: random_bytes(KEY_BYTES),
             labels: BTreeMap::new(),
             address: None,
             feature_level: FEATURE_LEVEL_MAX,
@@ -136,9 +128,12 @@ impl Inner {
             operator: PrincipalName::new("bench")?,
             domain: KeyDomain::global(),
             commitment: [2; 32],
-            envelopes: vec![(Recipient::Root(RootKeyId::from_bytes(OsEntropy.id())), EnvelopeRecord { bytes: random(ENVELOPE_BYTES) })],
+            envelopes: vec![(
+                Recipient::Root(RootKeyId::from_bytes(OsEntropy.id())),
+                EnvelopeRecord { bytes: random_bytes(ENVELOPE_BYTES) },
+            )],
             nodes: vec![node],
-            authority: AuthorityRecord { certificate: random(KEY_BYTES), envelopes: Vec::new() },
+            authority: AuthorityRecord { certificate: random_bytes(KEY_BYTES), envelopes: Vec::new() },
             recovery: None,
         };
         self.propose(Principal::System, None, CommandBody::InitCluster(Box::new(init))).await
@@ -151,7 +146,7 @@ impl Inner {
         let room = CommandBody::EditQuota { account, stores: None, secrets: Some(self.secrets.len() as u32), value_bytes: None };
         self.propose(operator, None, room).await?;
         self.propose(operator, None, CommandBody::CreateStore { account, store: self.store, name: StoreName::new("bench")? }).await?;
-        let wrap = WrappedDek { domain: KeyDomain::global(), epoch: KekEpoch::new(1), bytes: random(WRAP_BYTES) };
+        let wrap = WrappedDek { domain: KeyDomain::global(), epoch: KekEpoch::new(1), bytes: random_bytes(WRAP_BYTES) };
         let mut new_dek = Some(NewDek { id: self.dek, wraps: vec![wrap], replaces: None });
         for (run, ids) in self.secrets.chunks(SECRETS_A_COMMAND).enumerate() {
             let item = |(place, id): (usize, &SecretId)| {
@@ -171,7 +166,7 @@ impl Inner {
     }
 
     fn value(&self) -> Result<SealedInput> {
-        let mut bytes = random(SealedValue::HEADER_BYTES + self.value_bytes + SealedValue::TAG_BYTES);
+        let mut bytes = random_bytes(SealedValue::HEADER_BYTES + self.value_bytes + SealedValue::TAG_BYTES);
         bytes[0] = SealedValue::FORMAT;
         Ok(SealedInput {
             value_id: ValueId::from_bytes(OsEntropy.id()),
@@ -180,10 +175,4 @@ impl Inner {
             sealed: SealedValue::from_bytes(bytes)?,
         })
     }
-}
-
-fn random(length: usize) -> Vec<u8> {
-    let mut bytes = vec![0; length];
-    OsEntropy.fill(&mut bytes);
-    bytes
 }

@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context, Result, bail};
 use client::{Client, Config, Tls, Token};
 use runtime::{OsEntropy, RealClock};
-use seams::{Clock, Entropy};
+use seams::Clock;
 use wire::v1;
 
 use super::{
@@ -227,9 +227,7 @@ impl Fleet {
 
     fn port(&mut self) -> Result<SocketAddr> {
         for _ in 0..PORT_TRIES {
-            let mut bytes = [0; 2];
-            OsEntropy.fill(&mut bytes);
-            let port = PORTS.start + u16::from_be_bytes(bytes) % (PORTS.end - PORTS.start);
+            let port = PORTS.start + u16::from_be_bytes(OsEntropy::bytes()) % (PORTS.end - PORTS.start);
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
             if TcpListener::bind(address).is_ok() && self.taken.insert(port) {
                 return Ok(address);

@@ -13,7 +13,7 @@ use client::{Client, Frames};
 use http_body_util::{BodyExt, Empty};
 use hyper::{Request, client::conn::http1, header::HOST};
 use hyper_util::rt::TokioIo;
-use lookup::{Authenticator, Caller, Connection, Lookup, PeerPattern, PeerRule, PeerRules, Stage, Stages};
+use lookup::{Authenticator, Caller, Connection, Lookup, PeerPattern, PeerRule, Stage};
 use runtime::RealClock;
 use seams::Clock;
 use tokio::net::UnixStream;
@@ -58,7 +58,7 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         records.rewrite(arguments.secrets, &bar).await?;
     }
     let token = records.bind(arguments.secrets, arguments.consumers, &bar).await?;
-    records.live(&cluster).await?;
+    records.live_at(cluster.control.position()).await?;
     bar.finish_and_clear();
 
     let (_, socket) = cluster.sockets()?.into_iter().next().context("there is no edge")?;
@@ -157,14 +157,14 @@ async fn outside(
         Way::Stream => ground.callers().tally(callers, |number| asking(number).stream(depth)).await?,
         Way::Many => ground.callers().tally(callers, |number| asking(number).many(batch)).await?,
     };
-    let row = match way {
-        Way::Unary => Row::new("a call each", callers, &all.latencies, Some(span.length())),
-        Way::Http => Row::new("plain HTTP, a connection each", callers, &all.latencies, Some(span.length())),
-        Way::Frames => Row::new("in frames, a connection each", callers, &all.latencies, Some(span.length())),
-        Way::Stream => Row::new(format!("pipelined stream, depth {depth}"), callers, &all.latencies, Some(span.length())),
-        Way::Many => Row::of_calls(format!("a call for {batch}; times of the call"), callers, &all.latencies, batch as u64, span.length()),
+    let (what, each) = match way {
+        Way::Unary => ("a call each".to_owned(), 1),
+        Way::Http => ("plain HTTP, a connection each".to_owned(), 1),
+        Way::Frames => ("in frames, a connection each".to_owned(), 1),
+        Way::Stream => (format!("pipelined stream, depth {depth}"), 1),
+        Way::Many => (format!("a call for {batch}; times of the call"), batch as u64),
     };
-    let each = if matches!(way, Way::Many) { batch } else { 1 };
+    let row = Row::of_calls(what, callers, &all.latencies, each, span.length());
     Ok(row.also("cpu us", all.processor_us / each as f64))
 }
 
@@ -255,12 +255,12 @@ impl Asking {
         // Lookups that need not wait are answered in the order of their requests. The tag checks that.
         let mut sent = VecDeque::with_capacity(depth);
         let mut tag = 0;
-        for _ in 0..depth {
-            sent.push_back((tag, self.clock.monotonic()));
-            requests.send(tag, self.turn()).await?;
-            tag += 1;
-        }
         loop {
+            while sent.len() < depth {
+                sent.push_back((tag, self.clock.monotonic()));
+                requests.send(tag, self.turn()).await?;
+                tag += 1;
+            }
             let (answered, outcome) = replies.next().await?.context("the stream ended early")?;
             outcome.map_err(|error| anyhow!("a lookup was refused: {error}"))?;
             let (expected, began) = sent.pop_front().context("a reply that nobody asked for")?;
@@ -268,12 +268,12 @@ impl Asking {
             if !tally.ended(began) {
                 return Ok(tally);
             }
-            sent.push_back((tag, self.clock.monotonic()));
-            requests.send(tag, self.turn()).await?;
-            tag += 1;
         }
     }
 }
+
+/// The names of the stages in the report, in the order of [`Stage`].
+const STAGES: [&str; 4] = ["find the prepared lookup", "prepare it, if there is none", "check position and age", "open"];
 
 /// The lookup path without a transport.
 struct Inside {
@@ -296,7 +296,7 @@ impl Inside {
     ) -> Result<Self> {
         // Identify the caller as the edge does, by rules like those in its configuration.
         let uid = rustix::process::getuid().as_raw();
-        let authenticator = Authenticator::new(PeerRules::new(vec![PeerRule { uid, account, pattern: PeerPattern::Any }]));
+        let authenticator = Authenticator::new(vec![PeerRule { uid, account, pattern: PeerPattern::Any }]);
         let connection = Connection { uid: Some(uid), ..Connection::default() };
         let with_token = authenticator.caller(&Connection::default(), Some(token), None)?;
         let (mut by_uid, mut by_token) = (Vec::new(), Vec::new());
@@ -345,15 +345,16 @@ impl Inside {
     }
 
     fn stages(&self) -> Result<Vec<Row>> {
-        let mut all = Stage::ALL.iter().map(|_| Latencies::new()).collect::<Result<Vec<_>, _>>()?;
-        let mut stages = Stages::default();
+        let mut all = STAGES.iter().map(|_| Latencies::new()).collect::<Result<Vec<_>, _>>()?;
         for (caller, wanted) in self.by_uid.iter().cycle().take(INSIDE as usize) {
-            drop(self.lookup.get_staged(caller, wanted, FreshnessTarget::default(), &mut stages)?);
-            for (stage, latencies) in Stage::ALL.iter().zip(&mut all) {
-                latencies.record(stages.of(*stage));
+            // The first moment is the start of the lookup, and the others are the ends of its stages.
+            let mut moments = [self.clock.monotonic(); STAGES.len() + 1];
+            let mut end_stage = |stage: Stage| moments[stage as usize + 1] = self.clock.monotonic();
+            drop(self.lookup.get_staged(caller, wanted, FreshnessTarget::default(), &mut end_stage)?);
+            for (pair, latencies) in moments.windows(2).zip(&mut all) {
+                latencies.record(pair[1].saturating_sub(pair[0]));
             }
         }
-        let row = |(stage, latencies): (&Stage, &Latencies)| Row::new(format!("stage: {}", stage.name()), 1, latencies, None);
-        Ok(Stage::ALL.iter().zip(&all).map(row).collect())
+        Ok(STAGES.iter().zip(&all).map(|(name, latencies)| Row::new(format!("stage: {name}"), 1, latencies, None)).collect())
     }
 }

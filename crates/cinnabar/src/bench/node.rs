@@ -70,7 +70,7 @@ impl Process {
 
     /// Sends SIGTERM, and waits until the node has ended.
     pub(super) async fn stop(mut self) -> Result<()> {
-        kill_process(self.pid()?, Signal::TERM).context("cannot signal a node")?;
+        kill_process(Pid::from_child(&self.child), Signal::TERM).context("cannot signal a node")?;
         let deadline = self.clock.monotonic() + PATIENCE;
         while self.child.try_wait()?.is_none() {
             ensure!(self.clock.monotonic() < deadline, "a node does not end:\n{}", self.tail());
@@ -86,11 +86,11 @@ impl Process {
         Ok(Metrics(text))
     }
 
-    /// Returns the node's resident memory, now and at its peak.
-    pub(super) fn memory(&self) -> Memory {
+    /// Returns the node's resident memory in bytes, now and at its peak.
+    pub(super) fn memory(&self) -> (u64, u64) {
         let text = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap_or_default();
         let kib = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim_end_matches("kB").trim().parse::<u64>().ok());
-        Memory { now: kib("VmRSS:").unwrap_or_default() << 10, peak: kib("VmHWM:").unwrap_or_default() << 10 }
+        (kib("VmRSS:").unwrap_or_default() << 10, kib("VmHWM:").unwrap_or_default() << 10)
     }
 
     /// Returns the time that all cores have spent in the node.
@@ -106,10 +106,6 @@ impl Process {
         tokio::time::timeout(ANSWERS_WITHIN, http(self.health, path)).await.map_err(late)?
     }
 
-    fn pid(&self) -> Result<Pid> {
-        i32::try_from(self.child.id()).ok().and_then(Pid::from_raw).context("a process has no id")
-    }
-
     fn tail(&self) -> String {
         let text = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<_> = text.lines().collect();
@@ -123,13 +119,6 @@ impl Drop for Process {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// Memory of a process, in bytes.
-#[derive(Clone, Copy)]
-pub(super) struct Memory {
-    pub(super) now: u64,
-    pub(super) peak: u64,
 }
 
 /// The text of a `/metrics` page.

@@ -64,7 +64,7 @@ async fn one(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &m
     let cluster = ground.cluster(edges, watchers).await?;
     let bar = ground.bar("making records", u64::from(arguments.secrets));
     let records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
-    records.live(&cluster).await?;
+    records.live_at(cluster.control.position()).await?;
     bar.finish_and_clear();
     let resident = machine::resident_bytes().saturating_sub(before);
 
@@ -154,10 +154,9 @@ impl Sending<'_> {
     async fn receipts(&self, numbers: std::ops::Range<u32>) -> Result<Latencies> {
         let mut latencies = Latencies::new()?;
         for number in numbers {
-            let (records, client, clock) = (self.records.clone(), self.client.clone(), self.ground.clock);
             let secret = number % self.secrets;
             let waited = self.ground.callers().run(1, |_| {
-                let (records, client) = (records.clone(), client.clone());
+                let (records, client, clock) = (self.records.clone(), self.client.clone(), self.ground.clock);
                 async move {
                     let sent = clock.monotonic();
                     let position = records.set_by(&client, secret).await?;

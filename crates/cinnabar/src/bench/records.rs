@@ -63,7 +63,7 @@ impl Records {
     pub(super) async fn create(&self, client: &Client, numbers: Range<u32>) -> Result<Position> {
         let created = numbers.map(|number| v1::NewSecret {
             name: name(number),
-            value: self.value(),
+            value: random_bytes(self.value_bytes as usize),
             scopes: vec!["workers".into()],
             comment: "made by cinnabar bench".into(),
         });
@@ -97,11 +97,6 @@ impl Records {
         Ok(zeroize::Zeroizing::new(token))
     }
 
-    /// Waits until every edge holds what the control node has.
-    pub(super) async fn live(&self, cluster: &Cluster) -> Result<()> {
-        self.live_at(cluster.control.position()).await
-    }
-
     /// Waits until every edge holds `position`.
     pub(super) async fn live_at(&self, position: Position) -> Result<()> {
         let live = self.operator.wait_live(position, LIVE_WITHIN).await.context("waiting for the edges failed")?;
@@ -116,7 +111,8 @@ impl Records {
 
     /// Gives a secret a new value as [`Records::set`] does, but through another client.
     pub(super) async fn set_by(&self, client: &Client, number: u32) -> Result<Position> {
-        let request = v1::SetValueRequest { secret: Some(self.secret(number)), value: self.value(), ..Default::default() };
+        let request =
+            v1::SetValueRequest { secret: Some(self.secret(number)), value: random_bytes(self.value_bytes as usize), ..Default::default() };
         let reply = client.set_value(request).await.context("a write failed")?;
         reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the reply names no position")
     }
@@ -152,12 +148,6 @@ impl Records {
         v1::SecretRef { account: self.account.to_string(), store: STORE.into(), secret: name(number) }
     }
 
-    fn value(&self) -> Vec<u8> {
-        let mut value = vec![0; self.value_bytes as usize];
-        OsEntropy.fill(&mut value);
-        value
-    }
-
     /// Runs `one` for each of the first `secrets` secrets, several at the same time.
     async fn each<F>(&self, secrets: u32, bar: &ProgressBar, one: impl Fn(Self, u32) -> F) -> Result<()>
     where
@@ -189,4 +179,10 @@ pub(super) fn parts(secrets: u32) -> impl Iterator<Item = Range<u32>> {
 /// Returns the name of a secret, which is also the name of its binding.
 fn name(number: u32) -> String {
     format!("SECRET_{number}")
+}
+
+pub(super) fn random_bytes(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    OsEntropy.fill(&mut bytes);
+    bytes
 }

@@ -122,7 +122,7 @@ async fn fill(ground: &Ground, fleet: &Fleet, arguments: &BenchScale) -> Result<
     let mut latencies = Latencies::new()?;
     filled.iter().for_each(|(one, _)| latencies.add(one));
     let last = filled.into_iter().filter_map(|(_, last)| last).max_by_key(|position| position.revision);
-    let row = Row::of_calls(format!("fill, {SECRETS_A_CALL} secrets a call"), FILLERS, &latencies, 1, took);
+    let row = Row::new(format!("fill, {SECRETS_A_CALL} secrets a call"), FILLERS, &latencies, None);
     let rate = f64::from(arguments.secrets) / took.as_secs_f64();
     let row = Row { count: u64::from(arguments.secrets), per_second: Some(rate), ..row };
     Ok((row.also("s", took.as_secs_f64()), records, last.context("nothing was filled")?))
@@ -153,8 +153,8 @@ struct Figures {
 
 impl Figures {
     fn of(fleet: &Fleet, name: &str) -> Result<Self> {
-        let memory = fleet.process(name)?.memory();
-        Ok(Self { resident: memory.now, peak: memory.peak, disk: disk_bytes(&fleet.data(name)) })
+        let (resident, peak) = fleet.process(name)?.memory();
+        Ok(Self { resident, peak, disk: disk_bytes(&fleet.data(name)) })
     }
 
     /// Adds these figures to a row. If those of an empty node are given, it also adds the difference for each secret.

@@ -14,10 +14,9 @@ use types::AccountId;
 use super::{
     fleet::Fleet,
     ground::{Ground, Span},
-    node::Metrics,
     records::{self, Records},
     report::{Report, Row},
-    write::{over_tls, with_edges},
+    write::{over_tls, run_rounds, with_edges},
 };
 
 /// Create the records over this many connections.
@@ -52,18 +51,8 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchWrite, voters: u8) -> 
     for edges in edges {
         fleet.grow_edges(ground, edges).await?;
         let what = with_edges("write", edges);
-        let bar = ground.bar(format!("writing, {edges} edges"), u64::from(ground.rounds) * arguments.writers.len() as u64);
-        let mut measured = Vec::new();
-        for _ in 0..ground.rounds {
-            let mut rows = Vec::new();
-            for &writers in &arguments.writers {
-                rows.push(spanned(ground, &fleet, &records, arguments, (&what, writers)).await?);
-                bar.inc(1);
-            }
-            measured.push(rows);
-        }
-        bar.finish_and_clear();
-        report.rounds(&measured);
+        let measure = async |writers| Ok(vec![spanned(ground, &fleet, &records, arguments, (&what, writers)).await?]);
+        report.rounds(&run_rounds(ground, arguments, &format!("writing, {edges} edges"), measure).await?);
     }
     Ok(report)
 }
@@ -118,19 +107,16 @@ impl Counts {
         let mut counts = Vec::with_capacity(voters.len());
         for name in voters {
             let process = fleet.process(name)?;
-            counts.push(Self::read(&process.metrics().await?, process.processor_time()));
+            let metrics = process.metrics().await?;
+            counts.push(Self {
+                raft_syncs: metrics.value("log_groups_total{log=\"raft\"}"),
+                syncs: metrics.value("disk_syncs_total"),
+                commits: metrics.value("consensus_commit_seconds_count"),
+                commit_seconds: metrics.value("consensus_commit_seconds_sum"),
+                processor: process.processor_time(),
+            });
         }
         Ok(counts)
-    }
-
-    fn read(metrics: &Metrics, processor: Duration) -> Self {
-        Self {
-            raft_syncs: metrics.value("log_groups_total{log=\"raft\"}"),
-            syncs: metrics.value("disk_syncs_total"),
-            commits: metrics.value("consensus_commit_seconds_count"),
-            commit_seconds: metrics.value("consensus_commit_seconds_sum"),
-            processor,
-        }
     }
 
     fn since(&self, before: &Self) -> Self {

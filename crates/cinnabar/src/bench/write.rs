@@ -3,6 +3,8 @@
 //! The whole path has gRPC over TLS, sealing, one voter with fdatasync, and the reply with the secret's new metadata. The bare path
 //! proposes the same kind of command to a voter of its own, without transport, checks of the request, and sealing.
 
+use std::sync::Arc;
+
 use anyhow::Result;
 use cli::BenchWrite;
 use client::Client;
@@ -39,48 +41,40 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchWrite) -> Result<Repor
         bar.finish_and_clear();
 
         let what = with_edges("write over TLS", edges);
-        let bar = ground.bar("writing", u64::from(ground.rounds) * arguments.writers.len() as u64);
-        let mut measured = Vec::new();
-        for _ in 0..ground.rounds {
-            let mut rows = Vec::new();
-            for &writers in &arguments.writers {
-                let connections = writers.min(arguments.connections) as usize;
-                let client = ground.callers().client(|| cluster.operator(connections))?;
-                rows.extend(
-                    spanned(ground, &what, arguments, writers, |number, span| {
-                        over_tls(client.clone(), records.clone(), number, ground.clock, span)
-                    })
-                    .await?,
-                );
-                bar.inc(1);
-            }
-            measured.push(rows);
-        }
-        bar.finish_and_clear();
-        report.rounds(&measured);
+        let measure = async |writers: u32| {
+            let client = ground.callers().client(|| cluster.operator(writers.min(arguments.connections) as usize))?;
+            let writer = |number, span| over_tls(client.clone(), records.clone(), number, ground.clock, span);
+            spanned(ground, &what, arguments, writers, writer).await
+        };
+        report.rounds(&run_rounds(ground, arguments, "writing", measure).await?);
         ground.end(cluster).await?;
     }
 
-    let bar = ground.bar("writing to the log alone", u64::from(ground.rounds) * arguments.writers.len() as u64);
     let bare = Bare::start(ground, most, arguments.value_bytes).await?;
-    let mut measured = Vec::new();
-    for _ in 0..ground.rounds {
-        let mut rows = Vec::new();
+    let writer = |number, span| proposed(bare.clone(), number, ground.clock, span);
+    let measure = async |writers| spanned(ground, "bare: propose, apply", arguments, writers, writer).await;
+    report.rounds(&run_rounds(ground, arguments, "writing to the log alone", measure).await?);
+    bare.stop().await;
+    Ok(report)
+}
+
+/// Calls `measure` with each number of writers in each round. Returns the rows of each round.
+pub(super) async fn run_rounds(
+    ground: &Ground,
+    arguments: &BenchWrite,
+    title: &str,
+    measure: impl AsyncFn(u32) -> Result<Vec<Row>>,
+) -> Result<Vec<Vec<Row>>> {
+    let bar = ground.bar(title, u64::from(ground.rounds) * arguments.writers.len() as u64);
+    let mut rounds = vec![Vec::new(); ground.rounds as usize];
+    for rows in &mut rounds {
         for &writers in &arguments.writers {
-            rows.extend(
-                spanned(ground, "bare: propose, apply", arguments, writers, |number, span| {
-                    proposed(bare.clone(), number, ground.clock, span)
-                })
-                .await?,
-            );
+            rows.extend(measure(writers).await?);
             bar.inc(1);
         }
-        measured.push(rows);
     }
-    report.rounds(&measured);
-    bare.stop().await;
     bar.finish_and_clear();
-    Ok(report)
+    Ok(rounds)
 }
 
 /// Runs all writers for one span, and counts the fdatasyncs meanwhile.
@@ -111,7 +105,7 @@ pub(super) async fn over_tls(client: Client, records: Records, number: u32, cloc
     writing(clock, span, || async { records.set_by(&client, number).await.map(drop) }).await
 }
 
-async fn proposed(bare: Bare, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
+async fn proposed(bare: Arc<Bare>, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
     writing(clock, span, || bare.set(number)).await
 }
 

@@ -8,6 +8,9 @@
 //! | has no valid proof | none: the call is refused at once |
 //! | not known in this copy, for example with a new token | 2 KiB, and only a limited number of calls at the same time |
 //! | known | 16 KiB, or 256 KiB for calls that may name many secrets |
+//!
+//! A reply is limited too: it stays in memory after its handler has finished, until its reader has taken it. So the handler puts a
+//! [`Place`] into the extensions of the reply, and this layer moves it into the body.
 
 use std::{
     convert::Infallible,
@@ -17,15 +20,16 @@ use std::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{
-    Request,
     body::Body,
     codegen::{BoxFuture, Service as HttpService, http},
-    metadata::MetadataMap,
     server::NamedService,
 };
 use wire::v1::lookup_server::LookupServer;
 
-use super::Service;
+use super::{
+    Service,
+    places::{Place, hold_until_sent},
+};
 use crate::{Connection, Credential, LookupError, credential::Label};
 
 /// This is enough for 256 of the longest names.
@@ -52,13 +56,6 @@ struct Bounded {
     unknown_calls: Arc<Semaphore>,
 }
 
-/// The size limit for a request.
-enum Room {
-    Small(OwnedSemaphorePermit),
-    Usual,
-    Large,
-}
-
 impl BoundedRequests {
     pub(super) fn new(service: Service) -> Self {
         let bounded = |bytes| LookupServer::new(service.clone()).max_decoding_message_size(bytes);
@@ -73,36 +70,28 @@ impl BoundedRequests {
 }
 
 impl Bounded {
-    fn room<B>(&self, request: &http::Request<B>) -> Result<Room, LookupError> {
+    /// Returns the server with the size limit for this sender. An unknown sender also gets a permit, to hold during its call.
+    fn choose_server<B>(&self, request: &http::Request<B>) -> Result<(&LookupServer<Service>, Option<OwnedSemaphorePermit>), LookupError> {
         let may_be_large = MANY_NAMES.iter().any(|call| request.uri().path().ends_with(call));
         let connection = request.extensions().get::<Connection>();
         if !may_be_large && connection.is_some_and(|connection| connection.has_called) {
-            return Ok(Room::Usual);
+            return Ok((&self.usual, None));
         }
-        let known = match Credential::of(&head(request)).caller(&self.service.authenticator, None) {
+        let known = match Credential::from_head(request.headers(), request.extensions()).caller(&self.service.authenticator, None) {
             Ok(caller) => self.service.lookup.whoami(&caller).is_ok(),
             // This user of the same machine names its consumer in the request.
             Err(LookupError::PeerAmbiguous { .. }) => true,
             Err(error) => return Err(error),
         };
         match (known, may_be_large) {
-            (true, true) => Ok(Room::Large),
-            (true, false) => Ok(Room::Usual),
+            (true, true) => Ok((&self.large, None)),
+            (true, false) => Ok((&self.usual, None)),
             (false, _) => {
                 let busy = LookupError::Busy { what: "calls of unknown callers", whose: "on this edge", max: UNKNOWN_CALLS_MAX };
-                Arc::clone(&self.unknown_calls).try_acquire_owned().map(Room::Small).map_err(|_| busy)
+                Ok((&self.small, Some(Arc::clone(&self.unknown_calls).try_acquire_owned().map_err(|_| busy)?)))
             }
         }
     }
-}
-
-/// Returns the part of a request that is known before its message has arrived.
-pub(super) fn head<B>(request: &http::Request<B>) -> Request<()> {
-    let mut head = Request::from_parts(MetadataMap::from_headers(request.headers().clone()), http::Extensions::new(), ());
-    if let Some(connection) = request.extensions().get::<Connection>() {
-        head.extensions_mut().insert(connection.clone());
-    }
-    head
 }
 
 impl NamedService for BoundedRequests {
@@ -127,22 +116,21 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        match self.0.room(&request) {
-            Ok(Room::Usual) => self.0.usual.clone().call(request),
-            Ok(Room::Large) => self.0.large.clone().call(request),
-            Ok(Room::Small(permit)) => {
-                let answer = self.0.small.clone().call(request);
-                Box::pin(async move {
-                    let answer = answer.await;
-                    drop(permit);
-                    answer
-                })
-            }
+        let (answer, permit) = match self.0.choose_server(&request) {
+            Ok((server, permit)) => (server.clone().call(request), permit),
             Err(error) => {
-                let label = Label::of(&head(&request)).text();
+                let label = Label::from_headers(request.headers()).text();
                 let refusal = self.0.service.status("head", label, &self.0.service.lookup.count_refusal(error)).into_http();
-                Box::pin(async move { Ok(refusal) })
+                return Box::pin(async move { Ok(refusal) });
             }
-        }
+        };
+        Box::pin(async move {
+            let mut reply = answer.await?;
+            drop(permit);
+            Ok(match reply.extensions_mut().remove::<Arc<Place>>() {
+                Some(place) => reply.map(|body| hold_until_sent(body, place)),
+                None => reply,
+            })
+        })
     }
 }

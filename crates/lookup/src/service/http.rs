@@ -26,7 +26,7 @@ use tonic::{
     body::Body,
     codegen::http::{self, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header},
 };
-use types::{BindingName, ConsumerRef, Version};
+use types::{BindingName, ConsumerRef, SecretName, Version};
 use wire::{
     ErrorKind, PublicError,
     parse::{self, ConsumerTarget, FieldError, FreshnessTarget, IdOrName, WantedTarget, Which},
@@ -34,11 +34,9 @@ use wire::{
 
 use super::{
     Service,
-    bounds::head,
-    held::{Held, HeldBody},
-    places::{Holder, Place},
+    places::{Holder, Place, hold_until_sent},
 };
-use crate::{Caller, Credential, Found, LookupError, Tag, credential::Label};
+use crate::{Caller, Credential, Found, LookupError, Tag, credential::Label, listing::Bound, prepare::Query};
 
 /// The longest time that a request may wait for another value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
@@ -55,11 +53,22 @@ struct Asked {
     wait: Option<Duration>,
 }
 
+impl Asked {
+    fn set_version(&mut self, which: Which) -> Result<(), FieldError> {
+        let Some(wanted) = &mut self.wanted else { return Ok(()) };
+        if wanted.which != Which::Current {
+            return Err(FieldError::new("query", "asks for two versions: send either `previous` or `version`"));
+        }
+        wanted.which = which;
+        Ok(())
+    }
+}
+
 impl Service {
     /// Answers a request. It does not read the body. `proven` is called when a known caller begins to wait for another value.
     pub async fn answer_http<B>(&self, request: &http::Request<B>, proven: &(dyn Fn() + Sync)) -> http::Response<Body> {
-        let head = head(request);
-        let (credential, label) = (Credential::of(&head), Label::of(&head).text());
+        let credential = Credential::from_head(request.headers(), request.extensions());
+        let label = Label::from_headers(request.headers()).text();
         let limit = self.options.patience_max;
         let answer = tokio::select! {
             biased;
@@ -107,7 +116,12 @@ impl Service {
             // Leave time to wait for the position before, and to read the value after.
             let limit = self.options.patience_max;
             let wait = wait.min(limit - self.options.patience.min(limit / 10));
-            self.wait_for_other(&caller, &wanted, asked.freshness, known, wait, proven).await?;
+            let reader = self.lookup.reader(&caller, asked.freshness)?;
+            // The answer may take long. Until then the caller would count as a stranger, and lose its connection to others.
+            proven();
+            let _place = self.watches.take(|| Holder::Consumer(reader), 1)?;
+            let query = Query { caller: &caller, wanted: &wanted, freshness: asked.freshness };
+            self.wait_while(wait, LOOK_EVERY, || self.lookup.peek(&query).map(|(.., tag)| is_known(known, tag))).await?;
         }
         let found = self.lookup.fetch(&caller, &wanted, asked.freshness).await?;
         if is_known(known, found.tag) {
@@ -156,40 +170,8 @@ impl Service {
             let message = format!("uid {uid} may act as several consumers: name one, as in /v1/consumers/{kind}/{name}/secrets");
             return Err(Refused::Request(PublicError::new(ErrorKind::InvalidArgument, message)));
         }
-        Ok(credential.caller(&self.authenticator, Some(target_of(first))).map_err(|error| self.lookup.count_refusal(error))?)
-    }
-
-    /// Waits until a lookup would return another value, or until the time is over.
-    async fn wait_for_other(
-        &self,
-        caller: &Caller,
-        wanted: &WantedTarget,
-        freshness: FreshnessTarget,
-        known: Option<&[u8]>,
-        wait: Duration,
-        proven: &(dyn Fn() + Sync),
-    ) -> Result<(), LookupError> {
-        let reader = self.lookup.reader(caller, freshness)?;
-        // The answer may take long. Until then the caller would count as a stranger, and lose its connection to others.
-        proven();
-        let _place = self.watches.take(|| Holder::Consumer(reader), 1)?;
-        let (serving, clock) = (self.lookup.serving(), self.lookup.serving().clock());
-        let mut positions = serving.watch_position();
-        let end = clock.monotonic().saturating_add(wait);
-        loop {
-            positions.borrow_and_update();
-            let (.., tag) = self.lookup.peek(caller, wanted, freshness)?;
-            let left = end.saturating_sub(clock.monotonic());
-            if !is_known(known, tag) || left.is_zero() {
-                return Ok(());
-            }
-            tokio::select! {
-                biased;
-                () = self.stop.cancelled() => return Err(LookupError::Stopping),
-                changed = positions.changed() => changed.map_err(|_| LookupError::Stopping)?,
-                () = clock.sleep(left.min(LOOK_EVERY)) => {}
-            }
-        }
+        let account = Some(IdOrName { id: Some(first.account), name: None });
+        Ok(self.caller(credential, Some(ConsumerTarget { account, kind: first.kind, name: first.name.clone() }))?)
     }
 
     async fn list_names(
@@ -200,11 +182,8 @@ impl Service {
     ) -> Result<http::Response<Body>, Refused> {
         let caller = self.http_caller(credential, consumer, None, freshness).await?;
         let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.count_refusal(error))?;
-        let row = |bound: &crate::Bound| {
-            let name = match &bound.secret {
-                Some(secret) => format!("{}/{secret}", bound.binding),
-                None => bound.binding.to_string(),
-            };
+        let row = |bound: &Bound| {
+            let name = join_name(&bound.binding, bound.secret.as_ref());
             // Names have no characters that need escaping in JSON.
             format!("{{\"name\":\"{name}\",\"version\":{},\"etag\":\"{:016x}\"}}", bound.version, bound.tag.0)
         };
@@ -235,11 +214,6 @@ impl From<LookupError> for Refused {
     fn from(error: LookupError) -> Self {
         Self::Lookup(error)
     }
-}
-
-fn target_of(consumer: &ConsumerRef) -> ConsumerTarget {
-    let account = Some(IdOrName { id: Some(consumer.account), name: None });
-    ConsumerTarget { account, kind: consumer.kind, name: consumer.name.clone() }
 }
 
 fn read_path(path: &str) -> Result<Asked, Refused> {
@@ -279,32 +253,21 @@ fn read_query(asked: &mut Asked, query: &str) -> Result<(), Refused> {
         let duration = || {
             humantime::parse_duration(&value).map_err(|_| FieldError::new(&*name, "is not a duration: write for example 500ms, 25s or 2m"))
         };
-        let which = match &*name {
-            "previous" if matches!(&*value, "" | "true" | "1") => Which::Previous,
-            "previous" if matches!(&*value, "false" | "0") => continue,
-            "version" => Which::Exact(Version::new(value.parse().map_err(|_| FieldError::new("version", "is not a number"))?)),
-            "max_age" => {
-                asked.freshness.max_age = Some(duration()?);
-                continue;
+        match &*name {
+            "previous" if matches!(&*value, "" | "true" | "1") => asked.set_version(Which::Previous)?,
+            "previous" if matches!(&*value, "false" | "0") => {}
+            "version" => {
+                let number = value.parse().map_err(|_| FieldError::new("version", "is not a number"))?;
+                asked.set_version(Which::Exact(Version::new(number)))?;
             }
-            "min_position" => {
-                asked.freshness.min_position = Some(value.parse().map_err(|error| FieldError::new("min_position", error))?);
-                continue;
-            }
-            "wait" => {
-                asked.wait = Some(duration()?.min(WAIT_MAX));
-                continue;
-            }
+            "max_age" => asked.freshness.max_age = Some(duration()?),
+            "min_position" => asked.freshness.min_position = Some(value.parse().map_err(|error| FieldError::new("min_position", error))?),
+            "wait" => asked.wait = Some(duration()?.min(WAIT_MAX)),
             _ => {
                 let reason = "has an unknown parameter: use previous, version, max_age, min_position or wait";
                 return Err(FieldError::new("query", reason).into());
             }
-        };
-        let Some(wanted) = &mut asked.wanted else { continue };
-        if wanted.which != Which::Current {
-            return Err(FieldError::new("query", "asks for two versions: send either `previous` or `version`").into());
         }
-        wanted.which = which;
     }
     Ok(())
 }
@@ -338,12 +301,13 @@ fn with_head(found: &Found, status: StatusCode, body: Body) -> http::Response<Bo
     response
 }
 
+fn join_name(binding: &BindingName, secret: Option<&SecretName>) -> String {
+    secret.map_or_else(|| binding.to_string(), |secret| format!("{binding}/{secret}"))
+}
+
 /// Writes the value as JSON. The field is `text` if the value is valid UTF-8, and `base64` otherwise.
 fn json_of(wanted: &WantedTarget, found: &Found) -> Bytes {
-    let name = match &wanted.secret {
-        Some(secret) => format!("{}/{secret}", wanted.binding),
-        None => wanted.binding.to_string(),
-    };
+    let name = join_name(&wanted.binding, wanted.secret.as_ref());
     let value = found.value.expose();
     let (field, text) = match std::str::from_utf8(value) {
         Ok(text) => ("text", zeroize::Zeroizing::new(serde_json::to_string(text).unwrap_or_default())),
@@ -358,7 +322,7 @@ fn json_of(wanted: &WantedTarget, found: &Found) -> Bytes {
 
 /// Makes a body that keeps its place until it has left the node.
 fn held_body(bytes: Bytes, place: Place) -> Body {
-    Body::new(HeldBody::new(Body::new(Full::new(bytes)), Held::new(place)))
+    hold_until_sent(Body::new(Full::new(bytes)), place.into())
 }
 
 fn json_response(status: StatusCode, body: Body) -> http::Response<Body> {

@@ -1,4 +1,4 @@
-//! Some callers can neither receive an error nor ask again. For them, a lookup waits until temporary errors have passed.
+//! Lookups that wait for a later root, such as those of callers who can neither receive an error nor ask again.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use types::ConsumerRef;
 use wire::parse::{FreshnessTarget, WantedTarget};
 
 use super::Service;
-use crate::{Connection, Found, LookupError};
+use crate::{Connection, Found, LookupError, prepare::Query};
 
 /// The time between two attempts without a new root. A key may have arrived, or the clock may be right again.
 const TRY_EVERY: Duration = Duration::from_secs(1);
@@ -19,22 +19,33 @@ impl Service {
     pub async fn fetch_patiently(&self, consumer: ConsumerRef, wanted: &WantedTarget, patience: Duration) -> Result<Found, LookupError> {
         let connection = Connection { identity: Some(consumer), ..Connection::default() };
         let caller = self.authenticator.caller(&connection, None, None)?;
+        let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
+        let is_temporary = |error: LookupError| error.kind().retryable() && !error.is_final();
+        self.wait_while(patience, TRY_EVERY, || Ok(self.lookup.peek(&query).is_err_and(is_temporary))).await?;
+        self.lookup.fetch(&caller, wanted, query.freshness).await
+    }
+
+    /// Waits while `condition` holds, for at most `patience`. It checks with each new root, and after `interval` without one.
+    pub(super) async fn wait_while(
+        &self,
+        patience: Duration,
+        interval: Duration,
+        condition: impl Fn() -> Result<bool, LookupError>,
+    ) -> Result<(), LookupError> {
         let (serving, clock) = (self.lookup.serving(), self.lookup.serving().clock());
         let mut positions = serving.watch_position();
         let end = clock.monotonic().saturating_add(patience);
         loop {
             positions.borrow_and_update();
-            let passes = |error: &LookupError| error.kind().retryable() && !error.is_final();
             let left = end.saturating_sub(clock.monotonic());
-            match self.lookup.peek(&caller, wanted, FreshnessTarget::default()) {
-                Err(error) if passes(&error) && !left.is_zero() => {}
-                _ => return self.lookup.fetch(&caller, wanted, FreshnessTarget::default()).await,
+            if !condition()? || left.is_zero() {
+                return Ok(());
             }
             tokio::select! {
                 biased;
                 () = self.stop.cancelled() => return Err(LookupError::Stopping),
                 changed = positions.changed() => changed.map_err(|_| LookupError::Stopping)?,
-                () = clock.sleep(left.min(TRY_EVERY)) => {}
+                () = clock.sleep(left.min(interval)) => {}
             }
         }
     }

@@ -9,7 +9,7 @@ use wire::{
 };
 
 use super::{Service, places::Place};
-use crate::{Caller, Credential, LookupError, path::Allowed, prepared::Asked};
+use crate::{Caller, Credential, LookupError, path::Allowed, prepare::Query, prepared::Asked};
 
 pub(super) struct Pipeline {
     pub(super) asking: Asking,
@@ -30,56 +30,32 @@ pub(super) struct Asking {
 /// The tag of a lookup, and its outcome before the value is opened.
 pub(super) type Decided = (u64, Result<Allowed, LookupError>);
 
-enum Event {
-    Request(v1::StreamRequest),
-    Ready(Decided),
-    Ended,
-    Broken(Status),
-    Stop,
-}
-
 impl Pipeline {
     /// Returns the next reply, and the stream for the one after it.
     pub(super) async fn step(mut self) -> Option<(Result<v1::StreamReply, Status>, Self)> {
         loop {
-            let (tag, outcome) = match self.event().await {
-                Event::Request(request) => match self.asking.begin(request, None) {
-                    Some(ready) => ready,
-                    None => continue,
+            let reading = self.asking.has_room() && !self.ended;
+            let (tag, outcome) = tokio::select! {
+                biased;
+                () = self.asking.service.stop.cancelled() => return self.last(LookupError::Stopping.public().into()),
+                Some(decided) = self.asking.waiting.next() => decided,
+                request = self.requests.message(), if reading => match request {
+                    Ok(Some(request)) => match self.asking.begin(request, None) {
+                        Some(decided) => decided,
+                        None => continue,
+                    },
+                    Ok(None) if self.asking.waiting.is_empty() => return None,
+                    Ok(None) => {
+                        self.ended = true;
+                        continue;
+                    }
+                    Err(status) => return self.last(status),
                 },
-                Event::Ready(ready) => ready,
-                Event::Ended if self.asking.waiting.is_empty() => return None,
-                Event::Ended => {
-                    self.ended = true;
-                    continue;
-                }
-                Event::Broken(status) => return self.last(status),
-                Event::Stop => {
-                    let status = Status::from(LookupError::Stopping.public());
-                    return self.last(status);
-                }
             };
             let service = &self.asking.service;
             let outcome = outcome.and_then(|allowed| service.lookup.open(&allowed));
             let reply = v1::StreamReply { tag, outcome: Some(service.outcome(outcome)) };
             return Some((Ok(reply), self));
-        }
-    }
-
-    /// Waits for the next event. It does no work on it, so `select!` loses nothing when another branch wins.
-    async fn event(&mut self) -> Event {
-        let room = self.asking.has_room();
-        let Asking { service, waiting, .. } = &mut self.asking;
-        tokio::select! {
-            biased;
-            () = service.stop.cancelled() => Event::Stop,
-            Some(ready) = waiting.next() => Event::Ready(ready),
-            request = self.requests.message(), if room && !self.ended => match request {
-                Ok(Some(request)) => Event::Request(request),
-                Ok(None) => Event::Ended,
-                Err(status) => Event::Broken(status),
-            },
-            else => Event::Ended,
         }
     }
 
@@ -114,14 +90,14 @@ impl Asking {
         };
         let lookup = &service.lookup;
         if freshness.min_position.is_none_or(|position| lookup.serving().answers_at(position))
-            && let Some(outcome) = lookup.allow_at_once(caller, &wanted, freshness)
+            && let Some(outcome) = lookup.allow_in_memory(lookup.serving().view().as_deref(), &Query { caller, wanted: &wanted, freshness })
         {
             return Some((tag, outcome));
         }
         let (lookup, caller, patience) = (lookup.clone(), caller.clone(), service.options.patience);
         let wait = async move {
             lookup.ready(freshness, patience).await;
-            (tag, lookup.allow(&caller, &wanted, freshness).await)
+            (tag, lookup.allow(&Query { caller: &caller, wanted: &wanted, freshness }).await)
         };
         waiting.push(wait.boxed());
         None

@@ -8,6 +8,8 @@ use std::{
     },
 };
 
+use http_body_util::BodyExt;
+use tonic::body::Body;
 use types::ConsumerRef;
 
 use crate::LookupError;
@@ -80,6 +82,15 @@ impl Places {
     fn by(&self) -> MutexGuard<'_, HashMap<Holder, usize>> {
         self.by.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns a body that holds `place` until it is dropped, which is after its last frame was sent, or when the call is cancelled.
+pub(super) fn hold_until_sent(body: Body, place: Arc<Place>) -> Body {
+    // The closure only owns the place. Unlike `map_frame`, `map_err` passes on the length of the body.
+    Body::new(body.map_err(move |error| {
+        let _held = &place;
+        error
+    }))
 }
 
 impl Drop for Place {

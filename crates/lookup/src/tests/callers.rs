@@ -6,7 +6,7 @@ use types::AccountName;
 use wire::{ErrorKind, parse::IdOrName};
 
 use super::world::*;
-use crate::{Authenticator, Caller, Connection, ConsumerTarget, FreshnessTarget, LookupError, PeerPattern, PeerRule, PeerRules};
+use crate::{Authenticator, Caller, Connection, ConsumerTarget, FreshnessTarget, LookupError, PeerPattern, PeerRule};
 
 fn get(world: &World, caller: &Caller) -> Result<(String, u64), LookupError> {
     opened(world.lookup.get(caller, &wanted("API_KEY"), unbounded()))
@@ -131,14 +131,14 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
     let world = World::new();
     let rule = |uid, account, pattern| PeerRule { uid, account, pattern };
     let one = |text: &str| PeerPattern::One(consumer(text).kind, consumer(text).name);
-    let authenticator = Authenticator::new(PeerRules::new(vec![
+    let authenticator = Authenticator::new(vec![
         rule(1000, ACCOUNT, one("worker/web")),
         rule(1001, ACCOUNT, PeerPattern::Kind(types::ConsumerKind::Worker)),
         rule(1002, ACCOUNT, PeerPattern::Any),
         rule(1002, OTHER_ACCOUNT, PeerPattern::Any),
         rule(1003, ACCOUNT, one("worker/web")),
         rule(1003, ACCOUNT, one("worker/other")),
-    ]));
+    ]);
     let act = |uid, wanted: Option<ConsumerTarget>| {
         let caller =
             authenticator.caller(&Connection { identity: None, not_after: None, uid: Some(uid), has_called: false }, None, wanted)?;

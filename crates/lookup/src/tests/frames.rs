@@ -10,7 +10,7 @@ use super::{
     grpc::get,
     world::{ACCOUNT, World, at, consumer},
 };
-use crate::{Authenticator, Connection, FrameLimits, PeerPattern, PeerRule, PeerRules, Service, ServiceOptions};
+use crate::{Authenticator, Connection, FrameLimits, PeerPattern, PeerRule, Service, ServiceOptions};
 
 const LIMITS: FrameLimits =
     FrameLimits { hello_timeout: Duration::from_secs(5), write_timeout: Duration::from_secs(30), age_max: Duration::from_secs(3600) };
@@ -106,7 +106,7 @@ async fn frames_of_a_user_with_several_consumers_are_answered_for_the_one_that_e
     let secret = framed.world.secret("OTHER", "workers", "of the other");
     framed.world.bind("worker/other", "API_KEY", framed.world.to_secret(secret));
     framed.world.publish();
-    let peers = PeerRules::new(vec![PeerRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]);
+    let peers = vec![PeerRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let (node, options) = ("edge-1".parse().unwrap(), ServiceOptions::default());
     framed.service = Service::new(framed.world.lookup.clone(), Authenticator::new(peers), node, options, framed.stop.clone());
     framed.connection.uid = Some(7);

@@ -17,7 +17,7 @@ use wire::{
 };
 
 use super::world::*;
-use crate::{Authenticator, Connection, PeerPattern, PeerRule, PeerRules, Service, ServiceOptions};
+use crate::{Authenticator, Connection, PeerPattern, PeerRule, Service, ServiceOptions};
 
 pub(super) struct Grpc {
     pub(super) world: World,
@@ -36,7 +36,7 @@ pub(super) async fn grpc(peers: Vec<PeerRule>, options: ServiceOptions) -> Grpc 
     let listener = UnixListener::bind(&path).unwrap();
     let stop = CancellationToken::new();
     let node = "edge-1".parse().unwrap();
-    let service = Service::new(world.lookup.clone(), Authenticator::new(PeerRules::new(peers)), node, options, stop.clone());
+    let service = Service::new(world.lookup.clone(), Authenticator::new(peers), node, options, stop.clone());
     let with_peer = |mut request: Request<()>| {
         let uid = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|peer| peer.uid());
         request.extensions_mut().insert(Connection { identity: None, not_after: None, uid, has_called: false });

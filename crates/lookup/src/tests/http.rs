@@ -7,7 +7,7 @@ use super::{
     grpc::{Grpc, grpc},
     world::{ACCOUNT, at},
 };
-use crate::{Authenticator, Connection, PeerPattern, PeerRule, PeerRules, Service, ServiceOptions};
+use crate::{Authenticator, Connection, PeerPattern, PeerRule, Service, ServiceOptions};
 
 struct Http {
     grpc: Grpc,
@@ -18,7 +18,7 @@ impl Http {
     async fn new(peers: Vec<PeerRule>) -> Self {
         let grpc = grpc(vec![], ServiceOptions::default()).await;
         let (node, stop) = ("edge-1".parse().unwrap(), tokio_util::sync::CancellationToken::new());
-        let authenticator = Authenticator::new(PeerRules::new(peers));
+        let authenticator = Authenticator::new(peers);
         let service = Service::new(grpc.world.lookup.clone(), authenticator, node, ServiceOptions::default(), stop);
         Self { grpc, service }
     }

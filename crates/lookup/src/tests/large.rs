@@ -83,7 +83,15 @@ async fn large_value_is_read_and_opened_off_the_async_threads_and_a_small_one_in
     let (caller, here) = (certified("worker/web"), thread::current().id());
     let small = world.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await;
     assert_eq!((opened(small), disk.readers()), (Ok(("first".to_owned(), 1)), vec![]));
-    assert!(world.lookup.allow_at_once(&caller, &wanted("LARGE"), unbounded()).is_none());
+    assert!(
+        world
+            .lookup
+            .allow_in_memory(
+                world.serving.view().as_deref(),
+                &crate::prepare::Query { caller: &caller, wanted: &wanted("LARGE"), freshness: unbounded() }
+            )
+            .is_none()
+    );
     assert_eq!(disk.readers(), []);
     let large = world.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await;
     assert_eq!(opened(large), Ok((value.clone(), 1)));

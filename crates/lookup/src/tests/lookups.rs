@@ -1,11 +1,12 @@
 use std::time::Duration;
 
+use futures::FutureExt;
 use state::{TypedKey, record::SettingsRecord};
 use types::{Scope, SecretId, Version};
 use wire::ErrorKind;
 
 use super::world::*;
-use crate::{Age, FreshnessTarget, LookupError, Serving, Stage, Stages, WantedTarget, Which};
+use crate::{Age, FreshnessTarget, LookupError, Serving, Stage, WantedTarget, Which};
 
 #[test]
 fn lookup_finds_the_current_value_with_version_position_and_age() {
@@ -51,12 +52,12 @@ fn lookup_by_version_finds_previous_and_exact_ones_and_no_candidate() {
 pub(super) fn lookup_before_the_first_root_says_not_synced_and_never_absent() {
     let world = World::new();
     let empty = Serving::new(world.clock.clone(), world.serving.keys().clone());
-    let lookup = crate::Lookup::new(empty.into(), crate::Served::new(1).into(), &"edge-1".parse().unwrap());
+    let lookup = std::sync::Arc::new(crate::Lookup::new(empty.into(), crate::Served::new(1).into(), &"edge-1".parse().unwrap()));
     for name in ["API_KEY", "NOTHING"] {
         assert_eq!(opened(lookup.get(&certified("worker/web"), &wanted(name), unbounded())), Err(LookupError::NotSynced));
     }
     assert_eq!(
-        lookup.get_many(&certified("worker/web"), &[wanted("API_KEY")], unbounded())[0].as_ref().err(),
+        lookup.fetch_many(&certified("worker/web"), &[wanted("API_KEY")], unbounded()).now_or_never().unwrap()[0].as_ref().err(),
         Some(&LookupError::NotSynced)
     );
     assert_eq!(LookupError::NotSynced.kind(), ErrorKind::NotSynced);
@@ -249,7 +250,7 @@ fn lookup_of_unknown_age_is_within_no_bound_but_served_where_there_is_none() {
     let root = world.root();
     let restarted = std::sync::Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()));
     restarted.publish(root);
-    let lookup = crate::Lookup::new(restarted.clone(), crate::Served::new(1).into(), &"edge-1".parse().unwrap());
+    let lookup = std::sync::Arc::new(crate::Lookup::new(restarted.clone(), crate::Served::new(1).into(), &"edge-1".parse().unwrap()));
     let get = |freshness| lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness);
     let found = get(unbounded()).unwrap();
     assert_eq!((found.age, found.age.millis()), (Age::Unknown, None));
@@ -286,7 +287,7 @@ fn get_many_answers_each_in_order_from_one_root() {
     world.bind("worker/web", "TWO", world.to_secret(second));
     world.publish();
     let many = [wanted("TWO"), wanted("NOTHING"), wanted("API_KEY")];
-    let outcomes = world.lookup.get_many(&certified("worker/web"), &many, unbounded());
+    let outcomes = world.lookup.fetch_many(&certified("worker/web"), &many, unbounded()).now_or_never().unwrap();
     let outcomes: Vec<_> = outcomes.into_iter().map(opened).collect();
     assert_eq!(outcomes[0], Ok(("2".to_owned(), 1)));
     assert!(matches!(outcomes[1], Err(LookupError::NotBound { .. })));
@@ -294,12 +295,13 @@ fn get_many_answers_each_in_order_from_one_root() {
 }
 
 #[test]
-fn staged_lookup_finds_the_same_and_sums_its_stages() {
+fn staged_lookup_finds_the_same_and_reports_its_stages() {
     let world = World::new();
-    let mut stages = Stages::default();
-    let found = world.lookup.get_staged(&certified("worker/web"), &wanted("API_KEY"), unbounded(), &mut stages).unwrap();
+    let mut stages = Vec::new();
+    let found =
+        world.lookup.get_staged(&certified("worker/web"), &wanted("API_KEY"), unbounded(), &mut |stage| stages.push(stage)).unwrap();
     assert_eq!(found.version.get(), 1);
-    assert_eq!(stages.total(), Stage::ALL.iter().map(|stage| stages.of(*stage)).sum());
+    assert_eq!(stages, [Stage::Find, Stage::Prepare, Stage::Fresh, Stage::Open]);
 }
 
 #[test]

@@ -3,6 +3,7 @@ use std::{
     thread,
 };
 
+use futures::FutureExt;
 use proptest::prelude::*;
 
 use super::world::*;
@@ -31,8 +32,14 @@ fn get_many_under_swaps_sees_one_root_and_positions_never_go_back() {
                 let (caller, many) = (certified("worker/web"), [wanted("API_KEY"), wanted("TWO")]);
                 let mut last = at(0);
                 while !done.load(Ordering::Acquire) {
-                    let found: Vec<_> =
-                        world.lookup.get_many(&caller, &many, unbounded()).into_iter().map(|outcome| outcome.unwrap()).collect();
+                    let found: Vec<_> = world
+                        .lookup
+                        .fetch_many(&caller, &many, unbounded())
+                        .now_or_never()
+                        .unwrap()
+                        .into_iter()
+                        .map(|outcome| outcome.unwrap())
+                        .collect();
                     assert_eq!(found[0].position, found[1].position);
                     assert!(found[0].value == found[1].value, "both values are of one root");
                     assert_eq!(found[0].version, found[1].version);
