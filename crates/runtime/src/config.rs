@@ -2,7 +2,7 @@
 //!
 //! Each section is a struct. Its fields have types that refuse impossible values ([`types::NodeName`], [`ByteSize`], [`HostPort`] and
 //! others), so that a mistake is reported with its line and column. Then [`Checks::check`] compares fields with each other. Missing keys
-//! take defaults, which are named constants with units. Unknown keys are errors.
+//! take defaults, and each default has its reason beside it. Unknown keys are errors.
 //!
 //! **Invariants**
 //! 1. [`load`] returns only checked configurations. No other code checks them again.
@@ -153,15 +153,10 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
     mistakes.sort_by_key(|(place, _)| *place);
     let mut mistakes: Vec<_> = mistakes.into_iter().map(|(_, mistake)| mistake).collect();
     match (config, mistakes.len()) {
-        (Some(config), 0) => {
-            config.check().map_err(|(key, message)| ConfigError::Check {
-                path: path.to_owned(),
-                line: line_of(text, key),
-                key,
-                message,
-            })?;
-            Ok(config.resolved())
-        }
+        (Some(config), 0) => match config.check() {
+            Ok(()) => Ok(config.resolved()),
+            Err((key, message)) => Err(ConfigError::Check { path: path.to_owned(), line: line_of(text, key), key, message }),
+        },
         (_, 1) => Err(mistakes.remove(0)),
         _ => Err(ConfigError::Several { path: path.to_owned(), mistakes }),
     }
@@ -298,6 +293,11 @@ fn within<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T, min: T, 
         return Err((key, format!("is {got}, must be {min} to {max}")));
     }
     Ok(())
+}
+
+/// Like [`within`], for a duration and a range in milliseconds.
+fn within_ms(key: &'static str, got: std::time::Duration, min: u128, max: u128) -> Result<(), Fault> {
+    within(key, got.as_millis(), min, max).map_err(|(key, message)| (key, format!("{message} milliseconds")))
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    fmt::Write,
     io,
     net::SocketAddr,
     pin::Pin,
@@ -78,16 +77,12 @@ impl Readiness {
     /// Returns one line for each check, ordered by name: `[+] disk ready`, `[!] feed ready, but reason`, or `[-] feed not ready: reason`.
     pub fn report(&self) -> String {
         let checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut lines = String::new();
-        for (name, standing) in checks.iter() {
-            // Writing to a String does not fail.
-            let _ = match standing {
-                Standing::Ready => writeln!(lines, "[+] {name} ready"),
-                Standing::Limited(reason) => writeln!(lines, "[!] {name} ready, but {reason}"),
-                Standing::NotReady(reason) => writeln!(lines, "[-] {name} not ready: {reason}"),
-            };
-        }
-        lines
+        let lines = checks.iter().map(|(name, standing)| match standing {
+            Standing::Ready => format!("[+] {name} ready\n"),
+            Standing::Limited(reason) => format!("[!] {name} ready, but {reason}\n"),
+            Standing::NotReady(reason) => format!("[-] {name} not ready: {reason}\n"),
+        });
+        lines.collect()
     }
 }
 
@@ -127,23 +122,17 @@ const FOLD_INTERVAL: Duration = Duration::from_secs(5);
 /// Those of the operating system, if the listener fails.
 pub async fn serve(listener: TcpListener, readiness: Readiness, metrics: Metrics, cancel: CancellationToken) -> io::Result<()> {
     let listener = Bounded { listener, open: VecDeque::new() };
-    let router = router(readiness, metrics.clone());
-    let served = cancel.clone();
-    let serving = axum::serve(listener, router).with_graceful_shutdown(served.cancelled_owned());
+    let router = Router::new()
+        .route("/livez", get(|| async { "alive\n" }))
+        .route("/readyz", get(readyz))
+        .route("/metrics", get(render_metrics))
+        .with_state((readiness, metrics.clone()));
+    let serving = axum::serve(listener, router).with_graceful_shutdown(cancel.cancelled_owned());
     tokio::select! {
         biased;
         ended = serving.into_future() => ended,
         () = metrics.fold_regularly(FOLD_INTERVAL) => Ok(()),
     }
-}
-
-/// The routes. They are separate from [`serve`] for servers that mount them elsewhere.
-pub fn router(readiness: Readiness, metrics: Metrics) -> Router {
-    Router::new()
-        .route("/livez", get(|| async { "alive\n" }))
-        .route("/readyz", get(readyz))
-        .route("/metrics", get(render_metrics))
-        .with_state((readiness, metrics))
 }
 
 async fn readyz(State((readiness, _)): State<(Readiness, Metrics)>) -> impl IntoResponse {

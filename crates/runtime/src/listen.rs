@@ -35,10 +35,14 @@ use tokio_util::sync::CancellationToken;
 
 pub use callers::{KeepCallers, KeepingCallers};
 pub use connection::{Connection, Peer, TlsConnection, UnixConnection};
-pub use unix::{UnixSocket, accept_unix, bind_unix, unix_channel};
+pub use unix::{UnixSocket, accept_unix, bind_unix};
 
 pub use self::places::{Entrance, network};
-use self::places::{Holder, Place, Places};
+use self::{
+    connection::Transport,
+    places::{Holder, Place, Places},
+};
+pub use crate::tls::unix_channel;
 use crate::{TokioSpawn, config::ConnectionLimits, tls::ServerTls};
 
 #[derive(Clone, Debug)]
@@ -81,30 +85,25 @@ pub fn accept_tls(
     let (ready, taken) = mpsc::channel(READY_MAX);
     let places = Places::new(&limits);
     let (cancel, handshakes) = (tasks.token().child_token(), tasks.clone());
-    tasks.spawn(
-        "accept_tls",
-        Box::pin(async move {
-            while let Some((stream, address, place)) = next_tcp(&listener, &places, &cancel).await {
-                let (tls, ready, timeout, ending) = (tls.clone(), ready.clone(), limits.handshake_timeout, cancel.clone());
-                handshakes.spawn(
-                    "handshake",
-                    Box::pin(async move {
-                        let displaced = place.cut().clone();
-                        let finished =
-                            displaced.run_until_cancelled(tokio::time::timeout(timeout, handshake(stream, &tls, address, place)));
-                        // A server that is stopping does not wait for the handshakes of strangers.
-                        match ending.run_until_cancelled(finished).await.flatten() {
-                            // When the server has stopped, the receiver is gone, and nobody is left to serve the connection.
-                            Some(Ok(Ok(connection))) => drop(ending.run_until_cancelled(ready.send(Ok(connection))).await),
-                            Some(Ok(Err(error))) => count_refusal("handshake", &address, &error),
-                            Some(Err(_)) => count_refusal("handshake", &address, &io::Error::from(io::ErrorKind::TimedOut)),
-                            None => {}
-                        }
-                    }),
-                );
-            }
-        }),
-    );
+    let accepting = async move {
+        while let Some((stream, address, place)) = next_tcp(&listener, &places, &cancel).await {
+            let (tls, ready, timeout, ending) = (tls.clone(), ready.clone(), limits.handshake_timeout, cancel.clone());
+            let greeting = async move {
+                let displaced = place.cut().clone();
+                let finished = displaced.run_until_cancelled(tokio::time::timeout(timeout, handshake(stream, &tls, address, place)));
+                // A server that is stopping does not wait for the handshakes of strangers.
+                match ending.run_until_cancelled(finished).await.flatten() {
+                    // When the server has stopped, the receiver is gone, and nobody is left to serve the connection.
+                    Some(Ok(Ok(connection))) => drop(ending.run_until_cancelled(ready.send(Ok(connection))).await),
+                    Some(Ok(Err(error))) => count_refusal("handshake", &address, &error),
+                    Some(Err(_)) => count_refusal("handshake", &address, &io::Error::from(io::ErrorKind::TimedOut)),
+                    None => {}
+                }
+            };
+            handshakes.spawn("handshake", Box::pin(greeting));
+        }
+    };
+    tasks.spawn("accept_tls", Box::pin(accepting));
     ReceiverStream::new(taken)
 }
 
@@ -117,7 +116,7 @@ async fn handshake(stream: TcpStream, tls: &ServerTls, address: std::net::Socket
     let met = tls.met(certificates).map_err(io::Error::other)?;
     let (certificate, dropped) = met.map_or((None, None), |met| (Some(met.certificate), met.dropped));
     place.greeted();
-    Ok(Connection::new(stream, Peer::tls(address, certificate, place.keep()), place).dropped_by(dropped))
+    Ok(Connection::new(stream, Transport::Tls { address, certificate }, place, dropped))
 }
 
 /// Logs refused connections only at debug level, because strangers must not fill the log. The metric is for alarms.
@@ -130,7 +129,7 @@ fn count_refusal(at: &'static str, address: &dyn std::fmt::Display, error: &io::
 async fn next_tcp(listener: &TcpListener, places: &Places, cancel: &CancellationToken) -> Option<(TcpStream, std::net::SocketAddr, Place)> {
     loop {
         let (stream, address) = retried(cancel, places, || listener.accept()).await?;
-        match cancel.run_until_cancelled(places.admit(Holder::at(address))).await? {
+        match cancel.run_until_cancelled(places.admit(Holder::from_address(address))).await? {
             Some(place) => return Some((stream, address, place)),
             None => count_refusal("full", &address, &io::Error::other("all places are taken")),
         }

@@ -3,7 +3,7 @@
 use std::{
     os::fd::AsFd,
     sync::{
-        OnceLock,
+        Mutex, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -124,19 +124,14 @@ impl Metrics {
         self.handle.render()
     }
 
-    /// Folds recorded samples into their histograms. Without regular calls, samples pile up between two scrapes. [`crate::health::serve`]
-    /// makes these calls.
-    pub fn fold(&self) {
-        self.handle.run_upkeep();
-    }
-
-    /// Folds at each `interval`. If another server of this process does so already, this waits until that one stops.
-    pub async fn fold_regularly(&self, interval: std::time::Duration) {
+    /// Folds recorded samples into their histograms at each `interval`. Otherwise they would pile up between two scrapes. If another
+    /// server of this process does so already, this waits until that one stops.
+    pub(crate) async fn fold_regularly(&self, interval: std::time::Duration) {
         let _turn = self.folding.lock().await;
         let mut interval = tokio::time::interval(interval);
         loop {
             interval.tick().await;
-            self.fold();
+            self.handle.run_upkeep();
         }
     }
 }
@@ -152,10 +147,9 @@ impl std::fmt::Debug for Metrics {
 /// # Errors
 /// [`TelemetryError::Recorder`] if other code has installed a recorder.
 pub fn init_metrics() -> Result<Metrics, TelemetryError> {
-    static INSTALLED: OnceLock<Metrics> = OnceLock::new();
-    static ONE_AT_A_TIME: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _guard = ONE_AT_A_TIME.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-    if let Some(metrics) = INSTALLED.get() {
+    static INSTALLED: Mutex<Option<Metrics>> = Mutex::new(None);
+    let mut installed = INSTALLED.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(metrics) = &*installed {
         return Ok(metrics.clone());
     }
     let builder = PrometheusBuilder::new()
@@ -170,7 +164,7 @@ pub fn init_metrics() -> Result<Metrics, TelemetryError> {
     describe();
     process.describe();
     metrics::gauge!("cinnabar_build_info", "version" => env!("CARGO_PKG_VERSION")).set(1.0);
-    Ok(INSTALLED.get_or_init(|| metrics).clone())
+    Ok(installed.insert(metrics).clone())
 }
 
 /// The manual has a row for each metric: name, type, unit, labels, meaning. Prometheus shows the meaning as help.
@@ -199,7 +193,7 @@ mod tests {
         let (first, second) = (init_metrics().unwrap(), init_metrics().unwrap());
         metrics::histogram!("cinnabar_test_seconds").record(3e-6);
         metrics::histogram!("cinnabar_test_entries").record(3.0);
-        first.fold();
+        first.handle.run_upkeep();
         let text = second.render();
         assert!(text.contains("cinnabar_test_seconds_bucket{le=\"0.000005\"} 1"), "{text}");
         assert!(text.contains("cinnabar_test_entries_bucket{le=\"4\"} 1"), "{text}");

@@ -31,8 +31,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-pub(crate) use client::unix_channel;
-pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, Judge};
+pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, Judge, unix_channel};
 pub use identity::{CertifiedRole, IdentityError, PeerCertificate, PeerIdentity};
 pub use issue::{
     AUTHORITY_LIFETIME, CERTIFICATE_NAMES_MAX, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem,

@@ -13,9 +13,9 @@ use types::{NodeId, NodeName};
 use super::{
     AuditConfig, ByteSize, Checks, ConnectionLimits, Fault, HostPort, Join, LogConfig, Never, Node, PeerRule, Rates, Shutdown,
     SnapshotsConfig, TlsFiles, UnixListen,
-    sections::{below, check_names, identity, in_ms},
+    sections::{below, check_names, identity},
     units::duration,
-    within,
+    within, within_ms,
 };
 
 /// `control.toml`.
@@ -214,20 +214,6 @@ pub struct ControlLimits {
     pub deks_cached_max: usize,
 }
 
-/// About a quarter of a second at the measured write rate. A longer queue would hide an overload.
-const PROPOSALS_QUEUED_MAX: usize = 4096;
-/// 64 MiB, which holds about a minute of writes of 1 KiB at the full rate.
-const WINDOW_BYTES: ByteSize = ByteSize::from_mib(64);
-/// Each edge costs two tasks and a flow-control window.
-const SUBSCRIBERS_MAX: usize = 4096;
-/// Each snapshot reads the whole state. More at a time would slow each other down.
-const SNAPSHOTS_SENT_MAX: usize = 8;
-/// 64 MiB. A purge deletes only whole segments, so at most this much is freed late.
-const LOG_SEGMENT_BYTES: ByteSize = ByteSize::from_mib(64);
-/// Replaying this many entries takes about a second.
-const SNAPSHOT_ENTRIES: u64 = 100_000;
-/// An account has one or two data keys.
-const DEKS_CACHED_MAX: usize = 10_000;
 /// 7 days, enough for a long weekend without a control plane.
 const EDGE_OFFLINE_MAX: Never = Never::after(Duration::from_secs(7 * 86_400));
 /// 400 ms is longer than a round trip between continents, which takes about 300 ms.
@@ -328,13 +314,20 @@ impl Default for Voters {
 impl Default for ControlLimits {
     fn default() -> Self {
         Self {
-            proposals_queued_max: PROPOSALS_QUEUED_MAX,
-            window_bytes: WINDOW_BYTES,
-            subscribers_max: SUBSCRIBERS_MAX,
-            snapshots_sent_max: SNAPSHOTS_SENT_MAX,
-            log_segment_bytes: LOG_SEGMENT_BYTES,
-            snapshot_entries: SNAPSHOT_ENTRIES,
-            deks_cached_max: DEKS_CACHED_MAX,
+            // About a quarter of a second at the measured write rate. A longer queue would hide an overload.
+            proposals_queued_max: 4096,
+            // 64 MiB, which holds about a minute of writes of 1 KiB at the full rate.
+            window_bytes: ByteSize::from_mib(64),
+            // Each edge costs two tasks and a flow-control window.
+            subscribers_max: 4096,
+            // Each snapshot reads the whole state. More at a time would slow each other down.
+            snapshots_sent_max: 8,
+            // A purge deletes only whole segments, so at most this much is freed late.
+            log_segment_bytes: ByteSize::from_mib(64),
+            // Replaying this many entries takes about a second.
+            snapshot_entries: 100_000,
+            // An account has one or two data keys.
+            deks_cached_max: 10_000,
         }
     }
 }
@@ -376,10 +369,10 @@ impl Checks for ControlConfig {
                 "is needed because listen.grpc is not one address: set it to the HOST:PORT at which others reach this node".into(),
             ));
         }
-        within("certificates.lifetime", self.certificates.lifetime.as_millis(), 1000, 365 * 86_400_000).map_err(in_ms)?;
+        within_ms("certificates.lifetime", self.certificates.lifetime, 1000, 365 * 86_400_000)?;
         check_names("certificates.names", &self.certificates.names)?;
-        within("voters.heartbeat", self.voters.heartbeat.as_millis(), 50, 10_000).map_err(in_ms)?;
-        within("cluster.lease", self.cluster.lease.as_millis(), 3000, 86_400_000).map_err(in_ms)?;
+        within_ms("voters.heartbeat", self.voters.heartbeat, 50, 10_000)?;
+        within_ms("cluster.lease", self.cluster.lease, 3000, 86_400_000)?;
         if let Some(offline) = self.cluster.edge_offline_max.duration()
             && offline < self.cluster.lease
         {

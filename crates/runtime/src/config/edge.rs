@@ -12,9 +12,9 @@ use super::{
     ByteSize, Checks, ConnectionLimits, ConsumerPattern, Fault, FileMode, HostPort, Join, LogConfig, Never, Node, PeerRule, Shutdown,
     TlsFiles, UnitRule, UnixListen,
     control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, without_last_dot},
-    sections::{MAX_WAIT_MS, below, check_names, identity, in_ms, socket_mode},
+    sections::{MAX_WAIT_MS, below, check_names, identity, socket_mode},
     units::duration,
-    within,
+    within, within_ms,
 };
 
 /// `edge.toml`.
@@ -115,28 +115,10 @@ pub struct EdgeLimits {
     pub watches_max: usize,
 }
 
-/// 1 GiB, which holds about a million secrets of 512 bytes.
-const INDEX_BYTES_MAX: ByteSize = ByteSize::from_mib(1024);
-/// 32 MiB, the size of four change sets of the maximum size.
-const RECEIVED_BYTES_MAX: ByteSize = ByteSize::from_mib(32);
-/// 16 MiB. An edge writes less than a voter. A purge deletes only whole segments, so at most this much is freed late.
-const LOG_SEGMENT_BYTES: ByteSize = ByteSize::from_mib(16);
-/// 256 MiB. Replaying it at the start takes a few seconds at most.
-const LOG_BYTES_MAX: ByteSize = ByteSize::from_mib(256);
-/// 64 MiB. sled is read only at the start.
-const TABLE_CACHE_BYTES: ByteSize = ByteSize::from_mib(64);
-/// An account has one or two data keys.
-const DEKS_CACHED_MAX: usize = 10_000;
 /// This many lookups take about a millisecond.
 pub(super) const LOOKUPS_PIPELINED_MAX: usize = 256;
 /// Each watch costs a task and an entry in the list of waiters that a new state wakes.
 pub(super) const WATCHES_MAX: usize = 4096;
-/// 100 ms. A control node that restarts can answer about that soon.
-const RECONNECT_MIN: Duration = Duration::from_millis(100);
-/// 10 s. After an outage of the control plane, an edge stays behind for at most this much longer.
-const RECONNECT_MAX: Duration = Duration::from_secs(10);
-/// 3 s, the time of three missed checkpoints.
-const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// One minute. The control plane records reads only by the day.
 pub(super) const READS_EVERY: Never = Never::after(Duration::from_secs(60));
 /// Each report costs a connection or a command. Without a pause, a node would do nothing else.
@@ -189,9 +171,12 @@ impl Default for ControlPlane {
         let endpoint = SocketAddr::from((Ipv4Addr::LOCALHOST, super::control::GRPC_PORT));
         Self {
             endpoints: vec![endpoint.into()],
-            reconnect_min: RECONNECT_MIN,
-            reconnect_max: RECONNECT_MAX,
-            silence_max: SILENCE_MAX,
+            // A control node that restarts can answer about that soon.
+            reconnect_min: Duration::from_millis(100),
+            // After an outage of the control plane, an edge stays behind for at most this much longer.
+            reconnect_max: Duration::from_secs(10),
+            // 3 s, the time of three missed checkpoints.
+            silence_max: Duration::from_secs(3),
             reads_every: READS_EVERY,
         }
     }
@@ -215,12 +200,18 @@ impl Default for EdgeKeys {
 impl Default for EdgeLimits {
     fn default() -> Self {
         Self {
-            index_bytes_max: INDEX_BYTES_MAX,
-            received_bytes_max: RECEIVED_BYTES_MAX,
-            log_segment_bytes: LOG_SEGMENT_BYTES,
-            log_bytes_max: LOG_BYTES_MAX,
-            table_cache_bytes: TABLE_CACHE_BYTES,
-            deks_cached_max: DEKS_CACHED_MAX,
+            // 1 GiB, which holds about a million secrets of 512 bytes.
+            index_bytes_max: ByteSize::from_mib(1024),
+            // 32 MiB, the size of four change sets of the maximum size.
+            received_bytes_max: ByteSize::from_mib(32),
+            // An edge writes less than a voter. A purge deletes only whole segments, so at most this much is freed late.
+            log_segment_bytes: ByteSize::from_mib(16),
+            // Replaying it at the start takes a few seconds at most.
+            log_bytes_max: ByteSize::from_mib(256),
+            // sled is read only at the start.
+            table_cache_bytes: ByteSize::from_mib(64),
+            // An account has one or two data keys.
+            deks_cached_max: 10_000,
             lookups_pipelined_max: LOOKUPS_PIPELINED_MAX,
             watches_max: WATCHES_MAX,
         }
@@ -278,7 +269,7 @@ impl Checks for EdgeConfig {
 
 /// Checks how often a node reports who read which secrets.
 pub(super) fn check_reads_every(key: &'static str, every: Never) -> Result<(), Fault> {
-    every.duration().map_or(Ok(()), |every| within(key, every.as_millis(), READS_EVERY_MIN_MS, MAX_WAIT_MS).map_err(in_ms))
+    every.duration().map_or(Ok(()), |every| within_ms(key, every, READS_EVERY_MIN_MS, MAX_WAIT_MS))
 }
 
 impl EdgeConfig {
@@ -287,12 +278,12 @@ impl EdgeConfig {
         if control.endpoints.is_empty() {
             return Err(("control.endpoints", "is empty; name at least one control node, such as \"control-1.example:7400\"".into()));
         }
-        within("control.reconnect_min", control.reconnect_min.as_millis(), 1, MAX_WAIT_MS).map_err(in_ms)?;
+        within_ms("control.reconnect_min", control.reconnect_min, 1, MAX_WAIT_MS)?;
         if control.reconnect_max < control.reconnect_min {
             return Err(("control.reconnect_max", "is shorter than control.reconnect_min".into()));
         }
-        within("control.reconnect_max", control.reconnect_max.as_millis(), 1, MAX_WAIT_MS).map_err(in_ms)?;
-        within("control.silence_max", control.silence_max.as_millis(), SILENCE_MIN_MS, MAX_WAIT_MS).map_err(in_ms)?;
+        within_ms("control.reconnect_max", control.reconnect_max, 1, MAX_WAIT_MS)?;
+        within_ms("control.silence_max", control.silence_max, SILENCE_MIN_MS, MAX_WAIT_MS)?;
         check_reads_every("control.reads_every", control.reads_every)
     }
 

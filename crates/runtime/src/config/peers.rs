@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
-use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, ParseConsumerError};
+use types::{AccountId, ConsumerKind, ConsumerName, ParseConsumerError};
 
 /// One `[[peer]]`. Processes of this user may read as these consumers of this account.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,13 +15,6 @@ pub struct PeerRule {
     pub account: AccountId,
     /// The consumers: `KIND/NAME`, `KIND/*` or `*`. Bindings decide which secrets each of them may read.
     pub consumers: Vec<ConsumerPattern>,
-}
-
-impl PeerRule {
-    /// True if this rule lets processes of `uid` read as `consumer`.
-    pub fn allows(&self, uid: u32, consumer: &ConsumerRef) -> bool {
-        self.uid == uid && self.account == consumer.account && self.consumers.iter().any(|pattern| pattern.matches(consumer))
-    }
 }
 
 /// One `[[unit]]`. systemd may load the secrets of this consumer as credentials for this unit.
@@ -55,17 +48,6 @@ pub enum ConsumerPattern {
     Kind(ConsumerKind),
     /// One consumer, written `worker/web`.
     One(ConsumerKind, ConsumerName),
-}
-
-impl ConsumerPattern {
-    /// True if `consumer` matches the pattern. The caller must compare the account.
-    pub fn matches(&self, consumer: &ConsumerRef) -> bool {
-        match self {
-            Self::Any => true,
-            Self::Kind(kind) => *kind == consumer.kind,
-            Self::One(kind, name) => *kind == consumer.kind && *name == consumer.name,
-        }
-    }
 }
 
 impl FromStr for ConsumerPattern {
@@ -115,26 +97,6 @@ mod tests {
     use super::*;
 
     const ACCOUNT: AccountId = AccountId::from_bytes([7; 16]);
-
-    #[test]
-    fn peer_rule_needs_uid_account_and_a_pattern_that_fits() {
-        let consumer = |text: &str| ConsumerRef::parse(ACCOUNT, text).unwrap();
-        let rule =
-            |patterns: &[&str]| PeerRule { uid: 1000, account: ACCOUNT, consumers: patterns.iter().map(|p| p.parse().unwrap()).collect() };
-        let cases = [
-            (rule(&["*"]), 1000, consumer("worker/web"), true),
-            (rule(&["*"]), 0, consumer("worker/web"), false),
-            (rule(&["*"]), 1000, ConsumerRef { account: AccountId::from_bytes([8; 16]), ..consumer("worker/web") }, false),
-            (rule(&["worker/*"]), 1000, consumer("worker/web"), true),
-            (rule(&["worker/*"]), 1000, consumer("gateway/web"), false),
-            (rule(&["gateway/a", "worker/web"]), 1000, consumer("worker/web"), true),
-            (rule(&["worker/web"]), 1000, consumer("worker/web2"), false),
-            (rule(&[]), 1000, consumer("worker/web"), false),
-        ];
-        for (rule, uid, consumer, allowed) in cases {
-            assert_eq!(rule.allows(uid, &consumer), allowed, "{rule:?} {uid} {consumer}");
-        }
-    }
 
     #[test]
     fn unit_rule_is_for_one_unit_or_all_instances_of_a_template() {

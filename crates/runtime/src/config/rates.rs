@@ -20,26 +20,22 @@ pub struct Rates {
     pub failed_logins_in_all_per_minute: u32,
 }
 
-/// An eighth of the rate that a cluster reached in measurements. One pipeline out of control leaves room for others, and a normal pipeline
-/// needs far less.
-const WRITES_PER_SECOND: u32 = 1000;
-/// Two seconds at the full rate, for an import or a deployment of everything.
-const WRITES_BURST: u32 = 2000;
-/// Five a second. With that, each user of a large office behind one address learns that a token is out of date. This limit does not protect
-/// tokens from guessing: their 256 random bits do. It limits the questions to the leader, and the entries in logs.
-const FAILED_LOGINS_PER_MINUTE: u32 = 300;
-/// A hundred a second. They take a few milliseconds of one core.
-const FAILED_LOGINS_IN_ALL_PER_MINUTE: u32 = 6000;
 /// The highest allowed value. Above it, a limit has no effect.
 const MOST: u32 = 10_000_000;
 
 impl Default for Rates {
     fn default() -> Self {
         Self {
-            writes_per_second: WRITES_PER_SECOND,
-            writes_burst: WRITES_BURST,
-            failed_logins_per_minute: FAILED_LOGINS_PER_MINUTE,
-            failed_logins_in_all_per_minute: FAILED_LOGINS_IN_ALL_PER_MINUTE,
+            // An eighth of the rate that a cluster reached in measurements. One pipeline out of control leaves room for others, and a
+            // normal pipeline needs far less.
+            writes_per_second: 1000,
+            // Two seconds at the full rate, for an import or a deployment of everything.
+            writes_burst: 2000,
+            // Five a second. With that, each user of a large office behind one address learns that a token is out of date. This limit does
+            // not protect tokens from guessing: their 256 random bits do. It limits the questions to the leader, and the entries in logs.
+            failed_logins_per_minute: 300,
+            // A hundred a second. They take a few milliseconds of one core.
+            failed_logins_in_all_per_minute: 6000,
         }
     }
 }

@@ -11,7 +11,7 @@ use types::{ClusterId, NodeId, NodeName};
 use super::{
     Fault,
     units::{FileMode, HostPort, duration, is_host},
-    within,
+    within, within_ms,
 };
 use crate::tls::CERTIFICATE_NAMES_MAX;
 
@@ -176,29 +176,22 @@ pub struct ConnectionLimits {
     pub connection_age_max: Duration,
 }
 
-/// An idle connection costs about 50 KiB, with its HTTP/2 windows.
-const CONNECTIONS_MAX: usize = 4096;
-/// A handshake costs about 1 ms of a core, and as much memory as an open connection. A few cores cannot do this many in a second. So
-/// someone who sends only half a handshake has to open more than this many in a second to get in anyone's way.
-const HANDSHAKES_MAX: usize = 1024;
-/// A handshake takes two round trips. A client that needs more than 5 s only blocks a place.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than any call except `--wait` and streams, which have their own deadlines.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Enough for a client that keeps 64 writes or lookups in progress on one connection.
-const STREAMS_MAX: u32 = 256;
-/// One hour. A connection can outlive a replaced certificate by at most this time.
-const CONNECTION_AGE_MAX: Duration = Duration::from_secs(3600);
-
 impl Default for ConnectionLimits {
     fn default() -> Self {
         Self {
-            connections_max: CONNECTIONS_MAX,
-            handshakes_max: HANDSHAKES_MAX,
-            handshake_timeout: HANDSHAKE_TIMEOUT,
-            request_timeout: REQUEST_TIMEOUT,
-            streams_max: STREAMS_MAX,
-            connection_age_max: CONNECTION_AGE_MAX,
+            // An idle connection costs about 50 KiB, with its HTTP/2 windows.
+            connections_max: 4096,
+            // A handshake costs about 1 ms of a core, and as much memory as an open connection. A few cores cannot do this many in a
+            // second. So someone who sends only half a handshake has to open more than this many in a second to get in anyone's way.
+            handshakes_max: 1024,
+            // A handshake takes two round trips. A client that needs more than 5 s only blocks a place.
+            handshake_timeout: Duration::from_secs(5),
+            // Longer than any call except `--wait` and streams, which have their own deadlines.
+            request_timeout: Duration::from_secs(30),
+            // Enough for a client that keeps 64 writes or lookups in progress on one connection.
+            streams_max: 256,
+            // One hour. A connection can outlive a replaced certificate by at most this time.
+            connection_age_max: Duration::from_secs(3600),
         }
     }
 }
@@ -208,24 +201,14 @@ impl ConnectionLimits {
         within("connections.connections_max", self.connections_max, 1, 1 << 20)?;
         within("connections.handshakes_max", self.handshakes_max, 1, 1 << 16)?;
         within("connections.streams_max", self.streams_max, 1, 1 << 16)?;
-        for (key, duration) in [
-            ("connections.handshake_timeout", self.handshake_timeout),
-            ("connections.request_timeout", self.request_timeout),
-            ("connections.connection_age_max", self.connection_age_max),
-        ] {
-            within(key, duration.as_millis(), 1, MAX_WAIT_MS).map_err(in_ms)?;
-        }
-        Ok(())
+        within_ms("connections.handshake_timeout", self.handshake_timeout, 1, MAX_WAIT_MS)?;
+        within_ms("connections.request_timeout", self.request_timeout, 1, MAX_WAIT_MS)?;
+        within_ms("connections.connection_age_max", self.connection_age_max, 1, MAX_WAIT_MS)
     }
 }
 
 /// 30 days. No wait in a server should be longer.
 pub(super) const MAX_WAIT_MS: u128 = 30 * 86_400_000;
-
-/// Adds to a fault that its numbers are milliseconds.
-pub(super) fn in_ms((key, message): Fault) -> Fault {
-    (key, format!("{message} milliseconds"))
-}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -280,6 +263,6 @@ impl Default for Shutdown {
 
 impl Shutdown {
     pub(super) fn check(&self) -> Result<(), Fault> {
-        within("shutdown.deadline", self.deadline.as_millis(), 100, 600_000).map_err(in_ms)
+        within_ms("shutdown.deadline", self.deadline, 100, 600_000)
     }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, Never, sections::in_ms, within};
+use super::{Fault, Never, within, within_ms};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -32,7 +32,7 @@ impl Default for SnapshotsConfig {
 impl SnapshotsConfig {
     pub(super) fn check(&self) -> Result<(), Fault> {
         if let Some(every) = self.every.duration() {
-            within("snapshots.every", every.as_millis(), EVERY_MIN_MS, EVERY_MAX_MS).map_err(in_ms)?;
+            within_ms("snapshots.every", every, EVERY_MIN_MS, EVERY_MAX_MS)?;
             if !self.folder.is_absolute() {
                 return Err(("snapshots.folder", "must be an absolute path, such as \"/var/backups/cinnabar\"".into()));
             }

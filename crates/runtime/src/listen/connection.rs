@@ -27,23 +27,15 @@ pub type UnixConnection = Connection<UnixStream>;
 /// The peer of a connection, as the transport has established it. A tonic service gets it with `request.extensions().get::<Peer>()`. Clones
 /// are cheap.
 #[derive(Clone, Debug)]
-pub struct Peer(Arc<(Inner, Keep)>);
+pub struct Peer(Arc<(Transport, Keep)>);
 
 #[derive(Debug)]
-enum Inner {
+pub(super) enum Transport {
     Tls { address: SocketAddr, certificate: Option<PeerCertificate> },
     Unix { uid: u32, pid: Option<i32> },
 }
 
 impl Peer {
-    pub(super) fn tls(address: SocketAddr, certificate: Option<PeerCertificate>, keep: Keep) -> Self {
-        Self(Arc::new((Inner::Tls { address, certificate }, keep)))
-    }
-
-    pub(super) fn unix(uid: u32, pid: Option<i32>, keep: Keep) -> Self {
-        Self(Arc::new((Inner::Unix { uid, pid }, keep)))
-    }
-
     /// True if a call of this peer has succeeded, so that it keeps its place.
     pub fn keeps_place(&self) -> bool {
         self.0.1.is_kept()
@@ -71,16 +63,16 @@ impl Peer {
     /// The peer's certificate. There is none on a UNIX socket, or if the client uses a token.
     pub fn certificate(&self) -> Option<&PeerCertificate> {
         match &self.0.0 {
-            Inner::Tls { certificate, .. } => certificate.as_ref(),
-            Inner::Unix { .. } => None,
+            Transport::Tls { certificate, .. } => certificate.as_ref(),
+            Transport::Unix { .. } => None,
         }
     }
 
     /// The peer's address. There is none on a UNIX socket.
     pub fn address(&self) -> Option<SocketAddr> {
         match &self.0.0 {
-            Inner::Tls { address, .. } => Some(*address),
-            Inner::Unix { .. } => None,
+            Transport::Tls { address, .. } => Some(*address),
+            Transport::Unix { .. } => None,
         }
     }
 
@@ -92,8 +84,8 @@ impl Peer {
     /// The user at the other end of a UNIX socket, as the kernel reports it.
     pub fn uid(&self) -> Option<u32> {
         match &self.0.0 {
-            Inner::Tls { .. } => None,
-            Inner::Unix { uid, .. } => Some(*uid),
+            Transport::Tls { .. } => None,
+            Transport::Unix { uid, .. } => Some(*uid),
         }
     }
 }
@@ -102,9 +94,9 @@ impl Peer {
 impl std::fmt::Display for Peer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.0.0 {
-            Inner::Tls { address, .. } => write!(f, "{address}"),
-            Inner::Unix { uid, pid: Some(pid) } => write!(f, "unix uid={uid} pid={pid}"),
-            Inner::Unix { uid, pid: None } => write!(f, "unix uid={uid}"),
+            Transport::Tls { address, .. } => write!(f, "{address}"),
+            Transport::Unix { uid, pid: Some(pid) } => write!(f, "unix uid={uid} pid={pid}"),
+            Transport::Unix { uid, pid: None } => write!(f, "unix uid={uid}"),
         }
     }
 }
@@ -128,9 +120,10 @@ impl<S> std::fmt::Debug for Connection<S> {
 }
 
 impl<S> Connection<S> {
-    pub(super) fn new(stream: S, peer: Peer, place: Place) -> Self {
+    pub(super) fn new(stream: S, transport: Transport, place: Place, dropped: Option<CancellationToken>) -> Self {
         let displaced = Some(Box::pin(place.cut().clone().cancelled_owned()));
-        Self { stream, peer, _place: place, displaced, cut: None, dropped: None }
+        let dropped = dropped.map(|token| Box::pin(token.cancelled_owned()));
+        Self { stream, peer: Peer(Arc::new((transport, place.keep()))), _place: place, displaced, cut: None, dropped }
     }
 
     /// Makes the connection break when `token` is cancelled. This also ends a stream that its client leaves open.
@@ -143,10 +136,6 @@ impl<S> Connection<S> {
     #[must_use]
     pub fn cut_after(self, end: impl Future<Output = ()> + Send + 'static) -> Self {
         Self { cut: Some(Box::pin(end)), ..self }
-    }
-
-    pub(super) fn dropped_by(self, token: Option<CancellationToken>) -> Self {
-        Self { dropped: token.map(|token| Box::pin(token.cancelled_owned())), ..self }
     }
 
     pub fn peer(&self) -> &Peer {

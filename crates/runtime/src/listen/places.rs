@@ -142,7 +142,7 @@ impl std::fmt::Display for Holder {
 }
 
 impl Holder {
-    pub(super) fn at(address: SocketAddr) -> Self {
+    pub(super) fn from_address(address: SocketAddr) -> Self {
         Self::Network(network(address.ip()))
     }
 }
@@ -175,15 +175,6 @@ struct Table {
     kept: BTreeMap<Holder, BTreeSet<u64>>,
 }
 
-/// The result of looking for a free place.
-enum Room {
-    Here(Place),
-    /// Nobody may be displaced.
-    None,
-    /// Somebody may be displaced from this moment on.
-    From(Instant),
-}
-
 impl Places {
     pub(super) fn new(limits: &AcceptLimits) -> Self {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
@@ -212,23 +203,21 @@ impl Places {
             // Create this future before looking. Then it also completes if a place is freed in between.
             let freed = self.0.freed.notified();
             match self.look_for_room(from) {
-                Room::Here(place) => return Some(place),
-                Room::None => return None,
+                Ok(place) => return place,
                 // Look again in either case.
-                Room::From(then) => drop(tokio::time::timeout_at(then, freed).await),
+                Err(then) => drop(tokio::time::timeout_at(then, freed).await),
             }
         }
     }
 
-    fn look_for_room(&self, from: Holder) -> Room {
+    /// Returns none if nobody may be displaced. An error has the moment from which somebody may.
+    fn look_for_room(&self, from: Holder) -> Result<Option<Place>, Instant> {
         let mut table = self.0.lock();
         if table.rows.len() >= self.0.connections_max {
             match table.strangers.first().copied() {
                 Some(oldest) => {
                     let stranger = table.rows.get(&oldest).map_or(from, |row| row.from);
-                    if let Err(then) = table.displace_after_grace(oldest) {
-                        return Room::From(then);
-                    }
+                    table.displace_after_grace(oldest)?;
                     self.0.entrance.happened(stranger);
                 }
                 None => match table.most_held((self.0.connections_max / SHARES).max(1), from) {
@@ -238,7 +227,7 @@ impl Places {
                     }
                     None => {
                         self.0.entrance.happened(from);
-                        return Room::None;
+                        return Ok(None);
                     }
                 },
             }
@@ -247,7 +236,7 @@ impl Places {
         let (number, since, cut) = (table.next, Instant::now(), CancellationToken::new());
         table.rows.insert(number, Row { since, cut: cut.clone(), from, caller: None });
         table.strangers.insert(number);
-        Room::Here(Place(Arc::new(Held { shared: self.0.clone(), number, since, cut, kept: AtomicBool::new(false) })))
+        Ok(Some(Place(Arc::new(Held { shared: self.0.clone(), number, since, cut, kept: AtomicBool::new(false) }))))
     }
 
     /// Called when the process has no free file descriptor. The oldest stranger loses its connection.

@@ -15,10 +15,9 @@ use rustix::{
 use seams::Spawn;
 use tokio::{net::UnixListener, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 
 use super::{
-    AcceptLimits, Connection, Peer, READY_MAX, UnixConnection, count_refusal,
+    AcceptLimits, Connection, READY_MAX, Transport, UnixConnection, count_refusal,
     places::{Holder, Places},
     retried,
 };
@@ -43,10 +42,6 @@ struct SocketFile {
 }
 
 impl SocketFile {
-    fn of(path: &Path) -> io::Result<Self> {
-        Ok(Self { path: path.to_owned(), identity: identity(path)? })
-    }
-
     /// True if the path still leads to this socket.
     fn is_there(&self) -> bool {
         identity(&self.path).is_ok_and(|found| found == self.identity)
@@ -120,7 +115,8 @@ pub fn bind_unix(listen: &UnixListen) -> io::Result<UnixSocket> {
     let listener = UnixListener::bind(&beside).map_err(named)?;
     fs::set_permissions(&beside, fs::Permissions::from_mode(listen.mode.bits())).map_err(named)?;
     fs::rename(&beside, path).map_err(named)?;
-    Ok(UnixSocket { file: SocketFile::of(path).map_err(named)?, listener, listen: listen.clone(), is_lost: false })
+    let file = SocketFile { path: path.clone(), identity: identity(path).map_err(named)? };
+    Ok(UnixSocket { file, listener, listen: listen.clone(), is_lost: false })
 }
 
 /// Checks that a server answers on a socket. This also succeeds if the server's queue is full. An ordinary `connect` would then wait until
@@ -150,43 +146,36 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
     let (ready, taken) = mpsc::channel(READY_MAX);
     let (places, entrance) = (Places::new(limits), limits.entrance.clone());
     let cancel = tasks.token().child_token();
-    tasks.spawn(
-        "accept_unix",
-        Box::pin(async move {
-            // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.
-            let mut socket = socket;
-            loop {
-                let next = tokio::time::timeout(LOOK_EVERY, retried(&cancel, &places, || socket.listener.accept())).await;
-                let stream = match next {
-                    Ok(Some((stream, _))) => stream,
-                    Ok(None) => break,
-                    Err(_) => {
-                        let was_lost = socket.is_lost;
-                        let is_lost = !socket.restore();
-                        entrance.looked(was_lost, is_lost);
-                        continue;
-                    }
-                };
-                // If the peer's user is unknown, the peer has already disconnected.
-                let Ok(credentials) = stream.peer_cred() else { continue };
-                let Some(admitted) = cancel.run_until_cancelled(places.admit(Holder::User(credentials.uid()))).await else { break };
-                let Some(place) = admitted else {
-                    count_refusal("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all places are taken"));
+    let accepting = async move {
+        // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.
+        let mut socket = socket;
+        loop {
+            let next = tokio::time::timeout(LOOK_EVERY, retried(&cancel, &places, || socket.listener.accept())).await;
+            let stream = match next {
+                Ok(Some((stream, _))) => stream,
+                Ok(None) => break,
+                Err(_) => {
+                    let was_lost = socket.is_lost;
+                    let is_lost = !socket.restore();
+                    entrance.looked(was_lost, is_lost);
                     continue;
-                };
-                place.greeted();
-                let peer = Peer::unix(credentials.uid(), credentials.pid(), place.keep());
-                let sending = ready.send(Ok(Connection::new(stream, peer, place)));
-                if !matches!(cancel.run_until_cancelled(sending).await, Some(Ok(()))) {
-                    break;
                 }
+            };
+            // If the peer's user is unknown, the peer has already disconnected.
+            let Ok(credentials) = stream.peer_cred() else { continue };
+            let Some(admitted) = cancel.run_until_cancelled(places.admit(Holder::User(credentials.uid()))).await else { break };
+            let Some(place) = admitted else {
+                count_refusal("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all places are taken"));
+                continue;
+            };
+            place.greeted();
+            let transport = Transport::Unix { uid: credentials.uid(), pid: credentials.pid() };
+            let sending = ready.send(Ok(Connection::new(stream, transport, place, None)));
+            if !matches!(cancel.run_until_cancelled(sending).await, Some(Ok(()))) {
+                break;
             }
-        }),
-    );
+        }
+    };
+    tasks.spawn("accept_unix", Box::pin(accepting));
     ReceiverStream::new(taken)
-}
-
-/// A gRPC channel over a UNIX socket. It connects at the first call, and reconnects when the connection was lost.
-pub fn unix_channel(path: &Path) -> Channel {
-    crate::tls::unix_channel(path.to_owned())
 }

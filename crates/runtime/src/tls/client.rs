@@ -1,11 +1,6 @@
 //! The connecting side of TLS.
 
-use std::{
-    fmt, io,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fmt, io, path::Path, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use hyper_util::rt::TokioIo;
@@ -120,14 +115,19 @@ struct Material {
     roots: Arc<RootCertStore>,
 }
 
+impl Material {
+    fn load(files: &TlsFiles) -> Result<Self, TlsError> {
+        Ok(Self { own: Some(material::own(files, &client_provider())?), roots: material::roots(&files.ca)? })
+    }
+}
+
 impl ClientTls {
     /// Creates a client with its own certificate, for a node or a consumer.
     ///
     /// # Errors
     /// [`TlsError`], which names the file.
     pub fn load(files: &TlsFiles, expect: Expect) -> Result<Self, TlsError> {
-        let own = material::own(files, &client_provider())?;
-        Self::build(Some(own), &files.ca, expect)
+        Self::build(Material::load(files)?, &files.ca, expect)
     }
 
     /// Creates a client that uses a token instead of a certificate, and trusts this CA.
@@ -135,7 +135,7 @@ impl ClientTls {
     /// # Errors
     /// [`TlsError`], which names the file.
     pub fn without_certificate(ca: &Path, expect: Expect) -> Result<Self, TlsError> {
-        Self::build(None, ca, expect)
+        Self::build(Material { own: None, roots: material::roots(ca)? }, ca, expect)
     }
 
     /// Creates a client for a node with a join token. It has no certificate, and knows only the fingerprint of the CA.
@@ -144,22 +144,17 @@ impl ClientTls {
     /// [`TlsError`] if the TLS library refuses the configuration. No input of the caller can cause this.
     pub fn joining(cluster: ClusterId, fingerprint: Hash) -> Result<Self, TlsError> {
         let roots = Arc::new(RootCertStore::empty());
-        Self::with(Material { own: None, roots }, Path::new("(the join token)"), Expect::Authority { cluster, fingerprint })
+        Self::build(Material { own: None, roots }, Path::new("(the join token)"), Expect::Authority { cluster, fingerprint })
     }
 
-    fn build(own: Option<material::Own>, ca: &Path, expect: Expect) -> Result<Self, TlsError> {
-        Self::with(Material { own, roots: material::roots(ca)? }, ca, expect)
-    }
-
-    fn with(material: Material, ca: &Path, expect: Expect) -> Result<Self, TlsError> {
-        let unusable = |source: Box<dyn std::error::Error + Send + Sync>| TlsError::Unusable { path: ca.to_owned(), source };
+    fn build(material: Material, ca: &Path, expect: Expect) -> Result<Self, TlsError> {
         let current = Arc::new(ArcSwap::from_pointee(material));
         let provider = client_provider();
-        let verifier = Verifier { current: current.clone(), expect, algorithms: provider.signature_verification_algorithms };
+        let handshaker = Arc::new(Handshaker { current: current.clone(), expect, algorithms: provider.signature_verification_algorithms });
         let builder = ClientConfig::builder_with_provider(provider);
-        let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(|error| unusable(Box::new(error)))?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = builder.with_client_cert_resolver(Arc::new(Resolver(current.clone())));
+        let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(ca))?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(handshaker.clone());
+        let mut config = builder.with_client_cert_resolver(handshaker);
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.resumption = Resumption::disabled();
         Ok(Self { current, config: Arc::new(config) })
@@ -170,8 +165,7 @@ impl ClientTls {
     /// # Errors
     /// [`TlsError`]. The old files then stay in use.
     pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
-        let own = material::own(files, &client_provider())?;
-        self.current.store(Arc::new(Material { own: Some(own), roots: material::roots(&files.ca)? }));
+        self.current.store(Arc::new(Material::load(files)?));
         Ok(())
     }
 
@@ -180,11 +174,8 @@ impl ClientTls {
     /// # Errors
     /// [`ConnectError`].
     pub async fn connect(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
-        let address = to.to_string();
-        match tokio::time::timeout(CONNECT_TIMEOUT, self.dial(to)).await {
-            Ok(connected) => connected,
-            Err(_) => Err(ConnectError::Timeout { address, limit: CONNECT_TIMEOUT }),
-        }
+        let timed_out = |_| ConnectError::Timeout { address: to.to_string(), limit: CONNECT_TIMEOUT };
+        tokio::time::timeout(CONNECT_TIMEOUT, self.dial(to)).await.map_err(timed_out)?
     }
 
     async fn dial(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
@@ -209,7 +200,8 @@ impl ClientTls {
 }
 
 /// A gRPC channel over a UNIX socket. It connects at the first call, and reconnects when the connection was lost.
-pub(crate) fn unix_channel(path: PathBuf) -> Channel {
+pub fn unix_channel(path: &Path) -> Channel {
+    let path = path.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
         let path = path.clone();
         async move {
@@ -239,39 +231,20 @@ impl fmt::Debug for ClientTls {
     }
 }
 
-/// Presents our certificate when a server asks for one.
-struct Resolver(Arc<ArcSwap<Material>>);
-
-impl fmt::Debug for Resolver {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Resolver")
-    }
-}
-
-impl ResolvesClientCert for Resolver {
-    fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
-        self.0.load().own.as_ref().map(|own| own.key.clone())
-    }
-
-    fn has_certs(&self) -> bool {
-        self.0.load().own.is_some()
-    }
-}
-
-/// Verifies the server's certificate chain with the current CAs, and then its identity.
-struct Verifier {
+/// Verifies the server's certificate chain with the current CAs, and then its identity. Presents our certificate if the server asks.
+struct Handshaker {
     current: Arc<ArcSwap<Material>>,
     expect: Expect,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl fmt::Debug for Verifier {
+impl fmt::Debug for Handshaker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Verifier")
+        f.write_str("Handshaker")
     }
 }
 
-impl Verifier {
+impl Handshaker {
     /// Checks that the server is one that the caller expects.
     fn check_identity(&self, peer: &PeerCertificate, expired: bool) -> Result<(), Error> {
         let refuse = |why: String| Err(Error::General(why));
@@ -305,7 +278,17 @@ impl Verifier {
     }
 }
 
-impl ServerCertVerifier for Verifier {
+impl ResolvesClientCert for Handshaker {
+    fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.current.load().own.as_ref().map(|own| own.key.clone())
+    }
+
+    fn has_certs(&self) -> bool {
+        self.current.load().own.is_some()
+    }
+}
+
+impl ServerCertVerifier for Handshaker {
     fn verify_server_cert(
         &self,
         end: &CertificateDer<'_>,

@@ -3,7 +3,10 @@
 use std::fmt;
 
 use types::{ClusterId, ConsumerRef, NodeId, UnixMillis};
-use x509_parser::{extensions::GeneralName, prelude::FromDer};
+use x509_parser::{
+    extensions::GeneralName,
+    prelude::{FromDer, X509Certificate},
+};
 
 /// The identity of a node or consumer, written as a SPIFFE id. The trust domain is the cluster id, as 32 hex digits in lower case.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -156,9 +159,7 @@ impl PeerCertificate {
     /// # Errors
     /// Those of the disk, and `Other` if the file contains no certificate of a node or consumer.
     pub fn read_pem(path: &std::path::Path) -> std::io::Result<Self> {
-        use rustls::pki_types::{CertificateDer, pem::PemObject};
-        let der = CertificateDer::from_pem_slice(&crate::read_checked_file(path)?).map_err(std::io::Error::other)?;
-        Self::read(&der).map_err(std::io::Error::other)
+        Self::read(&super::first_certificate(path)?).map_err(std::io::Error::other)
     }
 
     /// Reads a DER certificate. This proves nothing by itself: the handshake checks signature and validity.
@@ -166,7 +167,7 @@ impl PeerCertificate {
     /// # Errors
     /// [`IdentityError`].
     pub fn read(der: &[u8]) -> Result<Self, IdentityError> {
-        let (rest, certificate) = x509_parser::certificate::X509Certificate::from_der(der).map_err(|_| IdentityError::NotX509)?;
+        let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| IdentityError::NotX509)?;
         if !rest.is_empty() {
             return Err(IdentityError::NotX509);
         }
@@ -191,10 +192,7 @@ impl PeerCertificate {
 }
 
 /// Reads the role from a node's certificate. The subject of a consumer's certificate is ignored.
-fn role(
-    identity: &PeerIdentity,
-    certificate: &x509_parser::certificate::X509Certificate<'_>,
-) -> Result<Option<CertifiedRole>, IdentityError> {
+fn role(identity: &PeerIdentity, certificate: &X509Certificate<'_>) -> Result<Option<CertifiedRole>, IdentityError> {
     if identity.node().is_none() {
         return Ok(None);
     }

@@ -10,12 +10,12 @@ use rcgen::{
     SubjectPublicKeyInfo, string::Ia5String,
 };
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer};
-use sha2::{Digest, Sha256};
 use time::OffsetDateTime;
 use types::{Hash, UnixMillis};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{CertifiedRole, PeerIdentity};
+use crate::files::sha256;
 
 /// The most names in a certificate. No node has more, and the certificate still fits into one packet.
 pub const CERTIFICATE_NAMES_MAX: usize = 32;
@@ -94,13 +94,7 @@ impl Issuer {
     /// Creates a new certificate for an authority with this name and key.
     pub(crate) fn self_signed(name: &str, validity: Validity, key: KeyPair) -> Result<Self, IssueError> {
         let failed = |source| IssueError::Make { whom: name.to_owned(), source };
-        let mut params = CertificateParams::default();
-        (params.not_before, params.not_after) = times(validity);
-        params.distinguished_name = common_name(name);
-        // The path length is unlimited, because an authority also signs the certificate of its successor.
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let certificate = params.self_signed(&key).map_err(failed)?.der().clone();
+        let certificate = authority_params(name, validity).self_signed(&key).map_err(failed)?.der().clone();
         Self::with(certificate, key)
     }
 
@@ -140,25 +134,17 @@ impl Issuer {
     /// [`IssueError`] if the certificate of `next` cannot be used.
     pub fn cross(&self, next: &Self, validity: Validity) -> Result<Vec<u8>, IssueError> {
         let (_, certificate) = X509Certificate::from_der(&next.certificate).map_err(|_| IssueError::NoAuthority)?;
-        let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok()).ok_or(IssueError::NoAuthority)?;
+        let name = read_common_name(&certificate).ok_or(IssueError::NoAuthority)?;
         let failed = |source| IssueError::Make { whom: name.to_owned(), source };
         let key = SubjectPublicKeyInfo::from_der(certificate.public_key().raw).map_err(failed)?;
-        let mut params = CertificateParams::default();
-        (params.not_before, params.not_after) = times(validity);
-        params.distinguished_name = common_name(name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let mut params = authority_params(name, validity);
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(&key, &self.inner).map_err(failed)?.der().to_vec())
     }
 
     pub fn name(&self) -> String {
-        let (_, certificate) = match X509Certificate::from_der(&self.certificate) {
-            Ok(read) => read,
-            Err(_) => return String::new(),
-        };
-        let name = certificate.subject().iter_common_name().next().and_then(|name| name.as_str().ok());
-        name.unwrap_or_default().to_owned()
+        let Ok((_, certificate)) = X509Certificate::from_der(&self.certificate) else { return String::new() };
+        read_common_name(&certificate).unwrap_or_default().to_owned()
     }
 
     /// Issues a DER certificate that works for both sides of a connection.
@@ -168,9 +154,7 @@ impl Issuer {
     pub fn issue(&self, leaf: &Leaf<'_>) -> Result<Vec<u8>, IssueError> {
         let failed = |source| IssueError::Make { whom: leaf.identity.to_string(), source };
         let key = SubjectPublicKeyInfo::from_der(leaf.public_key).map_err(failed)?;
-        let mut params = CertificateParams::default();
-        (params.not_before, params.not_after) = times(leaf.validity);
-        params.distinguished_name = common_name(&format!("cinnabar {}", leaf.identity));
+        let mut params = certificate_params(&format!("cinnabar {}", leaf.identity), leaf.validity);
         if let Some(role) = leaf.role {
             params.distinguished_name.push(DnType::OrganizationalUnitName, role.name());
         }
@@ -227,13 +211,9 @@ pub fn first_certificate(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
 
 /// True if the certificate names the CA's key as its issuer's key. This does not check the signature.
 pub fn issued_by(certificate: &[u8], authority: &[u8]) -> bool {
-    names_key(certificate, authority).unwrap_or(false)
-}
-
-fn names_key(certificate: &[u8], ca: &[u8]) -> Option<bool> {
     use x509_parser::{extensions::ParsedExtension, parse_x509_certificate};
-    let (_, certificate) = parse_x509_certificate(certificate).ok()?;
-    let (_, ca) = parse_x509_certificate(ca).ok()?;
+    let Ok((_, certificate)) = parse_x509_certificate(certificate) else { return false };
+    let Ok((_, ca)) = parse_x509_certificate(authority) else { return false };
     let authority = certificate.iter_extensions().find_map(|extension| match extension.parsed_extension() {
         ParsedExtension::AuthorityKeyIdentifier(found) => found.key_identifier.as_ref().map(|id| id.0.to_vec()),
         _ => None,
@@ -242,7 +222,7 @@ fn names_key(certificate: &[u8], ca: &[u8]) -> Option<bool> {
         ParsedExtension::SubjectKeyIdentifier(found) => Some(found.0.to_vec()),
         _ => None,
     });
-    Some(authority.is_some() && authority == subject)
+    authority.is_some() && authority == subject
 }
 
 /// Writes DER certificates as one PEM text, in their order.
@@ -252,19 +232,25 @@ pub fn certificates_pem<'a>(certificates: impl IntoIterator<Item = &'a [u8]>) ->
     certificates.into_iter().map(block).collect()
 }
 
-fn sha256(bytes: &[u8]) -> Hash {
-    Hash::from_bytes(Sha256::digest(bytes).into())
+fn read_common_name<'a>(certificate: &'a X509Certificate<'_>) -> Option<&'a str> {
+    certificate.subject().iter_common_name().next()?.as_str().ok()
 }
 
-fn common_name(text: &str) -> DistinguishedName {
-    let mut name = DistinguishedName::new();
-    name.push(DnType::CommonName, text);
-    name
+fn certificate_params(common_name: &str, validity: Validity) -> CertificateParams {
+    let date = |time: UnixMillis| OffsetDateTime::from_unix_timestamp((time.get() / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
+    let mut params = CertificateParams::default();
+    (params.not_before, params.not_after) = (date(validity.not_before), date(validity.not_after));
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    params
 }
 
-fn times(validity: Validity) -> (OffsetDateTime, OffsetDateTime) {
-    let at = |time: UnixMillis| OffsetDateTime::from_unix_timestamp((time.get() / 1000) as i64).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    (at(validity.not_before), at(validity.not_after))
+fn authority_params(name: &str, validity: Validity) -> CertificateParams {
+    let mut params = certificate_params(name, validity);
+    // The path length is unlimited, because an authority also signs the certificate of its successor.
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params
 }
 
 #[cfg(test)]

@@ -53,6 +53,12 @@ pub enum TlsError {
     },
 }
 
+impl TlsError {
+    pub(super) fn unusable<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl FnOnce(E) -> Self {
+        |source| Self::Unusable { path: path.to_owned(), source: Box::new(source) }
+    }
+}
+
 /// A node's certificate with its key, and the identity in it.
 #[derive(Debug)]
 pub(super) struct Own {
@@ -62,15 +68,11 @@ pub(super) struct Own {
 
 /// Reads the certificate and its key, and checks that they belong together.
 pub(super) fn own(files: &TlsFiles, provider: &CryptoProvider) -> Result<Own, TlsError> {
-    let unusable = |path: &Path| {
-        let path = path.to_owned();
-        |source: rustls::Error| TlsError::Unusable { path, source: Box::new(source) }
-    };
     let chain = certificates(&files.cert)?;
     let certificate = PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
     let pem = read_secret_file(&files.key)?;
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| TlsError::NoPem { path: files.key.clone(), what: "private key" })?;
-    let key = CertifiedKey::from_der(chain, key, provider).map_err(unusable(&files.key))?;
+    let key = CertifiedKey::from_der(chain, key, provider).map_err(TlsError::unusable(&files.key))?;
     Ok(Own { key: Arc::new(key), certificate })
 }
 
@@ -97,26 +99,20 @@ fn signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -
 }
 
 pub(super) fn roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
+    build_root_store(certificates(path)?, path)
+}
+
+/// `path` appears only in errors.
+pub(super) fn build_root_store(authorities: Vec<CertificateDer<'_>>, path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
     let mut store = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        store.add(certificate).map_err(|source| TlsError::Unusable { path: path.to_owned(), source: Box::new(source) })?;
+    for certificate in authorities {
+        store.add(certificate).map_err(TlsError::unusable(path))?;
     }
     Ok(Arc::new(store))
 }
 
-/// Reads the CA certificates, each into its own store.
-pub(super) fn each_root(path: &Path) -> Result<Vec<(CertificateDer<'static>, Arc<RootCertStore>)>, TlsError> {
-    let each = |certificate: CertificateDer<'static>| {
-        let mut store = RootCertStore::empty();
-        let added = store.add(certificate.clone());
-        added.map_err(|source| TlsError::Unusable { path: path.to_owned(), source: Box::new(source) })?;
-        Ok((certificate, Arc::new(store)))
-    };
-    certificates(path)?.into_iter().map(each).collect()
-}
-
 /// Reads all certificates of a file, which must contain at least one.
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let pem = read_checked_file(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
     let found = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
     match found {

@@ -9,7 +9,6 @@ use arc_swap::ArcSwap;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, OtherError, ServerConfig, SignatureScheme,
     client::danger::HandshakeSignatureValid,
-    crypto::CryptoProvider,
     pki_types::{CertificateDer, UnixTime},
     server::{
         ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier,
@@ -67,9 +66,7 @@ impl ServerTls {
         let current =
             Arc::new(Current { material: ArcSwap::from_pointee(Material::load(files, &[])?), clients, registered: OnceLock::new() });
         let builder = ServerConfig::builder_with_provider(provider());
-        let builder = builder
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(|source| TlsError::Unusable { path: files.cert.clone(), source: Box::new(source) })?;
+        let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(&files.cert))?;
         let mut config = builder.with_client_cert_verifier(current.clone()).with_cert_resolver(current.clone());
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -158,14 +155,12 @@ struct Authority {
 
 impl Material {
     fn load(files: &TlsFiles, before: &[Authority]) -> Result<Self, TlsError> {
-        let provider: Arc<CryptoProvider> = provider();
-        let own = material::own_with_authority(files, &provider)?;
-        let verifier = |roots| {
-            let built = WebPkiClientVerifier::builder_with_provider(roots, provider.clone()).build();
-            built.map_err(|source| TlsError::Unusable { path: files.ca.clone(), source: Box::new(source) })
-        };
+        let own = material::own_with_authority(files, &provider())?;
+        let verifier =
+            |roots| WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(TlsError::unusable(&files.ca));
         let mut authorities: Vec<Authority> = Vec::new();
-        for (certificate, roots) in material::each_root(&files.ca)? {
+        for certificate in material::certificates(&files.ca)? {
+            let roots = material::build_root_store(vec![certificate.clone()], &files.ca)?;
             let Some(fingerprint) = authority_fingerprint(&certificate) else { continue };
             if authorities.iter().all(|known| known.fingerprint != fingerprint) {
                 let known = before.iter().find(|known| known.fingerprint == fingerprint);
