@@ -150,9 +150,12 @@ async fn start_mended(shared: Shared, plan: AccountPlan, mut known: Known) -> (L
     }
 }
 
+fn has_fault(worker: &WorkerPlan, faults: &Faults) -> bool {
+    worker.versions.iter().any(|version| faults.contains_key(&service_name(worker, version)))
+}
+
 fn standing_of(plan: &AccountPlan, live: Option<&Live>, faults: &Faults) -> Standing {
-    let has_fault = |worker: &&WorkerPlan| worker.versions.iter().any(|version| faults.contains_key(&service_name(worker, version)));
-    let names: Vec<&str> = plan.workers.iter().filter(has_fault).map(|worker| worker.name.as_str()).collect();
+    let names: Vec<&str> = plan.workers.iter().filter(|worker| has_fault(worker, faults)).map(|worker| worker.name.as_str()).collect();
     match live {
         None => Standing::DoNotRun("starting".to_owned()),
         Some(_) if names.is_empty() => Standing::Run,
@@ -187,7 +190,7 @@ fn worker_table(worker: &WorkerPlan, targets: &HashMap<String, Target>, faults: 
         name: worker.name.clone(),
         routes: routes.collect(),
         shares: shares.collect(),
-        has_fault: worker.versions.iter().any(|version| faults.contains_key(&service_name(worker, version))),
+        has_fault: has_fault(worker, faults),
         versions: running.into_iter().map(|(version, target)| (version.to_owned(), target)).collect(),
     }
 }

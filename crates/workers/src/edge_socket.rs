@@ -16,6 +16,7 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use seams::Clock;
 use tokio::net::UnixStream;
+use tower::BoxError;
 
 /// An answer takes at most this long, beside the time for which it was asked to wait.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -30,7 +31,7 @@ pub enum SocketError {
         socket: PathBuf,
         /// The cause.
         #[source]
-        source: Box<dyn std::error::Error + Send + Sync>,
+        source: BoxError,
     },
     /// It refused.
     #[error("the edge refused {path}: {message}")]
@@ -63,11 +64,6 @@ impl EdgeSocket {
         Self { path: path.into(), clock }
     }
 
-    /// Returns the path of the socket.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     /// Asks for something.
     ///
     /// # Errors
@@ -81,28 +77,23 @@ impl EdgeSocket {
     /// # Errors
     /// [`SocketError`].
     pub async fn ask(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<Answer>, SocketError> {
-        let answer = tokio::select! {
+        let (status, answer) = tokio::select! {
             biased;
             answer = self.exchange(path, known) => answer.map_err(|source| self.unreachable(source))?,
             () = self.clock.sleep(wait + ANSWER_WITHIN) => return Err(self.unreachable("no answer in time".into())),
         };
-        let (status, etag, body) = answer;
         match status {
-            StatusCode::OK => Ok(Some(Answer { etag, body })),
+            StatusCode::OK => Ok(Some(answer)),
             StatusCode::NOT_MODIFIED => Ok(None),
-            _ => Err(SocketError::Refused { path: path.to_owned(), message: words_of(status, &body) }),
+            _ => Err(SocketError::Refused { path: path.to_owned(), message: words_of(status, &answer.body) }),
         }
     }
 
-    fn unreachable(&self, source: Box<dyn std::error::Error + Send + Sync>) -> SocketError {
+    fn unreachable(&self, source: BoxError) -> SocketError {
         SocketError::Unreachable { socket: self.path.to_path_buf(), source }
     }
 
-    async fn exchange(
-        &self,
-        path: &str,
-        known: Option<&str>,
-    ) -> Result<(StatusCode, Option<String>, Bytes), Box<dyn std::error::Error + Send + Sync>> {
+    async fn exchange(&self, path: &str, known: Option<&str>) -> Result<(StatusCode, Answer), BoxError> {
         let stream = UnixStream::connect(&*self.path).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let driving = tokio::spawn(connection);
@@ -114,7 +105,7 @@ impl EdgeSocket {
         let etag = response.headers().get(ETAG).and_then(|tag| tag.to_str().ok()).map(str::to_owned);
         let (status, body) = (response.status(), response.into_body().collect().await?.to_bytes());
         driving.abort();
-        Ok((status, etag, body))
+        Ok((status, Answer { etag, body }))
     }
 }
 

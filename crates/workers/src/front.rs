@@ -83,11 +83,8 @@ impl Target {
     }
 }
 
-/// All workers, and whom a configuration sends which requests.
-#[derive(Default)]
-struct Table {
-    accounts: BTreeMap<String, AccountTable>,
-}
+/// The workers of all accounts, by account id.
+type Table = BTreeMap<String, AccountTable>;
 
 /// The front.
 pub(crate) struct Front {
@@ -107,9 +104,9 @@ impl Front {
     /// Sends the account's requests by this table from now on.
     pub(crate) fn show(&self, account: &str, workers: AccountTable) {
         let _alone = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut accounts = self.table.load().accounts.clone();
+        let mut accounts = Table::clone(&self.table.load());
         accounts.insert(account.to_owned(), workers);
-        self.table.store(Arc::new(Table { accounts }));
+        self.table.store(Arc::new(accounts));
     }
 
     /// The version that answers a request.
@@ -136,7 +133,7 @@ impl Front {
 
     /// The worker meant: by a route of the configuration, by a route of its own, or by the first part of the host.
     fn worker<'a>(&self, table: &'a Table, host: &str, path: &str) -> Option<&'a WorkerTable> {
-        let workers = || table.accounts.values().flatten();
+        let workers = || table.values().flatten();
         let configured = self.routes.iter().filter(|(route, _)| route.fits(host, path)).max_by_key(|(route, _)| route.rank());
         if let Some((_, name)) = configured {
             return workers().find(|worker| worker.name == *name);
@@ -183,7 +180,7 @@ impl Front {
 }
 
 /// Serves until `cancel` is cancelled, then lets open requests end.
-pub(crate) async fn serve(listener: TcpListener, front: Arc<Front>, cancel: CancellationToken) -> io::Result<()> {
+pub(crate) async fn serve(listener: TcpListener, front: Arc<Front>, cancel: CancellationToken) {
     let connections = TaskTracker::new();
     while let Some(accepted) = cancel.run_until_cancelled(listener.accept()).await {
         let (stream, from) = match accepted {
@@ -212,7 +209,6 @@ pub(crate) async fn serve(listener: TcpListener, front: Arc<Front>, cancel: Canc
     }
     connections.close();
     connections.wait().await;
-    Ok(())
 }
 
 /// Makes the caller's request one for the worker.

@@ -5,7 +5,6 @@ use std::{
     io::{self, Seek, Write},
     path::{Path, PathBuf},
     process::Stdio,
-    sync::Arc,
     time::Duration,
 };
 
@@ -37,12 +36,6 @@ pub(crate) enum StartError {
     Late(Duration),
 }
 
-/// The sockets at which a `workerd` should listen.
-pub(crate) struct Sockets {
-    pub(crate) folder: TempDir,
-    pub(crate) number: usize,
-}
-
 /// A `workerd` that listens.
 pub(crate) struct Process {
     child: Child,
@@ -53,12 +46,13 @@ pub(crate) struct Process {
 type Lines<T> = FramedRead<T, LinesCodec>;
 
 impl Process {
-    /// Starts it, and waits until it listens at all of its sockets.
+    /// Starts `workerd`, and waits until it listens on this many sockets in `folder`.
     pub(crate) async fn start(
         program: &Path,
         config: &str,
-        sockets: Sockets,
-        logs: Arc<Logs>,
+        folder: TempDir,
+        sockets: usize,
+        logs: Logs,
         clock: &dyn Clock,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Spawn { program: program.to_owned(), source };
@@ -77,10 +71,10 @@ impl Process {
         let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else { return Err(StartError::Late(Duration::ZERO)) };
         let codec = || LinesCodec::new_with_max_length(LINE_BYTES_MAX);
         let (mut out, mut err) = (FramedRead::new(out, codec()), FramedRead::new(err, codec()));
-        let within = START_WITHIN + START_WITHIN_EACH * u32::try_from(sockets.number).unwrap_or(u32::MAX);
+        let within = START_WITHIN + START_WITHIN_EACH * u32::try_from(sockets).unwrap_or(u32::MAX);
         tokio::select! {
             biased;
-            ended = listens(&mut out, &mut err, sockets.number, &logs) => ended?,
+            ended = listens(&mut out, &mut err, sockets, &logs) => ended?,
             () = clock.sleep(within) => return Err(StartError::Late(within)),
         }
         tokio::spawn(async move {
@@ -88,7 +82,7 @@ impl Process {
             let (out, err) = (logs.follow(out), logs.follow(err));
             futures::join!(out, err);
         });
-        Ok(Self { child, _folder: sockets.folder })
+        Ok(Self { child, _folder: folder })
     }
 
     /// Completes when it has ended by itself.

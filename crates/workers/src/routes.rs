@@ -1,6 +1,6 @@
 //! Chooses the worker that answers a request, and one of its versions.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 /// A pattern of requests, as `routes` in `wrangler.toml` have it: `shop.example.com/*`, `*.example.com/api/*`.
 ///
@@ -35,13 +35,6 @@ impl FromStr for Pattern {
             return Err(refuse());
         }
         Ok(Self { host: host.to_ascii_lowercase(), any_subdomain, path: format!("/{path}"), any_end })
-    }
-}
-
-impl fmt::Display for Pattern {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let star = |is_there| if is_there { "*" } else { "" };
-        write!(f, "{}{}{}{}", star(self.any_subdomain), self.host, self.path, star(self.any_end))
     }
 }
 

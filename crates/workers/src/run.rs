@@ -14,7 +14,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     account::{self, Shared},
-    edge_socket::{EdgeSocket, SocketError},
+    edge_socket::EdgeSocket,
     front::{self, Front},
     plan::{AccountPlan, Plan},
     routes::PatternError,
@@ -109,34 +109,26 @@ async fn follow(shared: Shared, edge: Check, tasks: TaskTracker, cancel: Cancell
     let mut accounts: HashMap<String, watch::Sender<AccountPlan>> = HashMap::new();
     let mut known: Option<String> = None;
     let path = format!("/v1/workers?wait={}s", WAIT.as_secs());
-    loop {
-        match cancel.run_until_cancelled(shared.edge.ask(&path, known.as_deref(), WAIT)).await {
-            None => return,
-            Some(Ok(answer)) => {
+    while let Some(answer) = cancel.run_until_cancelled(shared.edge.ask(&path, known.as_deref(), WAIT)).await {
+        match answer {
+            Ok(answer) => {
                 edge.ready();
-                if let Some(answer) = answer {
-                    match serde_json::from_slice(&answer.body) {
-                        Ok(plan) => {
-                            known = answer.etag;
-                            hand_out(plan, &mut accounts, &shared, &tasks, &cancel);
-                        }
-                        Err(error) => tracing::error!(%error, "the edge's plan cannot be read: update the edge and this program alike"),
+                let Some(answer) = answer else { continue };
+                match serde_json::from_slice(&answer.body) {
+                    Ok(plan) => {
+                        known = answer.etag;
+                        hand_out(plan, &mut accounts, &shared, &tasks, &cancel);
                     }
+                    Err(error) => tracing::error!(%error, "the edge's plan cannot be read: update the edge and this program alike"),
                 }
             }
-            Some(Err(error)) => {
-                tell(&error, &edge);
-                if cancel.run_until_cancelled(shared.clock.sleep(RETRY)).await.is_none() {
-                    return;
-                }
+            Err(error) => {
+                tracing::warn!(error = &error as &dyn std::error::Error, "what runs goes on; the edge is asked again");
+                edge.limited("the edge does not answer: workers go on, but cannot read secrets");
+                cancel.run_until_cancelled(shared.clock.sleep(RETRY)).await;
             }
         }
     }
-}
-
-fn tell(error: &SocketError, edge: &Check) {
-    tracing::warn!(error = error as &dyn std::error::Error, "what runs goes on; the edge is asked again");
-    edge.limited("the edge does not answer: workers go on, but cannot read secrets");
 }
 
 fn hand_out(

@@ -4,11 +4,9 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::Arc,
     time::Duration,
 };
 
-use bytes::Bytes;
 use runtime::OsEntropy;
 use seams::Entropy;
 use zeroize::Zeroizing;
@@ -18,9 +16,9 @@ use crate::{
     edge_socket::{EdgeSocket, SocketError},
     front::Target,
     logs::Logs,
-    plan::{AccountPlan, BindingPlan, VersionPlan, WorkerPlan},
-    process::{Process, Sockets, StartError},
-    workerd_config::{Access, Parts, service_name, socket_path, text_of},
+    plan::{AccountPlan, BindingPlan, VersionPlan},
+    process::{Process, StartError},
+    workerd_config::{Contents, Parts, Service, services, socket_path, text_of},
 };
 
 /// Nothing can be started now.
@@ -94,47 +92,18 @@ impl Programs {
     }
 }
 
-/// A version with the name of its service.
-struct Service<'a> {
-    name: String,
-    worker: &'a WorkerPlan,
-    version: &'a VersionPlan,
-}
-
-impl Service<'_> {
-    fn answers_requests(&self) -> bool {
-        self.worker.shares.iter().any(|share| share.version == self.version.id)
-    }
-}
-
-fn services(plan: &AccountPlan) -> Vec<Service<'_>> {
-    let versions = plan.workers.iter().flat_map(|worker| worker.versions.iter().map(move |version| (worker, version)));
-    versions.map(|(worker, version)| Service { name: service_name(worker, version), worker, version }).collect()
-}
-
-/// The modules and secrets of versions.
-#[derive(Default)]
-struct Contents {
-    /// The content of each module, by its hash.
-    modules: HashMap<String, Bytes>,
-    /// The workers' own secrets, by path.
-    secrets: HashMap<String, Zeroizing<Vec<u8>>>,
-}
-
-impl Contents {
-    async fn fetch(&mut self, edge: &EdgeSocket, version: &VersionPlan) -> Result<(), SocketError> {
-        for module in &version.modules {
-            if !self.modules.contains_key(&module.hash) {
-                self.modules.insert(module.hash.clone(), edge.get(&format!("/v1/workers/modules/{}", module.hash)).await?);
-            }
+async fn fetch_contents(contents: &mut Contents, edge: &EdgeSocket, version: &VersionPlan) -> Result<(), SocketError> {
+    for module in &version.modules {
+        if !contents.modules.contains_key(&module.hash) {
+            contents.modules.insert(module.hash.clone(), edge.get(&format!("/v1/workers/modules/{}", module.hash)).await?);
         }
-        for binding in &version.bindings {
-            if let BindingPlan::OwnSecret { path, .. } = binding {
-                self.secrets.insert(path.clone(), Zeroizing::new(edge.get(path).await?.to_vec()));
-            }
-        }
-        Ok(())
     }
+    for binding in &version.bindings {
+        if let BindingPlan::OwnSecret { path, .. } = binding {
+            contents.secrets.insert(path.clone(), Zeroizing::new(edge.get(path).await?.to_vec()));
+        }
+    }
+    Ok(())
 }
 
 /// Starts a process with all versions of the plan that can run, and says why the others do not.
@@ -148,8 +117,9 @@ pub(crate) async fn start(shared: &Shared, plan: &AccountPlan, known: &Known) ->
             continue;
         }
         // What answers requests now must go on, so nothing takes over that lacks it.
-        let is_needed = known.running.contains(&service.name) && service.answers_requests();
-        match contents.fetch(&shared.edge, service.version).await {
+        let is_needed =
+            known.running.contains(&service.name) && service.worker.shares.iter().any(|share| share.version == service.version.id);
+        match fetch_contents(&mut contents, &shared.edge, service.version).await {
             Err(SocketError::Refused { message, .. }) if !is_needed => leave_out(&mut faults, &service.name, &message, Fault::MayPass),
             fetched => fetched?,
         }
@@ -184,7 +154,7 @@ pub(crate) async fn start(shared: &Shared, plan: &AccountPlan, known: &Known) ->
 pub(crate) async fn would_run(shared: &Shared, plan: &AccountPlan, name: &str) -> bool {
     let Some(service) = services(plan).into_iter().find(|service| service.name == name) else { return false };
     let mut contents = Contents::default();
-    contents.fetch(&shared.edge, service.version).await.is_ok()
+    fetch_contents(&mut contents, &shared.edge, service.version).await.is_ok()
         && start_chosen(shared, plan, &contents, &BTreeSet::from([service.name])).await.is_ok()
 }
 
@@ -201,15 +171,10 @@ async fn start_chosen(shared: &Shared, plan: &AccountPlan, contents: &Contents, 
     }
     let folder = tempfile::Builder::new().prefix("w").tempdir_in(&shared.folder).map_err(PrepareError::Folder)?;
     let mark: String = OsEntropy.id().iter().map(|byte| format!("{byte:02x}")).collect();
-    let config = &shared.config.workerd;
-    let proxy = config.proxy.as_ref().map(ToString::to_string);
-    let access = Access { edge: shared.edge.path(), network: &config.network, proxy: proxy.as_deref() };
-    let (modules, secrets) = (&contents.modules, &contents.secrets);
-    let text = text_of(plan, &Parts { access, folder: folder.path(), modules, secrets, chosen, mark: &mark });
+    let text = text_of(plan, &Parts { config: &shared.config, folder: folder.path(), contents, chosen, mark: &mark });
     let targets = services(plan).into_iter().filter(|service| chosen.contains(&service.name));
     let targets =
         targets.map(|Service { name, version, .. }| (name, Target::new(&version.id, socket_path(folder.path(), &version.id)))).collect();
-    let sockets = Sockets { folder, number: chosen.len() };
-    let process = Process::start(&config.program, &text, sockets, Arc::new(Logs { mark }), &*shared.clock).await?;
+    let process = Process::start(&shared.config.workerd.program, &text, folder, chosen.len(), Logs { mark }, &*shared.clock).await?;
     Ok(Live { process: Some(process), programs, targets, since })
 }

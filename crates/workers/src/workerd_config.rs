@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use runtime::config::WorkersConfig;
 use zeroize::Zeroizing;
 
 use crate::plan::{AccountPlan, BindingPlan, VersionPlan, WorkerPlan};
@@ -22,32 +23,39 @@ const OWN_DATE: &str = "2025-01-01";
 const ABSENT: &str =
     r#"export default { fetch() { return new Response("this worker is not deployed here, or does not start\n", { status: 503 }); } };"#;
 
-/// The places that `workerd` and its workers can reach.
-pub struct Access<'a> {
-    /// The edge's socket.
-    pub edge: &'a Path,
-    /// `fetch` reaches these: `public`, `private`, `local`, or networks.
-    pub network: &'a [String],
-    /// A proxy through which `fetch` goes instead.
-    pub proxy: Option<&'a str>,
+/// The modules and secrets of versions.
+#[derive(Default)]
+pub(crate) struct Contents {
+    /// The content of each module, by its hash.
+    pub(crate) modules: HashMap<String, Bytes>,
+    /// The workers' own secrets, by path.
+    pub(crate) secrets: HashMap<String, Zeroizing<Vec<u8>>>,
 }
 
 /// A configuration is made of these and the plan.
 pub(crate) struct Parts<'a> {
-    pub(crate) access: Access<'a>,
+    pub(crate) config: &'a WorkersConfig,
     /// The folder of the sockets.
     pub(crate) folder: &'a Path,
-    /// Modules by hash.
-    pub(crate) modules: &'a HashMap<String, Bytes>,
-    /// The workers' own secrets, by path.
-    pub(crate) secrets: &'a HashMap<String, Zeroizing<Vec<u8>>>,
+    pub(crate) contents: &'a Contents,
     /// The services that are started.
     pub(crate) chosen: &'a BTreeSet<String>,
     /// Stands before each line of the log that is ours.
     pub(crate) mark: &'a str,
 }
 
-/// The name of a version's service.
+/// A version with the name of its service.
+pub(crate) struct Service<'a> {
+    pub(crate) name: String,
+    pub(crate) worker: &'a WorkerPlan,
+    pub(crate) version: &'a VersionPlan,
+}
+
+pub(crate) fn services(plan: &AccountPlan) -> Vec<Service<'_>> {
+    let versions = plan.workers.iter().flat_map(|worker| worker.versions.iter().map(move |version| (worker, version)));
+    versions.map(|(worker, version)| Service { name: service_name(worker, version), worker, version }).collect()
+}
+
 pub(crate) fn service_name(worker: &WorkerPlan, version: &VersionPlan) -> String {
     format!("{}.{}", worker.name, version.id)
 }
@@ -55,7 +63,7 @@ pub(crate) fn service_name(worker: &WorkerPlan, version: &VersionPlan) -> String
 /// The configuration for an account.
 pub(crate) fn text_of(plan: &AccountPlan, parts: &Parts<'_>) -> Zeroizing<String> {
     // Room for all of it: a string that grows leaves copies of secrets behind.
-    let modules: usize = parts.modules.values().map(Bytes::len).sum();
+    let modules: usize = parts.contents.modules.values().map(Bytes::len).sum();
     let versions: usize = plan.workers.iter().map(|worker| worker.versions.len()).sum();
     let mut text = Zeroizing::new(String::with_capacity(4 * modules + 96 * 1024 * versions + 64 * 1024));
     // Writing to a String cannot fail.
@@ -64,12 +72,10 @@ pub(crate) fn text_of(plan: &AccountPlan, parts: &Parts<'_>) -> Zeroizing<String
 }
 
 fn write_account(out: &mut String, plan: &AccountPlan, parts: &Parts<'_>) -> fmt::Result {
-    let started = || {
-        let all = plan.workers.iter().flat_map(|worker| worker.versions.iter().map(move |version| (worker, version)));
-        all.filter(|(worker, version)| parts.chosen.contains(&service_name(worker, version)))
-    };
+    let mut started = services(plan);
+    started.retain(|service| parts.chosen.contains(&service.name));
     out.push_str("using Workerd = import \"/workerd/workerd.capnp\";\n\nconst config :Workerd.Config = (\n  logging = (structuredLogging = true),\n  services = [\n");
-    write_outside(out, &parts.access)?;
+    write_outside(out, parts.config)?;
     writeln!(
         out,
         "    (name = \"log\", worker = (modules = [(name = \"log.js\", esModule = {})], compatibilityDate = {}, bindings = [(name = \"MARK\", text = {})])),",
@@ -83,12 +89,11 @@ fn write_account(out: &mut String, plan: &AccountPlan, parts: &Parts<'_>) -> fmt
         Text(ABSENT),
         Text(OWN_DATE)
     )?;
-    for (worker, version) in started() {
-        write_version(out, plan, (worker, version), parts)?;
+    for service in &started {
+        write_version(out, plan, service, parts)?;
     }
     out.push_str("  ],\n  sockets = [\n");
-    for (worker, version) in started() {
-        let service = service_name(worker, version);
+    for Service { name: service, version, .. } in started {
         let address = format!("unix:{}", socket_path(parts.folder, &version.id).display());
         let http = "http = (forwardedProtoHeader = \"X-Forwarded-Proto\")";
         writeln!(out, "    (name = {0}, address = {1}, {http}, service = {0}),", Text(&service), Text(&address))?;
@@ -103,21 +108,26 @@ pub(crate) fn socket_path(folder: &Path, version: &str) -> std::path::PathBuf {
 }
 
 /// The services outside of `workerd`: the edge, and what `fetch` reaches.
-fn write_outside(out: &mut String, access: &Access<'_>) -> fmt::Result {
-    let edge = format!("unix:{}", access.edge.display());
-    writeln!(out, "    (name = \"edge\", external = (address = {}, http = ())),", Text(&edge))?;
-    match access.proxy {
-        Some(proxy) => writeln!(out, "    (name = \"internet\", external = (address = {}, http = (style = proxy))),", Text(proxy)),
+fn write_outside(out: &mut String, config: &WorkersConfig) -> fmt::Result {
+    write_edge_service(out, &config.edge.socket)?;
+    match &config.workerd.proxy {
+        Some(proxy) => {
+            writeln!(out, "    (name = \"internet\", external = (address = {}, http = (style = proxy))),", Text(proxy.to_string()))
+        }
         None => {
-            let allow: Vec<String> = access.network.iter().map(|network| Text(network).to_string()).collect();
+            let allow: Vec<String> = config.workerd.network.iter().map(|network| Text(network).to_string()).collect();
             let tls = "tlsOptions = (trustBrowserCas = true)";
             writeln!(out, "    (name = \"internet\", network = (allow = [{}], {tls})),", allow.join(", "))
         }
     }
 }
 
-fn write_version(out: &mut String, plan: &AccountPlan, (worker, version): (&WorkerPlan, &VersionPlan), parts: &Parts<'_>) -> fmt::Result {
-    let service = service_name(worker, version);
+fn write_edge_service(out: &mut String, socket: &Path) -> fmt::Result {
+    writeln!(out, "    (name = \"edge\", external = (address = {}, http = ())),", Text(format!("unix:{}", socket.display())))
+}
+
+fn write_version(out: &mut String, plan: &AccountPlan, service: &Service<'_>, parts: &Parts<'_>) -> fmt::Result {
+    let Service { name: service, worker, version } = service;
     let secrets = format!("{service}.secrets");
     let paths: HashMap<String, &str> = version
         .bindings
@@ -138,25 +148,16 @@ fn write_version(out: &mut String, plan: &AccountPlan, (worker, version): (&Work
     // The first one answers requests.
     let (main, others): (Vec<_>, Vec<_>) = version.modules.iter().partition(|module| module.name == version.main_module);
     for module in main.into_iter().chain(others) {
-        let bytes = parts.modules.get(&module.hash).map(Bytes::as_ref).unwrap_or_default();
+        let bytes = parts.contents.modules.get(&module.hash).map(Bytes::as_ref).unwrap_or_default();
         // Imports are written `./NAME`, and found under NAME.
         let name = module.name.trim_start_matches("./");
         let field = match module.kind.as_str() {
             "commonjs" => "commonJsModule",
-            "text" => "text",
-            "data" => "data",
-            "wasm" => "wasm",
-            "json" => "json",
+            kind @ ("text" | "data" | "wasm" | "json") => kind,
             _ => "esModule",
         };
-        let is_data = matches!(field, "data" | "wasm");
-        write!(out, "        (name = {}, {field} = ", Text(name))?;
-        if is_data {
-            write!(out, "{}", Data(bytes))?
-        } else {
-            write!(out, "{}", TextBytes(bytes))?
-        }
-        out.push_str("),\n");
+        let content: &dyn fmt::Display = if matches!(field, "data" | "wasm") { &Data(bytes) } else { &Text(bytes) };
+        writeln!(out, "        (name = {}, {field} = {content}),", Text(name))?;
     }
     out.push_str("      ],\n      bindings = [\n");
     for binding in &version.bindings {
@@ -185,8 +186,8 @@ fn write_binding(out: &mut String, plan: &AccountPlan, secrets: &str, binding: &
             write_secret_binding(out, name, secrets, &props)
         }
         BindingPlan::OwnSecret { name, path } => {
-            let value = parts.secrets.get(path).map(|value| value.as_slice()).unwrap_or_default();
-            writeln!(out, "        (name = {}, text = {}),", Text(name), TextBytes(value))
+            let value = parts.contents.secrets.get(path).map(|value| value.as_slice()).unwrap_or_default();
+            writeln!(out, "        (name = {}, text = {}),", Text(name), Text(value))
         }
         BindingPlan::Text { name, text } => writeln!(out, "        (name = {}, text = {}),", Text(name), Text(text)),
         BindingPlan::Json { name, json } => writeln!(out, "        (name = {}, json = {}),", Text(name), Text(json)),
@@ -236,30 +237,20 @@ const config :Workerd.Config = (
         write_secret_binding(out, name, "cinnabar-secrets", &props)?;
     }
     out.push_str("      ]\n    )),\n    # These two ask the edge for each value.\n");
-    let address = format!("unix:{}", edge.display());
-    writeln!(out, "    (name = \"edge\", external = (address = {}, http = ())),", Text(&address))?;
+    write_edge_service(out, edge)?;
     let paths = serde_json::json!({ "*": format!("/v1/consumers/{consumer}/secrets/*") }).to_string();
     write_secrets_service(out, "cinnabar-secrets", &paths)?;
     out.push_str("  ]\n);\n");
     Ok(())
 }
 
-/// A text as Cap'n Proto writes it.
-struct Text<'a>(&'a str);
+/// Writes a text literal of Cap'n Proto. Bytes other than printable ASCII are escaped one by one.
+struct Text<T>(T);
 
-impl fmt::Display for Text<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        TextBytes(self.0.as_bytes()).fmt(f)
-    }
-}
-
-/// The bytes of a text. What is no ASCII is written byte by byte.
-struct TextBytes<'a>(&'a [u8]);
-
-impl fmt::Display for TextBytes<'_> {
+impl<T: AsRef<[u8]>> fmt::Display for Text<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_char('"')?;
-        for &byte in self.0 {
+        for &byte in self.0.as_ref() {
             match byte {
                 b'"' | b'\\' => write!(f, "\\{}", char::from(byte))?,
                 b' '..=b'~' => f.write_char(char::from(byte))?,
