@@ -59,9 +59,6 @@ pub trait AuditSink: Send + Sync + 'static {
     fn sync(&self) -> io::Result<()>;
 
     /// Syncs and ends the sink. No call follows. Blocks.
-    ///
-    /// # Errors
-    /// An error of the disk.
     fn close(&self) -> io::Result<()>;
 }
 
@@ -164,9 +161,6 @@ impl AuditLog {
     }
 
     /// Opens the log like [`AuditLog::open`]. `signer` signs the records of cuts.
-    ///
-    /// # Errors
-    /// The same as for [`AuditLog::open`].
     pub fn open_signing(disk: Arc<dyn Disk>, options: AuditOptions, signer: Option<Arc<dyn CutSigner>>) -> Result<Self, LogError> {
         let parts = Parts::open(disk, options, signer)?;
         let next = parts.next();
@@ -183,9 +177,6 @@ impl AuditLog {
 
     /// Returns the stored entries of a range of sequences, in order, until `bytes_max` is reached. Returns at least one if there is one.
     /// Entries that were cut, or that this voter never had, are missing. Blocks. Writers wait only while a part is opened.
-    ///
-    /// # Errors
-    /// [`LogError`] of the disk.
     pub fn read(&self, sequences: std::ops::Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let (mut entries, mut bytes, mut at) = (Vec::new(), 0, sequences.start);
         while at < sequences.end && (bytes < bytes_max || entries.is_empty()) {
@@ -208,9 +199,6 @@ impl AuditLog {
 
     /// Returns the last `count_max` stored entries of a range of sequences, in order. Returns fewer if they lie in two parts, and none if
     /// none is stored. Blocks.
-    ///
-    /// # Errors
-    /// [`LogError`] of the disk.
     pub fn read_last(&self, sequences: std::ops::Range<u64>, count_max: u64) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let mut high = sequences.end;
         while sequences.start < high {
@@ -227,9 +215,6 @@ impl AuditLog {
     }
 
     /// Writes the entries that are only in memory, so that [`AuditLog::read`] returns everything that was emitted. Blocks.
-    ///
-    /// # Errors
-    /// The same as for [`AuditSink::sync`].
     pub fn settle(&self) -> io::Result<()> {
         // Another call may have taken the entries out already. It writes them under the lock of the parts, and readers wait for that lock.
         if lock(&self.waiting).entries.is_empty() { self.failed() } else { self.sync() }
@@ -242,9 +227,6 @@ impl AuditLog {
     }
 
     /// Returns the sequence at which to start reading for entries of this time or later. It is past the end if there are none. Blocks.
-    ///
-    /// # Errors
-    /// [`LogError`] of the disk.
     pub fn seek(&self, time: UnixMillis) -> Result<u64, Arc<LogError>> {
         // These are two statements, so that the lock is not held while the disk is read.
         let part = lock(&self.parts).begun_before(time)?;

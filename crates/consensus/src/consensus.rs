@@ -41,9 +41,6 @@ impl Consensus {
     }
 
     /// Starts a voter like [`Consensus::start`], but on another runtime, such as the simulated one.
-    ///
-    /// # Errors
-    /// The same as for [`Consensus::start`].
     pub fn start_on<R: Runtime>(options: Options) -> BoxFuture<'static, Result<Self, StartError>> {
         // The future is boxed, so that openraft is compiled once for each runtime. Every crate that awaits an `async fn` compiles it anew.
         Box::pin(async move { Ok(Self { engine: start::start::<R>(options).await? }) })
@@ -54,18 +51,12 @@ impl Consensus {
     ///
     /// If an answer is lost, a command with a request key is sent again, because `apply` then returns the first reply. A command without
     /// one is sent again only if it certainly did not arrive. Dropping the future does not stop a proposal that has begun.
-    ///
-    /// # Errors
-    /// [`ProposeError`]. Its variants say whether anything was proposed.
     pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
         self.engine.propose_within(command, Duration::MAX).await
     }
 
     /// Adds `node` as a learner, which receives the log and the state but does not vote. If `node` is a member already, this sets its
     /// address. Repeating the call changes nothing. Any node accepts this and the other changes, and sends them to the leader.
-    ///
-    /// # Errors
-    /// [`ChangeError`].
     pub async fn add_learner(&self, node: NodeId, address: impl Into<String>) -> Result<(), ChangeError> {
         self.engine.change(Change::Add { node: node.get(), address: address.into() }).await.map(|_| ())
     }
@@ -80,17 +71,11 @@ impl Consensus {
 
     /// Removes a member. The last voter cannot be removed. Without `force`, neither can a voter without which no majority would be
     /// reachable. A leader hands over its leadership before it is removed.
-    ///
-    /// # Errors
-    /// [`ChangeError`].
     pub async fn remove(&self, node: NodeId, force: bool) -> Result<(), ChangeError> {
         self.engine.change(Change::Remove { node: node.get(), force }).await.map(|_| ())
     }
 
     /// Hands leadership to `to`, or else to the reachable voter that has most of the log. Returns the new leader.
-    ///
-    /// # Errors
-    /// [`ChangeError`].
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<NodeId, ChangeError> {
         self.engine.change(Change::Transfer { to: to.map(NodeId::get) }).await
     }

@@ -35,9 +35,6 @@ pub trait Engine: Send + Sync + 'static {
     ///
     /// The leader may have applied a command that this node does not have by then. The command is committed, so the call returns its reply.
     /// A linearizable read at any node shows the write, because the node asks the leader first.
-    ///
-    /// # Errors
-    /// The same as for [`Consensus::propose`](crate::Consensus::propose).
     fn propose_within(&self, command: Command, within: Duration) -> BoxFuture<'_, Result<Reply, ProposeError>>;
 
     /// Returns a state that is at least as new as every write acknowledged anywhere before this call (ReadIndex). A node that does not lead
@@ -59,9 +56,6 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Answers a call of another voter. This is the receiving half of [`PeerTransport`](crate::PeerTransport). The caller must have checked
     /// that the peer is a control node of this cluster.
-    ///
-    /// # Errors
-    /// [`PeerError::Malformed`] or [`PeerError::Stopped`].
     fn handle(&self, rpc: PeerRpc, request: Bytes) -> BoxFuture<'_, Result<Bytes, PeerError>>;
 
     /// Answers a stream of [`PeerRpc::Append`] calls of one peer, in order. This is the receiving half of
@@ -78,9 +72,6 @@ pub trait Engine: Send + Sync + 'static {
     fn overview(&self) -> BoxFuture<'_, Result<Overview, ReadError>>;
 
     /// Changes the membership or the leader. [`Consensus`](crate::Consensus) has a method for each change.
-    ///
-    /// # Errors
-    /// [`ChangeError`].
     fn change(&self, change: Change) -> BoxFuture<'_, Result<NodeId, ChangeError>>;
 
     /// Prepares the end of the node. If this node leads and another voter can take over, it hands leadership over, which takes a second at

@@ -16,23 +16,13 @@ pub enum ProposeError {
     /// Nothing was proposed, because no leader was found within the deadline or too many proposals are in flight. Try again here, a little
     /// later.
     #[error("nothing was changed: {reason}. Try again; `cinnabar cluster status` shows whether there is a leader")]
-    Unavailable {
-        /// Says what is missing.
-        reason: String,
-    },
+    Unavailable { reason: String },
     /// The command was proposed, and may or may not be applied. Send it again with the same request id to get the first reply.
     #[error("it is not known whether the change was made: {reason}. Send the same request again, with the same request id")]
-    Unknown {
-        /// Says why the outcome is not known.
-        reason: String,
-    },
+    Unknown { reason: String },
     /// The command is larger than a log entry may be. Nothing was proposed.
     #[error("a command of {bytes} bytes is over the limit of {max}; split it")]
-    TooLarge {
-        /// The encoded length of the command.
-        bytes: usize,
-        max: usize,
-    },
+    TooLarge { bytes: usize, max: usize },
     /// The voter has stopped or is stopping. Try another one.
     #[error("this voter has stopped: {0}")]
     Stopped(StopReason),
@@ -43,10 +33,7 @@ pub enum ProposeError {
 pub enum ReadError {
     /// No majority confirmed a leader within the deadline, or this node is too far behind the leader.
     #[error("cannot read the newest state: {reason}; try again")]
-    Unavailable {
-        /// Says what is missing.
-        reason: String,
-    },
+    Unavailable { reason: String },
     /// The voter has stopped or is stopping. Try another one.
     #[error("this voter has stopped: {0}")]
     Stopped(StopReason),
@@ -64,10 +51,7 @@ pub enum StartError {
     },
     /// No snapshot file holds a state that the log continues.
     #[error("cannot recover the state: {detail}; replace this voter from its peers, or restore a backup")]
-    State {
-        /// Says what was found instead.
-        detail: String,
-    },
+    State { detail: String },
     /// The snapshot folder cannot be used.
     #[error("cannot use the snapshot folder {folder}")]
     Snapshot {
@@ -77,10 +61,7 @@ pub enum StartError {
     },
     /// An option is out of range.
     #[error("bad consensus options: {detail}")]
-    Options {
-        /// Names the option and its range.
-        detail: String,
-    },
+    Options { detail: String },
     /// The log holds an entry that this voter cannot replay, or the Raft core did not start.
     #[error("the voter did not start: {0}")]
     Stopped(StopReason),

@@ -90,10 +90,7 @@ pub struct Overview {
 pub enum ChangeError {
     /// The change is impossible or not safe. Nothing was changed.
     #[error("{reason}")]
-    Refused {
-        /// Says why, and what to do.
-        reason: String,
-    },
+    Refused { reason: String },
     /// The learner is too far behind to vote. Nothing was changed. Ask again later, because it goes on catching up.
     #[error(
         "the node has received {} of {} log entries, and must catch up before it can vote. Run the same command again in a moment",
@@ -108,14 +105,8 @@ pub enum ChangeError {
     },
     /// Nothing was changed, because no leader or no majority was found within the deadline.
     #[error("nothing was changed: {reason}. Try again; `cinnabar cluster status` shows whether there is a leader")]
-    Unavailable {
-        /// Says what is missing.
-        reason: String,
-    },
+    Unavailable { reason: String },
     /// The change may have been made, or be halfway done. The same command again finishes it.
     #[error("the change may be incomplete: {reason}. Run the same command again to finish it")]
-    Unknown {
-        /// Says why the outcome is not known.
-        reason: String,
-    },
+    Unknown { reason: String },
 }

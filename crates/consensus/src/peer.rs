@@ -58,28 +58,13 @@ impl PeerRpc {
 pub enum PeerError {
     /// There was no connection, so the call did not arrive. The next call waits longer.
     #[error("node {to} cannot be reached: {reason}")]
-    Unreachable {
-        /// The node that was called.
-        to: NodeId,
-        /// Says what the transport reported.
-        reason: String,
-    },
+    Unreachable { to: NodeId, reason: String },
     /// The call may have arrived, but no answer came back.
     #[error("call to node {to} failed: {reason}")]
-    Failed {
-        /// The node that was called.
-        to: NodeId,
-        /// Says what the transport or the peer reported.
-        reason: String,
-    },
+    Failed { to: NodeId, reason: String },
     /// The bytes are not a request of this protocol.
     #[error("a malformed {rpc:?} request: {detail}")]
-    Malformed {
-        /// The kind of call.
-        rpc: PeerRpc,
-        /// Says what is wrong with the bytes.
-        detail: String,
-    },
+    Malformed { rpc: PeerRpc, detail: String },
     /// The voter that was called has stopped.
     #[error("the voter has stopped")]
     Stopped,

@@ -6,7 +6,6 @@ use runtime::{
     SecretFileError,
     tls::{IdentityError, IssueError, TlsError},
 };
-use types::{ClusterId, NodeId};
 
 #[derive(Debug, thiserror::Error)]
 pub enum EnrolError {
@@ -50,15 +49,6 @@ pub enum EnrolError {
         /// The problem, such as "it holds no certificate".
         detail: String,
     },
-    #[error(
-        "the certificate is for node {node} of cluster {cluster}, but the configuration names {configured}: correct `node.id` or `node.cluster`, or install this node's own certificate"
-    )]
-    OtherNode {
-        node: NodeId,
-        cluster: ClusterId,
-        /// The node and cluster in the configuration.
-        configured: String,
-    },
     #[error("{what} failed at every endpoint: {attempts}")]
     Nowhere {
         what: &'static str,
@@ -71,7 +61,4 @@ pub enum EnrolError {
         /// The reason, and what to do next.
         message: String,
     },
-    /// There is no certificate, and no way to get one.
-    #[error("{}", .0)]
-    NotEnrolled(String),
 }

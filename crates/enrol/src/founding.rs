@@ -53,9 +53,6 @@ impl Founding {
     pub const FILE: &str = "founding";
 
     /// Writes the file into the data folder. It is on the disk when this returns.
-    ///
-    /// # Errors
-    /// [`EnrolError::File`].
     pub fn write(&self, data: &Path) -> Result<(), EnrolError> {
         let path = data.join(Self::FILE);
         let damaged = |error: postcard::Error| EnrolError::Damaged { path: path.clone(), detail: error.to_string() };
@@ -82,9 +79,6 @@ impl Founding {
     }
 
     /// Decodes the bytes of a file. The caller must wipe them. The errors name `path`.
-    ///
-    /// # Errors
-    /// [`EnrolError::Damaged`].
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, EnrolError> {
         let damaged = |detail: String| EnrolError::Damaged { path: path.to_owned(), detail };
         match bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first) {
@@ -95,9 +89,6 @@ impl Founding {
     }
 
     /// Removes the file from the data folder. It is no error if there is none.
-    ///
-    /// # Errors
-    /// [`EnrolError::Io`].
     pub fn remove(data: &Path) -> Result<(), EnrolError> {
         let path = data.join(Self::FILE);
         let failed = |source| EnrolError::Io { operation: "remove", path: path.clone(), source };

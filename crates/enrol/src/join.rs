@@ -72,9 +72,6 @@ pub fn read_token(path: &std::path::Path) -> Result<JoinToken, EnrolError> {
 }
 
 /// Reads the key pair that opens envelopes. If there is no file, this makes a new pair.
-///
-/// # Errors
-/// [`EnrolError::File`], [`EnrolError::Damaged`], [`EnrolError::Seal`].
 pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<NodeKeyPair, EnrolError> {
     match read_secret_file(path) {
         Ok(bytes) => NodeKeyPair::from_file_bytes(&Zeroizing::new(bytes))

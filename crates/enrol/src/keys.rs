@@ -14,18 +14,12 @@ pub struct NodeKey(KeyPair);
 
 impl NodeKey {
     /// Makes a new key.
-    ///
-    /// # Errors
-    /// [`EnrolError::Key`].
     pub fn generate() -> Result<Self, EnrolError> {
         KeyPair::generate().map(Self).map_err(EnrolError::Key)
     }
 
     /// Reads the key from the file, or makes one if there is no file. A damaged or unreadable file is not replaced, because the registry
     /// may know its key.
-    ///
-    /// # Errors
-    /// [`EnrolError::File`], [`EnrolError::Damaged`], [`EnrolError::Key`].
     pub fn kept_or_new(path: &Path) -> Result<Self, EnrolError> {
         match read_secret_file(path) {
             Ok(bytes) => Self::parse(path, bytes),
@@ -39,17 +33,11 @@ impl NodeKey {
     }
 
     /// Writes the key into its file. It is on the disk when this returns.
-    ///
-    /// # Errors
-    /// [`EnrolError::File`].
     pub fn write(&self, path: &Path) -> Result<(), EnrolError> {
         Ok(write_secret_file(path, Zeroizing::new(self.0.serialize_pem()).as_bytes())?)
     }
 
     /// Reads the key from the file.
-    ///
-    /// # Errors
-    /// [`EnrolError::File`], [`EnrolError::Damaged`].
     pub fn read(path: &Path) -> Result<Self, EnrolError> {
         Self::parse(path, read_secret_file(path)?)
     }
@@ -93,9 +81,6 @@ pub struct CertificateRequest {
 
 impl CertificateRequest {
     /// Reads a request (PKCS#10 in DER) and verifies its signature.
-    ///
-    /// # Errors
-    /// [`EnrolError::Request`].
     pub fn read(der: &[u8]) -> Result<Self, EnrolError> {
         let request = CertificateSigningRequestParams::from_der(&der.into()).map_err(EnrolError::Request)?;
         let name = |name: &SanType| match name {

@@ -61,9 +61,6 @@ impl Layout {
     }
 
     /// Reads the node's certificate.
-    ///
-    /// # Errors
-    /// [`EnrolError::Io`].
     pub fn certificate(&self) -> Result<PeerCertificate, EnrolError> {
         let path = &self.tls.cert;
         PeerCertificate::read_pem(path).map_err(|source| EnrolError::Io { operation: "read the certificate", path: path.clone(), source })
@@ -79,9 +76,6 @@ impl Layout {
     }
 
     /// Makes the missing folders. Only the owner may open them.
-    ///
-    /// # Errors
-    /// [`EnrolError::Io`].
     pub fn make_folders(&self, disk: &dyn seams::Disk) -> Result<(), EnrolError> {
         for folder in self.folders() {
             disk.create_dir_all(folder).map_err(|source| EnrolError::Io { operation: "create", path: folder.to_owned(), source })?;

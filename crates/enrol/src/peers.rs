@@ -39,9 +39,6 @@ impl Peers {
     }
 
     /// Writes the file. It is on the disk when this returns.
-    ///
-    /// # Errors
-    /// [`EnrolError::File`].
     pub fn write(&self, path: &Path) -> Result<(), EnrolError> {
         let damaged = |error: postcard::Error| EnrolError::Damaged { path: path.to_owned(), detail: error.to_string() };
         let bytes = postcard::to_extend(&self.0, vec![FORMAT]).map_err(damaged)?;
@@ -49,9 +46,6 @@ impl Peers {
     }
 
     /// Reads the file. If there is none, the list is empty.
-    ///
-    /// # Errors
-    /// [`EnrolError::Io`], [`EnrolError::Damaged`].
     pub fn read(path: &Path) -> Result<Self, EnrolError> {
         match runtime::read_checked_file(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
@@ -61,9 +55,6 @@ impl Peers {
     }
 
     /// Decodes the bytes of a file. The errors name `path`.
-    ///
-    /// # Errors
-    /// [`EnrolError::Damaged`].
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, EnrolError> {
         let damaged = |detail: String| EnrolError::Damaged { path: path.to_owned(), detail };
         match bytes.split_first() {

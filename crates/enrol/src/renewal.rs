@@ -172,23 +172,20 @@ impl Renewal {
     /// Runs until it is cancelled.
     pub async fn run(self, cancel: CancellationToken) {
         let mut memory = Memory::default();
-        loop {
-            let wait = match cancel.run_until_cancelled(self.step(&mut memory)).await {
-                Some(wait) => wait,
-                None => return,
-            };
-            if cancel.run_until_cancelled(self.clock.sleep(wait)).await.is_none() {
-                return;
+        let rounds = async {
+            loop {
+                let wait = self.renew_when_due(&mut memory).await;
+                self.clock.sleep(if self.trust.is_some() { wait.min(TRUST_EVERY) } else { wait }).await;
             }
-        }
+        };
+        cancel.run_until_cancelled(rounds).await;
+    }
+
+    fn reload_users(&self) -> Result<(), TlsError> {
+        self.users.iter().try_for_each(|reload| reload(&self.layout.tls))
     }
 
     /// Runs one round, and returns how long to wait until the next one.
-    async fn step(&self, memory: &mut Memory) -> Duration {
-        let wait = self.renew_when_due(memory).await;
-        if self.trust.is_some() { wait.min(TRUST_EVERY) } else { wait }
-    }
-
     async fn renew_when_due(&self, memory: &mut Memory) -> Duration {
         let now = self.clock.monotonic();
         let tries_now = memory.held.is_some() && self.clock.wall() >= memory.due && now >= memory.retry_at;
@@ -228,9 +225,8 @@ impl Renewal {
         memory.looked_at = Some(self.clock.monotonic());
         match self.layout.certificate() {
             Ok(found) if memory.held.as_ref() != Some(&found) => {
-                let reload = |user: &Reload| user(&self.layout.tls);
                 // In the first round, the users have only just loaded the file.
-                match if memory.held.is_some() { self.users.iter().try_for_each(reload) } else { Ok(()) } {
+                match if memory.held.is_some() { self.reload_users() } else { Ok(()) } {
                     Ok(()) => {
                         memory.due = due(&found, &*self.entropy);
                         self.compare_names(memory, &found);
@@ -278,8 +274,7 @@ impl Renewal {
         let held = memory.trusted.get_or_insert_with(|| std::fs::read_to_string(path).unwrap_or_default());
         if trust.follows(held) {
             let kept = trust.keep(path).map_err(|error| error.to_string());
-            let reload = |user: &Reload| user(&self.layout.tls);
-            match kept.and_then(|_| self.users.iter().try_for_each(reload).map_err(|error| error.to_string())) {
+            match kept.and_then(|_| self.reload_users().map_err(|error| error.to_string())) {
                 Ok(()) => {
                     tracing::info!(node = %self.name, version = trust.version, authorities = trust.certificates.len(), "this node now trusts a new list of certificate authorities");
                     memory.trusted = Some(trust.pem());
@@ -306,7 +301,7 @@ impl Renewal {
     fn end_stray(&self, memory: &mut Memory, trust: &Trust) {
         let path = &self.layout.tls.ca;
         let Ok(text) = std::fs::read_to_string(path) else { return };
-        let told = Trust::version_of(&text);
+        let told = runtime::tls::trust_version(&text);
         let forged = told == trust.version && !text.ends_with(&trust.pem());
         if told <= trust.version && !forged {
             memory.stray_since = None;
@@ -318,8 +313,7 @@ impl Renewal {
             return;
         }
         let written = runtime::write_checked_file(path, trust.pem().as_bytes()).map_err(|error| error.to_string());
-        let reload = |user: &Reload| user(&self.layout.tls);
-        match written.and_then(|()| self.users.iter().try_for_each(reload).map_err(|error| error.to_string())) {
+        match written.and_then(|()| self.reload_users().map_err(|error| error.to_string())) {
             Ok(()) => {
                 tracing::error!(node = %self.name, told, version = trust.version, "a control node sent certificate authorities that the cluster does not know. They are no longer trusted. Check whether an attacker controls one of the control nodes");
                 memory.trusted = Some(trust.pem());

@@ -51,26 +51,18 @@ impl Trust {
         trust_pem(self.version, self.certificates.iter().map(Vec::as_slice))
     }
 
-    /// Returns the version in a file's text. It is 0 if the file is from before the first replacement.
-    pub fn version_of(pem: &str) -> u32 {
-        trust_version(pem)
-    }
-
     /// Returns the version in a file. It is 0 if the file cannot be read.
     pub fn version_in(path: &Path) -> u32 {
-        fs::read_to_string(path).map_or(0, |pem| Self::version_of(&pem))
+        fs::read_to_string(path).map_or(0, |pem| trust_version(&pem))
     }
 
     /// Returns true if this list should replace a file's content. It must have a later version, or the same version with fewer CAs left.
     pub fn follows(&self, pem: &str) -> bool {
-        let (version, count) = (Self::version_of(pem), pem.matches("-----BEGIN CERTIFICATE-----").count());
+        let (version, count) = (trust_version(pem), pem.matches("-----BEGIN CERTIFICATE-----").count());
         !self.certificates.is_empty() && (self.version > version || self.version == version && self.certificates.len() < count)
     }
 
     /// Writes the file, unless its content is just as new. Returns true if it was written. It is on the disk then.
-    ///
-    /// # Errors
-    /// [`EnrolError::File`].
     pub fn keep(&self, path: &Path) -> Result<bool, EnrolError> {
         if !self.follows(&fs::read_to_string(path).unwrap_or_default()) {
             return Ok(false);
@@ -80,9 +72,6 @@ impl Trust {
     }
 
     /// Returns true if the first certificate in a file comes from the CA that issues now.
-    ///
-    /// # Errors
-    /// [`EnrolError::Io`].
     pub fn issued(&self, certificate: &Path) -> Result<bool, EnrolError> {
         let failed = |source| EnrolError::Io { operation: "read the certificate", path: certificate.to_owned(), source };
         let der = first_certificate(certificate).map_err(failed)?;

@@ -28,15 +28,9 @@ pub trait Disk: Send + Sync + 'static {
     fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
 
     /// Creates a folder and its parents. It may exist already. On a real disk it gets mode 0700.
-    ///
-    /// # Errors
-    /// Those of the operating system.
     fn create_dir_all(&self, folder: &Path) -> io::Result<()>;
 
     /// Renames a file or folder. A file that has the new name already is replaced.
-    ///
-    /// # Errors
-    /// Those of the operating system.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Writes a file durably, and replaces an older one. After a crash there is either the complete old file or the complete new one.
@@ -61,42 +55,27 @@ pub trait Disk: Send + Sync + 'static {
         self.sync_dir(path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new(".")))
     }
 
-    /// # Errors
-    /// Those of the operating system.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
     /// Removes an empty folder. A disk that does not store folders does nothing.
-    ///
-    /// # Errors
-    /// Those of the operating system.
     fn remove_dir(&self, folder: &Path) -> io::Result<()> {
         let _ = folder;
         Ok(())
     }
 
     /// Makes the names in a folder durable.
-    ///
-    /// # Errors
-    /// Those of the operating system.
     fn sync_dir(&self, folder: &Path) -> io::Result<()>;
 }
 
 pub trait DiskFile: Send + Sync {
-    /// # Errors
-    /// Those of the operating system.
     fn len(&self) -> io::Result<u64>;
 
-    /// # Errors
-    /// The same as for [`DiskFile::len`].
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
     /// True if only the owner may read or write the file. This checks the open file, not its path, so that the answer stays valid for what
     /// is read. A disk without permissions returns true.
-    ///
-    /// # Errors
-    /// Those of the operating system.
     fn is_private(&self) -> io::Result<bool> {
         Ok(true)
     }
@@ -114,9 +93,6 @@ pub trait DiskFile: Send + Sync {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Cuts the file, or extends it with zeros.
-    ///
-    /// # Errors
-    /// Those of the operating system.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
 
     /// Makes the bytes and the length durable (fdatasync).

@@ -57,8 +57,6 @@ pub trait Table: Send {
     #[allow(clippy::type_complexity, reason = "a name for the visitor would hide more than it says")]
     fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), TableError>) -> Result<(), TableError>;
 
-    /// # Errors
-    /// [`TableError`].
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError>;
 
     /// A handle that can read while this table is being written.
@@ -71,9 +69,6 @@ pub trait Table: Send {
     fn write(&mut self, batch: &TableBatch) -> Result<(), TableError>;
 
     /// Makes all batches so far durable, so that they survive a power loss.
-    ///
-    /// # Errors
-    /// [`TableError`].
     fn flush(&mut self) -> Result<(), TableError>;
 
     /// The table's size on disk. It is used to decide when to rebuild the table, and is 0 for a table in memory.

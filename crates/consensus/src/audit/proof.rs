@@ -63,9 +63,6 @@ impl AuditCut {
 
     /// Checks that a node of the cluster made this record. `verifies` tells whether a signature of some bytes is that node's. The caller
     /// decides which key to believe: one from the signer sets, or one that the operator was told.
-    ///
-    /// # Errors
-    /// [`AuditFault::Unsigned`] or [`AuditFault::Signature`].
     pub fn verify(&self, cluster: ClusterId, verifies: impl FnOnce(NodeId, &[u8], &[u8; 64]) -> bool) -> Result<(), AuditFault> {
         let CutSignature { node, signature } = self.signature.ok_or(AuditFault::Unsigned { sequence: self.sequence })?;
         let good = verifies(node, &self.signing_bytes(cluster, node), &signature);
