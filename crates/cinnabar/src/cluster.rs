@@ -6,17 +6,24 @@ use anyhow::{Context, Result};
 use client::{Client, Config, Tls, Token};
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
+use enrol::Layout;
 use runtime::{
+    RealClock,
     config::{self, EdgeConfig},
     telemetry::Metrics,
 };
-use seams::Disk;
+use seal::JoinToken;
+use seams::{Clock, Disk};
+use wire::v1;
 use zeroize::Zeroizing;
 
-use crate::prepare::Prepared;
+use crate::{joining, prepare::Prepared};
 
 /// A node gets this much time to finish its work when it is stopped.
 const DRAIN: Duration = Duration::from_secs(10);
+/// The control node must answer this soon after its start. It is asked again after each pause.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// Hooks with which a bench measures a cluster from within. By default there are none.
 #[derive(Clone, Default)]
@@ -51,6 +58,7 @@ impl Cluster {
         // The future that starts a node is large and would be part of many others, so it is boxed.
         let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
         let mut cluster = Self { prepared, metrics, watchers, control, edges: Vec::new() };
+        cluster.wait_for_control().await?;
         for number in 0..cluster.prepared.edges.len() {
             cluster.edges.push(None);
             cluster.start_edge(number).await?;
@@ -59,14 +67,36 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Waits until clients can connect. After a long sleep, the control node first has to renew its certificate.
+    async fn wait_for_control(&self) -> Result<()> {
+        let (clock, operator) = (RealClock::new(), self.operator(1)?);
+        let deadline = clock.monotonic() + ANSWERS_WITHIN;
+        loop {
+            match operator.who_am_i(v1::WhoAmIRequest::default()).await {
+                Err(error) if error.kind().retryable() && clock.monotonic() < deadline => clock.sleep(PAUSE).await,
+                answer => return answer.map(drop).context("the control node does not answer"),
+            }
+        }
+    }
+
+    /// Makes a join token as an operator would, and lets the edge join with it.
+    async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
+        let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
+        let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
+        Ok(joining::edge_with_token(config, &JoinToken::parse(&token)?).await?)
+    }
+
     /// The files that the cluster was started from.
     pub(crate) fn prepared(&self) -> &Prepared {
         &self.prepared
     }
 
-    /// Starts an edge that is down.
+    /// Starts an edge that is down. A new edge joins first.
     pub(crate) async fn start_edge(&mut self, number: usize) -> Result<()> {
         let config = self.edge_config(number)?;
+        if !Layout::edge(&config).is_enrolled() {
+            self.join_edge(&config).await.with_context(|| format!("{} could not join", config.node.name))?;
+        }
         let mut options = EdgeOptions::new(config, self.metrics.clone());
         options.disk = self.watchers.disk.clone().unwrap_or(options.disk);
         options.observer = self.watchers.edges.get(number).cloned();
@@ -105,7 +135,8 @@ impl Cluster {
 
     /// The CA certificate as PEM text.
     pub(crate) fn ca_pem(&self) -> Result<String> {
-        std::fs::read_to_string(&self.prepared.ca).with_context(|| format!("cannot read {}", self.prepared.ca.display()))
+        let pem = runtime::read_checked_file(&self.prepared.ca).with_context(|| format!("cannot read {}", self.prepared.ca.display()))?;
+        Ok(String::from_utf8(pem)?)
     }
 
     /// A client for the control node with the first operator's token.

@@ -11,15 +11,17 @@ use cli::{Context, Contexts, DevArgs, EdgeContext, Failure, Global, Keyboard, Ou
 use runtime::{
     RealClock,
     config::{LogConfig, LogFormat},
-    process, telemetry,
+    process,
 };
 use seams::Clock;
 use types::Position;
 
 use crate::{
     cluster::Cluster,
-    prepare::{self, Ports},
+    failure::failed,
+    prepare::{self, Admission, Ports},
     proof,
+    servers::start_telemetry,
 };
 
 /// The context that `dev` writes.
@@ -33,8 +35,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failure> {
     let out = Output::new(global);
     let clock = RealClock::new();
-    let failed = |error: anyhow::Error| Failure::failed(format!("{error:#}"));
-    let prepared = prepare::prepare(&arguments.data, arguments.edges, Ports::Usual).map_err(failed)?;
+    let admission = if arguments.prepare { Admission::Registered } else { Admission::JoinToken };
+    let prepared = prepare::prepare(&arguments.data, arguments.edges, Ports::Usual, admission).map_err(failed)?;
     if arguments.prepare {
         let data = arguments.data.display();
         out.line(&format!("prepared {data}: start `cinnabar control --config {}`, then the edges", prepared.control.display()))?;
@@ -43,10 +45,8 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     }
     let filter =
         runtime::text_variable("CINNABAR_LOG").unwrap_or_else(|| if global.verbose { "info".to_owned() } else { "error".to_owned() });
-    telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter })
-        .map_err(|error| Failure::failed(types::with_causes(&error)))?;
-    let metrics = telemetry::init_metrics().map_err(|error| Failure::failed(types::with_causes(&error)))?;
-    let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(|error| Failure::failed(error.to_string()))?;
+    let metrics = start_telemetry(&LogConfig { format: LogFormat::Pretty, filter })?;
+    let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(failed)?;
 
     out.line(&format!(
         "cinnabar dev   1 voter, {} edges, mTLS on   data {} (kept)   DEVELOPMENT: root key is a file",
@@ -79,13 +79,13 @@ async fn prove_and_stay(cluster: &mut Cluster, clock: &RealClock, out: Output, s
     let proved = proof::prove(cluster, clock, |line| {
         let _ = out.line(&line);
     });
-    proved.await.map_err(|error| Failure::failed(format!("{error:#}")))?;
+    proved.await.map_err(failed)?;
     process::notify_ready("serving");
     if !stays {
         out.say("ended after the proof, because there is no terminal or --once was given; --serve stays up");
         return Ok(());
     }
-    let is_new = !proof::exists(cluster, TRIED).await.map_err(|error| Failure::failed(format!("{error:#}")))?;
+    let is_new = !proof::exists(cluster, TRIED).await.map_err(failed)?;
     out.line(&your_turn(cluster, in_force, is_new))?;
     let mut keyboard = Keyboard::open();
     if keyboard.is_some() {
@@ -121,7 +121,6 @@ fn your_turn(cluster: &Cluster, in_force: bool, is_new: bool) -> String {
 /// Writes the context for the other commands to a file of mode 0600. If there is no current context, it becomes the current one. Returns
 /// true if it is the current context afterwards.
 fn save_context(cluster: &Cluster) -> Result<bool, Failure> {
-    let failed = |error: anyhow::Error| Failure::failed(format!("{error:#}"));
     let edges = cluster.sockets().map_err(failed)?.into_iter().map(|(name, socket)| EdgeContext { name, socket }).collect();
     let context = Context {
         control: cluster.control.address().to_string(),
@@ -165,7 +164,7 @@ async fn watch(cluster: &mut Cluster, clock: &RealClock, out: Output, keyboard: 
             }
             Some('r') if cluster.edges[0].is_none() => {
                 let started = clock.monotonic();
-                cluster.start_edge(0).await.map_err(|error| Failure::failed(format!("{error:#}")))?;
+                cluster.start_edge(0).await.map_err(failed)?;
                 out.line(&format!(
                     "  edge-1 is up again after {:.0} ms, from its own disk",
                     (clock.monotonic() - started).as_secs_f64() * 1e3
@@ -203,11 +202,11 @@ mod tests {
     fn prepare_twice_keeps_identity_keys_and_ports() {
         runtime::tls::install_provider();
         let folder = tempfile::tempdir().unwrap();
-        let first = prepare::prepare(folder.path(), 2, Ports::Usual).unwrap();
+        let first = prepare::prepare(folder.path(), 2, Ports::Usual, Admission::Registered).unwrap();
         assert!(folder.path().join("control.toml").exists());
         let control = std::fs::read(&first.control).unwrap();
         let root = std::fs::read(folder.path().join("keys/root.key")).unwrap();
-        let second = prepare::prepare(folder.path(), 2, Ports::Usual).unwrap();
+        let second = prepare::prepare(folder.path(), 2, Ports::Usual, Admission::Registered).unwrap();
         assert_eq!(first.account, second.account);
         assert_eq!(control, std::fs::read(&second.control).unwrap());
         assert_eq!(root, std::fs::read(folder.path().join("keys/root.key")).unwrap());

@@ -17,6 +17,8 @@ use seams::{Clock, Disk};
 use state::record::NodeRole;
 use zeroize::Zeroizing;
 
+use crate::failure::failed;
+
 /// This variable names the file of the join token. It overrides `join.token_file`.
 const TOKEN_FILE_VARIABLE: &str = "CINNABAR_JOIN_TOKEN_FILE";
 /// Pauses between two looks for the token's file. Each is twice as long as the one before.
@@ -28,18 +30,14 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 /// Joins a control node to its cluster, unless it is a member already.
 pub(crate) async fn control(config: &ControlConfig) -> Result<(), Failure> {
     let layout = Layout::control(config);
-    reachable(&layout.tls.cert)?;
+    check_visible(&layout.tls.cert)?;
     if layout.is_enrolled() {
         return Ok(());
     }
     let token = token_file(config.join.token_file.as_deref(), &config.join.endpoints, &layout, "control")?;
-    let token = awaited(&token).await?;
+    let token = wait_for_token(&token).await?;
     let _lock = lock(&config.node.data_dir)?;
     layout.make_folders(&RealDisk).map_err(failed)?;
-    let signing = match &layout.signing_key {
-        Some(path) => Some(signing_key(path)?),
-        None => None,
-    };
     let options = JoinOptions {
         layout: &layout,
         token: &token,
@@ -48,7 +46,7 @@ pub(crate) async fn control(config: &ControlConfig) -> Result<(), Failure> {
         name: &config.node.name,
         names: &config.certificate_names(),
         address: Some(&config.advertise()),
-        signing_key: signing,
+        signing_key: Some(signing_key(&config.keys.signing)?),
         clock: &RealClock::new(),
         entropy: &OsEntropy,
         disk: &RealDisk,
@@ -59,16 +57,19 @@ pub(crate) async fn control(config: &ControlConfig) -> Result<(), Failure> {
 /// Joins an edge to its cluster, unless it is a member already.
 pub(crate) async fn edge(config: &EdgeConfig) -> Result<(), Failure> {
     let layout = Layout::edge(config);
-    reachable(&layout.tls.cert)?;
+    check_visible(&layout.tls.cert)?;
     if layout.is_enrolled() {
         return Ok(());
     }
     let token = token_file(config.join.token_file.as_deref(), config.join_endpoints(), &layout, "edge")?;
-    let token = awaited(&token).await?;
+    edge_with_token(config, &wait_for_token(&token).await?).await
+}
+
+pub(crate) async fn edge_with_token(config: &EdgeConfig, token: &JoinToken) -> Result<(), Failure> {
     let _lock = lock(&config.node.data_dir)?;
     let options = JoinOptions {
-        layout: &layout,
-        token: &token,
+        layout: &Layout::edge(config),
+        token,
         endpoints: config.join_endpoints(),
         role: NodeRole::Edge,
         name: &config.node.name,
@@ -83,7 +84,7 @@ pub(crate) async fn edge(config: &EdgeConfig) -> Result<(), Failure> {
 }
 
 /// Fails if nobody can tell whether the certificate exists. The node may be a member that another user has set up. It must not join again.
-fn reachable(certificate: &Path) -> Result<(), Failure> {
+fn check_visible(certificate: &Path) -> Result<(), Failure> {
     certificate.try_exists().map(drop).map_err(|error| {
         Failure::failed(format!(
             "cannot look at {}: {error}; the data folder has to belong to the user that runs the node (`chown -R`)",
@@ -115,7 +116,7 @@ fn token_file(configured: Option<&Path>, endpoints: &[HostPort], layout: &Layout
 }
 
 /// Waits until the file has a token, and reads it. The node may be started before somebody writes the token.
-async fn awaited(file: &Path) -> Result<JoinToken, Failure> {
+async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
     if file.to_str().is_some_and(|text| text.starts_with(JoinToken::PREFIX)) {
         let message =
             "join.token_file and CINNABAR_JOIN_TOKEN_FILE name a file, but here is a token itself: put it into a file of mode 0600";
@@ -164,10 +165,6 @@ fn signing_key(path: &Path) -> Result<[u8; 32], Failure> {
     Ok(key.public())
 }
 
-fn failed(error: impl std::error::Error) -> Failure {
-    Failure::failed(types::with_causes(&error))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -175,10 +172,10 @@ mod tests {
     #[test]
     fn certificate_that_cannot_be_looked_at_is_not_taken_for_absent() {
         let folder = tempfile::tempdir().unwrap();
-        reachable(&folder.path().join("node.pem")).unwrap();
+        check_visible(&folder.path().join("node.pem")).unwrap();
         let file = folder.path().join("file");
         std::fs::write(&file, "").unwrap();
-        let failure = reachable(&file.join("node.pem")).unwrap_err();
+        let failure = check_visible(&file.join("node.pem")).unwrap_err();
         assert!(failure.to_string().contains("chown"), "{failure}");
     }
 }

@@ -10,6 +10,8 @@ mod audit;
 mod bench;
 mod cluster;
 mod dev;
+mod failure;
+mod identity;
 mod init;
 mod joining;
 mod prepare;

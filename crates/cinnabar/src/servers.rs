@@ -11,21 +11,24 @@ use runtime::{
     telemetry::{self, Metrics},
 };
 
-use crate::joining;
+use crate::{
+    failure::{failed, misused},
+    joining,
+};
 
 /// Runs a control node until a signal comes or its voter stops.
 pub(crate) async fn control(arguments: &ServerArgs) -> Result<(), Failure> {
-    let config: ControlConfig = load(&arguments.config)?;
+    let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let deadline = config.shutdown.deadline;
-    let metrics = server_process(&config.log)?;
-    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(|error| failed(&error))?;
+    let metrics = start_telemetry(&config.log)?;
+    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
     tokio::select! {
         biased;
         joined = joining::control(&config) => joined?,
         // A node that waits for its join token has nothing to finish.
         () = signals.cancelled() => return Ok(()),
     }
-    let control = Box::pin(Control::start(ControlOptions::new(config, metrics))).await.map_err(|error| failed(&error))?;
+    let control = Box::pin(Control::start(ControlOptions::new(config, metrics))).await.map_err(failed)?;
     process::notify_ready(&format!("serving at {}", control.address()));
     let stopped = tokio::select! {
         biased;
@@ -46,10 +49,10 @@ pub(crate) async fn control(arguments: &ServerArgs) -> Result<(), Failure> {
 
 /// Runs an edge until a signal comes.
 pub(crate) async fn edge(arguments: &ServerArgs) -> Result<(), Failure> {
-    let config: EdgeConfig = load(&arguments.config)?;
+    let config: EdgeConfig = config::load(&arguments.config).map_err(misused)?;
     let deadline = config.shutdown.deadline;
-    let metrics = server_process(&config.log)?;
-    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(|error| failed(&error))?;
+    let metrics = start_telemetry(&config.log)?;
+    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
     tokio::select! {
         biased;
         joined = joining::edge(&config) => joined?,
@@ -57,22 +60,22 @@ pub(crate) async fn edge(arguments: &ServerArgs) -> Result<(), Failure> {
     }
     let edge = tokio::select! {
         biased;
-        edge = Edge::start(EdgeOptions::new(config, metrics)) => edge.map_err(|error| failed(&error))?,
+        edge = Edge::start(EdgeOptions::new(config, metrics)) => edge.map_err(failed)?,
         () = signals.cancelled() => return Err(Failure::failed("ended by a signal before it served")),
     };
     process::notify_ready(&format!("serving at {}", edge.addresses().grpc));
     signals.cancelled().await;
     process::notify_stopping();
-    edge.shutdown(deadline).await.map_err(|undrained| failed(&undrained))
+    edge.shutdown(deadline).await.map_err(failed)
 }
 
 /// Checks or shows a configuration. This changes nothing.
 pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Failure> {
     let (ConfigCommand::Check { file, role } | ConfigCommand::Show { file, role }) = &command;
     let (shown, doubts, kind) = match role.as_str() {
-        "control" => rendered::<ControlConfig>(file, "a control node")?,
-        "workers" => rendered::<WorkersConfig>(file, "`cinnabar worker run`")?,
-        _ => rendered::<EdgeConfig>(file, "an edge node")?,
+        "control" => render_config::<ControlConfig>(file, "a control node")?,
+        "workers" => render_config::<WorkersConfig>(file, "`cinnabar worker run`")?,
+        _ => render_config::<EdgeConfig>(file, "an edge node")?,
     };
     let output = Output::new(global);
     match command {
@@ -85,22 +88,14 @@ pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Fail
 }
 
 /// Returns the configuration in force, what may be missing in it, and the name of its kind.
-fn rendered<C: Checks>(file: &Path, kind: &'static str) -> Result<(String, Vec<String>, &'static str), Failure> {
-    let config = load::<C>(file)?;
-    let shown = config::render(&config).map_err(|error| failed(&error))?;
+fn render_config<C: Checks>(file: &Path, kind: &'static str) -> Result<(String, Vec<String>, &'static str), Failure> {
+    let config = config::load::<C>(file).map_err(misused)?;
+    let shown = config::render(&config).map_err(failed)?;
     Ok((shown, config.doubts(), kind))
 }
 
-fn load<C: Checks>(file: &Path) -> Result<C, Failure> {
-    config::load(file).map_err(|error| Failure::usage(types::with_causes(&error)))
-}
-
 /// Sets up structured logs and the recorder of metrics for this process.
-fn server_process(log: &LogConfig) -> Result<Metrics, Failure> {
-    telemetry::init_logging(log).map_err(|error| failed(&error))?;
-    telemetry::init_metrics().map_err(|error| failed(&error))
-}
-
-fn failed(error: &dyn std::error::Error) -> Failure {
-    Failure::failed(types::with_causes(error))
+pub(crate) fn start_telemetry(log: &LogConfig) -> Result<Metrics, Failure> {
+    telemetry::init_logging(log).map_err(failed)?;
+    telemetry::init_metrics().map_err(failed)
 }

@@ -7,23 +7,26 @@ use runtime::{
     RealClock,
     config::{self, WorkersConfig},
     process::{self, Hangup},
-    telemetry,
 };
 use workers::EdgeSocket;
+
+use crate::{
+    failure::{failed, misused},
+    servers::start_telemetry,
+};
 
 /// Runs workers until a signal comes.
 pub(crate) async fn run(arguments: WorkerRun) -> Result<(), Failure> {
     let WorkerRun { config, edge, workerd } = arguments;
     let mut config: WorkersConfig = match config {
-        Some(file) => config::load(&file).map_err(|error| Failure::usage(types::with_causes(&error)))?,
+        Some(file) => config::load(&file).map_err(misused)?,
         None => WorkersConfig::default(),
     };
     config.edge.socket = edge.unwrap_or(config.edge.socket);
     config.workerd.program = workerd.unwrap_or(config.workerd.program);
-    telemetry::init_logging(&config.log).map_err(|error| failed(&error))?;
-    let metrics = telemetry::init_metrics().map_err(|error| failed(&error))?;
-    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(|error| failed(&error))?;
-    let running = workers::run(config, Arc::new(RealClock::new()), metrics).await.map_err(|error| failed(&error))?;
+    let metrics = start_telemetry(&config.log)?;
+    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
+    let running = workers::run(config, Arc::new(RealClock::new()), metrics).await.map_err(failed)?;
     process::notify_ready(&format!("answering at http://{}", running.http));
     tracing::info!(http = %running.http, health = %running.health, "workers answer requests");
     signals.cancelled().await;
@@ -37,16 +40,12 @@ pub(crate) async fn config(global: &Global, consumer: &str, edge: &Path) -> Resu
     let parsed =
         types::ConsumerRef::parse(types::AccountId::from_bytes([0; 16]), consumer).map_err(|error| Failure::usage(error.to_string()))?;
     let consumer = format!("{}/{}", parsed.kind, parsed.name);
-    let edge = std::path::absolute(edge).map_err(|error| failed(&error))?;
+    let edge = std::path::absolute(edge).map_err(failed)?;
     let socket = EdgeSocket::new(&edge, Arc::new(RealClock::new()));
-    let listed = socket.get(&format!("/v1/consumers/{consumer}/secrets")).await.map_err(|error| failed(&error))?;
-    let listed: serde_json::Value = serde_json::from_slice(&listed).map_err(|error| failed(&error))?;
+    let listed = socket.get(&format!("/v1/consumers/{consumer}/secrets")).await.map_err(failed)?;
+    let listed: serde_json::Value = serde_json::from_slice(&listed).map_err(failed)?;
     let names = listed["secrets"].as_array().into_iter().flatten().filter_map(|secret| secret["name"].as_str());
     // If a store is bound as a whole, its secrets have a `/` in their names here. They have no names of their own in `env`.
     let names: Vec<String> = names.filter(|name| !name.contains('/')).map(str::to_owned).collect();
     Output::new(global).line(workers::config_of(&consumer, &names, &edge).trim_end())
-}
-
-fn failed(error: &dyn std::error::Error) -> Failure {
-    Failure::failed(types::with_causes(error))
 }

@@ -174,7 +174,7 @@ impl DevPki {
     }
 
     fn ca_name(&self) -> String {
-        format!("cinnabar development CA {}", self.cluster)
+        format!("cinnabar CA {}", self.cluster)
     }
 
     fn make_ca(&self) -> Result<(), DevPkiError> {

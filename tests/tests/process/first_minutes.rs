@@ -4,20 +4,21 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::ExitStatus,
+    time::Duration,
 };
 
 use runtime::{
     RealClock,
     config::{self, ControlConfig},
     dev_pki::DevPki,
-    tls::PeerCertificate,
+    tls::{Leaf, PeerCertificate, Validity, certificates_pem},
 };
 use seams::Clock;
 use tests::{
     canary::Canary,
     process::{Cli, Run, Server, until},
 };
-use types::{NodeId, UnixMillis};
+use types::UnixMillis;
 
 /// The folder and context file of a `dev` cluster. Dropping it searches for the [`Canary`], as with every cluster.
 pub(crate) struct Dev {
@@ -127,13 +128,14 @@ async fn dev_proves_itself_starts_again_after_a_long_sleep_and_obeys_the_command
     assert!(!format!("{first:?}").contains("cbo_"), "no token is printed");
 
     let cluster = dev.cluster();
-    let (nodes, keys) = expire_certificates(&dev);
+    let keys = NODES.map(|node| expire_certificate(&dev, node));
     let second = dev.once().await;
     assert!(second.stdout.contains("✓ wrote GREETING v2 "), "{second:?}");
     assert!(second.stdout.contains("✓ live on 2/2 edges"), "{second:?}");
+    assert!(!second.stderr.contains("ERROR"), "{second:?}");
     assert_eq!(dev.cluster(), cluster);
     assert!(revision(&second) > revision(&first), "{first:?} {second:?}");
-    let certificates = nodes.map(|node| certificate(&dev, node));
+    let certificates = NODES.map(|node| certificate(&dev, node));
     assert!(certificates.iter().all(|certificate| !certificate.is_expired(RealClock::new().wall())));
     assert_eq!(certificates.map(|certificate| certificate.public_key), keys);
 
@@ -141,22 +143,44 @@ async fn dev_proves_itself_starts_again_after_a_long_sleep_and_obeys_the_command
     command_line_writes_binds_and_reads_at_both_edges(&mut dev).await;
 }
 
-fn certificate(dev: &Dev, node: u64) -> PeerCertificate {
-    PeerCertificate::read_pem(Path::new(&dev.path(&format!("data/tls/node-{node}.pem")))).unwrap()
+#[tokio::test]
+async fn dev_admits_a_new_edge_by_a_join_token_and_replaces_its_authority_like_any_cluster() {
+    let mut dev = Dev::new();
+    let cli = dev.cli();
+    cli.ok(&["dev", "--prepare", "--edges", "1", "--data", &dev.path("data")]).await;
+    dev.serve().await;
+    let config: ControlConfig = config::load(Path::new(&dev.path("data/control.toml"))).unwrap();
+    assert!(config.register.iter().all(|node| node.name.as_str() != "edge-2"), "edge-2 serves, so it has joined");
+
+    let certificate = PathBuf::from(dev.path("data/tls/edge-2.pem"));
+    let before = fs::read(&certificate).unwrap();
+    cli.ok(&["cluster", "ca", "rotate", "--yes"]).await;
+    until("edge-2 to renew its certificate", async || {
+        (fs::read(&certificate).unwrap() != before).then_some(()).ok_or("it has the old one".to_owned())
+    })
+    .await;
+    assert_eq!(dev.stop().await.code(), Some(0));
+    assert!(dev.once().await.stdout.contains("✓ live on 2/2 edges"));
 }
 
-/// Replaces the certificates of all nodes with expired ones, as after a long sleep. Returns the nodes and their public keys.
-fn expire_certificates(dev: &Dev) -> ([u64; 3], [Vec<u8>; 3]) {
-    let tls = PathBuf::from(dev.path("data/tls"));
-    let long_ago = DevPki::ensure(&tls, dev.cluster().parse().unwrap(), UnixMillis::new(1_600_000_000_000)).unwrap();
-    let nodes = [1, 101, 102];
-    let keys = nodes.map(|node| certificate(dev, node).public_key);
-    for node in nodes {
-        fs::remove_file(tls.join(format!("node-{node}.pem"))).unwrap();
-        long_ago.node(NodeId::new(node)).unwrap();
-        assert!(certificate(dev, node).is_expired(RealClock::new().wall()));
-    }
-    (nodes, keys)
+/// The nodes of `dev`, by the names of their files.
+const NODES: [&str; 3] = ["node-1", "edge-1", "edge-2"];
+
+fn certificate(dev: &Dev, node: &str) -> PeerCertificate {
+    PeerCertificate::read_pem(Path::new(&dev.path(&format!("data/tls/{node}.pem")))).unwrap()
+}
+
+/// Replaces the certificate of a node with an expired one, as after a long sleep. Returns the node's public key.
+fn expire_certificate(dev: &Dev, node: &str) -> Vec<u8> {
+    let (tls, held) = (PathBuf::from(dev.path("data/tls")), certificate(dev, node));
+    let long_ago = UnixMillis::new(1_600_000_000_000);
+    let (ca, key) = DevPki::ensure(&tls, dev.cluster().parse().unwrap(), long_ago).unwrap().authority().unwrap();
+    let validity = Validity::lease(long_ago, Duration::from_secs(86_400));
+    let leaf = Leaf { identity: &held.identity, role: held.role, public_key: &held.public_key, names: &held.names, validity };
+    let expired = enrol::Issuer::open(&ca, &key).unwrap().issue(&leaf).unwrap();
+    fs::write(tls.join(format!("{node}.pem")), certificates_pem([expired.as_slice()])).unwrap();
+    assert!(certificate(dev, node).is_expired(RealClock::new().wall()));
+    held.public_key
 }
 
 fn revision(run: &Run) -> u64 {

@@ -95,6 +95,10 @@ async fn dev_folder_of_every_release_still_has_its_secret() {
         }
         dev.serve().await;
         assert_eq!(dev.cli().ok(&["get", "worker/web", "KEPT", "--raw"]).await.stdout, "kept");
+
+        let authority = runtime::tls::first_certificate(Path::new(&dev.path("data/tls/ca.pem"))).unwrap();
+        let left = x509_parser::parse_x509_certificate(&authority).unwrap().1.validity().time_to_expiration().unwrap();
+        assert!(left.whole_days() > 3650, "curl refuses the CA when its first 90 days are over: {left}");
     }
 }
 

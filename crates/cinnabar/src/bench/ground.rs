@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, Watchers},
-    prepare::{self, Ports},
+    prepare::{self, Admission, Ports},
 };
 
 /// Try this often to remove the folder of an interrupted bench, with this pause between attempts.
@@ -73,7 +73,7 @@ impl Ground {
     /// Starts a control node and edges in a folder of their own.
     pub(super) async fn cluster(&self, edges: u16, watchers: Watchers) -> Result<Cluster> {
         let bar = self.bar("starting edges", u64::from(edges));
-        let prepared = prepare::prepare(&self.folder.path().join(format!("e{edges}")), edges, Ports::EachStart)?;
+        let prepared = prepare::prepare(&self.folder.path().join(format!("e{edges}")), edges, Ports::EachStart, Admission::Registered)?;
         let watchers = Watchers { disk: Some(Arc::new(self.disk.clone())), ..watchers };
         let cluster = Cluster::start_watched(prepared, self.metrics.clone(), watchers, |running| bar.set_position(running as u64)).await;
         bar.finish_and_clear();

@@ -17,34 +17,36 @@
 //! keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data folder and run
 //! the command again.
 
+use std::{collections::BTreeMap, sync::Arc};
+
+use anyhow::{Context, Result, ensure};
+use archive::{Opened, Origin};
+use cli::{Failure, Global, Output, SnapshotRestore};
+use consensus::{AuditLog, AuditOptions, AuditSink};
+use enrol::{Issuer, Layout, NodeKey, Peers};
+use feed::SigningKey;
+use runtime::{
+    OsEntropy, RealClock, RealDisk,
+    config::{self, ControlConfig},
+    write_checked_file, write_secret_file,
+};
+use seal::{FileRoot, KekName, NodeKeyPair, NodePublicKey, RecoveryKey, RootProvider};
+use seams::{Clock, Disk, Entropy as _};
+use serde::Serialize;
 use state::{
     Beginning, Begun, FEATURE_LEVEL_MAX, Key, Keyspace, NewNode, REVISIONS_SPARED, Recipient, State, TypedKey, Write,
     limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
     record::{AuthorityRecord, EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
-
-use archive::{Opened, Origin};
-use cli::{Failure, Global, Output, SnapshotRestore};
-use consensus::{AuditLog, AuditOptions, AuditSink};
-use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Layout, Leaf, NodeKey, Peers, Validity, certificates_pem};
-use feed::SigningKey;
-use runtime::{
-    config::{self, ControlConfig},
-    tls::PeerIdentity,
-};
-use seal::{FileRoot, KekName, NodeKeyPair, NodePublicKey, Plaintext, RecoveryKey, RootProvider};
-use seams::{Clock, Disk, Entropy as _};
-use serde::Serialize;
 use types::{ClusterId, KekEpoch, NodeId, Revision, UnixMillis};
 
 use super::{
     origin, recovery_key, refused, source,
     way_in::{self, WayIn},
+};
+use crate::{
+    failure::{failed, misused},
+    identity::{Authority, open_or_create_root_key},
 };
 
 /// Seal the new key epochs for at most this many edges here, because each takes a tenth of a millisecond.
@@ -69,18 +71,20 @@ struct Restored {
 
 pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Failure> {
     let out = Output::new(global);
-    let config: ControlConfig = config::load(&arguments.config).map_err(|error| Failure::usage(types::with_causes(&error)))?;
+    let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let layout = Layout::control(&config);
-    untouched(&config, &layout)?;
+    check_nothing_is_overwritten(&config, &layout)?;
     let recovery = recovery_key(arguments.recovery_key_file.as_deref(), global)?;
     let origin = origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
     out.say("opening and verifying the archive");
     let opened = archive::open(source(&arguments.file)?, recovery.opening(), origin).map_err(|error| refused(&arguments.file, &error))?;
-    of_this_recovery_key(&opened.state, &recovery)?;
-    let tools = Tools { disk: Arc::new(runtime::RealDisk), entropy: runtime::OsEntropy, now: runtime::RealClock::new().wall() };
-    let plan = Plan { config: &config, layout: &layout, recovery: &recovery, new_cluster: arguments.new_cluster };
-    let made = make(&tools, &plan, &opened)?;
-    write(&tools, &plan, &made)?;
+    check_recovery_key(&opened.state, &recovery).map_err(failed)?;
+    let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
+    let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, cluster, now };
+    let made = make_node(&plan, &opened).map_err(failed)?;
+    write_node(&config, &layout, &made).map_err(|error| {
+        Failure::failed(format!("{error:#}. What is in {} is incomplete: remove it and restore anew", config.node.data_dir.display()))
+    })?;
     let restored = Restored {
         cluster: opened.checked.header.cluster.to_string(),
         node: made.node.get(),
@@ -116,7 +120,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         ));
     }
     out.say(&format!("start it: cinnabar control --config {}", arguments.config.display()));
-    let administrators = way_in::administrators(&opened.state, tools.now)?.into_iter().map(|(name, ends)| match ends {
+    let administrators = way_in::administrators(&opened.state, now).map_err(failed)?.into_iter().map(|(name, ends)| match ends {
         Some(ends) => format!("{name} (until {})", runtime::date(ends.get())),
         None => format!("{name} (without an end)"),
     });
@@ -138,37 +142,31 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     Ok(())
 }
 
-/// The disk, the randomness and the time for a restore.
-struct Tools {
-    disk: Arc<dyn Disk>,
-    entropy: runtime::OsEntropy,
+/// The choices of the operator, the cluster of the archive, and the time of the restore.
+struct Plan<'a> {
+    config: &'a ControlConfig,
+    recovery: &'a RecoveryKey,
+    new_cluster: bool,
+    cluster: ClusterId,
     now: UnixMillis,
 }
 
-/// The choices of the operator.
-struct Plan<'a> {
-    config: &'a ControlConfig,
-    layout: &'a Layout,
-    recovery: &'a RecoveryKey,
-    new_cluster: bool,
-}
-
 /// Everything that will be written.
-struct Made {
+struct RestoredNode {
     node: NodeId,
     begun: Begun,
     tls_key: NodeKey,
     envelope_key: NodeKeyPair,
     signing_key: SigningKey,
-    /// The certificates of the authority and of the node, as DER.
-    authority: Vec<u8>,
-    certificate: Vec<u8>,
+    /// The certificates of the authority and of the node, as PEM.
+    authority: String,
+    certificate: String,
     way_in: WayIn,
 }
 
 /// Refuses a data folder that is not empty, because it may hold data that is newer than the archive. Also refuses to replace a node's keys
 /// and certificates elsewhere.
-fn untouched(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
+fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
     let data = &config.node.data_dir;
     let shown = data.display();
     let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot look into {shown}: {error}")))?;
@@ -191,53 +189,35 @@ fn untouched(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
 
 /// Checks that this is the recovery key of the archive's cluster. Edges follow a new generation only if that key, which they know, has
 /// signed its statement.
-fn of_this_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<(), Failure> {
+fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
     let public = recovery.public();
-    let record = state.recovery().map_err(|error| Failure::failed(types::with_causes(&error)))?;
-    match record {
-        Some(record) if record.signing_key == public.signing && record.envelope_key == public.opening.encode() => Ok(()),
-        Some(_) => {
-            Err(Failure::failed("this is not the recovery key of the archive's cluster, so its edges would not follow: use the right key"))
-        }
-        None => Err(Failure::failed("the archive's cluster has no recovery key: nothing could be restored that its edges believe")),
-    }
-}
-
-fn failed(what: &'static str) -> impl Fn(&dyn std::error::Error) -> Failure {
-    move |error| Failure::failed(format!("cannot {what}: {}", types::with_causes(error)))
+    let record =
+        state.recovery()?.context("the archive's cluster has no recovery key: nothing could be restored that its edges believe")?;
+    let is_same = record.signing_key == public.signing && record.envelope_key == public.opening.encode();
+    ensure!(is_same, "this is not the recovery key of the archive's cluster, so its edges would not follow: use the right key");
+    Ok(())
 }
 
 /// Makes the keys, the certificates and the first state of the new generation. It writes nothing to the disk but a missing root key.
-fn make(tools: &Tools, plan: &Plan<'_>, opened: &Opened) -> Result<Made, Failure> {
-    let (state, cluster) = (&opened.state, opened.checked.header.cluster);
-    let registry = registry(state)?;
+fn make_node(plan: &Plan<'_>, opened: &Opened) -> Result<RestoredNode> {
+    let state = &opened.state;
+    let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the registry")?;
     let node = next_id(&registry)?;
-    let identity = failed("make the node's keys");
-    let tls_key = NodeKey::generate().map_err(|error| identity(&error))?;
-    let envelope_key = NodeKeyPair::generate(&tools.entropy).map_err(|error| identity(&error))?;
-    let signing_key = SigningKey::generate(&tools.entropy);
-    let authority = authority(tools, plan, cluster, state)?;
-    let certificate = authority
-        .issuer
-        .issue(&Leaf {
-            identity: &PeerIdentity::Node { cluster, node },
-            role: Some(CertifiedRole::Control),
-            public_key: &tls_key.public_key(),
-            names: &plan.config.certificate_names(),
-            validity: Validity::lease(tools.now, plan.config.certificates.lifetime),
-        })
-        .map_err(|error| identity(&error))?;
+    let (tls_key, envelope_key, signing_key) = (NodeKey::generate()?, NodeKeyPair::generate(&OsEntropy)?, SigningKey::generate(&OsEntropy));
+    let authority = if plan.new_cluster { Authority::create(plan.cluster)? } else { open_authority(plan, state)? };
+    let certificate = authority.certify_control(plan.config, plan.cluster, node, &tls_key)?;
     // Open the key epochs before the root key's file is made, because that file stays behind after an error.
-    let mut epochs = key_epochs(plan, cluster, state)?;
-    let mut writes = renewed(tools, plan, cluster, &registry, &mut epochs)?;
-    let root = root_key(tools, plan)?;
-    writes.extend(envelopes(tools, cluster, (node, envelope_key.public()), &root, &epochs)?);
-    writes.push(authority_record(tools, plan, cluster, (node, envelope_key.public()), &authority)?);
+    let mut epochs = open_epochs(plan, state).context("cannot open the key epochs with the recovery key")?;
+    let mut writes = replace_active_epochs(plan, &registry, &mut epochs).context("cannot make new key epochs")?;
+    let root = open_or_create_root_key(&plan.config.keys.root).context("cannot use the root key")?;
+    let own = (node, envelope_key.public());
+    writes.extend(seal_epochs(plan, own, &root, &epochs).context("cannot seal the key epochs for the new node")?);
+    writes.push(seal_authority(plan, own, &authority).context("cannot seal the certificate authority")?);
     // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked after the archive was
     // saved must not work again.
     let of_join_tokens = |key: &Key| matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId));
     writes.extend(state.records().filter(|(key, _)| of_join_tokens(key)).map(|(key, _)| Write { key, value: None }));
-    let way_in = WayIn::make(&tools.entropy, tools.now, state)?;
+    let way_in = WayIn::make(&OsEntropy, plan.now, state).context("cannot make an operator's token")?;
     writes.extend(way_in.writes.clone());
     if plan.new_cluster {
         // Remove the records of trusted authorities, and of which authority certified which node. They would make nodes trust the former
@@ -245,11 +225,11 @@ fn make(tools: &Tools, plan: &Plan<'_>, opened: &Opened) -> Result<Made, Failure
         let of_authorities = |key: &Key| matches!(key.keyspace(), Some(Keyspace::Trust | Keyspace::Certified));
         writes.extend(state.records().filter(|(key, _)| of_authorities(key)).map(|(key, _)| Write { key, value: None }));
     } else {
-        writes.extend(exposed(tools, &registry, &authority, state)?);
+        writes.extend(mark_authority_exposed(plan, &registry, &authority, state)?);
     }
     let gone = |record: &NodeRecord| record.revoked.is_none() && (plan.new_cluster || record.role == NodeRole::Control);
     let beginning = Beginning {
-        time: tools.now,
+        time: plan.now,
         above: Revision::new(state.position().revision.get().saturating_add(REVISIONS_SPARED)),
         nodes: vec![NewNode {
             id: node,
@@ -266,78 +246,56 @@ fn make(tools: &Tools, plan: &Plan<'_>, opened: &Opened) -> Result<Made, Failure
         threshold: 1,
         writes,
     };
-    let begun = state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes))
-        .map_err(|error| failed("begin a new generation")(&error))?;
-    Ok(Made { node, begun, tls_key, envelope_key, signing_key, authority: authority.issuer.certificate().to_vec(), certificate, way_in })
-}
-
-/// Lists all nodes, including revoked ones.
-fn registry(state: &State) -> Result<Vec<(NodeId, NodeRecord)>, Failure> {
-    state.each_node().collect::<Result<_, _>>().map_err(|error| failed("read the registry")(&error))
+    let begun = state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes)).context("cannot begin a new generation")?;
+    Ok(RestoredNode { node, begun, tls_key, envelope_key, signing_key, authority: authority.certificate_pem(), certificate, way_in })
 }
 
 /// Returns a number for the new node. It is far above all numbers in the archive, because nodes may have joined after the archive was
 /// saved, and no number is ever given twice.
-fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId, Failure> {
+fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
     const SPARED: u64 = 1000;
     let highest = registry.iter().map(|(node, _)| node.get()).max().unwrap_or_default();
-    highest.checked_add(SPARED).map(NodeId::new).ok_or_else(|| Failure::failed("the numbers of nodes are used up"))
+    highest.checked_add(SPARED).map(NodeId::new).context("the numbers of nodes are used up")
 }
 
-/// The authority that issues certificates from now on.
-struct Authority {
-    issuer: Issuer,
-    key: Plaintext,
-}
-
-fn authority(tools: &Tools, plan: &Plan<'_>, cluster: ClusterId, state: &State) -> Result<Authority, Failure> {
-    let wrong = failed("take over the certificate authority");
-    if plan.new_cluster {
-        let validity = Validity::lease(tools.now, AUTHORITY_LIFETIME);
-        let (issuer, key) = Issuer::create(&format!("cinnabar CA {cluster}"), validity).map_err(|error| wrong(&error))?;
-        return Ok(Authority { issuer, key: Plaintext::from_vec(key) });
-    }
-    let record = state.authority().map_err(|error| wrong(&error))?;
-    let record = record
-        .ok_or_else(|| Failure::failed("the archive has no certificate authority: restore it as a separate cluster, with --new-cluster"))?;
-    let envelope = record.envelope(Recipient::Recovery).ok_or_else(|| {
-        Failure::failed("the archive's certificate authority is not sealed for the recovery key; begin apart from it by --new-cluster")
-    })?;
-    let key = seal::open_authority(cluster, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
-        .map_err(|error| wrong(&error))?;
-    let issuer = Issuer::open(&record.certificate, key.expose()).map_err(|error| wrong(&error))?;
-    Ok(Authority { issuer, key })
+fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
+    let record =
+        state.authority()?.context("the archive has no certificate authority: restore it as a separate cluster, with --new-cluster")?;
+    let envelope = record
+        .envelope(Recipient::Recovery)
+        .context("the archive's certificate authority is not sealed for the recovery key; begin apart from it by --new-cluster")?;
+    let key = seal::open_authority(plan.cluster, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
+        .context("cannot take over the certificate authority")?;
+    Ok(Authority { issuer: Issuer::open(&record.certificate, key.expose())?, key })
 }
 
 /// Marks the certificate authority as exposed, as any other revocation of a control node does. Each former control node could open the
 /// authority's key, and nobody knows where their disks are. So the first thing that the restored node does is to replace the authority.
 ///
-/// The authority of `cinnabar dev` is not marked, because its key lies in files that the log knows nothing about.
-fn exposed(tools: &Tools, registry: &[(NodeId, NodeRecord)], authority: &Authority, state: &State) -> Result<Option<Write>, Failure> {
+/// The authority that older versions made for `cinnabar dev` is not marked, because control nodes refuse to replace it.
+fn mark_authority_exposed(
+    plan: &Plan<'_>,
+    registry: &[(NodeId, NodeRecord)],
+    authority: &Authority,
+    state: &State,
+) -> Result<Option<Write>> {
     let had_it = |(_, record): &(NodeId, NodeRecord)| record.role == NodeRole::Control && record.revoked.is_none();
     if !registry.iter().any(had_it) || authority.issuer.name().starts_with(DEVELOPMENT) {
         return Ok(None);
     }
-    let trust = state.trust().map_err(|error| failed("read which authorities are believed")(&error))?;
+    let trust = state.trust().context("cannot read which authorities are believed")?;
     let trust = trust.unwrap_or_else(|| TrustRecord::first(authority.issuer.certificate().to_vec()));
-    let trust = TrustRecord { version: trust.version.saturating_add(1), exposed: Some(tools.now), ..trust };
+    let trust = TrustRecord { version: trust.version.saturating_add(1), exposed: Some(plan.now), ..trust };
     Ok(Some(Write { key: TypedKey::Trust.encode(), value: Some(trust.encode()) }))
 }
 
-/// The names of the authorities of `cinnabar dev` begin with this text.
+/// Older versions of `cinnabar dev` gave their authorities names that begin with this text.
 const DEVELOPMENT: &str = "cinnabar development CA ";
 
-fn authority_record(
-    tools: &Tools,
-    plan: &Plan<'_>,
-    cluster: ClusterId,
-    (node, to): (NodeId, &seal::NodePublicKey),
-    authority: &Authority,
-) -> Result<Write, Failure> {
-    let wrong = failed("seal the certificate authority");
+fn seal_authority(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), authority: &Authority) -> Result<Write> {
     let sealed = |recipient: seal::Recipient, to: &seal::NodePublicKey| {
-        let bytes = seal::seal_authority(&tools.entropy, cluster, recipient, to, authority.key.expose());
-        bytes.map(|bytes| EnvelopeRecord { bytes }).map_err(|error| wrong(&error))
+        let bytes = seal::seal_authority(&OsEntropy, plan.cluster, recipient, to, authority.key.expose());
+        bytes.map(|bytes| EnvelopeRecord { bytes })
     };
     let record = AuthorityRecord {
         certificate: authority.issuer.certificate().to_vec(),
@@ -356,29 +314,23 @@ struct Epoch {
     kek: Option<seal::Kek>,
 }
 
-fn key_epochs(plan: &Plan<'_>, cluster: ClusterId, state: &State) -> Result<Vec<Epoch>, Failure> {
-    let wrong = failed("open the key epochs with the recovery key");
+fn open_epochs(plan: &Plan<'_>, state: &State) -> Result<Vec<Epoch>> {
     let mut epochs = Vec::new();
     for epoch in state::each(|after| state.all_kek_epochs(after, PAGE_MAX)) {
-        let epoch = epoch.map_err(|error| wrong(&error))?;
+        let epoch = epoch?;
         if epoch.state == KekState::Destroyed {
             epochs.push(Epoch { record: epoch, kek: None });
             continue;
         }
-        let name = KekName { cluster, domain: &epoch.domain, epoch: epoch.n };
-        let envelope = state.envelope(&epoch.domain, epoch.n, Recipient::Recovery).map_err(|error| wrong(&error))?;
-        let envelope = envelope.ok_or_else(|| {
-            Failure::failed(format!(
-                "key epoch {} of {} is not sealed for the recovery key: its values can't be restored",
-                epoch.n, epoch.domain
-            ))
+        let name = KekName { cluster: plan.cluster, domain: &epoch.domain, epoch: epoch.n };
+        let envelope = state.envelope(&epoch.domain, epoch.n, Recipient::Recovery)?;
+        let envelope = envelope.with_context(|| {
+            format!("key epoch {} of {} is not sealed for the recovery key: its values can't be restored", epoch.n, epoch.domain)
         })?;
-        let kek = seal::open_envelope(&name, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
-            .map_err(|error| wrong(&error))?;
-        let commitment = seal::commitment(&name, &kek).map_err(|error| wrong(&error))?;
-        if *commitment.as_bytes() != epoch.commitment {
-            return Err(Failure::failed(format!("key epoch {} of {} is not the one that the chain announced", epoch.n, epoch.domain)));
-        }
+        let kek = seal::open_envelope(&name, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)?;
+        let commitment = seal::commitment(&name, &kek)?;
+        let is_announced = *commitment.as_bytes() == epoch.commitment;
+        ensure!(is_announced, "key epoch {} of {} is not the one that the chain announced", epoch.n, epoch.domain);
         epochs.push(Epoch { record: epoch, kek: Some(kek) });
     }
     Ok(epochs)
@@ -386,14 +338,7 @@ fn key_epochs(plan: &Plan<'_>, cluster: ClusterId, state: &State) -> Result<Vec<
 
 /// Replaces each active epoch by a new one. The former control nodes could open the active ones, and nobody knows where their disks are.
 /// The new epochs are sealed for the edges that stay, up to [`EDGES_AT_ONCE`]. The other edges get them from the new node once it leads.
-fn renewed(
-    tools: &Tools,
-    plan: &Plan<'_>,
-    cluster: ClusterId,
-    registry: &[(NodeId, NodeRecord)],
-    epochs: &mut Vec<Epoch>,
-) -> Result<Vec<Write>, Failure> {
-    let wrong = failed("make new key epochs");
+fn replace_active_epochs(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], epochs: &mut Vec<Epoch>) -> Result<Vec<Write>> {
     let stays = |record: &NodeRecord| !plan.new_cluster && record.role == NodeRole::Edge && record.revoked.is_none();
     let edges = registry.iter().filter(|(_, record)| stays(record)).take(EDGES_AT_ONCE);
     let mut recipients = vec![(Recipient::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
@@ -403,7 +348,7 @@ fn renewed(
     }));
     // Leave out a random count of numbers. An edge that has a key accepts no other key for the same number. The cluster may have used the
     // next numbers after the archive was saved, in a revocation or in another restore.
-    let [one, two, ..] = tools.entropy.id();
+    let [one, two, ..] = OsEntropy.id();
     let spared = 1000 + u32::from(u16::from_le_bytes([one, two]));
     let mut writes = Vec::new();
     for place in 0..epochs.len() {
@@ -415,17 +360,17 @@ fn renewed(
             continue;
         }
         let newest = epochs.iter().filter(|epoch| epoch.record.domain == before.domain).map(|epoch| epoch.record.n.get()).max();
-        let n = newest.unwrap_or_default().checked_add(spared).ok_or_else(|| Failure::failed("the numbers of key epochs are used up"))?;
+        let n = newest.unwrap_or_default().checked_add(spared).context("the numbers of key epochs are used up")?;
         let n = KekEpoch::new(n);
-        let kek = seal::Kek::generate(&tools.entropy);
-        let name = KekName { cluster, domain: &before.domain, epoch: n };
-        let commitment = *seal::commitment(&name, &kek).map_err(|error| wrong(&error))?.as_bytes();
+        let kek = seal::Kek::generate(&OsEntropy);
+        let name = KekName { cluster: plan.cluster, domain: &before.domain, epoch: n };
+        let commitment = *seal::commitment(&name, &kek)?.as_bytes();
         for (recipient, sealed_for, key) in &recipients {
-            let bytes = seal::seal_envelope(&tools.entropy, &name, *sealed_for, key, &kek).map_err(|error| wrong(&error))?;
+            let bytes = seal::seal_envelope(&OsEntropy, &name, *sealed_for, key, &kek)?;
             let key = TypedKey::Envelope { domain: before.domain.clone(), epoch: n, recipient: *recipient };
             writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
         }
-        let record = KekEpochRecord { n, commitment, created: tools.now, ..before.clone() };
+        let record = KekEpochRecord { n, commitment, created: plan.now, ..before.clone() };
         epochs[place].record.state = KekState::Retired;
         for record in [&epochs[place].record, &record] {
             let key = TypedKey::KekEpoch { domain: record.domain.clone(), epoch: record.n };
@@ -436,21 +381,14 @@ fn renewed(
     Ok(writes)
 }
 
-fn envelopes(
-    tools: &Tools,
-    cluster: ClusterId,
-    (node, to): (NodeId, &seal::NodePublicKey),
-    root: &FileRoot,
-    epochs: &[Epoch],
-) -> Result<Vec<Write>, Failure> {
-    let wrong = failed("seal the key epochs for the new node");
+fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: &FileRoot, epochs: &[Epoch]) -> Result<Vec<Write>> {
     let mut writes = Vec::new();
     for Epoch { record, kek } in epochs {
         let Some(kek) = kek else { continue };
         let (domain, number) = (&record.domain, record.n);
-        let name = KekName { cluster, domain, epoch: number };
-        let for_node = seal::seal_envelope(&tools.entropy, &name, node, to, kek).map_err(|error| wrong(&error))?;
-        let for_root = root.wrap_kek(&tools.entropy, &name, kek).map_err(|error| wrong(&error))?.as_bytes().to_vec();
+        let name = KekName { cluster: plan.cluster, domain, epoch: number };
+        let for_node = seal::seal_envelope(&OsEntropy, &name, node, to, kek)?;
+        let for_root = root.wrap_kek(&OsEntropy, &name, kek)?.as_bytes().to_vec();
         for (recipient, bytes) in [(Recipient::Node(node), for_node), (Recipient::Root(root.root_key_id()), for_root)] {
             let key = TypedKey::Envelope { domain: domain.clone(), epoch: number, recipient };
             writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
@@ -459,62 +397,34 @@ fn envelopes(
     Ok(writes)
 }
 
-/// Opens the root key that the configuration names, or creates it if the file does not exist.
-fn root_key(tools: &Tools, plan: &Plan<'_>) -> Result<FileRoot, Failure> {
-    let path = &plan.config.keys.root;
-    let wrong = failed("use the root key");
-    if path.exists() {
-        return FileRoot::open(&*tools.disk, path).map_err(|error| wrong(&error));
-    }
-    folder_of(tools, path)?;
-    FileRoot::create(&*tools.disk, &tools.entropy, path).map_err(|error| wrong(&error))
-}
-
-fn folder_of(tools: &Tools, path: &Path) -> Result<(), Failure> {
-    let folder = path.parent().map(PathBuf::from).unwrap_or_default();
-    tools.disk.create_dir_all(&folder).map_err(|error| Failure::failed(format!("cannot create {}: {error}", folder.display())))
-}
-
 /// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an incomplete folder.
-fn write(tools: &Tools, plan: &Plan<'_>, made: &Made) -> Result<(), Failure> {
-    let (config, layout) = (plan.config, plan.layout);
-    let left = |what: &str, error: &dyn std::error::Error| {
-        let data = config.node.data_dir.display();
-        Failure::failed(format!(
-            "cannot write {what}: {}. What is in {data} is incomplete: remove it and restore anew",
-            types::with_causes(error)
-        ))
-    };
+fn write_node(config: &ControlConfig, layout: &Layout, made: &RestoredNode) -> Result<()> {
     let data = &config.node.data_dir;
-    tools.disk.create_dir_all(data).map_err(|error| left("the data folder", &error))?;
-    let _lock = runtime::DataLock::acquire(data).map_err(|error| left("the data folder", &error))?;
-    layout.make_folders(&*tools.disk).map_err(|error| left("the identity", &error))?;
-    let secret = |path: &Path, bytes: &[u8]| runtime::write_secret_file(path, bytes).map_err(|error| left("the identity", &error));
-    let checked = |path: &Path, bytes: &[u8]| runtime::write_checked_file(path, bytes).map_err(|error| left("the identity", &error));
-    secret(&layout.envelope_key, &made.envelope_key.to_file_bytes())?;
-    if let Some(path) = &layout.signing_key {
-        secret(path, &made.signing_key.to_file_bytes())?;
-    }
-    made.way_in.write(data).map_err(|error| left("the operator's token", &error))?;
-    made.tls_key.write(&layout.tls.key).map_err(|error| left("the identity", &error))?;
-    checked(&layout.tls.ca, certificates_pem([made.authority.as_slice()]).as_bytes())?;
-    checked(&layout.signers, format!("{}\n", made.begun.signed.statement.signer_set_hash).as_bytes())?;
-    Peers::default().write(&layout.peers).map_err(|error| left("the identity", &error))?;
-    audited(tools, config, made).map_err(|error| left("the audit log", &*error))?;
-    consensus::seed(tools.disk.clone(), &data.join("raft"), made.node, &config.advertise().to_string(), &made.begun.state)
-        .map_err(|error| left("the state", &error))?;
-    checked(&layout.tls.cert, certificates_pem([made.certificate.as_slice(), made.authority.as_slice()]).as_bytes())
+    RealDisk.create_dir_all(data).context("cannot write the data folder")?;
+    let _lock = runtime::DataLock::acquire(data)?;
+    layout.make_folders(&RealDisk)?;
+    write_secret_file(&layout.envelope_key, &made.envelope_key.to_file_bytes())?;
+    write_secret_file(&config.keys.signing, &made.signing_key.to_file_bytes())?;
+    made.way_in.write(data)?;
+    made.tls_key.write(&layout.tls.key)?;
+    write_checked_file(&layout.tls.ca, made.authority.as_bytes())?;
+    write_checked_file(&layout.signers, format!("{}\n", made.begun.signed.statement.signer_set_hash).as_bytes())?;
+    Peers::default().write(&layout.peers)?;
+    begin_audit_log(config, made).context("cannot write the audit log")?;
+    consensus::seed(Arc::new(RealDisk), &data.join("raft"), made.node, &config.advertise().to_string(), &made.begun.state)
+        .context("cannot write the state")?;
+    Ok(write_checked_file(&layout.tls.cert, made.certificate.as_bytes())?)
 }
 
 /// Begins the audit log of the restored node. Its first entry is the new generation, which is a change like any other. The entry must be
 /// durable before the state that counts it. Older entries are in the logs of other nodes, and in exported files.
-fn audited(tools: &Tools, config: &ControlConfig, made: &Made) -> Result<(), Box<dyn std::error::Error>> {
+fn begin_audit_log(config: &ControlConfig, made: &RestoredNode) -> Result<()> {
     let kept = AuditOptions {
         folder: config.node.data_dir.join("audit"),
         bytes_max: config.audit.bytes_max.bytes(),
         age_max: config.audit.age_max.duration(),
     };
-    let log = AuditLog::open(tools.disk.clone(), kept)?;
+    let log = AuditLog::open(Arc::new(RealDisk), kept)?;
     log.emit(vec![made.begun.audit.clone()], made.begun.audit.time)?;
     Ok(log.close()?)
 }

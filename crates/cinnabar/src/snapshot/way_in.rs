@@ -4,7 +4,7 @@
 use state::{Grant, GrantScope, Role, State, Write, limits::PAGE_MAX, record::OperatorTokenRecord};
 use std::{path::Path, time::Duration};
 
-use cli::Failure;
+use anyhow::Result;
 use seal::OperatorToken;
 use seams::Entropy;
 use types::{TokenId, UnixMillis};
@@ -21,23 +21,19 @@ pub(super) struct WayIn {
     pub(super) writes: Vec<Write>,
 }
 
-fn wrong(error: &dyn std::error::Error) -> Failure {
-    Failure::failed(format!("cannot make an operator's token: {}", types::with_causes(error)))
-}
-
 impl WayIn {
     /// Makes the token, and the records that the restored state needs to accept it.
-    pub(super) fn make(entropy: &dyn Entropy, now: UnixMillis, state: &State) -> Result<Self, Failure> {
+    pub(super) fn make(entropy: &dyn Entropy, now: UnixMillis, state: &State) -> Result<Self> {
         let token = OperatorToken::generate(entropy);
         let (id, hash, ends) = (TokenId::from_bytes(entropy.id()), token.hash(), now.plus(LIFETIME));
         let record = OperatorTokenRecord {
             token_id: id,
-            name: "recovery".parse().map_err(|error| wrong(&error))?,
+            name: "recovery".parse()?,
             grants: vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }],
             created: now,
             expires: Some(ends),
         };
-        let writes = state.writes_of_operator_token(hash, &record).map_err(|error| wrong(&error))?;
+        let writes = state.writes_of_operator_token(hash, &record)?;
         Ok(Self { token, ends, writes })
     }
 
@@ -48,10 +44,10 @@ impl WayIn {
 }
 
 /// Lists the tokens that may do everything in the restored cluster, by name and with their end.
-pub(super) fn administrators(state: &State, now: UnixMillis) -> Result<Vec<(String, Option<UnixMillis>)>, Failure> {
+pub(super) fn administrators(state: &State, now: UnixMillis) -> Result<Vec<(String, Option<UnixMillis>)>> {
     let whole = |grant: &Grant| grant.role == Role::SuperAdministrator && grant.scope == GrantScope::Cluster;
     let good = |operator: &state::Operator| operator.token.expires.is_none_or(|end| end > now) && operator.token.grants.iter().any(whole);
     let operators = state::each(|after| state.operators(after, PAGE_MAX, good));
     let shown = |operator: state::Operator| (operator.token.name.to_string(), operator.token.expires);
-    operators.map(|operator| operator.map(shown).map_err(|error| wrong(&error))).collect()
+    operators.map(|operator| Ok(shown(operator?))).collect()
 }
