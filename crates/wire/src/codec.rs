@@ -19,15 +19,15 @@ use tonic_prost::ProstCodec;
 const FIELDS_MAX: usize = 50_000;
 
 /// The codec of all services. The build script tells the generated code to use it.
-pub(crate) struct Counted<T, U>(ProstCodec<T, U>);
+pub(crate) struct FieldLimitCodec<T, U>(ProstCodec<T, U>);
 
-impl<T, U> Default for Counted<T, U> {
+impl<T, U> Default for FieldLimitCodec<T, U> {
     fn default() -> Self {
         Self(ProstCodec::default())
     }
 }
 
-impl<T, U> Codec for Counted<T, U>
+impl<T, U> Codec for FieldLimitCodec<T, U>
 where
     T: Message + Send + 'static,
     U: Message + Default + Send + 'static,
@@ -35,28 +35,28 @@ where
     type Encode = T;
     type Decode = U;
     type Encoder = <ProstCodec<T, U> as Codec>::Encoder;
-    type Decoder = CountedDecoder<<ProstCodec<T, U> as Codec>::Decoder>;
+    type Decoder = FieldLimitDecoder<<ProstCodec<T, U> as Codec>::Decoder>;
 
     fn encoder(&mut self) -> Self::Encoder {
         self.0.encoder()
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        CountedDecoder(self.0.decoder())
+        FieldLimitDecoder(self.0.decoder())
     }
 }
 
 /// Counts the fields of a message, and then decodes it.
-pub(crate) struct CountedDecoder<D>(D);
+pub(crate) struct FieldLimitDecoder<D>(D);
 
-impl<D: Decoder<Error = Status>> Decoder for CountedDecoder<D> {
+impl<D: Decoder<Error = Status>> Decoder for FieldLimitDecoder<D> {
     type Item = D::Item;
     type Error = Status;
 
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<D::Item>, Status> {
         // tonic calls this with a complete message, which lies in one piece. A field has at least two bytes, so short messages need no
         // count.
-        if src.chunk().len() > FIELDS_MAX && fields(src.chunk()) > FIELDS_MAX {
+        if src.chunk().len() > FIELDS_MAX && count_fields(src.chunk()) > FIELDS_MAX {
             return Err(Status::invalid_argument(format!("the message has more than {FIELDS_MAX} entries: send fewer at once")));
         }
         self.0.decode(src)
@@ -68,7 +68,7 @@ impl<D: Decoder<Error = Status>> Decoder for CountedDecoder<D> {
 }
 
 /// Counts the fields of a message. It stops at the first malformed field, which the decoder will refuse.
-fn fields(mut message: &[u8]) -> usize {
+fn count_fields(mut message: &[u8]) -> usize {
     let mut count = 0;
     while message.has_remaining()
         && let Ok((tag, kind)) = decode_key(&mut message)
@@ -88,9 +88,9 @@ mod tests {
     fn fields_are_counted_one_by_one_and_up_to_what_is_none() {
         let secrets = vec![v1::NewSecret { name: "A".into(), value: vec![7; 300], ..Default::default() }; 40];
         let mut message = v1::CreateSecretsRequest { secrets, request_id: "one".into(), ..Default::default() }.encode_to_vec();
-        assert_eq!(fields(&message), 41);
+        assert_eq!(count_fields(&message), 41);
         message.extend([0xff; 3]);
-        assert_eq!(fields(&message), 41);
-        assert_eq!(fields(&[0x12, 0].repeat(70_000)), 70_000);
+        assert_eq!(count_fields(&message), 41);
+        assert_eq!(count_fields(&[0x12, 0].repeat(70_000)), 70_000);
     }
 }

@@ -50,21 +50,18 @@ impl PublicError {
         Self { kind, message, request_id: String::new(), retry_after: None, subject: String::new() }
     }
 
-    /// Adds the id that finds the call in the logs.
     #[must_use]
     pub fn with_request_id(mut self, request_id: impl Into<String>) -> Self {
         self.request_id = request_id.into();
         self
     }
 
-    /// Adds the time to wait before the next attempt.
     #[must_use]
     pub fn with_retry_after(mut self, after: Duration) -> Self {
         self.retry_after = Some(after);
         self
     }
 
-    /// Adds the subject of the error.
     #[must_use]
     pub fn about(mut self, subject: impl Into<String>) -> Self {
         self.subject = subject.into();

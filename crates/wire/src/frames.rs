@@ -40,12 +40,7 @@ const LENGTH_BYTES: usize = 4;
 pub enum FrameError {
     /// The other side announces a longer frame than is allowed.
     #[error("a frame has {bytes} bytes, but at most {max} are allowed")]
-    TooLong {
-        /// The announced length.
-        bytes: usize,
-        /// The longest that is allowed.
-        max: usize,
-    },
+    TooLong { bytes: usize, max: usize },
     /// The content of the frame is not the expected message.
     #[error("a frame has no valid message")]
     Malformed,
@@ -54,10 +49,7 @@ pub enum FrameError {
 /// The content of a frame and the bytes after the frame, or none while the frame is incomplete.
 pub type Split<'a> = Option<(&'a [u8], &'a [u8])>;
 
-/// Splits the first frame off `bytes`. `max` bounds its length.
-///
-/// # Errors
-/// Returns [`FrameError::TooLong`] as soon as the length has arrived, without waiting for the content.
+/// Splits the first frame off `bytes`. A length above `max` is refused at once, without waiting for the content.
 pub fn split(bytes: &[u8], max: usize) -> Result<Split<'_>, FrameError> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     // `usize` has at least 32 bits on all supported machines.
@@ -68,10 +60,6 @@ pub fn split(bytes: &[u8], max: usize) -> Result<Split<'_>, FrameError> {
     Ok(rest.split_at_checked(length))
 }
 
-/// Decodes the message in a frame.
-///
-/// # Errors
-/// Returns [`FrameError::Malformed`] if the content is another message.
 pub fn decode<M: Message + Default>(frame: &[u8]) -> Result<M, FrameError> {
     M::decode(frame).map_err(|_| FrameError::Malformed)
 }
@@ -88,7 +76,6 @@ pub fn append(message: &impl Message, to: &mut Vec<u8>) {
 /// A request for the current value without further conditions, as it lies in its frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlainRequest<'a> {
-    /// The tag.
     pub tag: u64,
     /// The encoded `consumer`; empty if the request names none.
     pub consumer: &'a [u8],
@@ -102,26 +89,26 @@ impl<'a> PlainRequest<'a> {
     /// Reads a request without copying anything. Returns none for any other request, and
     /// for one that is not written as libraries write it. [`decode`] reads all of them.
     pub fn read(frame: &'a [u8]) -> Option<Self> {
-        let (tag, rest) = number(frame, key::TAG)?;
-        let (get, rest) = bytes(rest, key::GET)?;
-        let (consumer, wanted) = bytes(get, key::CONSUMER).unwrap_or((b"", get));
-        let (wanted, after) = bytes(wanted, key::WANTED)?;
-        let (binding, names) = bytes(wanted, key::BINDING)?;
-        let (secret, others) = bytes(names, key::SECRET).unwrap_or((b"", names));
+        let (tag, rest) = read_number(frame, key::TAG)?;
+        let (get, rest) = read_bytes(rest, key::GET)?;
+        let (consumer, wanted) = read_bytes(get, key::CONSUMER).unwrap_or((b"", get));
+        let (wanted, after) = read_bytes(wanted, key::WANTED)?;
+        let (binding, names) = read_bytes(wanted, key::BINDING)?;
+        let (secret, others) = read_bytes(names, key::SECRET).unwrap_or((b"", names));
         (rest.is_empty() && after.is_empty() && others.is_empty()).then_some(Self { tag, consumer, binding, secret })
     }
 }
 
 /// Reads a field's key, and the number behind it.
-fn number(bytes: &[u8], key: u8) -> Option<(u64, &[u8])> {
+fn read_number(bytes: &[u8], key: u8) -> Option<(u64, &[u8])> {
     let mut rest = bytes.strip_prefix(&[key])?;
     let number = decode_varint(&mut rest).ok()?;
     Some((number, rest))
 }
 
 /// Reads a field with a length, and returns its content and what follows.
-fn bytes(field: &[u8], key: u8) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = number(field, key)?;
+fn read_bytes(field: &[u8], key: u8) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = read_number(field, key)?;
     rest.split_at_checked(usize::try_from(length).ok()?)
 }
 

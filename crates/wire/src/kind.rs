@@ -57,7 +57,8 @@ pub enum ErrorKind {
     Internal,
 }
 
-struct Row {
+struct KindFacts {
+    kind: ErrorKind,
     name: &'static str,
     number: v1::ErrorKind,
     code: Code,
@@ -67,71 +68,173 @@ struct Row {
     advice: &'static str,
 }
 
+/// One row for each kind, in the order of the enum. `docs/errors.md` is made from it.
+#[rustfmt::skip]
+static TABLE: [KindFacts; 24] = {
+    use ErrorKind::*;
+    use v1::ErrorKind as Wire;
+    [
+        KindFacts {
+            kind: InvalidArgument, name: "invalid_argument", number: Wire::InvalidArgument,
+            code: Code::InvalidArgument, http: 400, retryable: false, exit: 2,
+            advice: "Correct the field that the message names.",
+        },
+        KindFacts {
+            kind: TooLarge, name: "too_large", number: Wire::TooLarge,
+            code: Code::InvalidArgument, http: 413, retryable: false, exit: 2,
+            advice: "Send less: the message names the limit.",
+        },
+        KindFacts {
+            kind: RequestReused, name: "request_reused", number: Wire::RequestReused,
+            code: Code::FailedPrecondition, http: 409, retryable: false, exit: 5,
+            advice: "Use a new request id when the content of the request is new.",
+        },
+        KindFacts {
+            kind: Unsupported, name: "unsupported", number: Wire::Unsupported,
+            code: Code::Unimplemented, http: 501, retryable: false, exit: 1,
+            advice: "Ask the other kind of node: control nodes take changes, and edges answer lookups.",
+        },
+        KindFacts {
+            kind: Unauthenticated, name: "unauthenticated", number: Wire::Unauthenticated,
+            code: Code::Unauthenticated, http: 401, retryable: false, exit: 4,
+            advice: "Send a valid token or client certificate; `cinnabar context add` stores an operator's token.",
+        },
+        KindFacts {
+            kind: Denied, name: "denied", number: Wire::Denied,
+            code: Code::PermissionDenied, http: 403, retryable: false, exit: 4,
+            advice: "Ask an administrator for the role; `cinnabar whoami` shows what you have.",
+        },
+        KindFacts {
+            kind: Revoked, name: "revoked", number: Wire::Revoked,
+            code: Code::PermissionDenied, http: 403, retryable: false, exit: 4,
+            advice: "Get a new credential, or correct the name: this one was withdrawn, or never existed.",
+        },
+        KindFacts {
+            kind: NotFound, name: "not_found", number: Wire::NotFound,
+            code: Code::NotFound, http: 404, retryable: false, exit: 3,
+            advice: "Check the name or id and the account; the `list` verbs show what there is.",
+        },
+        KindFacts {
+            kind: AlreadyExists, name: "already_exists", number: Wire::AlreadyExists,
+            code: Code::AlreadyExists, http: 409, retryable: false, exit: 5,
+            advice: "Choose another name, or change what is there.",
+        },
+        KindFacts {
+            kind: Precondition, name: "precondition", number: Wire::Precondition,
+            code: Code::FailedPrecondition, http: 409, retryable: false, exit: 5,
+            advice: "Look at the current state, and send a new request that fits it.",
+        },
+        KindFacts {
+            kind: QuotaExceeded, name: "quota_exceeded", number: Wire::QuotaExceeded,
+            code: Code::ResourceExhausted, http: 403, retryable: false, exit: 5,
+            advice: "Delete what is not needed, or raise the limit; `cinnabar quota show` shows both.",
+        },
+        KindFacts {
+            kind: Level, name: "level", number: Wire::Level,
+            code: Code::FailedPrecondition, http: 409, retryable: false, exit: 5,
+            advice: "Upgrade all nodes, then run `cinnabar cluster level raise`; `cinnabar cluster level` shows who is missing.",
+        },
+        KindFacts {
+            kind: Reseal, name: "reseal", number: Wire::Reseal,
+            code: Code::Aborted, http: 503, retryable: true, exit: 6,
+            advice: "Try again: the data key was replaced meanwhile.",
+        },
+        KindFacts {
+            kind: NotLeader, name: "not_leader", number: Wire::NotLeader,
+            code: Code::Unavailable, http: 503, retryable: true, exit: 6,
+            advice: "Try again in a moment, or at the leader.",
+        },
+        KindFacts {
+            kind: Unavailable, name: "unavailable", number: Wire::Unavailable,
+            code: Code::Unavailable, http: 503, retryable: true, exit: 6,
+            advice: "Try again, or ask another node; `cinnabar fleet` shows them.",
+        },
+        KindFacts {
+            kind: Busy, name: "busy", number: Wire::Busy,
+            code: Code::ResourceExhausted, http: 429, retryable: true, exit: 6,
+            advice: "Wait a little, then try again with less at once.",
+        },
+        KindFacts {
+            kind: Locked, name: "locked", number: Wire::Locked,
+            code: Code::Unavailable, http: 503, retryable: true, exit: 6,
+            advice: "Ask another node; `cinnabar status` at each shows which is unlocked. Or put this node's key file back and restart it.",
+        },
+        KindFacts {
+            kind: DeadlineExceeded, name: "deadline_exceeded", number: Wire::DeadlineExceeded,
+            code: Code::DeadlineExceeded, http: 504, retryable: true, exit: 7,
+            advice: "Check whether the change was made, or send it again under the same request id. `--timeout` gives more time.",
+        },
+        KindFacts {
+            kind: NotBound, name: "not_bound", number: Wire::NotBound,
+            code: Code::PermissionDenied, http: 403, retryable: false, exit: 4,
+            advice: "Bind it first: `cinnabar bind KIND/NAME VAR=STORE/NAME`.",
+        },
+        KindFacts {
+            kind: ScopeNotAllowed, name: "scope_not_allowed", number: Wire::ScopeNotAllowed,
+            code: Code::PermissionDenied, http: 403, retryable: false, exit: 4,
+            advice: "Allow the consumer's scope beside the old ones: `cinnabar secret edit STORE/NAME --add-scope SCOPE`.",
+        },
+        KindFacts {
+            kind: Absent, name: "absent", number: Wire::Absent,
+            code: Code::NotFound, http: 404, retryable: false, exit: 3,
+            advice: "Bind to an existing secret. A secret that was created again under the same name needs a new binding.",
+        },
+        KindFacts {
+            kind: NotSynced, name: "not_synced", number: Wire::NotSynced,
+            code: Code::Unavailable, http: 503, retryable: true, exit: 6,
+            advice: "Try again in a moment, or ask another edge: this one is catching up.",
+        },
+        KindFacts {
+            kind: TooStale, name: "too_stale", number: Wire::TooStale,
+            code: Code::Unavailable, http: 503, retryable: true, exit: 6,
+            advice: "Accept an older copy, or ask an edge that can reach a control node.",
+        },
+        KindFacts {
+            kind: Internal, name: "internal", number: Wire::Internal,
+            code: Code::Internal, http: 500, retryable: false, exit: 1,
+            advice: "Report it with the request id: the server's log has the cause.",
+        },
+    ]
+};
+
 impl ErrorKind {
     /// All kinds, in the order of their numbers on the wire.
     pub fn all() -> impl Iterator<Item = Self> {
-        use ErrorKind::*;
-        [
-            InvalidArgument,
-            TooLarge,
-            RequestReused,
-            Unsupported,
-            Unauthenticated,
-            Denied,
-            Revoked,
-            NotFound,
-            AlreadyExists,
-            Precondition,
-            QuotaExceeded,
-            Level,
-            Reseal,
-            NotLeader,
-            Unavailable,
-            Busy,
-            Locked,
-            DeadlineExceeded,
-            NotBound,
-            ScopeNotAllowed,
-            Absent,
-            NotSynced,
-            TooStale,
-            Internal,
-        ]
-        .into_iter()
+        TABLE.iter().map(|facts| facts.kind)
     }
 
     /// Returns the name that JSON, metrics, logs and documents use.
     pub const fn name(self) -> &'static str {
-        self.row().name
+        self.facts().name
     }
 
     /// Returns the number on the wire.
     pub const fn number(self) -> v1::ErrorKind {
-        self.row().number
+        self.facts().number
     }
 
     /// Returns the gRPC status code. Several kinds share one, so the kind itself travels in the metadata.
     pub const fn code(self) -> Code {
-        self.row().code
+        self.facts().code
     }
 
     pub const fn http_status(self) -> u16 {
-        self.row().http
+        self.facts().http
     }
 
     /// Tells if the same request may succeed later or on another node. Send a change again only with the same request id.
     pub const fn retryable(self) -> bool {
-        self.row().retryable
+        self.facts().retryable
     }
 
     /// Returns the exit code of the command line.
     pub const fn exit_code(self) -> u8 {
-        self.row().exit
+        self.facts().exit
     }
 
     /// Returns one sentence that says what the caller should do.
     pub const fn advice(self) -> &'static str {
-        self.row().advice
+        self.facts().advice
     }
 
     /// Returns the kind with this number, or none for a number that a newer version added.
@@ -159,194 +262,8 @@ impl ErrorKind {
         }
     }
 
-    /// The table of all kinds. `docs/errors.md` is made from it.
-    const fn row(self) -> Row {
-        use v1::ErrorKind as N;
-        const fn row(name: &'static str, number: N, code: Code, http: u16, retryable: bool, exit: u8, advice: &'static str) -> Row {
-            Row { name, number, code, http, retryable, exit, advice }
-        }
-        match self {
-            Self::InvalidArgument => row(
-                "invalid_argument",
-                N::InvalidArgument,
-                Code::InvalidArgument,
-                400,
-                false,
-                2,
-                "Correct the field that the message names.",
-            ),
-            Self::TooLarge => {
-                row("too_large", N::TooLarge, Code::InvalidArgument, 413, false, 2, "Send less: the message names the limit.")
-            }
-            Self::RequestReused => row(
-                "request_reused",
-                N::RequestReused,
-                Code::FailedPrecondition,
-                409,
-                false,
-                5,
-                "Use a new request id when the content of the request is new.",
-            ),
-            Self::Unsupported => row(
-                "unsupported",
-                N::Unsupported,
-                Code::Unimplemented,
-                501,
-                false,
-                1,
-                "Ask the other kind of node: control nodes take changes, and edges answer lookups.",
-            ),
-            Self::Unauthenticated => row(
-                "unauthenticated",
-                N::Unauthenticated,
-                Code::Unauthenticated,
-                401,
-                false,
-                4,
-                "Send a valid token or client certificate; `cinnabar context add` stores an operator's token.",
-            ),
-            Self::Denied => row(
-                "denied",
-                N::Denied,
-                Code::PermissionDenied,
-                403,
-                false,
-                4,
-                "Ask an administrator for the role; `cinnabar whoami` shows what you have.",
-            ),
-            Self::Revoked => row(
-                "revoked",
-                N::Revoked,
-                Code::PermissionDenied,
-                403,
-                false,
-                4,
-                "Get a new credential, or correct the name: this one was withdrawn, or never existed.",
-            ),
-            Self::NotFound => row(
-                "not_found",
-                N::NotFound,
-                Code::NotFound,
-                404,
-                false,
-                3,
-                "Check the name or id and the account; the `list` verbs show what there is.",
-            ),
-            Self::AlreadyExists => {
-                row("already_exists", N::AlreadyExists, Code::AlreadyExists, 409, false, 5, "Choose another name, or change what is there.")
-            }
-            Self::Precondition => row(
-                "precondition",
-                N::Precondition,
-                Code::FailedPrecondition,
-                409,
-                false,
-                5,
-                "Look at the current state, and send a new request that fits it.",
-            ),
-            Self::QuotaExceeded => row(
-                "quota_exceeded",
-                N::QuotaExceeded,
-                Code::ResourceExhausted,
-                403,
-                false,
-                5,
-                "Delete what is not needed, or raise the limit; `cinnabar quota show` shows both.",
-            ),
-            Self::Level => row(
-                "level",
-                N::Level,
-                Code::FailedPrecondition,
-                409,
-                false,
-                5,
-                "Upgrade all nodes, then run `cinnabar cluster level raise`; `cinnabar cluster level` shows who is missing.",
-            ),
-            Self::Reseal => row("reseal", N::Reseal, Code::Aborted, 503, true, 6, "Try again: the data key was replaced meanwhile."),
-            Self::NotLeader => row("not_leader", N::NotLeader, Code::Unavailable, 503, true, 6, "Try again in a moment, or at the leader."),
-            Self::Unavailable => row(
-                "unavailable",
-                N::Unavailable,
-                Code::Unavailable,
-                503,
-                true,
-                6,
-                "Try again, or ask another node; `cinnabar fleet` shows them.",
-            ),
-            Self::Busy => row("busy", N::Busy, Code::ResourceExhausted, 429, true, 6, "Wait a little, then try again with less at once."),
-            Self::Locked => row(
-                "locked",
-                N::Locked,
-                Code::Unavailable,
-                503,
-                true,
-                6,
-                "Ask another node; `cinnabar status` at each shows which is unlocked. Or put this node's key file back and restart it.",
-            ),
-            Self::DeadlineExceeded => row(
-                "deadline_exceeded",
-                N::DeadlineExceeded,
-                Code::DeadlineExceeded,
-                504,
-                true,
-                7,
-                "Check whether the change was made, or send it again under the same request id. `--timeout` gives more time.",
-            ),
-            Self::NotBound => row(
-                "not_bound",
-                N::NotBound,
-                Code::PermissionDenied,
-                403,
-                false,
-                4,
-                "Bind it first: `cinnabar bind KIND/NAME VAR=STORE/NAME`.",
-            ),
-            Self::ScopeNotAllowed => row(
-                "scope_not_allowed",
-                N::ScopeNotAllowed,
-                Code::PermissionDenied,
-                403,
-                false,
-                4,
-                "Allow the consumer's scope beside the old ones: `cinnabar secret edit STORE/NAME --add-scope SCOPE`.",
-            ),
-            Self::Absent => row(
-                "absent",
-                N::Absent,
-                Code::NotFound,
-                404,
-                false,
-                3,
-                "Bind to an existing secret. A secret that was created again under the same name needs a new binding.",
-            ),
-            Self::NotSynced => row(
-                "not_synced",
-                N::NotSynced,
-                Code::Unavailable,
-                503,
-                true,
-                6,
-                "Try again in a moment, or ask another edge: this one is catching up.",
-            ),
-            Self::TooStale => row(
-                "too_stale",
-                N::TooStale,
-                Code::Unavailable,
-                503,
-                true,
-                6,
-                "Accept an older copy, or ask an edge that can reach a control node.",
-            ),
-            Self::Internal => row(
-                "internal",
-                N::Internal,
-                Code::Internal,
-                500,
-                false,
-                1,
-                "Report it with the request id: the server's log has the cause.",
-            ),
-        }
+    const fn facts(self) -> &'static KindFacts {
+        &TABLE[self as usize]
     }
 }
 

@@ -39,7 +39,6 @@ impl FieldError {
         Self::new(field, "is missing")
     }
 
-    /// Creates the error for a field that exceeds its limit.
     pub fn too_large(field: impl Into<String>, reason: impl fmt::Display) -> Self {
         Self { too_large: true, ..Self::new(field, reason) }
     }
@@ -66,26 +65,16 @@ impl From<FieldError> for tonic::Status {
     }
 }
 
-/// Returns the value of a field that must be present.
-///
-/// # Errors
-/// Returns [`FieldError`] if it is missing.
 pub fn required<T>(field: &str, value: Option<T>) -> Result<T, FieldError> {
     value.ok_or_else(|| FieldError::missing(field))
 }
 
 /// Parses a text into a checked type of the crate `types`, such as a name.
-///
-/// # Errors
-/// Returns [`FieldError`] with the reason that the type gives.
 pub fn name<T: TryFrom<String, Error: fmt::Display>>(field: &str, text: String) -> Result<T, FieldError> {
     T::try_from(text).map_err(|error| FieldError::new(field, error))
 }
 
 /// Parses the name of a new operator or pipeline. It must not pass for another one in the audit log.
-///
-/// # Errors
-/// Returns [`FieldError`] if the text is no name, is a name of the system itself, or holds a character that nobody sees.
 pub fn new_principal(field: &str, text: String) -> Result<PrincipalName, FieldError> {
     let name: PrincipalName = name(field, text)?;
     if name.is_of_system() {
@@ -98,17 +87,11 @@ pub fn new_principal(field: &str, text: String) -> Result<PrincipalName, FieldEr
 }
 
 /// Parses an id in hex.
-///
-/// # Errors
-/// Returns [`FieldError`] for any other text.
 pub fn id<T: FromStr<Err: fmt::Display>>(field: &str, text: &str) -> Result<T, FieldError> {
     text.parse().map_err(|error| FieldError::new(field, error))
 }
 
 /// Checks that a field has `N` bytes.
-///
-/// # Errors
-/// Returns [`FieldError`] for any other length.
 pub fn fixed<const N: usize>(field: &str, bytes: &[u8]) -> Result<[u8; N], FieldError> {
     bytes.try_into().map_err(|_| FieldError::new(field, format_args!("has {} bytes, expected {N}", bytes.len())))
 }
@@ -123,10 +106,7 @@ pub struct IdOrName<I, N> {
 }
 
 impl<I: FromStr + Copy, N: TryFrom<String, Error: fmt::Display>> IdOrName<I, N> {
-    /// Parses a text that must be an id or a name.
-    ///
-    /// # Errors
-    /// Returns [`FieldError`] if it is neither. The error says what is wrong with it as a name.
+    /// Parses a text that must be an id or a name. If it is neither, the error says what is wrong with it as a name.
     pub fn parse(field: &str, text: String) -> Result<Self, FieldError> {
         let id = text.parse().ok();
         match N::try_from(text) {
@@ -137,9 +117,6 @@ impl<I: FromStr + Copy, N: TryFrom<String, Error: fmt::Display>> IdOrName<I, N> 
     }
 
     /// Parses a text as [`Self::parse`] does, but returns none for an empty one.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Self::parse`].
     pub fn parse_optional(field: &str, text: String) -> Result<Option<Self>, FieldError> {
         if text.is_empty() { Ok(None) } else { Self::parse(field, text).map(Some) }
     }
@@ -215,10 +192,7 @@ impl TryFrom<v1::ConsumerRef> for ConsumerTarget {
     }
 }
 
-/// Parses the number of a consumer kind.
-///
-/// # Errors
-/// Returns [`FieldError`] for a number without a kind. 0 is such a number.
+/// Parses the number of a consumer kind. 0 counts as missing.
 pub fn consumer_kind(field: &str, number: i32) -> Result<ConsumerKind, FieldError> {
     match v1::ConsumerKind::try_from(number) {
         Ok(v1::ConsumerKind::Worker) => Ok(ConsumerKind::Worker),
@@ -234,9 +208,6 @@ pub fn consumer_kind(field: &str, number: i32) -> Result<ConsumerKind, FieldErro
 
 /// Parses a list of scope names. An empty list or the word `none` lets no service use the secret. The word `store` makes it follow its
 /// store.
-///
-/// # Errors
-/// Returns [`FieldError`], which names the unknown entry.
 pub fn scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError> {
     match names {
         [one] if one == SCOPES_NONE => Ok(SecretScopes::Own(ScopeSet::default())),
@@ -256,25 +227,16 @@ pub fn scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError>
 }
 
 /// Parses the scopes of a new secret. With an empty list, the secret follows its store.
-///
-/// # Errors
-/// Returns the errors of [`scopes`].
 pub fn new_scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError> {
     if names.is_empty() { Ok(SecretScopes::OfStore) } else { scopes(field, names) }
 }
 
-/// Parses the id that a caller repeats with a retry, so that it is not taken for a new request. An empty text means none.
-///
-/// # Errors
-/// Returns [`FieldError`] for a text that is not 32 hex digits.
+/// Parses the id that a caller repeats with a retry, so that it is not taken for a new request: 32 hex digits, or empty for none.
 pub fn request_id(text: &str) -> Result<Option<RequestId>, FieldError> {
     if text.is_empty() { Ok(None) } else { id("request_id", text).map(Some) }
 }
 
 /// Checks that a plaintext is no longer than any quota can allow. Any content is allowed.
-///
-/// # Errors
-/// Returns [`FieldError`], which becomes [`ErrorKind::TooLarge`].
 pub fn value(field: &str, bytes: &[u8]) -> Result<(), FieldError> {
     if bytes.len() <= VALUE_BYTES_MAX {
         return Ok(());
@@ -291,9 +253,6 @@ pub struct NewSecret {
 }
 
 /// Checks a new secret. Returns its fields and the plaintext.
-///
-/// # Errors
-/// Returns [`FieldError`] for the first field that is wrong.
 pub fn new_secret(message: v1::NewSecret) -> Result<(NewSecret, Vec<u8>), FieldError> {
     value("value", &message.value)?;
     let secret = NewSecret {

@@ -12,111 +12,32 @@ impl fmt::Debug for Length {
     }
 }
 
-impl fmt::Debug for v1::NewSecret {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { name, value, scopes, comment } = self;
-        let value = &Length(value.len());
-        f.debug_struct("NewSecret").field("name", name).field("value", value).field("scopes", scopes).field("comment", comment).finish()
-    }
+/// Implements `Debug` as the derive would, except for the fields marked `as Length`. A new field does not compile until it is listed.
+macro_rules! redacted_debug {
+    ($package:ident::$message:ident { $($field:ident $(as $mask:ident)?),* }) => {
+        impl fmt::Debug for $package::$message {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                let Self { $($field),* } = self;
+                $($(let $field = &$mask($field.len());)?)*
+                f.debug_struct(stringify!($message))$(.field(stringify!($field), $field))*.finish()
+            }
+        }
+    };
 }
 
-impl fmt::Debug for v1::SetValueRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { secret, value, expect_version, stage, request_id, comment, scopes } = self;
-        f.debug_struct("SetValueRequest")
-            .field("secret", secret)
-            .field("value", &Length(value.len()))
-            .field("expect_version", expect_version)
-            .field("stage", stage)
-            .field("request_id", request_id)
-            .field("comment", comment)
-            .field("scopes", scopes)
-            .finish()
-    }
-}
-
-impl fmt::Debug for v1::ConsumerTokenReply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { token_id, token, expires_ms, receipt } = self;
-        f.debug_struct("ConsumerTokenReply")
-            .field("token_id", token_id)
-            .field("token", &Length(token.len()))
-            .field("expires_ms", expires_ms)
-            .field("receipt", receipt)
-            .finish()
-    }
-}
-
-impl fmt::Debug for v1::Found {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { value, version, position, age_ms, edge, tag } = self;
-        f.debug_struct("Found")
-            .field("value", &Length(value.len()))
-            .field("version", version)
-            .field("position", position)
-            .field("age_ms", age_ms)
-            .field("edge", edge)
-            .field("tag", tag)
-            .finish()
-    }
-}
-
-impl fmt::Debug for v1::JoinTokenReply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { token_id, token, expires_ms } = self;
-        f.debug_struct("JoinTokenReply")
-            .field("token_id", token_id)
-            .field("token", &Length(token.len()))
-            .field("expires_ms", expires_ms)
-            .finish()
-    }
-}
-
-impl fmt::Debug for v1::TokenReply {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { token_id, token, expires_ms } = self;
-        f.debug_struct("TokenReply")
-            .field("token_id", token_id)
-            .field("token", &Length(token.len()))
-            .field("expires_ms", expires_ms)
-            .finish()
-    }
-}
-
-impl fmt::Debug for internal::JoinRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { token, certificate_request, name, envelope_key, feature_level, signing_key, address, software, role } = self;
-        f.debug_struct("JoinRequest")
-            .field("token", &Length(token.len()))
-            .field("certificate_request", &Length(certificate_request.len()))
-            .field("name", name)
-            .field("envelope_key", &Length(envelope_key.len()))
-            .field("feature_level", feature_level)
-            .field("signing_key", &Length(signing_key.len()))
-            .field("address", address)
-            .field("software", software)
-            .field("role", role)
-            .finish()
-    }
-}
-
-impl fmt::Debug for internal::HandOverRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { cluster, from, to, operation, message, token, peer, request, within_ms, first_try } = self;
-        f.debug_struct("HandOverRequest")
-            .field("cluster", cluster)
-            .field("from", from)
-            .field("to", to)
-            .field("operation", operation)
-            .field("message", &Length(message.len()))
-            .field("token", &Length(token.len()))
-            .field("peer", peer)
-            .field("request", request)
-            .field("within_ms", within_ms)
-            .field("first_try", first_try)
-            .finish()
-    }
-}
+redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment } }
+redacted_debug! { v1::SetValueRequest { secret, value as Length, expect_version, stage, request_id, comment, scopes } }
+redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt } }
+redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag } }
+redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms } }
+redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms } }
+redacted_debug! { internal::JoinRequest {
+    token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length, address,
+    software, role
+} }
+redacted_debug! { internal::HandOverRequest {
+    cluster, from, to, operation, message as Length, token as Length, peer, request, within_ms, first_try
+} }
 
 #[cfg(test)]
 mod tests {

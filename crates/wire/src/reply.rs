@@ -71,10 +71,7 @@ impl From<Result<v1::Found, PublicError>> for v1::Outcome {
 }
 
 impl v1::Outcome {
-    /// Returns the value, or the error of this lookup.
-    ///
-    /// # Errors
-    /// Returns the server's error, or [`crate::ErrorKind::Internal`] when the server sent neither.
+    /// Returns the value, or the error of this lookup. It is [`crate::ErrorKind::Internal`] if the server sent neither.
     pub fn into_result(self) -> Result<v1::Found, PublicError> {
         match self.outcome {
             Some(v1::outcome::Outcome::Found(found)) => Ok(found),
