@@ -5,7 +5,7 @@ use std::time::Duration;
 use tonic::Streaming;
 use wire::{ErrorKind, PublicError, v1, v1::audit_client::AuditClient};
 
-use crate::{Client, ClientError, client::failure, connect::Route, error::public};
+use crate::{Client, ClientError, connect::Route, error::to_public_error};
 
 /// The server may be silent for this long between two parts. It may have to read a gibibyte of entries that the filter leaves out.
 const PART_WITHIN: Duration = Duration::from_secs(60);
@@ -15,9 +15,6 @@ const PART_BYTES_MAX: usize = 4 << 20;
 impl Client {
     /// Begins to export the audit log. The client does not resume a broken stream, because the parts of one attempt are of no use to
     /// another.
-    ///
-    /// # Errors
-    /// Returns [`ClientError`] with the kind that the server gave.
     pub async fn export_audit(&self, request: v1::ExportAuditRequest) -> Result<AuditParts, ClientError> {
         let opened = self.open_at_any("audit.export", request, |channel, request| async move {
             AuditClient::new(channel).max_decoding_message_size(PART_BYTES_MAX).export(request).await
@@ -44,11 +41,11 @@ impl AuditParts {
         if self.ended {
             return Ok(None);
         }
-        let failed = |error| failure("audit.export", &self.route.server, "", error, 1);
+        let failed = |error| ClientError::new("audit.export", &self.route.server, error);
         let silent = || PublicError::new(ErrorKind::DeadlineExceeded, format!("no entry within {} s", PART_WITHIN.as_secs()));
         let cut = || PublicError::new(ErrorKind::Unavailable, "the connection ended before the export was complete: start it again");
         let next = tokio::time::timeout(PART_WITHIN, self.stream.message()).await.map_err(|_| failed(silent()))?;
-        let part = next.map_err(|status| failed(public(&status)))?.and_then(|reply| reply.part).ok_or_else(|| failed(cut()))?;
+        let part = next.map_err(|status| failed(to_public_error(&status)))?.and_then(|reply| reply.part).ok_or_else(|| failed(cut()))?;
         self.ended = matches!(part, v1::export_audit_reply::Part::End(_));
         Ok(Some(part))
     }

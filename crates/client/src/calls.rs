@@ -17,9 +17,6 @@ macro_rules! calls {
         impl Client {
             $($(
                 $(#[$doc])*
-                ///
-                /// # Errors
-                /// Returns [`ClientError`] with the kind that the server gave.
                 pub async fn $method(&self, request: v1::$request) -> Result<v1::$reply, ClientError> {
                     calls!(@ticket $safety request ticket);
                     let call = concat!($service, ".", stringify!($rpc));
@@ -236,9 +233,6 @@ const WAIT_MARGIN: Duration = Duration::from_secs(5);
 impl Client {
     /// Makes the cluster accept a token that the recovery key has signed. The client's own token does not matter. Repeating the call
     /// changes nothing, and returns the error that the token already exists.
-    ///
-    /// # Errors
-    /// Returns [`ClientError`] with the kind that the server gave.
     pub async fn recover_access(&self, request: internal::RecoverRequest) -> Result<(), ClientError> {
         self.call("enrol.recover", Ticket::once(""), request, |channel, request| async move {
             internal::enrol_client::EnrolClient::new(channel).recover(request).await
@@ -249,9 +243,6 @@ impl Client {
 
     /// Waits until every known edge has `position` on its disk, or until `wait` has passed. In both cases, the reply says how many edges
     /// have it.
-    ///
-    /// # Errors
-    /// Returns [`ClientError`] with the kind that the server gave.
     pub async fn wait_live(&self, position: Position, wait: Duration) -> Result<v1::WaitLiveReply, ClientError> {
         let end = Instant::now() + wait;
         loop {
@@ -266,9 +257,6 @@ impl Client {
     }
 
     /// Reads one value.
-    ///
-    /// # Errors
-    /// Returns [`ClientError`] with the kind that the edge gave.
     pub async fn get(&self, request: v1::GetRequest) -> Result<v1::Found, ClientError> {
         self.call("lookup.get", Ticket::lookup(), request, |channel, request| async move {
             v1::lookup_client::LookupClient::new(channel).get(request).await
@@ -277,9 +265,6 @@ impl Client {
     }
 
     /// Lists the names under which the caller reads secrets, without their values.
-    ///
-    /// # Errors
-    /// Returns [`ClientError`] with the kind that the edge gave.
     pub async fn list_bound(&self, request: v1::ListBoundRequest) -> Result<v1::ListBoundReply, ClientError> {
         self.call("lookup.list", Ticket::lookup(), request, |channel, request| async move {
             let client = v1::lookup_client::LookupClient::new(channel);

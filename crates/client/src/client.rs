@@ -22,7 +22,7 @@ use crate::{
     ClientError, Config, ConfigError, Retries, Token,
     config::Patience,
     connect::{self, Route},
-    error::public,
+    error::{deadline_exceeded, to_public_error},
     retry,
     trust::{self, Trust},
 };
@@ -68,7 +68,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 impl Ticket {
     pub(crate) fn read() -> Self {
-        Self { id: fresh_id(), repeatable: true, changes: false, patient: false }
+        Self { id: make_request_id(), repeatable: true, changes: false, patient: false }
     }
 
     /// Makes the ticket of a lookup, which should cost as little as possible. If it fails, the edge gives it an id.
@@ -84,7 +84,7 @@ impl Ticket {
     /// For a change. It uses the caller's request id, or puts a fresh one into the request.
     pub(crate) fn change(request_id: &mut String) -> Self {
         if request_id.is_empty() {
-            *request_id = fresh_id();
+            *request_id = make_request_id();
         }
         Self { id: request_id.clone(), repeatable: !request_id.is_empty(), changes: true, patient: false }
     }
@@ -92,15 +92,12 @@ impl Ticket {
     /// For a change whose reply shows a token, which the server shows only once. A repeated call would return a reply without the token, so
     /// only a caller who chose the request id gets repetitions.
     pub(crate) fn once(request_id: &str) -> Self {
-        if request_id.is_empty() {
-            Self { id: fresh_id(), repeatable: false, changes: true, patient: false }
-        } else {
-            Self { id: request_id.to_owned(), repeatable: true, changes: true, patient: false }
-        }
+        let repeatable = !request_id.is_empty();
+        Self { id: if repeatable { request_id.to_owned() } else { make_request_id() }, repeatable, changes: true, patient: false }
     }
 }
 
-fn fresh_id() -> String {
+fn make_request_id() -> String {
     retry::random().map_or_else(String::new, |bytes| RequestId::from_bytes(bytes).to_string())
 }
 
@@ -143,7 +140,7 @@ impl Client {
         let deadline = Instant::now() + self.timeout;
         let mut attempts = 0;
         loop {
-            let (server, route) = self.route();
+            let (server, route) = self.pick_route();
             let begun = Instant::now();
             // A repeatable call waits for one server for a limited time only. The first server gets at most half of the time, so that
             // another one can answer.
@@ -151,9 +148,9 @@ impl Client {
             let left = deadline.saturating_duration_since(begun);
             let silence = SILENCE_MAX.min(if attempts == 0 { left / 2 } else { left });
             let end = if hurried { begun + silence } else { deadline };
-            let mut request = self.request(&ticket.id, request.clone());
+            let mut request = self.build_request(&ticket.id, request.clone());
             // The same text each time is sent as a single byte.
-            request.set_timeout(whole_milliseconds(end.saturating_duration_since(begun)));
+            request.set_timeout(round_up_to_millis(end.saturating_duration_since(begun)));
             attempts += 1;
             let trace = |outcome: &str| {
                 let (took, server, id) = (begun.elapsed(), &*route.server, &ticket.id);
@@ -168,18 +165,22 @@ impl Client {
                     }
                     return Ok(response.into_inner());
                 }
-                Ok(Err(status)) => (public(&status), connect::never_sent(&status)),
+                Ok(Err(status)) => (to_public_error(&status), connect::never_sent(&status)),
                 Err(_) if end < deadline => (PublicError::new(ErrorKind::Unavailable, format!("no answer within {silence:.0?}")), false),
-                Err(_) => (self.overdue(), false),
+                Err(_) => (deadline_exceeded(self.timeout), false),
             };
             let left = deadline.saturating_duration_since(Instant::now());
             // The transport has a timer for the same deadline. If it fires first, the transport reports a cancelled call.
-            let error = if left.is_zero() && error.kind == ErrorKind::Unavailable { self.overdue() } else { error };
+            let error = if left.is_zero() && error.kind == ErrorKind::Unavailable { deadline_exceeded(self.timeout) } else { error };
             trace(error.kind.name());
             if error.kind.retryable() {
-                self.leave(server);
+                self.leave_server(server);
             }
-            let error = ClientError { is_change: ticket.changes, ..failure(call, &route.server, &ticket.id, error, attempts) };
+            let error = ClientError {
+                attempts,
+                is_change: ticket.changes,
+                ..ClientError::new(call, &route.server, error).or_request_id(&ticket.id)
+            };
             if !ticket.repeatable && !unsent {
                 return Err(error);
             }
@@ -201,8 +202,8 @@ impl Client {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let ticket = Ticket::read();
-        let (server, route) = self.route();
-        let opened = tokio::time::timeout(self.timeout, send(route.channel.clone(), self.request(&ticket.id, request))).await;
+        let (server, route) = self.pick_route();
+        let opened = tokio::time::timeout(self.timeout, send(route.channel.clone(), self.build_request(&ticket.id, request))).await;
         let outcome = if matches!(opened, Ok(Ok(_))) { "open" } else { "failed" };
         tracing::debug!(call, server = &*route.server, request = ticket.id, outcome, "opened a stream");
         let error = match opened {
@@ -210,11 +211,11 @@ impl Client {
                 self.note_trust(&response);
                 return Ok((response.into_inner(), route));
             }
-            Ok(Err(status)) => public(&status),
-            Err(_) => self.overdue(),
+            Ok(Err(status)) => to_public_error(&status),
+            Err(_) => deadline_exceeded(self.timeout),
         };
-        self.leave(server);
-        Err(failure(call, &route.server, &ticket.id, error, 1))
+        self.leave_server(server);
+        Err(ClientError::new(call, &route.server, error).or_request_id(&ticket.id))
     }
 
     /// Opens a stream at the server in use. If that fails, it tries each other server once.
@@ -251,12 +252,12 @@ impl Client {
     }
 
     /// Returns the server in use and one of its connections, which are taken in turn.
-    fn route(&self) -> (usize, Route) {
+    fn pick_route(&self) -> (usize, Route) {
         let Shared { trust, servers, current, turn, .. } = &*self.shared;
         let server = current.load(Ordering::Relaxed);
         trust.routes(|routes| {
             let connection = turn.fetch_add(1, Ordering::Relaxed) % (routes.len() / servers);
-            // `connect::routes` makes at least one connection for each server. It lists the first connections of all servers, then the
+            // `connect::make_routes` makes at least one connection for each server. It lists the first connections of all servers, then the
             // second ones.
             (server, routes[connection * servers + server].clone())
         })
@@ -272,12 +273,12 @@ impl Client {
     }
 
     /// Moves on to the next server, unless another call has done so already.
-    fn leave(&self, server: usize) {
+    fn leave_server(&self, server: usize) {
         let next = (server + 1) % self.shared.servers;
         let _ = self.shared.current.compare_exchange(server, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    fn request<Q>(&self, id: &str, message: Q) -> Request<Q> {
+    fn build_request<Q>(&self, id: &str, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
         if let Some(token) = &self.shared.token
             && let Ok(mut bearer) = MetadataValue::<Ascii>::try_from(token.bearer().as_str())
@@ -293,23 +294,11 @@ impl Client {
         }
         request
     }
-
-    fn overdue(&self) -> PublicError {
-        PublicError::new(ErrorKind::DeadlineExceeded, format!("no answer within {:?}", self.timeout))
-    }
 }
 
 /// Rounds up, so that the server does not give up before the client.
-fn whole_milliseconds(time: Duration) -> Duration {
+fn round_up_to_millis(time: Duration) -> Duration {
     Duration::from_millis(u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
-}
-
-/// Adds the call and the server to an error. The request id of the server stands. If it gave none, the client's own id is used.
-pub(crate) fn failure(call: &'static str, server: &str, id: &str, mut error: PublicError, attempts: u32) -> ClientError {
-    if error.request_id.is_empty() {
-        error.request_id = id.to_owned();
-    }
-    ClientError { call, server: server.to_owned(), error, attempts, is_change: false }
 }
 
 impl fmt::Debug for Client {

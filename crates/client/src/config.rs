@@ -108,15 +108,15 @@ pub struct Config {
 impl Config {
     /// Connects to a server on a UNIX socket of this machine.
     pub fn unix(socket: impl Into<PathBuf>) -> Self {
-        Self::to(Target::Unix(socket.into()))
+        Self::new(Target::Unix(socket.into()))
     }
 
     /// Connects to servers over TLS. Each address is `HOST:PORT`. A call that fails at one server is repeated at the next.
     pub fn tls(addresses: impl IntoIterator<Item = impl Into<String>>, tls: Tls) -> Self {
-        Self::to(Target::Tls { addresses: addresses.into_iter().map(Into::into).collect(), tls })
+        Self::new(Target::Tls { addresses: addresses.into_iter().map(Into::into).collect(), tls })
     }
 
-    fn to(target: Target) -> Self {
+    fn new(target: Target) -> Self {
         Self {
             target,
             token: None,

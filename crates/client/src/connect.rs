@@ -25,6 +25,7 @@ use tonic::{
 use crate::{
     ConfigError, Tls,
     config::{Config, Target},
+    error::list_causes,
     server,
 };
 
@@ -46,14 +47,7 @@ struct Unconnected(#[from] io::Error);
 
 /// Tells if a call failed before any part of it was sent. The server then cannot have carried it out.
 pub(crate) fn never_sent(status: &Status) -> bool {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if error.is::<Unconnected>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    list_causes(status).any(|cause| cause.is::<Unconnected>())
 }
 
 /// Connects within a time limit. tonic has such a limit too, but its error does not say that nothing was sent.
@@ -72,12 +66,12 @@ pub(crate) struct Route {
 }
 
 /// Creates all connections of a configuration. It lists one for each server before the second for the first server.
-pub(crate) fn routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
+pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
     let mut routes = Vec::new();
     match &config.target {
         Target::Unix(socket) => {
             for _ in 0..config.connections {
-                routes.push(Route { channel: unix(socket.clone())?, server: socket.display().to_string().into() });
+                routes.push(Route { channel: make_unix_channel(socket.clone())?, server: socket.display().to_string().into() });
             }
         }
         Target::Tls { addresses, tls } => {
@@ -87,7 +81,7 @@ pub(crate) fn routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
             let connector = TlsConnector::from(Arc::new(tls_config(tls, config.control_only)?));
             for _ in 0..config.connections {
                 for address in addresses {
-                    let channel = tcp(address, tls.server_name.as_deref(), connector.clone())?;
+                    let channel = make_tcp_channel(address, tls.server_name.as_deref(), connector.clone())?;
                     routes.push(Route { channel, server: address.as_str().into() });
                 }
             }
@@ -96,17 +90,17 @@ pub(crate) fn routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
     Ok(routes)
 }
 
-fn unix(socket: PathBuf) -> Result<Channel, ConfigError> {
+fn make_unix_channel(socket: PathBuf) -> Result<Channel, ConfigError> {
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();
         async move { connect_within(CONNECT_TIMEOUT, connect_unix(&socket)).await }
     });
-    Ok(endpoint("localhost")?.connect_with_connector_lazy(connector))
+    Ok(make_endpoint("localhost")?.connect_with_connector_lazy(connector))
 }
 
 /// Connects to a socket. The error says what it means for a socket.
 pub(crate) async fn connect_unix(socket: &Path) -> io::Result<UnixStream> {
-    UnixStream::connect(socket).await.map_err(|error| explained(socket, error))
+    UnixStream::connect(socket).await.map_err(|error| explain_socket_error(socket, error))
 }
 
 fn is_socket(path: &Path) -> bool {
@@ -114,7 +108,7 @@ fn is_socket(path: &Path) -> bool {
 }
 
 /// Adds the path of the socket to the error, and says what the error means for a socket.
-fn explained(socket: &Path, error: io::Error) -> io::Error {
+fn explain_socket_error(socket: &Path, error: io::Error) -> io::Error {
     let meaning = match error.kind() {
         io::ErrorKind::NotFound => "this socket does not exist: the edge has not started yet, or uses another path",
         io::ErrorKind::ConnectionRefused if !is_socket(socket) => "this is no socket",
@@ -127,7 +121,7 @@ fn explained(socket: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {meaning} ({error})", socket.display()))
 }
 
-fn tcp(address: &str, server_name: Option<&str>, tls: TlsConnector) -> Result<Channel, ConfigError> {
+fn make_tcp_channel(address: &str, server_name: Option<&str>, tls: TlsConnector) -> Result<Channel, ConfigError> {
     let refuse = || ConfigError::Address { address: address.to_owned() };
     let authority: Authority = address.parse().map_err(|_| refuse())?;
     let port = authority.port_u16().ok_or_else(refuse)?;
@@ -145,12 +139,12 @@ fn tcp(address: &str, server_name: Option<&str>, tls: TlsConnector) -> Result<Ch
         };
         connect_within(CONNECT_TIMEOUT, connect)
     });
-    Ok(endpoint(address)?.connect_with_connector_lazy(connector))
+    Ok(make_endpoint(address)?.connect_with_connector_lazy(connector))
 }
 
 /// The connector decides where to connect. The URI only sets the `:authority` header. It says `http` because tonic must not start TLS a
 /// second time.
-fn endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
+fn make_endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
     let refuse = || ConfigError::Address { address: authority.to_owned() };
     let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| refuse())?;
     let endpoint = endpoint.user_agent(concat!("cinnabar-client/", env!("CARGO_PKG_VERSION"))).map_err(|_| refuse())?;
@@ -167,7 +161,7 @@ fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError
     let mut provider = aws_lc_rs::default_provider();
     provider.kx_groups = vec![aws_lc_rs::kx_group::X25519MLKEM768];
     let mut roots = RootCertStore::empty();
-    for certificate in certificates("CA certificate", &tls.ca_pem)? {
+    for certificate in parse_certificates("CA certificate", &tls.ca_pem)? {
         roots.add(certificate).map_err(ConfigError::Tls)?;
     }
     let provider = Arc::new(provider);
@@ -177,7 +171,7 @@ fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError
     let mut config = match &tls.identity {
         None => builder.with_no_client_auth(),
         Some(identity) => {
-            let chain = certificates("client certificate", &identity.certificate_pem)?;
+            let chain = parse_certificates("client certificate", &identity.certificate_pem)?;
             let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes());
             let key = key.map_err(|error| ConfigError::Pem { what: "client key", reason: error.to_string() })?;
             builder.with_client_auth_cert(chain, key).map_err(ConfigError::Tls)?
@@ -188,7 +182,7 @@ fn tls_config(tls: &Tls, control_only: bool) -> Result<ClientConfig, ConfigError
     Ok(config)
 }
 
-fn certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
+fn parse_certificates(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     match certificates {
         Ok(certificates) if certificates.is_empty() => Err(ConfigError::Pem { what, reason: "it holds no certificate in PEM".into() }),
@@ -204,7 +198,7 @@ mod tests {
     #[tokio::test]
     async fn server_that_is_silent_while_connecting_was_sent_nothing() {
         let connector = tower::service_fn(|_: Uri| connect_within(Duration::ZERO, std::future::pending::<io::Result<UnixStream>>()));
-        let channel = endpoint("localhost").unwrap().connect_with_connector_lazy(connector);
+        let channel = make_endpoint("localhost").unwrap().connect_with_connector_lazy(connector);
         let request = wire::v1::CreateTokenRequest::default();
         let status = wire::v1::tokens_client::TokensClient::new(channel).create(request).await.unwrap_err();
         assert!(never_sent(&status), "{status:?}");

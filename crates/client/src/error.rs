@@ -1,6 +1,6 @@
 //! This module holds the errors between a caller and a server.
 
-use std::error::Error;
+use std::{error::Error, time::Duration};
 
 use tonic::Status;
 use wire::{ERROR_METADATA, ErrorKind, PublicError};
@@ -60,6 +60,19 @@ pub struct ClientError {
 }
 
 impl ClientError {
+    /// Makes the error of a call that was tried once and changes nothing.
+    pub(crate) fn new(call: &'static str, server: &str, error: PublicError) -> Self {
+        Self { call, server: server.to_owned(), error, attempts: 1, is_change: false }
+    }
+
+    /// Uses the client's own request id if the server gave none.
+    pub(crate) fn or_request_id(mut self, id: &str) -> Self {
+        if self.error.request_id.is_empty() {
+            self.error.request_id = id.to_owned();
+        }
+        self
+    }
+
     /// Returns the kind of the error, which decides what to do.
     pub fn kind(&self) -> ErrorKind {
         self.error.kind
@@ -72,7 +85,7 @@ impl ClientError {
 }
 
 /// Returns the error that the server sent. If it sent none, the connection has failed, and the message lists all causes.
-pub(crate) fn public(status: &Status) -> PublicError {
+pub(crate) fn to_public_error(status: &Status) -> PublicError {
     let error = PublicError::from_status(status);
     if status.metadata().get_bin(ERROR_METADATA).is_some() || status.source().is_none() {
         return error;
@@ -89,13 +102,15 @@ pub(crate) fn public(status: &Status) -> PublicError {
 /// Tells if the other side closed the connection. A server does so when it has too many connections.
 fn was_closed(status: &Status) -> bool {
     use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    let mut next = std::error::Error::source(status);
-    while let Some(cause) = next {
-        let kind = cause.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
-        if matches!(kind, Some(BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof)) {
-            return true;
-        }
-        next = cause.source();
-    }
-    false
+    list_causes(status)
+        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
+        .any(|error| matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof))
+}
+
+pub(crate) fn list_causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |&cause| cause.source())
+}
+
+pub(crate) fn deadline_exceeded(limit: Duration) -> PublicError {
+    PublicError::new(ErrorKind::DeadlineExceeded, format!("no answer within {limit:?}"))
 }

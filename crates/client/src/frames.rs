@@ -15,7 +15,7 @@ use wire::{
     v1,
 };
 
-use crate::{ClientError, Token, client::failure, connect::connect_unix};
+use crate::{ClientError, Token, connect::connect_unix, error::deadline_exceeded};
 
 const CALL: &str = "lookup.frames";
 /// The buffer space for one read.
@@ -53,14 +53,9 @@ impl Frames {
             stream.write_all(&out).await?;
             Ok::<_, io::Error>(stream)
         });
-        let stream = match connected.await {
-            Ok(Ok(stream)) => stream,
-            Ok(Err(error)) => {
-                let error = PublicError::new(ErrorKind::Unavailable, format!("cannot connect to the edge: {error}"));
-                return Err(failure(CALL, &server, "", error, 1));
-            }
-            Err(_) => return Err(overdue(&server, timeout_each)),
-        };
+        let unconnected = |error| PublicError::new(ErrorKind::Unavailable, format!("cannot connect to the edge: {error}"));
+        let stream = connected.await.map_err(|_| deadline_exceeded(timeout_each)).and_then(|stream| stream.map_err(unconnected));
+        let stream = stream.map_err(|error| ClientError::new(CALL, &server, error))?;
         // The buffer that held the token is dropped here, and the allocator wipes it where it is set up to do so.
         Ok(Self { stream, server, timeout: timeout_each, out: Vec::new(), received: BytesMut::new(), tag: frames::TAG_OF_CONNECTION })
     }
@@ -72,7 +67,7 @@ impl Frames {
     pub async fn get(&mut self, request: v1::GetRequest) -> Result<v1::Found, ClientError> {
         let mut outcomes = self.get_each(vec![request]).await?;
         let outcome = outcomes.pop().unwrap_or_else(|| Err(PublicError::new(ErrorKind::Internal, "the edge sent no reply")));
-        outcome.map_err(|error| failure(CALL, &self.server, "", error, 1))
+        outcome.map_err(|error| ClientError::new(CALL, &self.server, error))
     }
 
     /// Reads several values. The requests go out together, in parts of about 8 KiB. The outcomes are in the order of the requests.
@@ -81,13 +76,11 @@ impl Frames {
     /// Returns [`ClientError`] if the connection broke. Lookups change nothing, so all of them may be sent again on another connection.
     pub async fn get_each(&mut self, requests: Vec<v1::GetRequest>) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
         let limit = self.timeout;
-        match timeout(limit, self.exchange(requests)).await {
-            Ok(done) => done,
-            Err(_) => Err(overdue(&self.server, limit)),
-        }
+        let outcomes = timeout(limit, self.exchange(requests)).await.unwrap_or_else(|_| Err(deadline_exceeded(limit)));
+        outcomes.map_err(|error| ClientError::new(CALL, &self.server, error))
     }
 
-    async fn exchange(&mut self, requests: Vec<v1::GetRequest>) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
+    async fn exchange(&mut self, requests: Vec<v1::GetRequest>) -> Result<Vec<Result<v1::Found, PublicError>>, PublicError> {
         let mut outcomes = Vec::with_capacity(requests.len());
         let mut requests = requests.into_iter();
         loop {
@@ -101,24 +94,24 @@ impl Frames {
             if self.out.is_empty() {
                 return Ok(outcomes);
             }
-            self.stream.write_all(&self.out).await.map_err(|error| broken(&self.server, &error))?;
+            self.stream.write_all(&self.out).await.map_err(connection_lost)?;
             self.out.clear();
-            self.replies(first, &mut outcomes).await?;
+            self.read_replies(first, &mut outcomes).await?;
         }
     }
 
     /// Reads the replies to all requests whose tag is `first` or higher.
-    async fn replies(&mut self, first: u64, outcomes: &mut Vec<Result<v1::Found, PublicError>>) -> Result<(), ClientError> {
+    async fn read_replies(&mut self, first: u64, outcomes: &mut Vec<Result<v1::Found, PublicError>>) -> Result<(), PublicError> {
         let count = usize::try_from(self.tag - first + 1).unwrap_or(usize::MAX);
         let mut places: Vec<Option<Result<v1::Found, PublicError>>> = Vec::new();
         places.resize_with(count, || None);
         let mut missing = count;
         while missing > 0 {
-            let Some(reply) = self.reply()? else {
+            let Some(reply) = self.take_reply()? else {
                 self.received.reserve(READ_BYTES);
-                let read = self.stream.read_buf(&mut self.received).await.map_err(|error| broken(&self.server, &error))?;
+                let read = self.stream.read_buf(&mut self.received).await.map_err(connection_lost)?;
                 if read == 0 {
-                    return Err(broken(&self.server, &io::ErrorKind::UnexpectedEof.into()));
+                    return Err(connection_lost(io::ErrorKind::UnexpectedEof.into()));
                 }
                 continue;
             };
@@ -130,7 +123,7 @@ impl Frames {
                 _ => {
                     let unasked = || PublicError::new(ErrorKind::Internal, "the edge sent an unexpected reply");
                     let error = if reply.tag == frames::TAG_OF_CONNECTION { outcome.err() } else { None };
-                    return Err(failure(CALL, &self.server, "", error.unwrap_or_else(unasked), 1));
+                    return Err(error.unwrap_or_else(unasked));
                 }
             }
             missing -= 1;
@@ -140,8 +133,8 @@ impl Frames {
     }
 
     /// Returns the next complete reply, or none if more bytes are needed.
-    fn reply(&mut self) -> Result<Option<v1::StreamReply>, ClientError> {
-        let broken = |error: FrameError| failure(CALL, &self.server, "", PublicError::new(ErrorKind::Internal, error.to_string()), 1);
+    fn take_reply(&mut self) -> Result<Option<v1::StreamReply>, PublicError> {
+        let broken = |error: FrameError| PublicError::new(ErrorKind::Internal, error.to_string());
         let Some((frame, rest)) = frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(broken)? else { return Ok(None) };
         let (reply, used) = (frames::decode(frame).map_err(broken)?, self.received.len() - rest.len());
         self.received.advance(used);
@@ -149,11 +142,6 @@ impl Frames {
     }
 }
 
-fn broken(server: &str, error: &io::Error) -> ClientError {
-    let error = PublicError::new(ErrorKind::Unavailable, format!("lost the connection to the edge: {error}"));
-    failure(CALL, server, "", error, 1)
-}
-
-fn overdue(server: &str, limit: Duration) -> ClientError {
-    failure(CALL, server, "", PublicError::new(ErrorKind::DeadlineExceeded, format!("no answer within {limit:?}")), 1)
+fn connection_lost(error: io::Error) -> PublicError {
+    PublicError::new(ErrorKind::Unavailable, format!("lost the connection to the edge: {error}"))
 }

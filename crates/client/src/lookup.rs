@@ -7,7 +7,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use wire::{ErrorKind, PublicError, v1, v1::lookup_client::LookupClient};
 
-use crate::{Client, ClientError, client::failure, connect::Route, error::public, retry};
+use crate::{Client, ClientError, connect::Route, error::to_public_error, retry};
 
 impl Client {
     /// Watches one value. [`Watch::next`] first returns the present value, and then each new one. The first call of it connects.
@@ -42,9 +42,8 @@ impl Requests {
     /// Returns [`ClientError`] if the stream has ended. [`Replies::next`] returns the reason.
     pub async fn send(&self, tag: u64, get: v1::GetRequest) -> Result<(), ClientError> {
         let sent = self.sender.send(v1::StreamRequest { tag, get: Some(get) }).await;
-        sent.map_err(|_| {
-            failure("lookup.stream", &self.server, "", PublicError::new(ErrorKind::Unavailable, "the stream has ended: open a new one"), 1)
-        })
+        let ended = || PublicError::new(ErrorKind::Unavailable, "the stream has ended: open a new one");
+        sent.map_err(|_| ClientError::new("lookup.stream", &self.server, ended()))
     }
 }
 
@@ -64,7 +63,7 @@ impl Replies {
         match self.stream.message().await {
             Ok(Some(reply)) => Ok(Some((reply.tag, reply.outcome.unwrap_or_default().into_result()))),
             Ok(None) => Ok(None),
-            Err(status) => Err(failure("lookup.stream", &self.route.server, "", public(&status), 1)),
+            Err(status) => Err(ClientError::new("lookup.stream", &self.route.server, to_public_error(&status))),
         }
     }
 }
@@ -92,7 +91,7 @@ impl Watch {
                 Ok(outcome) => {
                     self.failures = 0;
                     if let Ok(v1::Found { position: Some(position), .. }) = &outcome {
-                        self.remember(*position);
+                        self.raise_min_position(*position);
                     }
                     return Ok(outcome);
                 }
@@ -110,7 +109,7 @@ impl Watch {
     }
 
     /// Asks for at least this position from now on.
-    fn remember(&mut self, position: v1::Position) {
+    fn raise_min_position(&mut self, position: v1::Position) {
         let wanted = &mut self.request.freshness.get_or_insert_default().min_position;
         let order = |position: &v1::Position| types::Position::from(*position);
         if wanted.as_ref().is_none_or(|wanted| order(wanted) < order(&position)) {
@@ -129,11 +128,11 @@ impl Watch {
                 none.insert(opened.await?)
             }
         };
-        let failed = |error| Err(failure("lookup.watch", &route.server, "", error, 1));
+        let failed = |error| Err(ClientError::new("lookup.watch", &route.server, error));
         match stream.message().await {
             Ok(Some(reply)) => Ok(reply.outcome.unwrap_or_default().into_result()),
             Ok(None) => failed(PublicError::new(ErrorKind::Unavailable, "the edge ended the watch")),
-            Err(status) => failed(public(&status)),
+            Err(status) => failed(to_public_error(&status)),
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The client accepts a server if the cluster's CA signed its certificate for the dialled name. Where only control nodes may answer, it
 //! also refuses certificates that were issued to edges and relays.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use rustls::{
     DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
@@ -27,24 +27,19 @@ pub(crate) fn verifier(
 ) -> Result<Arc<dyn ServerCertVerifier>, ConfigError> {
     let by_name = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
     let by_name = by_name.map_err(|error| ConfigError::Tls(Error::General(error.to_string())))?;
-    Ok(if control_only { Arc::new(ControlNode(by_name)) } else { by_name })
+    Ok(if control_only { Arc::new(ControlNodeVerifier(by_name)) } else { by_name })
 }
 
 /// Refuses a certificate that the CA issued for another role than control node. A certificate without a role only needs the right name.
-struct ControlNode(Arc<WebPkiServerVerifier>);
+#[derive(Debug)]
+struct ControlNodeVerifier(Arc<WebPkiServerVerifier>);
 
-impl fmt::Debug for ControlNode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ControlNode")
-    }
-}
-
-fn is_something_else(certificate: &CertificateDer<'_>) -> bool {
+fn has_other_role(certificate: &CertificateDer<'_>) -> bool {
     let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return true };
     certificate.subject().iter_organizational_unit().any(|unit| unit.as_str() != Ok(CONTROL))
 }
 
-impl ServerCertVerifier for ControlNode {
+impl ServerCertVerifier for ControlNodeVerifier {
     fn verify_server_cert(
         &self,
         end: &CertificateDer<'_>,
@@ -54,7 +49,7 @@ impl ServerCertVerifier for ControlNode {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.0.verify_server_cert(end, between, name, ocsp, now)?;
-        if is_something_else(end) {
+        if has_other_role(end) {
             return Err(Error::General("this server is an edge or relay: use the address of a control node".into()));
         }
         Ok(verified)

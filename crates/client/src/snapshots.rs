@@ -5,7 +5,7 @@ use std::{error::Error, time::Duration};
 use tonic::{Status, Streaming};
 use wire::{ErrorKind, PublicError, v1, v1::snapshots_client::SnapshotsClient};
 
-use crate::{Client, ClientError, client::failure, connect::Route, error::public};
+use crate::{Client, ClientError, connect::Route, error::to_public_error};
 
 /// The server may be silent for this long between two parts. It seals a part in milliseconds, but hashes the whole state before the first.
 const PART_WITHIN: Duration = Duration::from_secs(60);
@@ -13,9 +13,6 @@ const PART_WITHIN: Duration = Duration::from_secs(60);
 impl Client {
     /// Begins to save the newest state. The client does not resume a broken stream, because the parts of one attempt are of no use to
     /// another.
-    ///
-    /// # Errors
-    /// Returns [`ClientError`] with the kind that the server gave.
     pub async fn save_snapshot(&self) -> Result<SavedParts, ClientError> {
         let request = v1::SaveSnapshotRequest {};
         let opened = self
@@ -26,8 +23,8 @@ impl Client {
 }
 
 /// Describes why a stream ended: with the server's own error, or as a lost connection, after which the caller may try again.
-fn cut_off(status: &Status) -> PublicError {
-    let error = public(status);
+fn explain_broken_stream(status: &Status) -> PublicError {
+    let error = to_public_error(status);
     if status.source().is_none() {
         return error;
     }
@@ -51,12 +48,13 @@ impl SavedParts {
         if self.ended {
             return Ok(None);
         }
-        let failed = |error| failure("snapshots.save", &self.route.server, "", error, 1);
+        let failed = |error| ClientError::new("snapshots.save", &self.route.server, error);
         let silent =
             || PublicError::new(ErrorKind::DeadlineExceeded, format!("no part of the snapshot within {} s", PART_WITHIN.as_secs()));
         let cut = || PublicError::new(ErrorKind::Unavailable, "the connection ended before the snapshot was complete: save it again");
         let next = tokio::time::timeout(PART_WITHIN, self.stream.message()).await.map_err(|_| failed(silent()))?;
-        let part = next.map_err(|status| failed(cut_off(&status)))?.and_then(|reply| reply.part).ok_or_else(|| failed(cut()))?;
+        let part =
+            next.map_err(|status| failed(explain_broken_stream(&status)))?.and_then(|reply| reply.part).ok_or_else(|| failed(cut()))?;
         self.ended = matches!(part, v1::save_snapshot_reply::Part::End(_));
         Ok(Some(part))
     }

@@ -306,7 +306,7 @@ async fn list_that_no_server_is_verified_by_is_not_taken_over_and_calls_go_on() 
         client.create_store(create("")).await.unwrap();
     }
     // The attempt is over when another one may begin.
-    client.attempted().await;
+    client.wait_for_update().await;
     client.create_store(create("")).await.unwrap();
     assert_eq!((client.trust_held(), file.exists()), (0, false));
     // An unusable list and an older list change nothing either.

@@ -38,7 +38,7 @@ use tonic::{Response, metadata::MetadataMap};
 use wire::{TRUST_METADATA, v1};
 
 use crate::{
-    Client, ClientError, Config, ConfigError, Tls,
+    Client, ClientError, Config, ConfigError,
     config::Target,
     connect::{self, Route},
     retry,
@@ -80,14 +80,14 @@ impl Trust {
     pub(crate) fn new(mut config: Config) -> Result<Self, ConfigError> {
         let mut held = 0;
         if let Target::Tls { tls, .. } = &mut config.target {
-            if let Some(kept) = config.trust_file.as_deref().map(kept).transpose()?.flatten()
-                && trust_version(&kept) > trust_version(&tls.ca_pem)
+            if let Some(saved) = read_list(config.trust_file.as_deref())?
+                && trust_version(&saved) > trust_version(&tls.ca_pem)
             {
-                tls.ca_pem = kept;
+                tls.ca_pem = saved;
             }
             held = trust_version(&tls.ca_pem);
         }
-        let routes = connect::routes(&config)?;
+        let routes = connect::make_routes(&config)?;
         Ok(Self { routes: RwLock::new(routes), held: AtomicU32::new(held), config: RwLock::new(config), busy: AtomicBool::new(false) })
     }
 
@@ -100,7 +100,7 @@ impl Trust {
     }
 
     /// Switches to a new list. Calls use these routes from now on.
-    fn go_over(&self, config: Config, routes: Vec<Route>, version: u32) {
+    fn switch_list(&self, config: Config, routes: Vec<Route>, version: u32) {
         *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
         *self.config.write().unwrap_or_else(PoisonError::into_inner) = config;
         self.held.store(version, Ordering::Release);
@@ -108,22 +108,23 @@ impl Trust {
     }
 
     /// Switches to the list in the file if it is newer than the current one.
-    fn look_at_file(&self) -> Result<(), ConfigError> {
+    fn update_from_file(&self) -> Result<(), ConfigError> {
         let mut config = self.config();
         let Target::Tls { tls, .. } = &mut config.target else { return Ok(()) };
-        let Some(kept) = config.trust_file.as_deref().map(kept).transpose()?.flatten() else { return Ok(()) };
-        let version = trust_version(&kept);
+        let Some(saved) = read_list(config.trust_file.as_deref())? else { return Ok(()) };
+        let version = trust_version(&saved);
         if version > self.held.load(Ordering::Acquire) {
-            tls.ca_pem = kept;
-            let routes = connect::routes(&config)?;
-            self.go_over(config, routes, version);
+            tls.ca_pem = saved;
+            let routes = connect::make_routes(&config)?;
+            self.switch_list(config, routes, version);
         }
         Ok(())
     }
 }
 
 /// Reads the list in a file. Returns none if there is no such file yet.
-fn kept(path: &Path) -> Result<Option<String>, ConfigError> {
+fn read_list(path: Option<&Path>) -> Result<Option<String>, ConfigError> {
+    let Some(path) = path else { return Ok(None) };
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -132,14 +133,14 @@ fn kept(path: &Path) -> Result<Option<String>, ConfigError> {
 }
 
 /// Returns the version of the list that a reply names, or 0 if it names none.
-pub(crate) fn named(metadata: &MetadataMap) -> u32 {
+pub(crate) fn read_version(metadata: &MetadataMap) -> u32 {
     metadata.get(TRUST_METADATA).and_then(|version| version.to_str().ok()?.parse().ok()).unwrap_or(0)
 }
 
 impl Client {
     /// Looks at the version that a reply names, and starts an update if it is newer than the current list.
     pub(crate) fn note_trust<A>(&self, response: &Response<A>) {
-        let named = named(response.metadata());
+        let named = read_version(response.metadata());
         if named == 0 {
             return;
         }
@@ -147,7 +148,7 @@ impl Client {
         match &trust.config.read().unwrap_or_else(PoisonError::into_inner).trust_seen {
             Some(seen) => drop(seen.fetch_max(named, Ordering::Relaxed)),
             None if named > trust.held.load(Ordering::Acquire) && !trust.busy.swap(true, Ordering::AcqRel) => {
-                drop(tokio::spawn(follow(self.clone())))
+                drop(tokio::spawn(run_update(self.clone())))
             }
             None => {}
         }
@@ -160,56 +161,56 @@ impl Client {
 
     /// Waits until no update is running.
     #[cfg(test)]
-    pub(crate) async fn attempted(&self) {
+    pub(crate) async fn wait_for_update(&self) {
         while self.trust().busy.load(Ordering::Acquire) {
             tokio::task::yield_now().await;
         }
     }
 
     /// Takes the cluster's list of authorities if it is newer.
-    async fn take_over(&self) -> Result<(), Untaken> {
+    async fn update_from_cluster(&self) -> Result<(), UpdateError> {
         let trust = self.trust();
-        let told = self.timeout(ASK_WITHIN).show_authority(v1::ShowAuthorityRequest {}).await.map_err(Untaken::NotTold)?;
-        if told.version <= trust.held.load(Ordering::Acquire) {
+        let offered = self.timeout(ASK_WITHIN).show_authority(v1::ShowAuthorityRequest {}).await.map_err(UpdateError::NotSent)?;
+        if offered.version <= trust.held.load(Ordering::Acquire) {
             return Ok(());
         }
         let mut config = trust.config();
         let Target::Tls { tls, .. } = &mut config.target else { return Ok(()) };
-        *tls = Tls { ca_pem: trust_pem(&told), ..tls.clone() };
+        tls.ca_pem = trust_pem(&offered);
         // The trial client must not start an update of its own.
-        let tried =
-            Self::new(Config { trust_seen: Some(Default::default()), trust_file: None, ..config.clone() }).map_err(Untaken::Unusable)?;
-        let again = tried.timeout(ASK_WITHIN).show_authority(v1::ShowAuthorityRequest {}).await.map_err(Untaken::NotProven)?;
-        if again.version != told.version || trust_pem(&again) != trust_pem(&told) {
-            return Err(Untaken::Other);
+        let trial = Self::new(Config { trust_seen: Some(Default::default()), trust_file: None, ..config.clone() })
+            .map_err(UpdateError::Unusable)?;
+        let again = trial.timeout(ASK_WITHIN).show_authority(v1::ShowAuthorityRequest {}).await.map_err(UpdateError::NotProven)?;
+        if again.version != offered.version || trust_pem(&again) != trust_pem(&offered) {
+            return Err(UpdateError::ListsDiffer);
         }
         // Keep the connections that the trial has just used.
-        let routes = tried.trust().routes(<[Route]>::to_vec);
-        if let Some((path, Err(error))) = config.trust_file.as_deref().map(|path| (path, keep(path, &trust_pem(&told)))) {
+        let routes = trial.trust().routes(<[Route]>::to_vec);
+        if let Some((path, Err(error))) = config.trust_file.as_deref().map(|path| (path, write_list(path, &trust_pem(&offered)))) {
             tracing::warn!(path = %path.display(), %error, "cannot save the new list of certificate authorities: after a restart, this client starts with the old list again");
         }
-        trust.go_over(config, routes, told.version);
+        trust.switch_list(config, routes, offered.version);
         Ok(())
     }
 }
 
 /// The reason why a list was not taken.
 #[derive(Debug, thiserror::Error)]
-enum Untaken {
+enum UpdateError {
     #[error("the cluster did not send the list")]
-    NotTold(#[source] ClientError),
+    NotSent(#[source] ClientError),
     #[error("the new list is invalid")]
     Unusable(#[source] ConfigError),
     #[error("no server has a certificate from an authority on the new list")]
     NotProven(#[source] ClientError),
     #[error("two servers sent different lists")]
-    Other,
+    ListsDiffer,
 }
 
 /// The future is boxed because it contains calls, and a call can start this function again.
-fn follow(client: Client) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+fn run_update(client: Client) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(async move {
-        if let Err(error) = client.take_over().await {
+        if let Err(error) = client.update_from_cluster().await {
             let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
             tracing::warn!(%error, cause, "the cluster has a new certificate authority, but this client cannot verify it yet; it will try again");
             retry::wait(RETRY_AFTER).await;
@@ -225,7 +226,7 @@ pub(crate) async fn ask_every(every: Duration, client: impl Fn() -> Option<Clien
         let Some(client) = client() else { return };
         let trust = client.trust();
         if !trust.busy.swap(true, Ordering::AcqRel) {
-            if let Err(error) = trust.look_at_file() {
+            if let Err(error) = trust.update_from_file() {
                 let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
                 tracing::warn!(%error, cause, "cannot use the list of certificate authorities in the file; this client keeps the list that it has");
             }
@@ -237,7 +238,7 @@ pub(crate) async fn ask_every(every: Duration, client: impl Fn() -> Option<Clien
 }
 
 /// Writes a list to a new file and renames that, so that a crash leaves either the old list or the new one.
-fn keep(path: &Path, text: &str) -> io::Result<()> {
+fn write_list(path: &Path, text: &str) -> io::Result<()> {
     let beside = path.with_extension(format!("{}.new", std::process::id()));
     let write = || {
         let mut file = fs::File::create(&beside)?;
