@@ -10,6 +10,7 @@ mod contexts;
 mod deletion;
 mod environment;
 mod execute;
+mod fetch;
 mod fleet;
 mod imports;
 mod levels;
@@ -32,7 +33,7 @@ mod template;
 mod tokens;
 mod usage;
 mod variables;
-mod words;
+
 mod workers;
 
 use futures::future::LocalBoxFuture;
@@ -41,19 +42,8 @@ use runtime::{
     telemetry,
 };
 
-use self::{
-    session::{Session, WAIT_SILENT, all_pages, failed},
-    words::{duration, or_dash, shown_scopes, time, time_or_none},
-};
-use crate::{AuditCommand, ClusterCommand, Command, ContextCommand, Failure, Global, SnapshotCommand};
-
-/// These types are the lines of a file that `audit export` writes. The binary uses them to verify such a file.
-pub mod audit_file {
-    pub use super::audit::{
-        AUDIT_EXPORT_FORMAT, AuditBegin, AuditCallLine, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditPrincipalLine,
-        AuditSignerLine, AuditTargetLine,
-    };
-}
+use self::session::Session;
+use crate::{AuditCommand, Command, Failure, Global, SnapshotCommand};
 
 pub use tokens::recover as recover_access;
 
@@ -63,26 +53,20 @@ pub use tokens::recover as recover_access;
 /// [`Failure`] with the exit code and the text to print.
 pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), Failure>> {
     // Box the future, so that the commands are compiled in this crate. Every crate that awaits an `async fn` compiles it again.
-    Box::pin(run_here(global, command))
-}
-
-async fn run_here(global: &Global, command: Command) -> Result<(), Failure> {
-    if global.verbose {
-        trace_calls()?;
-    }
-    let session = Session::new(global);
-    let done = carry_out(&session, command).await;
-    if done.is_ok() {
+    Box::pin(async move {
+        if global.verbose {
+            trace_calls()?;
+        }
+        let session = Session::new(global);
+        carry_out(&session, command).await?;
         authority::refresh(&session).await;
         session.tell_cluster();
-    }
-    done
+        Ok(())
+    })
 }
 
 async fn carry_out(session: &Session, command: Command) -> Result<(), Failure> {
     match command {
-        Command::Context(ContextCommand::Env) => environment::print(session).await,
-        Command::Context(ContextCommand::Exec { command }) => environment::exec(session, command).await,
         Command::Context(command) => contexts::run(session, command).await,
         Command::Login { token_stdin } => login::run(session, token_stdin).await,
         Command::Whoami => status::whoami(session).await,
@@ -90,7 +74,8 @@ async fn carry_out(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Fleet => fleet::run(session).await,
         Command::Account(command) => accounts::run(session, command).await,
         Command::Quota(command) => accounts::quota(session, command).await,
-        Command::Audit(command @ (AuditCommand::List(_) | AuditCommand::Export(_))) => audit::run(session, command).await,
+        Command::Audit(AuditCommand::List(arguments)) => audit::list(session, arguments).await,
+        Command::Audit(AuditCommand::Export(arguments)) => audit::export(session, arguments).await,
         Command::Store(command) => stores::run(session, command).await,
         Command::Secret(command) => secrets::run(session, command).await,
         Command::Bind { consumer, binding, store, replace, wait } => {
@@ -110,19 +95,9 @@ async fn carry_out(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Watch(arguments) => lookups::watch(session, arguments).await,
         Command::Worker(command) => workers::run(session, command).await,
         Command::SecretsStore(command) => secrets_store::run(session, command).await,
-        Command::Cluster(ClusterCommand::Ca(command)) => authority::run(session, command).await,
-        Command::Cluster(ClusterCommand::Level(arguments)) => levels::run(session, arguments).await,
-        Command::Cluster(
-            command @ (ClusterCommand::Status
-            | ClusterCommand::Members
-            | ClusterCommand::Add { .. }
-            | ClusterCommand::Promote { .. }
-            | ClusterCommand::Remove { .. }
-            | ClusterCommand::Transfer { .. }),
-        ) => cluster::run(session, command).await,
+        Command::Cluster(command) => cluster::run(session, command).await,
         Command::Audit(AuditCommand::Verify(_))
         | Command::Snapshot(SnapshotCommand::Verify(_) | SnapshotCommand::Restore(_))
-        | Command::Cluster(ClusterCommand::Init(_))
         | Command::Dev(_)
         | Command::Control(_)
         | Command::Edge(_)

@@ -31,11 +31,8 @@ pub enum ContextError {
         /// The text of the line is left out, because it could hold a token.
         reason: String,
     },
-    /// The file system refused an operation.
-    #[error("cannot {operation} {}", path.display())]
+    #[error("cannot write {}", path.display())]
     Disk {
-        /// The operation as a verb, such as `read`.
-        operation: &'static str,
         /// The file.
         path: PathBuf,
         #[source]
@@ -179,7 +176,7 @@ impl Contexts {
     /// # Errors
     /// [`ContextError::Disk`] and [`ContextError::Invalid`].
     pub fn save(&self, path: &Path) -> Result<(), ContextError> {
-        let disk = |source| ContextError::Disk { operation: "write", path: path.into(), source };
+        let disk = |source| ContextError::Disk { path: path.into(), source };
         let invalid = |error: TomlError| ContextError::Invalid { path: path.into(), reason: error.message().to_owned() };
         let file = behind_links(path);
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));

@@ -1,12 +1,15 @@
 //! The failure of a command: its message and its exit code.
 
-use std::{fmt, io};
+use std::io;
+
+use wire::ErrorKind;
 
 /// Shells report this exit code for a program that SIGPIPE ended: 128 plus the signal's number.
 const READER_GONE: u8 = 141;
 
 /// A failed command. The message says what went wrong, why, and what to do next.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
 pub struct Failure {
     code: u8,
     message: String,
@@ -23,7 +26,11 @@ impl Failure {
         Self { code: 2, message: message.into() }
     }
 
-    /// Makes a failure with an exit code from the table of public errors.
+    /// Makes a failure with the exit code from the table of public errors.
+    pub(crate) fn with_kind(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self::with_code(kind.exit_code(), message)
+    }
+
     pub fn with_code(code: u8, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }
@@ -57,18 +64,10 @@ impl Failure {
     }
 }
 
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.message.fmt(f)
-    }
-}
-
-impl std::error::Error for Failure {}
-
 impl From<crate::ContextError> for Failure {
     fn from(error: crate::ContextError) -> Self {
         let source = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
-        let is_write = matches!(error, crate::ContextError::Disk { operation: "write", .. });
+        let is_write = matches!(error, crate::ContextError::Disk { .. });
         let advice = if is_write { "\n  The variable CINNABAR_CONFIG can name another file." } else { "" };
         Self::usage(format!("{error}{source}{advice}"))
     }

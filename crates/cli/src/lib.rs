@@ -11,7 +11,9 @@
 //! 3. The table and the JSON output of a command come from the same data. Neither holds a value or a token, unless it is the purpose of the
 //!    command to show one, as with `get` and `consumer token create`.
 
+mod advice;
 mod arguments;
+pub mod audit_file;
 mod commands;
 mod context;
 mod failure;
@@ -22,9 +24,10 @@ mod output;
 mod overview;
 mod replace;
 pub mod value;
+mod words;
 
 pub use arguments::unreadable;
-pub use commands::{audit_file, recover_access, run};
+pub use commands::{recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use failure::Failure;
 pub use grammar::{

@@ -2,10 +2,12 @@
 
 use std::{
     borrow::Cow,
-    io::{self, Write},
+    io::{self, IsTerminal, Write},
+    time::Duration,
 };
 
 use comfy_table::{ContentArrangement, Table, presets};
+use indicatif::ProgressBar;
 use serde::Serialize;
 use types::is_visible;
 
@@ -95,6 +97,19 @@ impl Output {
         let written =
             stdout.write_all(bytes).and_then(|()| if line_break { stdout.write_all(b"\n") } else { Ok(()) }).and_then(|()| stdout.flush());
         written.map_err(|error| Failure::unwritten(&error))
+    }
+
+    /// Returns the bar that `make` builds if a person watches stderr, and otherwise one that draws nothing.
+    pub(crate) fn show_progress(self, make: impl FnOnce() -> ProgressBar) -> ProgressBar {
+        if !self.quiet && io::stderr().is_terminal() { make() } else { ProgressBar::hidden() }
+    }
+
+    pub(crate) fn show_spinner(self, message: String) -> ProgressBar {
+        self.show_progress(|| {
+            let bar = ProgressBar::new_spinner().with_message(message);
+            bar.enable_steady_tick(Duration::from_secs(1));
+            bar
+        })
     }
 
     /// Prints a message for a person, unless `--quiet` was given.

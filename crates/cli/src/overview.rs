@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Gives the command a help text that shows its subcommands in groups.
-pub(crate) fn grouped(mut command: Command) -> Command {
+pub(crate) fn grouped(command: Command) -> Command {
     // clap adds the command `help` only when it builds the whole command.
     let mut built = command.clone();
     built.build();
@@ -28,10 +28,9 @@ pub(crate) fn grouped(mut command: Command) -> Command {
         }
         groups.push('\n');
     }
-    command = command.help_template(format!(
+    command.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}\u{1b}[1m\u{1b}[4mOptions:\u{1b}[0m\n{{options}}{{after-help}}"
-    ));
-    command
+    ))
 }
 
 #[cfg(test)]

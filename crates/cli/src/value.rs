@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, IsTerminal, Read, Write},
-    path::{Path, PathBuf},
+    path::Path,
     sync::mpsc::{RecvTimeoutError, sync_channel},
     time::Duration,
 };
@@ -163,7 +163,7 @@ fn read_within(timeout: Duration, path: &Path, bytes_max: usize, what: &str) -> 
     }
 }
 
-fn open(path: &PathBuf) -> io::Result<Box<dyn Read>> {
+fn open(path: &Path) -> io::Result<Box<dyn Read>> {
     if path == Path::new("-") { Ok(Box::new(io::stdin().lock())) } else { Ok(Box::new(fs::File::open(path)?)) }
 }
 

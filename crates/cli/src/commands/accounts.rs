@@ -3,8 +3,11 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, all_pages, deletion, duration, failed, time};
-use crate::{AccountCommand, Failure, QuotaCommand};
+use super::{Session, deletion, fetch};
+use crate::{
+    AccountCommand, Failure, QuotaCommand,
+    words::{duration, time, to_millis},
+};
 
 #[derive(Serialize)]
 struct Row {
@@ -29,11 +32,11 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
     let client = session.control()?;
     match command {
         AccountCommand::Create { name } => {
-            let reply = client.create_account(v1::CreateAccountRequest { name, ..Default::default() }).await.map_err(failed)?;
+            let reply = client.create_account(v1::CreateAccountRequest { name, ..Default::default() }).await?;
             Row::from(reply.account.unwrap_or_default()).print(session)
         }
         AccountCommand::List => {
-            let accounts = all_pages(|page| async {
+            let accounts = fetch::all_pages(|page| async {
                 let reply = client.list_accounts(v1::ListAccountsRequest { page: Some(page) }).await?;
                 Ok((reply.accounts, reply.next_page))
             });
@@ -42,7 +45,7 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
         }
         AccountCommand::Show { account } => {
             let account = account.map_or_else(|| session.account(), Ok)?;
-            Row::from(client.show_account(v1::ShowAccountRequest { account }).await.map_err(failed)?).print(session)
+            Row::from(client.show_account(v1::ShowAccountRequest { account }).await?).print(session)
         }
     }
 }
@@ -66,53 +69,31 @@ struct QuotaRow {
 pub(super) async fn quota(session: &Session, command: QuotaCommand) -> Result<(), Failure> {
     let client = session.control()?;
     let quota = match command {
-        QuotaCommand::Show => client.show_quota(v1::ShowQuotaRequest { account: session.account()? }).await.map_err(failed)?,
-        QuotaCommand::Set { all_accounts, .. } => {
+        QuotaCommand::Show => client.show_quota(v1::ShowQuotaRequest { account: session.account()? }).await?,
+        QuotaCommand::Set { secrets, stores, value_bytes, tokens, undelete_window, undelete_secrets, undelete_bytes, all_accounts } => {
             let account = if all_accounts { String::new() } else { session.account()? };
-            let reply = client.set_quota(limits(command, account)).await.map_err(failed)?;
+            let request = v1::SetQuotaRequest {
+                account,
+                secrets_max: secrets.map(u64::from),
+                stores_max: stores.map(u64::from),
+                value_bytes_max: value_bytes.map(u64::from),
+                tokens_max: tokens.map(u64::from),
+                undelete_window_ms: undelete_window.map(to_millis),
+                undelete_secrets_max: undelete_secrets.map(u64::from),
+                undelete_bytes_max: undelete_bytes,
+                all_accounts,
+                ..Default::default()
+            };
+            let reply = client.set_quota(request).await?;
             let Some(quota) = reply.quota else {
                 session.out.say("set for all accounts that have no such limit of their own");
                 return Ok(());
             };
-            if quota.undelete_window_ms == 0 || quota.undelete_secrets_max == 0 || quota.undelete_bytes_max == 0 {
-                session.out.say("no deleted secrets are kept, so a deletion is final");
-            } else if quota.undelete_bytes_max < quota.value_bytes_max {
-                session.out.say(
-                    "a deleted secret is kept only if all its values fit into --undelete-bytes, which is less than one value may have",
-                );
-            } else if quota.secrets_max > quota.undelete_secrets_max {
-                let (kept, wanted) = (quota.undelete_secrets_max, quota.secrets_max);
-                session.out.say(&format!(
-                    "only the newest {kept} deleted secrets are kept. To keep as many as the account may have, use `--undelete-secrets {wanted}`"
-                ));
-            }
-            if let Some(warning) = deletion::beyond_quota(&quota) {
-                session.out.say(&warning);
-            }
+            warn_about_undelete(session, &quota);
             quota
         }
     };
     print_quota(session, &quota)
-}
-
-fn limits(command: QuotaCommand, account: String) -> v1::SetQuotaRequest {
-    let QuotaCommand::Set { secrets, stores, value_bytes, tokens, undelete_window, undelete_secrets, undelete_bytes, all_accounts } =
-        command
-    else {
-        return v1::SetQuotaRequest { account, ..Default::default() };
-    };
-    v1::SetQuotaRequest {
-        account,
-        secrets_max: secrets.map(u64::from),
-        stores_max: stores.map(u64::from),
-        value_bytes_max: value_bytes.map(u64::from),
-        tokens_max: tokens.map(u64::from),
-        undelete_window_ms: undelete_window.map(|window| u64::try_from(window.as_millis()).unwrap_or(u64::MAX)),
-        undelete_secrets_max: undelete_secrets.map(u64::from),
-        undelete_bytes_max: undelete_bytes,
-        all_accounts,
-        ..Default::default()
-    }
 }
 
 fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
@@ -141,4 +122,20 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         ("bytes of those", format!("{} of {}", row.deleted_bytes, row.undelete_bytes_max)),
     ];
     session.out.record(&row, &fields)
+}
+
+fn warn_about_undelete(session: &Session, quota: &v1::Quota) {
+    if quota.undelete_window_ms == 0 || quota.undelete_secrets_max == 0 || quota.undelete_bytes_max == 0 {
+        session.out.say("no deleted secrets are kept, so a deletion is final");
+    } else if quota.undelete_bytes_max < quota.value_bytes_max {
+        session.out.say("a deleted secret is kept only if all its values fit into --undelete-bytes, which is less than one value may have");
+    } else if quota.secrets_max > quota.undelete_secrets_max {
+        let (kept, wanted) = (quota.undelete_secrets_max, quota.secrets_max);
+        session.out.say(&format!(
+            "only the newest {kept} deleted secrets are kept. To keep as many as the account may have, use `--undelete-secrets {wanted}`"
+        ));
+    }
+    if let Some(warning) = deletion::beyond_quota(quota) {
+        session.out.say(&warning);
+    }
 }

@@ -2,12 +2,15 @@
 
 use std::sync::atomic::Ordering;
 
-use runtime::tls::{trust_pem as pem, trust_version as version_of};
+use runtime::tls::{trust_pem, trust_version};
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, failed, time_or_none};
-use crate::{CaCommand, Contexts, Failure};
+use super::Session;
+use crate::{
+    CaCommand, Failure,
+    words::{join_first, some_or_dash, time_or_none, to_millis},
+};
 
 /// Name at most this many nodes.
 const NAMED_MAX: usize = 16;
@@ -48,12 +51,12 @@ impl From<v1::Authority> for Row {
 pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Failure> {
     let client = session.control()?;
     match command {
-        CaCommand::Show => show(session, client.show_authority(v1::ShowAuthorityRequest {}).await.map_err(failed)?),
+        CaCommand::Show => show(session, client.show_authority(v1::ShowAuthorityRequest {}).await?),
         CaCommand::Rotate { keep, yes } => {
             session.confirm("replacing the certificate authority voids open join tokens and", yes)?;
-            let keep_ms = keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
+            let keep_ms = keep.map(to_millis);
             let request = v1::RotateAuthorityRequest { keep_ms, ..Default::default() };
-            let reply = client.rotate_authority(request).await.map_err(failed)?;
+            let reply = client.rotate_authority(request).await?;
             take_over(session, &reply)?;
             session.out.say("the certificate authority was replaced; every node gets a new certificate within seconds");
             reissue(session);
@@ -62,7 +65,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
         }
         CaCommand::Finish { force, yes } => {
             session.confirm("ending the trust in former certificate authorities", yes)?;
-            let reply = client.finish_authority(v1::FinishAuthorityRequest { force, ..Default::default() }).await.map_err(failed)?;
+            let reply = client.finish_authority(v1::FinishAuthorityRequest { force, ..Default::default() }).await?;
             session.out.say("no node trusts the former certificate authorities any more");
             reissue(session);
             show(session, reply)
@@ -99,21 +102,14 @@ fn show(session: &Session, reply: v1::ShowAuthorityReply) -> Result<(), Failure>
             (Some(until), None) => format!("{until}, or while a node needs it"),
             (None, None) => "-".to_owned(),
         };
-        vec![row.number.to_string(), state.to_owned(), row.since.clone().unwrap_or("-".to_owned()), until, row.fingerprint.clone()]
+        vec![row.number.to_string(), state.to_owned(), some_or_dash(row.since.as_ref()), until, row.fingerprint.clone()]
     })?;
     let former = shown.authorities.len() > 1;
     if former && shown.behind.is_empty() {
         session.out.say(&format!("all {} nodes have certificates by the one that issues", shown.nodes));
     } else if !shown.behind.is_empty() {
-        let named: Vec<_> = shown.behind.iter().take(NAMED_MAX).map(String::as_str).collect();
-        let more = shown.behind.len().saturating_sub(NAMED_MAX);
-        let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        session.out.say(&format!(
-            "{} of {} nodes still need a certificate from the new authority: {}{more}",
-            shown.behind.len(),
-            shown.nodes,
-            named.join(", ")
-        ));
+        let (count, names) = (shown.behind.len(), join_first(&shown.behind, NAMED_MAX));
+        session.out.say(&format!("{count} of {} nodes still need a certificate from the new authority: {names}", shown.nodes));
     }
     Ok(())
 }
@@ -125,35 +121,32 @@ fn show(session: &Session, reply: v1::ShowAuthorityReply) -> Result<(), Failure>
 /// give way too, or the context would trust that authority for ever.
 fn take_over(session: &Session, reply: &v1::ShowAuthorityReply) -> Result<(), Failure> {
     let context = session.context()?;
-    let held = version_of(&context.ca);
+    let held = trust_version(&context.ca);
     // Version 0 means that the authority was never replaced. The context has had it from the start.
     if reply.authorities.is_empty() || (reply.version == 0 && held == 0) {
         return Ok(());
     }
-    let told = pem(reply.version, reply.authorities.iter().map(|one| &one.certificate[..]));
+    let told = trust_pem(reply.version, reply.authorities.iter().map(|one| &one.certificate[..]));
     if told == context.ca {
         return Ok(());
     }
     if reply.version < held {
         session.out.say(&format!("the context had version {held} of the list of trusted certificate authorities, but the cluster has only version {}. The context now uses the cluster's list. If you have not restored a snapshot, somebody may have stolen a certificate authority: replace the context's token, and check `cinnabar cluster ca show`", reply.version));
     }
-    Contexts::change(&Contexts::path()?, |contexts| {
-        contexts.choose_mut(session.global.context.as_deref())?.ca = told;
-        Ok(())
-    })
+    session.change_context(|context| context.ca = told)
 }
 
 /// Updates the context's list after a command, if a server has named a different
 /// version. The command itself has succeeded, so a failure is only reported.
 pub(super) async fn refresh(session: &Session) {
     let seen = session.trust.load(Ordering::Relaxed);
-    let held = session.context().map_or(seen, |context| version_of(&context.ca));
+    let held = session.context().map_or(seen, |context| trust_version(&context.ca));
     // No server names a version if the command made no call, or if the cluster has never replaced its authority.
     if seen == 0 || seen == held {
         return;
     }
     let refreshed = async {
-        let reply = session.control()?.show_authority(v1::ShowAuthorityRequest {}).await.map_err(failed)?;
+        let reply = session.control()?.show_authority(v1::ShowAuthorityRequest {}).await?;
         take_over(session, &reply)
     };
     if let Err(error) = refreshed.await {

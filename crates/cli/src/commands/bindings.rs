@@ -4,8 +4,11 @@ use client::Client;
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, all_pages, failed, or_dash, readers, time, words};
-use crate::{BindingCommand, Failure};
+use super::{Session, fetch, readers};
+use crate::{
+    BindingCommand, Failure,
+    words::{format_consumer, or_dash, time},
+};
 
 /// A binding that names no store refers to this one.
 const USUAL_STORE: &str = "default";
@@ -25,7 +28,7 @@ impl From<v1::Binding> for Row {
         let is_store = binding.secret_id.is_empty();
         let target = if is_store { format!("{}/*", binding.store_name) } else { format!("{}/{}", binding.store_name, binding.secret_name) };
         Self {
-            consumer: words::consumer(binding.consumer_kind, &binding.consumer_name),
+            consumer: format_consumer(binding.consumer_kind, &binding.consumer_name),
             name: binding.name,
             target,
             target_id: if is_store { binding.store_id } else { binding.secret_id },
@@ -68,7 +71,7 @@ pub(super) async fn bind(
     let client = session.control()?;
     let consumer = Some(session.consumer(consumer)?);
     let request = v1::BindRequest { consumer, name, target: Some(target), replace, ..Default::default() };
-    let reply = client.bind(request).await.map_err(failed)?;
+    let reply = client.bind(request).await?;
     let row = Row::from(reply.binding.unwrap_or_default());
     session.out.record(&row, &[("bound", format!("{} reads {} as {}", row.consumer, row.target, row.name))])?;
     session.wait_if(wait, &client, reply.receipt).await
@@ -80,7 +83,7 @@ pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<Strin
     let reference = session.consumer(consumer)?;
     let (last, rest) = seen_through(&client, &reference, &name).await.unwrap_or_default();
     let request = v1::UnbindRequest { consumer: Some(reference), name: name.clone(), ..Default::default() };
-    let reply = client.unbind(request).await.map_err(failed)?;
+    let reply = client.unbind(request).await?;
     let last = last.map(|day| format!(", which it last did on {day}")).unwrap_or_default();
     session.out.say(&match rest {
         Some(store) => format!("{consumer} has no binding {name} any more, but still reads the secret through {store}"),
@@ -95,11 +98,7 @@ pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<Strin
 /// Returns the last day on which the consumer read the secret behind this binding, if the cluster knows it, and another binding through which
 /// it reads the same secret.
 async fn seen_through(client: &Client, consumer: &v1::ConsumerRef, name: &str) -> Option<(Option<String>, Option<String>)> {
-    let bindings = all_pages(|page| {
-        let request = v1::ListBindingsRequest { account: consumer.account.clone(), consumer: Some(consumer.clone()), page: Some(page) };
-        async { client.list_bindings(request).await.map(|reply| (reply.bindings, reply.next_page)) }
-    });
-    let bindings = bindings.await.ok()?;
+    let bindings = fetch::bindings(client, &consumer.account, Some(consumer)).await.ok()?;
     let binding = bindings.iter().find(|binding| binding.name == name)?.clone();
     let reads_it = |other: &&v1::Binding| {
         let is_same = other.secret_id == binding.secret_id || other.secret_id.is_empty() && !binding.secret_id.is_empty();
@@ -116,12 +115,7 @@ pub(super) async fn run(session: &Session, command: BindingCommand) -> Result<()
     let client = session.control()?;
     let BindingCommand::List { consumer } = command;
     let consumer = consumer.map(|consumer| session.consumer(&consumer)).transpose()?;
-    let account = session.account()?;
-    let bindings = all_pages(|page| {
-        let request = v1::ListBindingsRequest { account: account.clone(), consumer: consumer.clone(), page: Some(page) };
-        async { client.list_bindings(request).await.map(|reply| (reply.bindings, reply.next_page)) }
-    });
-    let rows: Vec<Row> = bindings.await?.into_iter().map(Row::from).collect();
+    let rows: Vec<Row> = fetch::bindings(&client, &session.account()?, consumer.as_ref()).await?.into_iter().map(Row::from).collect();
     session.out.rows(&["consumer", "name", "reads", "created", "note"], &rows, |row| {
         let note = or_dash(if row.dangling { "its target was deleted" } else { "" });
         vec![row.consumer.clone(), row.name.clone(), row.target.clone(), row.created.clone(), note]

@@ -6,8 +6,11 @@ use client::{Client, ClientError};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Session, failed, or_dash};
-use crate::{ClusterCommand, Failure};
+use super::{Session, authority, levels};
+use crate::{
+    ClusterCommand, Failure,
+    words::{or_dash, some_or_dash},
+};
 
 /// Ask this often whether a learner has caught up.
 const ASK_EVERY: Duration = Duration::from_secs(1);
@@ -79,9 +82,9 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
         ClusterCommand::Add { node, address } => add(session, node, address).await?,
         ClusterCommand::Promote { node } => promote(session, node).await?,
         ClusterCommand::Remove { node, force, yes } => remove(session, node, force, yes).await?,
-        ClusterCommand::Init(_) | ClusterCommand::Level(_) | ClusterCommand::Ca(_) => {
-            return Err(Failure::failed("this command is not one of the membership's"));
-        }
+        ClusterCommand::Ca(command) => return authority::run(session, command).await,
+        ClusterCommand::Level(arguments) => return levels::run(session, arguments).await,
+        ClusterCommand::Init(_) => return Err(Failure::failed("this command is not one of the operator's")),
     }
     // The members have changed, so update the context. Ignore a failure, because the change itself has succeeded.
     if let Ok(reply) = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await {
@@ -95,7 +98,7 @@ fn remember(session: &Session, members: &[v1::Member]) {
 }
 
 async fn members(session: &Session) -> Result<(), Failure> {
-    let reply = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await.map_err(failed)?;
+    let reply = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await?;
     remember(session, &reply.members);
     let members: Vec<Row> = reply.members.into_iter().map(Row::from).collect();
     if session.out.is_json() {
@@ -108,7 +111,7 @@ async fn members(session: &Session) -> Result<(), Failure> {
 }
 
 async fn status(session: &Session) -> Result<(), Failure> {
-    let reply = session.control()?.cluster_status(v1::ClusterStatusRequest {}).await.map_err(failed)?;
+    let reply = session.control()?.cluster_status(v1::ClusterStatusRequest {}).await?;
     session.remember(reply.members.iter().filter_map(|row| row.member.as_ref()).map(|member| member.address.clone()));
     let row = |status: v1::MemberStatus| {
         let progress = status.progress.unwrap_or_default();
@@ -154,7 +157,7 @@ async fn status(session: &Session) -> Result<(), Failure> {
             Some(ms) => format!("{ms} ms ago"),
             None => "never".to_owned(),
         });
-        cells.push(row.clock_ahead_ms.map_or_else(|| "-".to_owned(), clock));
+        cells.push(some_or_dash(row.clock_ahead_ms.map(clock)));
         cells
     })
 }
@@ -175,7 +178,7 @@ fn show(session: &Session, reply: v1::ClusterChangeReply) -> Result<(), Failure>
 
 async fn add(session: &Session, node: String, address: Option<String>) -> Result<(), Failure> {
     let request = v1::ClusterAddRequest { node: node.clone(), address: address.unwrap_or_default() };
-    let reply = session.control()?.cluster_add(request).await.map_err(failed)?;
+    let reply = session.control()?.cluster_add(request).await?;
     if reply.member.as_ref().is_some_and(|member| member.role() == v1::MemberRole::Learner) {
         session.out.say(&format!("{node} gets the log now; make it a voter with `cinnabar cluster promote {node}`"));
     }
@@ -194,7 +197,7 @@ async fn promote(session: &Session, node: String) -> Result<(), Failure> {
                 say_progress(session, &client, &node, &error).await;
                 tokio::time::sleep(ASK_EVERY).await;
             }
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(error.into()),
         }
     }
 }
@@ -215,14 +218,14 @@ async fn say_progress(session: &Session, client: &Client, node: &str, error: &Cl
 async fn remove(session: &Session, node: String, force: bool, yes: bool) -> Result<(), Failure> {
     let what = format!("this removes {node} from the cluster's members; `cluster add` and `cluster promote` bring it back");
     session.ask(&what, yes)?;
-    let reply = session.control()?.cluster_remove(v1::ClusterRemoveRequest { node, force }).await.map_err(failed)?;
+    let reply = session.control()?.cluster_remove(v1::ClusterRemoveRequest { node, force }).await?;
     session.out.say("the node is no longer a member. Stop it. If it must never come back, revoke it with `cinnabar node revoke`");
     show(session, reply)
 }
 
 async fn transfer(session: &Session, node: Option<String>) -> Result<(), Failure> {
     let request = v1::ClusterTransferRequest { node: node.unwrap_or_default() };
-    show(session, session.control()?.cluster_transfer(request).await.map_err(failed)?)
+    show(session, session.control()?.cluster_transfer(request).await?)
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Runs `consumer`.
 
-use std::time::Duration;
-
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, all_pages, failed, or_dash, time, time_or_none, words};
-use crate::{ConsumerCommand, ConsumerTokenCommand, Failure};
+use super::{Session, fetch, tokens};
+use crate::{
+    ConsumerCommand, ConsumerTokenCommand, Failure,
+    words::{format_consumer, some_or_dash, time, time_or_none, to_millis},
+};
 
 #[derive(Serialize)]
 struct Row {
@@ -18,18 +19,11 @@ struct Row {
 impl From<v1::Consumer> for Row {
     fn from(consumer: v1::Consumer) -> Self {
         Self {
-            consumer: words::consumer(consumer.kind, &consumer.name),
+            consumer: format_consumer(consumer.kind, &consumer.name),
             account_id: consumer.account_id,
             created: time(consumer.created_ms),
         }
     }
-}
-
-#[derive(Serialize)]
-struct TokenRow {
-    token_id: String,
-    token: String,
-    expires: Option<String>,
 }
 
 /// A token in a list. Its text was shown once, when it was created, and is stored nowhere.
@@ -45,12 +39,12 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
     match command {
         ConsumerCommand::Create { consumer } => {
             let request = v1::CreateConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
-            let row = Row::from(client.create_consumer(request).await.map_err(failed)?.consumer.unwrap_or_default());
+            let row = Row::from(client.create_consumer(request).await?.consumer.unwrap_or_default());
             session.out.record(&row, &[("consumer", row.consumer.clone()), ("created", row.created.clone())])
         }
         ConsumerCommand::List => {
             let account = session.account()?;
-            let consumers = all_pages(|page| {
+            let consumers = fetch::all_pages(|page| {
                 let request = v1::ListConsumersRequest { account: account.clone(), page: Some(page) };
                 async { client.list_consumers(request).await.map(|reply| (reply.consumers, reply.next_page)) }
             });
@@ -60,7 +54,7 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
         ConsumerCommand::Delete { consumer, yes, wait } => {
             session.confirm(&format!("deleting consumer {consumer} with its bindings and tokens"), yes)?;
             let request = v1::DeleteConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
-            let reply = client.delete_consumer(request).await.map_err(failed)?;
+            let reply = client.delete_consumer(request).await?;
             session.out.say(&format!("deleted {consumer}"));
             session.wait_if(wait, &client, reply.receipt).await
         }
@@ -71,19 +65,19 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
 async fn token(session: &Session, client: &client::Client, command: ConsumerTokenCommand) -> Result<(), Failure> {
     match command {
         ConsumerTokenCommand::Create { consumer, expires_in, wait } => {
-            let lifetime_ms = millis(expires_in);
+            let lifetime_ms = expires_in.map_or(0, to_millis);
             let request =
                 v1::CreateConsumerTokenRequest { consumer: Some(session.consumer(&consumer)?), lifetime_ms, ..Default::default() };
-            shown_once(session, client, client.create_consumer_token(request).await.map_err(failed)?, wait).await
+            shown_once(session, client, client.create_consumer_token(request).await?, wait).await
         }
         ConsumerTokenCommand::Roll { consumer, token, grace, wait } => {
             let request = v1::RollConsumerTokenRequest {
                 consumer: Some(session.consumer(&consumer)?),
                 token_id: token,
-                grace_ms: millis(grace),
+                grace_ms: grace.map_or(0, to_millis),
                 ..Default::default()
             };
-            shown_once(session, client, client.roll_consumer_token(request).await.map_err(failed)?, wait).await
+            shown_once(session, client, client.roll_consumer_token(request).await?, wait).await
         }
         ConsumerTokenCommand::Revoke { consumer, token, wait } => {
             let request = v1::RevokeConsumerTokenRequest {
@@ -91,13 +85,13 @@ async fn token(session: &Session, client: &client::Client, command: ConsumerToke
                 token_id: token.clone(),
                 ..Default::default()
             };
-            let reply = client.revoke_consumer_token(request).await.map_err(failed)?;
+            let reply = client.revoke_consumer_token(request).await?;
             session.out.say(&format!("revoked {token}; each edge refuses it as soon as this change arrives there"));
             session.wait_if(wait, client, reply.receipt).await
         }
         ConsumerTokenCommand::List { consumer } => {
             let request = v1::ListConsumerTokensRequest { consumer: Some(session.consumer(&consumer)?) };
-            let tokens = client.list_consumer_tokens(request).await.map_err(failed)?.tokens;
+            let tokens = client.list_consumer_tokens(request).await?.tokens;
             let row = |token: v1::ConsumerToken| ListedToken {
                 token_id: token.token_id,
                 created: time(token.created_ms),
@@ -105,21 +99,13 @@ async fn token(session: &Session, client: &client::Client, command: ConsumerToke
             };
             let rows: Vec<ListedToken> = tokens.into_iter().map(row).collect();
             session.out.rows(&["token id", "created", "expires"], &rows, |row| {
-                vec![row.token_id.clone(), row.created.clone(), or_dash(row.expires.as_deref().unwrap_or_default())]
+                vec![row.token_id.clone(), row.created.clone(), some_or_dash(row.expires.as_ref())]
             })
         }
     }
 }
 
-/// Converts a duration for a request, where 0 means none.
-fn millis(duration: Option<Duration>) -> u64 {
-    duration.map_or(0, |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
-}
-
 async fn shown_once(session: &Session, client: &client::Client, reply: v1::ConsumerTokenReply, wait: bool) -> Result<(), Failure> {
-    let row = TokenRow { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
-    let expires = or_dash(row.expires.as_deref().unwrap_or_default());
-    session.out.record(&row, &[("token id", row.token_id.clone()), ("token", row.token.clone()), ("expires", expires)])?;
-    session.out.say("keep it now: it is not shown again");
+    tokens::print_new_token(session, v1::TokenReply { token_id: reply.token_id, token: reply.token, expires_ms: reply.expires_ms })?;
     session.wait_if(wait, client, reply.receipt).await
 }

@@ -3,8 +3,8 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, session::quick};
-use crate::{Context, ContextCommand, Contexts, Failure, Global, value};
+use super::{Session, environment, session::quick};
+use crate::{Context, ContextCommand, Contexts, Failure, Global, value, words::or_dash};
 
 #[derive(Serialize)]
 struct Row {
@@ -31,7 +31,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             let rows: Vec<Row> = contexts.contexts.into_iter().map(row).collect();
             session.out.rows(&["", "name", "control", "account", "edges"], &rows, |row| {
                 let mark = if row.current { "*" } else { "" };
-                vec![mark.into(), row.name.clone(), row.control.clone(), super::or_dash(&row.account), super::or_dash(&row.edges.join(","))]
+                vec![mark.into(), row.name.clone(), row.control.clone(), or_dash(&row.account), or_dash(&row.edges.join(","))]
             })
         }
         ContextCommand::Use { name } => {
@@ -92,6 +92,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             session.out.say(&format!("removed {name} with its token{note}"));
             Ok(())
         }
-        ContextCommand::Env | ContextCommand::Exec { .. } => Err(Failure::failed("this command is carried out elsewhere")),
+        ContextCommand::Env => environment::print(session).await,
+        ContextCommand::Exec { command } => environment::exec(session, command).await,
     }
 }

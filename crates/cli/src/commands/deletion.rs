@@ -13,7 +13,7 @@ pub(super) async fn preview(client: &Client, store: &v1::StoreRef, secrets: Vec<
 
 /// Makes the failure for a deletion that the cluster would refuse. `who` names the consumers that need what would be deleted.
 pub(super) fn needs_force(who: &str) -> Failure {
-    Failure::with_code(ErrorKind::Precondition.exit_code(), format!("{who}, so nothing was deleted. `--force` deletes it all the same"))
+    Failure::with_kind(ErrorKind::Precondition, format!("{who}, so nothing was deleted. `--force` deletes it all the same"))
 }
 
 /// Describes the deletion of a store, for the question that comes before it.
@@ -24,22 +24,19 @@ pub(super) fn of_store(store: &str, preview: Option<&v1::PreviewDeleteReply>) ->
         held if preview.kept == 0 => format!("this deletes store {store} and its {}, which cannot be undone", counted(held)),
         held => format!("this deletes store {store} and its {}, which can be brought back for a while only", counted(held)),
     };
-    with_losses(what, preview)
+    with_losses(what, Some(preview))
 }
 
 /// Describes the deletion of one secret.
 pub(super) fn of_secret(secret: &str, preview: Option<&v1::PreviewDeleteReply>) -> String {
     match preview {
         Some(preview) if preview.kept == 0 => format!("this deletes secret {secret}, which cannot be undone"),
-        _ => {
-            let what = format!("this deletes secret {secret}, which can be brought back for a while only");
-            preview.map_or_else(|| what.clone(), |preview| with_losses(what.clone(), preview))
-        }
+        _ => with_losses(format!("this deletes secret {secret}, which can be brought back for a while only"), preview),
     }
 }
 
-fn with_losses(what: String, preview: &v1::PreviewDeleteReply) -> String {
-    match losses(preview) {
+fn with_losses(what: String, preview: Option<&v1::PreviewDeleteReply>) -> String {
+    match preview.and_then(losses) {
         Some(losses) => format!("{what}. {losses}"),
         None => what,
     }

@@ -21,7 +21,7 @@ use std::{
 use serde_json::{Map, Value};
 use wire::v1;
 
-use super::{Session, failed};
+use super::Session;
 use crate::{Contexts, Failure, replace::replace_file};
 
 /// Programs for Cloudflare's API read the token from this variable.
@@ -33,7 +33,7 @@ const OTHER_KEYS: [&str; 5] = ["CLOUDFLARE_API_KEY", "CLOUDFLARE_EMAIL", "CF_API
 pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<(), Failure> {
     let (program, arguments) = command.split_first().ok_or_else(|| Failure::usage("name a command to run"))?;
     let file = Contexts::path()?;
-    let name = session.contexts()?.choose(session.global.context.as_deref())?.0.to_owned();
+    let name = session.context_name()?;
     let mut command = Command::new(program);
     command.args(arguments).envs(variables(session).await?).env("CINNABAR_CONFIG", file).env("CINNABAR_CONTEXT", name);
     for key in OTHER_KEYS {
@@ -80,7 +80,7 @@ async fn variables(session: &Session) -> Result<Vec<(&'static str, String)>, Fai
         |ending: &str, pem: &str| write_for_others(&places()?, &format!("{}.{ending}-{:016x}.pem", file_name_of(name), checksum(pem)), pem);
     // Node adds this file to its built-in authorities. Other programs trust only what is in their file, so that one also needs the system's
     // authorities.
-    let for_node = file("ca", &joined([named_by(NODE_AUTHORITIES)].into_iter().flatten(), &context.ca))?;
+    let for_node = file("ca", &joined(named_by(NODE_AUTHORITIES), &context.ca))?;
     let for_all = file("all-ca", &joined(authorities_in_force(), &context.ca))?;
     let mut variables = vec![
         ("CLOUDFLARE_API_BASE_URL", base.clone()),
@@ -124,11 +124,7 @@ fn named_by(variable: &str) -> Option<PathBuf> {
 /// the command trusts nobody new but the cluster.
 fn authorities_in_force() -> Vec<PathBuf> {
     let named: Vec<_> = AUTHORITIES.into_iter().filter_map(named_by).collect();
-    if named.is_empty() { system_authorities().into_iter().collect() } else { named }
-}
-
-fn system_authorities() -> Option<PathBuf> {
-    SYSTEM_AUTHORITIES.into_iter().map(PathBuf::from).find(|path| path.exists())
+    if named.is_empty() { SYSTEM_AUTHORITIES.into_iter().map(PathBuf::from).filter(|path| path.exists()).take(1).collect() } else { named }
 }
 
 /// Joins the authorities in these files with the cluster's own. A text that is already there is not added again, for example under a second
@@ -167,9 +163,9 @@ async fn account_id(session: &Session) -> Result<String, Failure> {
     }
     let client = session.control()?;
     if !account.is_empty() {
-        return Ok(client.show_account(v1::ShowAccountRequest { account }).await.map_err(failed)?.id);
+        return Ok(client.show_account(v1::ShowAccountRequest { account }).await?.id);
     }
-    let seen = client.list_accounts(v1::ListAccountsRequest { page: None }).await.map_err(failed)?.accounts;
+    let seen = client.list_accounts(v1::ListAccountsRequest { page: None }).await?.accounts;
     match &seen[..] {
         [only] => Ok(only.id.clone()),
         _ => Err(Failure::usage(format!("this token sees {} accounts: say which one (`-a ACCOUNT`)", seen.len()))),

@@ -6,12 +6,13 @@
 
 use std::{os::unix::process::CommandExt, path::Path, process::Command};
 
-use client::Client;
 use wire::v1;
 use zeroize::Zeroizing;
 
 use super::{
-    Session, failed, lookups, supervise,
+    Session,
+    lookups::EdgeReader,
+    supervise,
     variables::{self, Chosen},
 };
 use crate::{ExecArgs, Failure, OnChange};
@@ -33,8 +34,8 @@ pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
         return supervise::run(session, &arguments).await;
     }
     let consumer = session.consumer_at_edge(&arguments.consumer)?;
-    let client = lookups::edge_that_answers(session, arguments.edge.as_deref(), arguments.token_file.as_deref(), &consumer).await?;
-    let Chosen { variables, left_out } = choose(&client, &consumer, &arguments).await?;
+    let edge = EdgeReader::connect(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref()).await?;
+    let Chosen { variables, left_out } = choose(&edge, &arguments).await?;
     if variables.is_empty() && left_out.is_empty() {
         session.out.say(&format!(
             "{0} may read no secret, so the command gets none: `cinnabar bind {0} VAR=STORE/NAME` gives it one",
@@ -52,10 +53,9 @@ pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
     command.args(rest).env_remove(BELOW);
     for part in variables.chunks(wire::GET_MANY_MAX) {
         let wanted = part.iter().map(|one| v1::Wanted { binding: one.binding.clone(), secret: one.secret.clone(), which: None }).collect();
-        let request = v1::GetManyRequest { consumer: Some(consumer.clone()), wanted, freshness: None };
-        for (variable, outcome) in part.iter().zip(client.get_many(request).await.map_err(failed)?) {
+        for (variable, outcome) in part.iter().zip(edge.get_many(wanted).await?) {
             let name = &variable.name;
-            let found = outcome.map_err(|error| Failure::with_code(error.kind.exit_code(), format!("{name}: {}", error.message)))?;
+            let found = outcome.map_err(|error| Failure::with_kind(error.kind, format!("{name}: {}", error.message)))?;
             let value = Zeroizing::new(found.value);
             if !value.contains(&0) {
                 command.env(name, <std::ffi::OsStr as std::os::unix::ffi::OsStrExt>::from_bytes(&value));
@@ -90,12 +90,11 @@ pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
 }
 
 /// Chooses the command's variables from what is bound now.
-pub(super) async fn choose(client: &Client, consumer: &v1::ConsumerRef, arguments: &ExecArgs) -> Result<Chosen, Failure> {
-    let request = v1::ListBoundRequest { consumer: Some(consumer.clone()), freshness: None };
-    let listed = client.list_bound(request).await.map_err(failed)?;
+pub(super) async fn choose(edge: &EdgeReader, arguments: &ExecArgs) -> Result<Chosen, Failure> {
+    let listed = edge.list_bound().await?;
     let asked = arguments.only.iter().map(|name| name.trim()).chain(arguments.map.iter().filter_map(|text| Some(text.split_once('=')?.1)));
     if let Some(missing) = asked.into_iter().find_map(|name| listed.unreadable.iter().find(|one| one.binding == name)) {
-        return Err(Failure::with_code(wire::ErrorKind::Absent.exit_code(), format!("{}: {}", missing.binding, missing.reason)));
+        return Err(Failure::with_kind(wire::ErrorKind::Absent, format!("{}: {}", missing.binding, missing.reason)));
     }
     let mut chosen = variables::choose(&listed.bound, &arguments.only, &arguments.map)?;
     if arguments.only.is_empty() {

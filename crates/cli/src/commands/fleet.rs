@@ -3,12 +3,11 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{
-    Session, all_pages, or_dash,
-    status::{NEVER, or_unknown, position},
-    time_or_none,
+use super::{Session, fetch, status::NEVER};
+use crate::{
+    Failure,
+    words::{format_position, role_name, some_or_dash, time_or_none},
 };
-use crate::Failure;
 
 #[derive(Serialize)]
 struct Row {
@@ -26,20 +25,14 @@ struct Row {
 
 impl From<v1::FleetNode> for Row {
     fn from(node: v1::FleetNode) -> Self {
-        let role = match node.role() {
-            v1::NodeRole::Control => "control",
-            v1::NodeRole::Edge => "edge",
-            v1::NodeRole::Relay => "relay",
-            v1::NodeRole::Unspecified => "unknown",
-        };
         let control = node.role() == v1::NodeRole::Control;
         Self {
-            role,
+            role: role_name(node.role()),
             leader: control && !node.connected_to.is_empty(),
             connected_to: (!control && !node.connected_to.is_empty()).then_some(node.connected_to),
             node: node.node_name,
             node_id: node.node_id,
-            durable: position(node.durable),
+            durable: format_position(node.durable),
             lag_revisions: node.lag_revisions,
             seen: time_or_none(node.seen_ms),
             feature_level: (node.feature_level != 0).then_some(node.feature_level),
@@ -50,7 +43,7 @@ impl From<v1::FleetNode> for Row {
 
 pub(super) async fn run(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
-    let nodes = all_pages(|page| {
+    let nodes = fetch::all_pages(|page| {
         let request = v1::ListFleetRequest { page: Some(page) };
         async { client.list_fleet(request).await.map(|reply| (reply.nodes, reply.next_page)) }
     });
@@ -61,12 +54,12 @@ pub(super) async fn run(session: &Session) -> Result<(), Failure> {
             row.node.clone(),
             row.node_id.to_string(),
             if row.leader { format!("{} (leader)", row.role) } else { row.role.to_owned() },
-            or_dash(row.connected_to.as_deref().unwrap_or_default()),
+            some_or_dash(row.connected_to.as_ref()),
             row.durable.clone(),
-            or_unknown(row.lag_revisions),
+            some_or_dash(row.lag_revisions),
             row.seen.clone().unwrap_or_else(|| NEVER.to_owned()),
-            or_unknown(row.feature_level),
-            or_dash(row.certificate_ends.as_deref().unwrap_or_default()),
+            some_or_dash(row.feature_level),
+            some_or_dash(row.certificate_ends.as_ref()),
         ]
     })
 }

@@ -1,13 +1,14 @@
 //! Runs `secret import`, which creates many secrets at once.
 
-use std::{collections::BTreeMap, io::IsTerminal, path::Path};
+use std::{collections::BTreeMap, path::Path};
 
 use client::Client;
+use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
 
-use super::{Session, failed, or_dash, secret_rows::secrets_of, shown_scopes};
+use super::{Session, fetch};
 use crate::{
     Context, Contexts, Failure, ImportArgs,
     import::{
@@ -15,6 +16,7 @@ use crate::{
         api::{self, Api, Found},
     },
     value,
+    words::{non_empty, or_dash, shown_scopes, some_or_dash},
 };
 
 /// Clients of such an API read their token from this variable.
@@ -192,7 +194,7 @@ fn show_names(session: &Session, source: Vec<Found>) -> Result<(), Failure> {
 async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, entries: Vec<Entry>) -> Result<(), Failure> {
     let store = session.store(&arguments.store)?;
     let is_one_call = entries.len() <= CALL_SECRETS_MAX && entries.iter().map(|entry| entry.value.len()).sum::<usize>() <= CALL_BYTES_MAX;
-    let present = existing_secrets(client, &store).await?;
+    let present: BTreeMap<_, _> = fetch::secrets(client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
     let longest = entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default();
     let (known, fresh): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| present.contains_key(&entry.name));
     let total = known.len() + fresh.len();
@@ -204,7 +206,7 @@ async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, e
         if client.who_am_i(v1::WhoAmIRequest {}).await.is_ok_and(|me| me.permission == READ_ONLY) {
             session.out.say("this token may only read, so the import itself needs another one");
         }
-        let of_store = client.show_store(v1::ShowStoreRequest { store: Some(store) }).await.map_err(failed)?.scopes;
+        let of_store = fetch::store(client, store).await?.scopes;
         return show_plan(session, arguments, (&present, &of_store), &known, fresh);
     }
     if !arguments.update && !known.is_empty() {
@@ -212,17 +214,16 @@ async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, e
             "{}, so nothing was written. --update gives them a new value, and continues an import that was interrupted",
             that_exist(&known, total)
         );
-        return Err(Failure::with_code(ErrorKind::AlreadyExists.exit_code(), message));
+        return Err(Failure::with_kind(ErrorKind::AlreadyExists, message));
     }
     if !known.is_empty() && !arguments.scopes.is_empty() {
         session.out.say("--scope is for new secrets. Those that exist keep their scopes, unless the file names others");
     }
     let mut rows = Vec::new();
-    let bar = (!session.global.quiet && (!known.is_empty() || !is_one_call) && std::io::stderr().is_terminal()).then(|| {
-        let style = indicatif::ProgressStyle::with_template("{pos} of {len} secrets written {wide_bar}");
-        indicatif::ProgressBar::new(total as u64).with_style(style.unwrap_or_else(|_| indicatif::ProgressStyle::default_bar()))
-    });
-    let mut receipt = create(client, &store, fresh, &mut rows, bar.as_ref()).await?;
+    let style = ProgressStyle::with_template("{pos} of {len} secrets written {wide_bar}").unwrap_or_else(|_| ProgressStyle::default_bar());
+    let make_bar = || ProgressBar::new(total as u64).with_style(style);
+    let bar = if known.is_empty() && is_one_call { ProgressBar::hidden() } else { session.out.show_progress(make_bar) };
+    let mut receipt = create(client, &store, fresh, &mut rows, &bar).await?;
     for entry in known {
         match set(client, &store, &present, &entry).await {
             Ok((row, changed)) => {
@@ -239,13 +240,9 @@ async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, e
                 return Err(Failure::with_code(failure.code(), message));
             }
         }
-        if let Some(bar) = &bar {
-            bar.inc(1);
-        }
+        bar.inc(1);
     }
-    if let Some(bar) = bar {
-        bar.finish_and_clear();
-    }
+    bar.finish_and_clear();
     print(session, &rows)?;
     session.wait_if(arguments.wait, client, receipt).await
 }
@@ -254,7 +251,7 @@ async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, e
 /// from the import itself.
 async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usize) -> Result<(), Failure> {
     let Ok(quota) = client.show_quota(v1::ShowQuotaRequest { account: account.to_owned() }).await else { return Ok(()) };
-    let refuse = |message: String| Err(Failure::with_code(ErrorKind::QuotaExceeded.exit_code(), message));
+    let refuse = |message: String| Err(Failure::with_kind(ErrorKind::QuotaExceeded, message));
     if quota.secrets.saturating_add(fresh as u64) > quota.secrets_max {
         return refuse(format!(
             "the file adds {fresh} secrets, and the account has {} of at most {}. Delete some, or raise the limit with `cinnabar quota set --secrets`",
@@ -268,10 +265,6 @@ async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usiz
         ));
     }
     Ok(())
-}
-
-async fn existing_secrets(client: &Client, store: &v1::StoreRef) -> Result<BTreeMap<String, v1::Secret>, Failure> {
-    Ok(secrets_of(client, store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect())
 }
 
 /// A message names at most so many secrets.
@@ -320,13 +313,13 @@ async fn create(
     store: &v1::StoreRef,
     fresh: Vec<v1::NewSecret>,
     rows: &mut Vec<Row>,
-    bar: Option<&indicatif::ProgressBar>,
+    bar: &ProgressBar,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let (total, mut receipt) = (fresh.len(), None);
     for secrets in calls(fresh) {
         let request = v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() };
         let reply = client.create_secrets(request).await.map_err(|error| {
-            let failure = failed(error);
+            let failure = Failure::from(error);
             let advice = match rows.len() {
                 0 => "nothing was written".to_owned(),
                 written => format!("{written} of {total} new secrets were written. Run the same command with --update to continue"),
@@ -335,9 +328,7 @@ async fn create(
         })?;
         rows.extend(reply.secrets.into_iter().map(|secret| row(secret, Action::Create)));
         receipt = reply.receipt.or(receipt);
-        if let Some(bar) = bar {
-            bar.set_position(rows.len() as u64);
-        }
+        bar.set_position(rows.len() as u64);
     }
     Ok(receipt)
 }
@@ -360,7 +351,7 @@ async fn set(
         comment: entry.comment.clone(),
         ..Default::default()
     };
-    let reply = client.set_value(request).await.map_err(failed)?;
+    let reply = client.set_value(request).await?;
     Ok((row(reply.secret.unwrap_or_default(), Action::Set), reply.receipt))
 }
 
@@ -370,7 +361,7 @@ fn row(secret: v1::Secret, action: Action) -> Row {
         action,
         scopes: secret.scopes,
         comment: secret.comment,
-        id: (!secret.id.is_empty()).then_some(secret.id),
+        id: non_empty(secret.id),
         version: (secret.current_version != 0).then_some(secret.current_version),
     }
 }
@@ -402,8 +393,8 @@ fn show_plan(
     if known.is_empty() || arguments.update {
         return Ok(());
     }
-    Err(Failure::with_code(
-        ErrorKind::AlreadyExists.exit_code(),
+    Err(Failure::with_kind(
+        ErrorKind::AlreadyExists,
         format!("{}, so nothing would be written. --update gives them a new value", that_exist(known, rows.len())),
     ))
 }
@@ -413,8 +404,8 @@ fn print(session: &Session, rows: &[Row]) -> Result<(), Failure> {
         vec![
             row.name.clone(),
             row.action.name().to_owned(),
-            super::status::or_unknown(row.version),
-            or_dash(row.id.as_deref().unwrap_or_default()),
+            some_or_dash(row.version),
+            some_or_dash(row.id.as_ref()),
             or_dash(&row.scopes.join(",")),
             or_dash(&row.comment),
         ]

@@ -3,8 +3,11 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, failed};
-use crate::{Failure, LevelArgs, LevelCommand};
+use super::Session;
+use crate::{
+    Failure, LevelArgs, LevelCommand,
+    words::{role_name, yes_or_no},
+};
 
 /// A node in the output.
 #[derive(Serialize)]
@@ -32,9 +35,9 @@ pub(super) async fn run(session: &Session, arguments: LevelArgs) -> Result<(), F
 }
 
 async fn show(session: &Session) -> Result<(), Failure> {
-    let reply = session.control()?.show_level(v1::ShowLevelRequest {}).await.map_err(failed)?;
+    let reply = session.control()?.show_level(v1::ShowLevelRequest {}).await?;
     let row = |node: v1::NodeFeatureLevel| Row {
-        role: role(node.role()),
+        role: role_name(node.role()),
         node: node.node_name,
         id: node.node_id,
         feature_level: node.feature_level,
@@ -51,25 +54,14 @@ async fn show(session: &Session) -> Result<(), Failure> {
         }
         blockers => format!("feature level {} is in force. The next one cannot be raised yet: {}", report.in_force, blockers.join("; ")),
     })?;
-    let cells = |row: &Row| {
-        let counts = if row.counts { "yes" } else { "no" };
-        vec![row.node.clone(), row.id.to_string(), row.role.into(), row.feature_level.to_string(), counts.into()]
-    };
+    let cells =
+        |row: &Row| vec![row.node.clone(), row.id.to_string(), row.role.into(), row.feature_level.to_string(), yes_or_no(row.counts)];
     session.out.rows(&["node", "id", "role", "knows", "counts"], &report.nodes, cells)
 }
 
 async fn raise(session: &Session, to: Option<u32>, yes: bool) -> Result<(), Failure> {
     session.confirm("raising the cluster's feature level", yes)?;
     let request = v1::RaiseLevelRequest { to, request_id: String::new() };
-    let reply = session.control()?.raise_level(request).await.map_err(failed)?;
+    let reply = session.control()?.raise_level(request).await?;
     session.out.line(&format!("feature level {} is in force", reply.in_force))
-}
-
-const fn role(role: v1::NodeRole) -> &'static str {
-    match role {
-        v1::NodeRole::Control => "control",
-        v1::NodeRole::Edge => "edge",
-        v1::NodeRole::Relay => "relay",
-        v1::NodeRole::Unspecified => "unknown",
-    }
 }

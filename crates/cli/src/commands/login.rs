@@ -3,16 +3,16 @@
 use client::{Client, Token};
 use wire::v1;
 
-use super::{Session, failed, status};
+use super::{Session, status};
 use crate::{Contexts, Failure, value};
 
 /// Stores the token only after the cluster has accepted it. If anything fails, the context stays as it was.
 pub(super) async fn run(session: &Session, from_stdin: bool) -> Result<(), Failure> {
-    let name = session.contexts()?.choose(session.global.context.as_deref())?.0.to_owned();
+    let name = session.context_name()?;
     let text = value::read_token(from_stdin, &format!("token for context {name}"), session.global.timeout)?.to_string();
     let token = Token::new(text.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     let client: Client = session.control_as(token)?;
-    let reply = client.who_am_i(v1::WhoAmIRequest {}).await.map_err(failed)?;
+    let reply = client.who_am_i(v1::WhoAmIRequest {}).await?;
     Contexts::change(&Contexts::path()?, |contexts| {
         contexts.choose_mut(Some(&name))?.token = text;
         Ok::<_, Failure>(())

@@ -1,15 +1,15 @@
 //! Runs `get` and `watch`, which read secrets from an edge as a consumer does.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use client::{Client, Config, Token};
 use serde::Serialize;
 use types::Position;
-use wire::v1;
+use wire::{PublicError, v1};
 use zeroize::Zeroizing;
 
-use super::{Session, failed, variables};
-use crate::{Contexts, EdgeContext, Failure, LookupArgs, value};
+use super::{Session, variables};
+use crate::{Contexts, EdgeContext, Failure, LookupArgs, value, words::to_millis};
 
 #[derive(Serialize)]
 struct Found<'a> {
@@ -22,13 +22,13 @@ struct Found<'a> {
 }
 
 pub(super) async fn get(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let client = edge(session, &arguments)?;
-    let found = client.get(request(session, &arguments)?).await.map_err(failed)?;
+    let client = edge_with(session, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
+    let found = client.get(request(session, &arguments)?).await?;
     print(session, found, arguments.raw)
 }
 
 pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let client = edge(session, &arguments)?;
+    let client = edge_with(session, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
     let mut watch = client.watch(request(session, &arguments)?);
     // An edge that was restarted sends the present value again.
     let mut shown = None;
@@ -36,7 +36,7 @@ pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<()
         tokio::select! {
             biased;
             _ = tokio::signal::ctrl_c() => return Ok(()),
-            next = watch.next() => match next.map_err(failed)? {
+            next = watch.next() => match next? {
                 Ok(found) if shown == Some((found.version, found.tag)) => {}
                 Ok(found) => {
                     shown = Some((found.version, found.tag));
@@ -48,26 +48,39 @@ pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<()
     }
 }
 
-fn edge(session: &Session, arguments: &LookupArgs) -> Result<Client, Failure> {
-    edge_with(session, arguments.edge.as_deref(), arguments.token_file.as_deref())
-}
-
 /// An edge listens here unless its configuration says otherwise.
 const USUAL_SOCKET: &str = "/run/cinnabar/edge.sock";
 /// This variable names the file of a consumer's token, like `--token-file`.
 const TOKEN_FILE_VARIABLE: &str = "CINNABAR_CONSUMER_TOKEN_FILE";
 
-/// Returns a client of an edge that answers this consumer. At boot a service may start before its edge, so this waits for up to
-/// `--timeout`.
-pub(super) async fn edge_that_answers(
-    session: &Session,
-    edge: Option<&str>,
-    token_file: Option<&Path>,
-    consumer: &v1::ConsumerRef,
-) -> Result<Client, Failure> {
-    let client = edge_with(session, edge, token_file)?;
-    client.list_bound(v1::ListBoundRequest { consumer: Some(consumer.clone()), freshness: None }).await.map_err(failed)?;
-    Ok(client)
+/// Reads the secrets of one consumer from an edge, for `exec` and `render`.
+pub(super) struct EdgeReader {
+    client: Client,
+    consumer: v1::ConsumerRef,
+}
+
+impl EdgeReader {
+    /// Waits until the edge answers this consumer, for up to `--timeout`. At boot a service may start before its edge.
+    pub(super) async fn connect(
+        session: &Session,
+        consumer: v1::ConsumerRef,
+        edge: Option<&str>,
+        token_file: Option<&Path>,
+    ) -> Result<Self, Failure> {
+        let reader = Self { client: edge_with(session, edge, token_file)?, consumer };
+        reader.list_bound().await?;
+        Ok(reader)
+    }
+
+    /// Lists the secrets that the consumer may read. A new value has a new tag.
+    pub(super) async fn list_bound(&self) -> Result<v1::ListBoundReply, Failure> {
+        Ok(self.client.list_bound(v1::ListBoundRequest { consumer: Some(self.consumer.clone()), freshness: None }).await?)
+    }
+
+    /// Reads these secrets, all from one state.
+    pub(super) async fn get_many(&self, wanted: Vec<v1::Wanted>) -> Result<Vec<Result<v1::Found, PublicError>>, Failure> {
+        Ok(self.client.get_many(v1::GetManyRequest { consumer: Some(self.consumer.clone()), wanted, freshness: None }).await?)
+    }
 }
 
 /// Makes a client of an edge. Without a token file, the edge identifies the caller by its user.
@@ -96,10 +109,7 @@ fn chosen(session: &Session, wanted: Option<&str>) -> Result<EdgeContext, Failur
     let has_contexts = Contexts::path().is_ok() && !session.contexts()?.contexts.is_empty();
     let edges = if has_contexts || session.global.context.is_some() { session.context()?.edges } else { Vec::new() };
     let known = edges.iter().map(|edge| edge.name.as_str()).collect::<Vec<_>>().join(", ");
-    let found = match wanted {
-        Some(name) => edges.into_iter().find(|edge| edge.name == name),
-        None => edges.into_iter().next(),
-    };
+    let found = edges.into_iter().find(|edge| wanted.is_none_or(|name| edge.name == name));
     match (found, wanted) {
         (Some(edge), _) => Ok(edge),
         (None, Some(path)) if Path::new(path).exists() => Ok(EdgeContext { name: path.to_owned(), socket: path.into() }),
@@ -116,7 +126,7 @@ fn chosen(session: &Session, wanted: Option<&str>) -> Result<EdgeContext, Failur
 fn request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, Failure> {
     let min_position =
         arguments.min_position.as_deref().map(str::parse::<Position>).transpose().map_err(|error| Failure::usage(error.to_string()))?;
-    let freshness = v1::Freshness { min_position: min_position.map(Into::into), max_age_ms: arguments.max_age.map(millis) };
+    let freshness = v1::Freshness { min_position: min_position.map(Into::into), max_age_ms: arguments.max_age.map(to_millis) };
     let which = match (arguments.previous, arguments.exact) {
         (true, _) => Some(v1::wanted::Which::Pointer(v1::Pointer::Previous.into())),
         (false, Some(version)) => Some(v1::wanted::Which::Version(version)),
@@ -127,10 +137,6 @@ fn request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, 
         None => v1::Wanted { which, ..variables::wanted(&arguments.binding) },
     };
     Ok(v1::GetRequest { consumer: Some(session.consumer_at_edge(&arguments.consumer)?), wanted: Some(wanted), freshness: Some(freshness) })
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn print(session: &Session, found: v1::Found, raw: bool) -> Result<(), Failure> {

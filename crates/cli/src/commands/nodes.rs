@@ -5,8 +5,11 @@ use std::collections::HashMap;
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, all_pages, failed, or_dash, time, time_or_none};
-use crate::{Failure, JoinTokenCommand, NodeCommand, NodeKind};
+use super::{Session, fetch};
+use crate::{
+    Failure, JoinTokenCommand, NodeCommand, NodeKind,
+    words::{or_dash, role_name, some_or_dash, time, time_or_none, to_millis, yes_or_no},
+};
 
 #[derive(Serialize)]
 struct Row {
@@ -23,7 +26,7 @@ struct Row {
 impl From<v1::Node> for Row {
     fn from(node: v1::Node) -> Self {
         Self {
-            role: role_name(node.role()),
+            role: role_or_none(node.role()),
             labels: labels(node.labels),
             node: node.name,
             node_id: node.node_id,
@@ -66,13 +69,8 @@ struct Exposed {
     deleted: Option<String>,
 }
 
-fn role_name(role: v1::NodeRole) -> &'static str {
-    match role {
-        v1::NodeRole::Control => "control",
-        v1::NodeRole::Edge => "edge",
-        v1::NodeRole::Relay => "relay",
-        v1::NodeRole::Unspecified => "none",
-    }
+fn role_or_none(role: v1::NodeRole) -> &'static str {
+    if role == v1::NodeRole::Unspecified { "none" } else { role_name(role) }
 }
 
 fn labels(labels: HashMap<String, String>) -> Vec<String> {
@@ -92,7 +90,7 @@ pub(super) async fn run(session: &Session, command: NodeCommand) -> Result<(), F
 
 async fn list(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
-    let nodes = all_pages(|page| async {
+    let nodes = fetch::all_pages(|page| async {
         let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page) }).await?;
         Ok((reply.nodes, reply.next_page))
     });
@@ -106,7 +104,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             row.feature_level.to_string(),
             or_dash(&row.labels.join(",")),
             row.joined.clone(),
-            or_dash(row.revoked.as_deref().unwrap_or_default()),
+            some_or_dash(row.revoked.as_ref()),
         ]
     })
 }
@@ -128,13 +126,13 @@ async fn token(session: &Session, command: JoinTokenCommand) -> Result<(), Failu
                 name: name.unwrap_or_default(),
                 labels: labels.collect::<Result<_, Failure>>()?,
                 uses,
-                expires_in_ms: u64::try_from(expires_in.as_millis()).unwrap_or(u64::MAX),
+                expires_in_ms: to_millis(expires_in),
                 request_id: String::new(),
             };
             if let Some(file) = out.as_ref().filter(|file| file.exists()) {
                 return Err(Failure::usage(format!("{} exists: name a new file", file.display())));
             }
-            let reply = client.create_join_token(request).await.map_err(failed)?;
+            let reply = client.create_join_token(request).await?;
             let mut made = Made { token_id: reply.token_id, token: Some(reply.token), expires: time(reply.expires_ms) };
             let mut fields = vec![("token id", made.token_id.clone()), ("expires", made.expires.clone())];
             if let Some(file) = out {
@@ -150,11 +148,11 @@ async fn token(session: &Session, command: JoinTokenCommand) -> Result<(), Failu
             Ok(())
         }
         JoinTokenCommand::List => {
-            let tokens = all_pages(|page| async {
+            let tokens = fetch::all_pages(|page| async {
                 let reply = client.list_join_tokens(v1::ListJoinTokensRequest { page: Some(page) }).await?;
                 Ok((reply.tokens, reply.next_page))
             });
-            let rows: Vec<TokenRow> = tokens.await?.into_iter().map(token_row).collect();
+            let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
             session.out.rows(&["token id", "role", "name", "state", "uses left", "nodes", "made by", "expires"], &rows, |row| {
                 let nodes: Vec<String> = row.node_ids.iter().map(u64::to_string).collect();
                 vec![
@@ -170,31 +168,33 @@ async fn token(session: &Session, command: JoinTokenCommand) -> Result<(), Failu
             })
         }
         JoinTokenCommand::Revoke { token } => {
-            client.revoke_join_token(v1::RevokeJoinTokenRequest { token_id: token.clone(), ..Default::default() }).await.map_err(failed)?;
+            client.revoke_join_token(v1::RevokeJoinTokenRequest { token_id: token.clone(), ..Default::default() }).await?;
             session.out.say(&format!("revoked {token}; nodes that joined by it stay"));
             Ok(())
         }
     }
 }
 
-fn token_row(token: v1::JoinToken) -> TokenRow {
-    let state = match token.state() {
-        v1::JoinTokenState::Usable => "usable",
-        v1::JoinTokenState::UsedUp => "used up",
-        v1::JoinTokenState::Expired => "expired",
-        v1::JoinTokenState::Revoked => "revoked",
-        v1::JoinTokenState::Unspecified => "unknown",
-    };
-    TokenRow {
-        role: role_name(token.role()),
-        state,
-        token_id: token.token_id,
-        name: token.name,
-        labels: labels(token.labels),
-        uses_left: token.uses_left,
-        node_ids: token.node_ids,
-        created_by: token.created_by,
-        expires: time(token.expires_ms),
+impl From<v1::JoinToken> for TokenRow {
+    fn from(token: v1::JoinToken) -> Self {
+        let state = match token.state() {
+            v1::JoinTokenState::Usable => "usable",
+            v1::JoinTokenState::UsedUp => "used up",
+            v1::JoinTokenState::Expired => "expired",
+            v1::JoinTokenState::Revoked => "revoked",
+            v1::JoinTokenState::Unspecified => "unknown",
+        };
+        Self {
+            role: role_or_none(token.role()),
+            state,
+            token_id: token.token_id,
+            name: token.name,
+            labels: labels(token.labels),
+            uses_left: token.uses_left,
+            node_ids: token.node_ids,
+            created_by: token.created_by,
+            expires: time(token.expires_ms),
+        }
     }
 }
 
@@ -208,7 +208,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
         .confirm(&if keep_authority { format!("revoking {node} and keeping the authority") } else { format!("revoking {node}") }, yes)?;
     let client = session.control()?;
     let request = v1::RevokeNodeRequest { node: node.clone(), keep_authority, ..Default::default() };
-    let reply = client.revoke_node(request).await.map_err(failed)?;
+    let reply = client.revoke_node(request).await?;
     let node = reply.node.unwrap_or_default();
     let issued = node.role() == v1::NodeRole::Control && !keep_authority;
     let row = Row::from(node);
@@ -231,7 +231,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
 
 async fn exposure(session: &Session, node: String) -> Result<(), Failure> {
     let client = session.control()?;
-    let secrets = all_pages(|page| async {
+    let secrets = fetch::all_pages(|page| async {
         let reply = client.node_exposure(v1::ExposureRequest { node: node.clone(), page: Some(page) }).await?;
         Ok((reply.secrets, reply.next_page))
     });
@@ -247,8 +247,7 @@ async fn exposure(session: &Session, node: String) -> Result<(), Failure> {
     let rows: Vec<Exposed> = secrets.await?.into_iter().map(row).collect();
     session.out.rows(&["account", "secret", "versions", "current", "deleted"], &rows, |row| {
         let versions: Vec<String> = row.versions.iter().map(u64::to_string).collect();
-        let current = if row.current { "yes" } else { "no" };
-        let deleted = row.deleted.clone().unwrap_or_else(|| "-".to_owned());
-        vec![row.account.clone(), format!("{}/{}", row.store, row.secret), versions.join(","), current.to_owned(), deleted]
+        let (current, deleted) = (yes_or_no(row.current), some_or_dash(row.deleted.as_ref()));
+        vec![row.account.clone(), format!("{}/{}", row.store, row.secret), versions.join(","), current, deleted]
     })
 }

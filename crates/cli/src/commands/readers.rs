@@ -3,7 +3,7 @@
 use client::Client;
 use wire::v1;
 
-use super::{time, words::consumer};
+use crate::words::{format_consumer, time};
 
 /// Asks who has read a secret, for a warning. There is none if the caller may change the secret, but may not see its readers.
 pub(super) async fn ask(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {
@@ -28,7 +28,11 @@ pub(super) fn last_read(reply: &v1::ListReadersReply) -> Option<String> {
                 1 => ", and 1 other consumer lately".to_owned(),
                 more => format!(", and {more} other consumers lately"),
             };
-            Some(format!("{} read it last, on {}{others}", consumer(last.consumer_kind, &last.consumer_name), day(last.last_read_ms)))
+            Some(format!(
+                "{} read it last, on {}{others}",
+                format_consumer(last.consumer_kind, &last.consumer_name),
+                day(last.last_read_ms)
+            ))
         }
     }
 }

@@ -10,10 +10,8 @@ use std::{
     path::Path,
     process::Command,
     sync::Arc,
-    time::Duration,
 };
 
-use client::Client;
 use nix::unistd::{Group, User};
 use runtime::process::{Hangup, cancelled_by_signals, notify_ready, with_inherited_umask};
 use tokio::time::Instant;
@@ -21,16 +19,14 @@ use wire::v1;
 use zeroize::Zeroizing;
 
 use super::{
-    Session, failed, lookups,
+    Session,
+    lookups::EdgeReader,
     render_file::{RenderFile, Target},
-    supervise::{RETRY_AFTER, RETRY_AFTER_MAX, pause},
+    supervise::{LOOK_EVERY, RETRY_AFTER, RETRY_AFTER_MAX, pause},
     template::{self, Values, Wanted},
     variables,
 };
 use crate::{Failure, RenderArgs, replace::replace_file};
-
-/// Ask the edge for new values this often.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     if !arguments.watch {
@@ -48,13 +44,12 @@ async fn fill(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     if let Some(account) = &plan.account {
         consumer.account.clone_from(account);
     }
-    let client = lookups::edge_that_answers(session, plan.edge.as_deref(), plan.token_file.as_deref(), &consumer).await?;
-    let reader = Reader { client, consumer };
+    let edge = EdgeReader::connect(session, consumer, plan.edge.as_deref(), plan.token_file.as_deref()).await?;
     // Write the files once before watching. A mistake in the configuration or a template then ends the command, instead of only reaching
     // the log of a service that seems to run.
-    let mut seen = reader.tags().await?;
+    let mut seen = edge.list_bound().await?.bound;
     let mut commands = Vec::new();
-    let broken = write_all(session, &plan, &reader, &mut commands).await?;
+    let broken = write_all(session, &plan, &edge, &mut commands).await?;
     if !arguments.watch {
         return broken.map_or(Ok(()), Err);
     }
@@ -71,69 +66,54 @@ async fn fill(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
         let retry_at = failure.is_some().then(|| Instant::now() + retry_after);
         // A command may have an effect even if it fails, such as a restart. So the pauses between the attempts grow.
         retry_after = if failure.is_some() { (retry_after * 2).min(RETRY_AFTER_MAX) } else { RETRY_AFTER };
-        seen = reader.other_tags(seen, retry_at).await;
-        failure = write_all(session, &plan, &reader, &mut commands).await.unwrap_or_else(Some);
+        seen = wait_for_new_tags(&edge, seen, retry_at).await;
+        failure = write_all(session, &plan, &edge, &mut commands).await.unwrap_or_else(Some);
     }
 }
 
-/// Reads the secrets of a consumer from an edge.
-struct Reader {
-    client: Client,
-    consumer: v1::ConsumerRef,
+/// Waits until the tags differ from those in `seen`, or until `retry_at`,
+/// and also while no edge answers. Returns the tags that it found last.
+async fn wait_for_new_tags(edge: &EdgeReader, seen: Vec<v1::Bound>, retry_at: Option<Instant>) -> Vec<v1::Bound> {
+    loop {
+        pause(LOOK_EVERY).await;
+        match edge.list_bound().await.map(|reply| reply.bound) {
+            Ok(now) if now != seen || retry_at.is_some_and(|at| at <= Instant::now()) => return now,
+            _ => {}
+        }
+    }
 }
 
-impl Reader {
-    /// Lists the secrets that the consumer may read. A new value has a new tag.
-    async fn tags(&self) -> Result<Vec<v1::Bound>, Failure> {
-        let request = v1::ListBoundRequest { consumer: Some(self.consumer.clone()), freshness: None };
-        Ok(self.client.list_bound(request).await.map_err(failed)?.bound)
+/// Reads the values of these secrets, all from one state.
+async fn read_values(edge: &EdgeReader, wanted: &[Wanted]) -> Result<Values, Failure> {
+    if wanted.len() > wire::GET_MANY_MAX {
+        return Err(Failure::usage(format!("one file may use {} secrets, and this one needs {}", wire::GET_MANY_MAX, wanted.len())));
     }
+    let asked = wanted.iter().map(|one| {
+        let which = one.previous.then(|| v1::wanted::Which::Pointer(v1::Pointer::Previous.into()));
+        v1::Wanted { which, ..variables::wanted(&one.name) }
+    });
+    let outcomes = edge.get_many(asked.collect()).await?;
+    let values = wanted.iter().zip(outcomes).map(|(one, outcome)| match outcome {
+        Ok(found) => Ok((one.clone(), Some(Zeroizing::new(found.value)))),
+        Err(error) if one.previous && error.kind == wire::ErrorKind::Absent => Ok((one.clone(), None)),
+        Err(error) => Err(Failure::with_kind(error.kind, format!("{}: {}", one.name, error.message))),
+    });
+    values.collect()
+}
 
-    /// Waits until the tags differ from those in `seen`, or until `retry_at`,
-    /// and also while no edge answers. Returns the tags that it found last.
-    async fn other_tags(&self, seen: Vec<v1::Bound>, retry_at: Option<Instant>) -> Vec<v1::Bound> {
-        loop {
-            pause(LOOK_EVERY).await;
-            match self.tags().await {
-                Ok(now) if now != seen || retry_at.is_some_and(|at| at <= Instant::now()) => return now,
-                _ => {}
-            }
-        }
-    }
-
-    /// Reads the values of these secrets, all from one state.
-    async fn values(&self, wanted: &[Wanted]) -> Result<Values, Failure> {
-        if wanted.len() > wire::GET_MANY_MAX {
-            return Err(Failure::usage(format!("one file may use {} secrets, and this one needs {}", wire::GET_MANY_MAX, wanted.len())));
-        }
-        let asked = wanted.iter().map(|one| {
-            let which = one.previous.then(|| v1::wanted::Which::Pointer(v1::Pointer::Previous.into()));
-            v1::Wanted { which, ..variables::wanted(&one.name) }
-        });
-        let request = v1::GetManyRequest { consumer: Some(self.consumer.clone()), wanted: asked.collect(), freshness: None };
-        let outcomes = self.client.get_many(request).await.map_err(failed)?;
-        let values = wanted.iter().zip(outcomes).map(|(one, outcome)| match outcome {
-            Ok(found) => Ok((one.clone(), Some(Zeroizing::new(found.value)))),
-            Err(error) if one.previous && error.kind == wire::ErrorKind::Absent => Ok((one.clone(), None)),
-            Err(error) => Err(Failure::with_code(error.kind.exit_code(), format!("{}: {}", one.name, error.message))),
-        });
-        values.collect()
-    }
-
-    async fn content(&self, target: &Target) -> Result<Zeroizing<Vec<u8>>, Failure> {
-        let Some(path) = &target.template else {
-            let wanted = Wanted { name: target.secret.clone().unwrap_or_default(), previous: false };
-            return Ok(self.values(&[wanted]).await?.into_values().next().flatten().unwrap_or_default());
-        };
-        let source = fs::read_to_string(path).map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
-        let mut values = Arc::new(Values::new());
-        loop {
-            match template::fill(path, &source, &values)? {
-                Ok(text) => return Ok(Zeroizing::new(text.as_bytes().to_vec())),
-                Err(missing) => {
-                    let wanted: Vec<Wanted> = values.keys().cloned().chain(missing).collect();
-                    values = Arc::new(self.values(&wanted).await?);
-                }
+async fn make_content(edge: &EdgeReader, target: &Target) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let Some(path) = &target.template else {
+        let wanted = Wanted { name: target.secret.clone().unwrap_or_default(), previous: false };
+        return Ok(read_values(edge, &[wanted]).await?.into_values().next().flatten().unwrap_or_default());
+    };
+    let source = fs::read_to_string(path).map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
+    let mut values = Arc::new(Values::new());
+    loop {
+        match template::fill(path, &source, &values)? {
+            Ok(text) => return Ok(Zeroizing::new(text.as_bytes().to_vec())),
+            Err(missing) => {
+                let wanted: Vec<Wanted> = values.keys().cloned().chain(missing).collect();
+                values = Arc::new(read_values(edge, &wanted).await?);
             }
         }
     }
@@ -144,20 +124,20 @@ impl Reader {
 async fn write_all(
     session: &Session,
     plan: &RenderFile,
-    reader: &Reader,
+    edge: &EdgeReader,
     commands: &mut Vec<Vec<String>>,
 ) -> Result<Option<Failure>, Failure> {
-    let written = write_changed(session, plan, reader, commands).await;
+    let written = write_changed(session, plan, edge, commands).await;
     // Run the commands even if a file could not be written, because the services of the other files need to know of their new secrets.
     let broken = run_commands(commands);
     written.map(|()| broken)
 }
 
 /// Writes the files whose content has changed, and adds their commands to `commands`. If one file cannot be written, the others still are.
-async fn write_changed(session: &Session, plan: &RenderFile, reader: &Reader, commands: &mut Vec<Vec<String>>) -> Result<(), Failure> {
+async fn write_changed(session: &Session, plan: &RenderFile, edge: &EdgeReader, commands: &mut Vec<Vec<String>>) -> Result<(), Failure> {
     let mut contents = Vec::with_capacity(plan.file.len());
     for target in &plan.file {
-        contents.push(reader.content(target).await?);
+        contents.push(make_content(edge, target).await?);
     }
     if let Some(folder) = &plan.folder {
         make_folder(folder).map_err(|error| Failure::failed(format!("cannot make the folder {}: {error}", folder.display())))?;
@@ -165,16 +145,14 @@ async fn write_changed(session: &Session, plan: &RenderFile, reader: &Reader, co
     let mut written = Ok(());
     for (target, content) in plan.file.iter().zip(&contents) {
         match write_if_other(target, content) {
-            Ok(true) => {}
-            Ok(false) => continue,
-            Err(failure) => {
-                written = Err(failure);
-                continue;
+            Ok(false) => {}
+            Ok(true) => {
+                session.out.say(&format!("wrote {}", target.path.display()));
+                if !target.on_change.is_empty() && !commands.contains(&target.on_change) {
+                    commands.push(target.on_change.clone());
+                }
             }
-        }
-        session.out.say(&format!("wrote {}", target.path.display()));
-        if !target.on_change.is_empty() && !commands.contains(&target.on_change) {
-            commands.push(target.on_change.clone());
+            Err(failure) => written = Err(failure),
         }
     }
     written

@@ -4,8 +4,11 @@ use client::Client;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Session, all_pages, failed, or_dash, time};
-use crate::{Failure, RoleCommand};
+use super::{Session, fetch};
+use crate::{
+    Failure, RoleCommand,
+    words::{or_dash, time},
+};
 
 #[derive(Serialize)]
 struct Row {
@@ -75,11 +78,11 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
     match command {
         RoleCommand::List { member: Some(name) } => {
             let request = v1::ShowMemberRequest { member: Some(member(session, name)) };
-            Row::from(client.show_member(request).await.map_err(failed)?).print(session)
+            Row::from(client.show_member(request).await?).print(session)
         }
         RoleCommand::List { member: None } => {
             let account = session.global.account.clone().unwrap_or_default();
-            let members = all_pages(|page| {
+            let members = fetch::all_pages(|page| {
                 let request = v1::ListMembersRequest { account: account.clone(), page: Some(page) };
                 async { client.list_members(request).await.map(|reply| (reply.members, reply.next_page)) }
             });
@@ -91,13 +94,13 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
         RoleCommand::Grant { member: name, role } => give(session, &client, member(session, name), grant(&role)).await,
         RoleCommand::Revoke { member: name, role: Some(role), .. } => {
             let request = v1::RevokeRoleRequest { member: Some(member(session, name)), role: Some(grant(&role)), ..Default::default() };
-            let reply = client.revoke_role(request).await.map_err(failed)?;
+            let reply = client.revoke_role(request).await?;
             Row::from(reply.member.unwrap_or_default()).print(session)
         }
         RoleCommand::Revoke { member: name, role: None, yes, .. } => {
             session.confirm(&format!("deleting member {name} with its tokens"), yes)?;
             let request = v1::DeleteMemberRequest { member: Some(member(session, name.clone())), ..Default::default() };
-            let reply = client.delete_member(request).await.map_err(failed)?;
+            let reply = client.delete_member(request).await?;
             session.out.say(&format!("deleted {name} and revoked its tokens: {}", reply.tokens));
             Ok(())
         }
@@ -111,11 +114,11 @@ async fn give(session: &Session, client: &Client, member: v1::MemberRef, role: v
         Err(error) if error.kind() == ErrorKind::NotFound => {
             // The missing object may also be the role's account or store. Then this request is refused for the same reason.
             let request = v1::CreateMemberRequest { member: Some(member), roles: vec![role], ..Default::default() };
-            let reply = client.create_member(request).await.map_err(failed)?;
+            let reply = client.create_member(request).await?;
             session.out.say("a new member: `cinnabar token create --member` makes a token for it");
             reply
         }
-        reply => reply.map_err(failed)?,
+        reply => reply?,
     };
     Row::from(reply.member.unwrap_or_default()).print(session)
 }

@@ -7,8 +7,11 @@ use runtime::RealClock;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Session, all_pages, duration, failed, or_dash, readers, shown_scopes, time, time_or_none};
-use crate::Failure;
+use super::{Session, fetch, readers};
+use crate::{
+    Failure,
+    words::{duration, or_dash, shown_scopes, some_or_dash, time, time_or_none, to_millis},
+};
 
 #[derive(Serialize)]
 pub(super) struct Row {
@@ -92,7 +95,7 @@ impl Row {
     fn due(&self) -> String {
         match &self.due {
             Some(due) if self.overdue => format!("{due} (overdue)"),
-            due => or_dash(due.as_deref().unwrap_or_default()),
+            due => some_or_dash(due.as_ref()),
         }
     }
 }
@@ -122,7 +125,7 @@ pub(super) async fn list(session: &Session, client: &Client, store: Option<&str>
             Some(unused_for) => Some(check_unused(client, &store, unused_for).await?),
             None => None,
         };
-        let mut secrets = if deleted { deleted_of(client, store).await? } else { secrets_of(client, &store).await? };
+        let mut secrets = if deleted { deleted_of(client, store).await? } else { fetch::secrets(client, &store).await? };
         if let Some(before) = unused_before {
             // The cluster knows only the day of a read, so the read counts until that day is over.
             secrets.retain(|secret| secret.modified_ms < before && secret.last_read_ms.saturating_add(DAY_MS) < before);
@@ -135,8 +138,8 @@ pub(super) async fn list(session: &Session, client: &Client, store: Option<&str>
     let name = |row: &Row| if store.is_some() { row.name.clone() } else { format!("{}/{}", row.store, row.name) };
     if deleted {
         return session.out.rows(&["name", "id", "deleted", "undelete until", "comment"], &rows, |row| {
-            let shown = |time: &Option<String>| or_dash(time.as_deref().unwrap_or_default());
-            vec![name(row), row.id.clone(), shown(&row.deleted), shown(&row.undelete_until), or_dash(&row.comment)]
+            let (deleted, until) = (some_or_dash(row.deleted.as_ref()), some_or_dash(row.undelete_until.as_ref()));
+            vec![name(row), row.id.clone(), deleted, until, or_dash(&row.comment)]
         });
     }
     session.out.rows(&["name", "id", "version", "status", "scopes", "modified", "due", "comment"], &rows, |row| {
@@ -149,10 +152,10 @@ pub(super) async fn list(session: &Session, client: &Client, store: Option<&str>
 /// Returns the time since which a secret must be unused. Refuses if the cluster has not recorded reads for that long, because somebody may
 /// delete secrets by this list.
 async fn check_unused(client: &Client, store: &v1::StoreRef, unused_for: Duration) -> Result<u64, Failure> {
-    let refuse = |message: String| Err(Failure::with_code(ErrorKind::Precondition.exit_code(), message));
-    let before = RealClock::wall_millis().saturating_sub(u64::try_from(unused_for.as_millis()).unwrap_or(u64::MAX));
+    let refuse = |message: String| Err(Failure::with_kind(ErrorKind::Precondition, message));
+    let before = RealClock::wall_millis().saturating_sub(to_millis(unused_for));
     let request = v1::ListSecretsRequest { store: Some(store.clone()), page: Some(v1::Page { size: 1, ..Default::default() }) };
-    match client.list_secrets(request).await.map_err(failed)?.readers_since_ms {
+    match client.list_secrets(request).await?.readers_since_ms {
         0 => {
             refuse("this cluster does not record who reads secrets. It will from feature level 6 on: `cinnabar cluster level raise`".into())
         }
@@ -165,25 +168,13 @@ async fn check_unused(client: &Client, store: &v1::StoreRef, unused_for: Duratio
 
 async fn all_stores(session: &Session, client: &Client) -> Result<Vec<v1::StoreRef>, Failure> {
     let account = session.account()?;
-    let stores = all_pages(|page| {
-        let request = v1::ListStoresRequest { account: account.clone(), page: Some(page) };
-        async { client.list_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
-    });
-    let mut stores = stores.await?;
+    let mut stores = fetch::stores(client, &account).await?;
     stores.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(stores.into_iter().map(|store| v1::StoreRef { account: account.clone(), store: store.id }).collect())
 }
 
-pub(super) async fn secrets_of(client: &Client, store: &v1::StoreRef) -> Result<Vec<v1::Secret>, Failure> {
-    all_pages(|page| {
-        let request = v1::ListSecretsRequest { store: Some(store.clone()), page: Some(page) };
-        async { client.list_secrets(request).await.map(|reply| (reply.secrets, reply.next_page)) }
-    })
-    .await
-}
-
 async fn deleted_of(client: &Client, store: v1::StoreRef) -> Result<Vec<v1::Secret>, Failure> {
-    all_pages(|page| {
+    fetch::all_pages(|page| {
         let request = v1::ListDeletedSecretsRequest { store: Some(store.clone()), page: Some(page) };
         async { client.list_deleted_secrets(request).await.map(|reply| (reply.secrets, reply.next_page)) }
     })

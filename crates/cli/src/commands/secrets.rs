@@ -1,18 +1,19 @@
 //! Runs `secret`.
 
-use std::time::Duration;
-
 use client::Client;
 use runtime::RealClock;
 use serde::Serialize;
 use wire::v1;
 
 use super::{
-    Session, deletion, failed, imports, or_dash, readers,
+    Session, deletion, fetch, imports, readers,
     secret_rows::{self, Row},
-    time, usage,
+    usage,
 };
-use crate::{Failure, SecretCommand, arguments, value};
+use crate::{
+    Failure, SecretCommand, arguments, value,
+    words::{or_dash, parse_time, time, to_millis},
+};
 
 #[derive(Serialize)]
 struct VersionRow {
@@ -31,15 +32,15 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 return Err(Failure::usage("a new secret needs a store and a name: STORE/NAME"));
             }
             let expires_ms = expires.as_deref().map(ahead).transpose()?.unwrap_or(0);
-            let reminder = v1::Reminder { expires_ms, rotate_every_ms: rotate_every.map_or(0, millis) };
+            let reminder = v1::Reminder { expires_ms, rotate_every_ms: rotate_every.map_or(0, to_millis) };
             let reminder = (reminder != v1::Reminder::default()).then_some(reminder);
             let value = value::of_secret(&value, &format!("value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
             let item = v1::NewSecret { name, value: value.to_vec(), scopes, comment };
             let store = Some(v1::StoreRef { account, store });
             let request = v1::CreateSecretsRequest { store, secrets: vec![item], reminder, ..Default::default() };
-            let reply = client.create_secrets(request).await.map_err(failed)?;
+            let reply = client.create_secrets(request).await?;
             let created = reply.secrets.into_iter().next().unwrap_or_default();
-            shown_when_live(session, &client, created, wait.then_some(reply.receipt)).await
+            shown_when_live(session, &client, created, wait, reply.receipt).await
         }
         SecretCommand::Set { secret, cas, scopes, comment, value, wait } => {
             let reference = session.secret(&secret)?;
@@ -50,8 +51,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let value = value::of_secret(&value, &format!("new value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
             let (secret, value) = (Some(reference), value.to_vec());
             let request = v1::SetValueRequest { secret, value, expect_version: cas, scopes, comment, ..Default::default() };
-            let reply = client.set_value(request).await.map_err(failed)?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait.then_some(reply.receipt)).await
+            let reply = client.set_value(request).await?;
+            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Edit { secret, mut scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
             let changes_scopes = !add_scopes.is_empty() || !remove_scopes.is_empty();
@@ -71,20 +72,17 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             }
             let request =
                 v1::EditSecretRequest { secret: Some(reference), scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
-            let reply = client.edit_secret(request).await.map_err(failed)?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait.then_some(reply.receipt)).await
+            let reply = client.edit_secret(request).await?;
+            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted } => {
             let wanted = secret_rows::Wanted { search, unused_for, deleted };
             secret_rows::list(session, &client, store.as_deref(), &wanted).await
         }
-        SecretCommand::Show { secret } => {
-            let request = v1::ShowSecretRequest { secret: Some(session.secret(&secret)?) };
-            Row::from(client.show_secret(request).await.map_err(failed)?).print(session)
-        }
+        SecretCommand::Show { secret } => Row::from(fetch::secret(&client, session.secret(&secret)?).await?).print(session),
         SecretCommand::Versions { secret } => {
             let request = v1::ListVersionsRequest { secret: Some(session.secret(&secret)?) };
-            let versions = client.list_versions(request).await.map_err(failed)?.versions;
+            let versions = client.list_versions(request).await?.versions;
             let rows: Vec<VersionRow> = versions.iter().map(version_row).collect();
             session.out.rows(&["version", "created", "is"], &rows, |row| {
                 vec![row.version.to_string(), row.created.clone(), or_dash(&row.pointers.join(", "))]
@@ -100,16 +98,15 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             }
             if copy.store != reference.store {
                 // The source may be named by its id alone, and a store by its name or its id. So ask the cluster which store this is.
-                let request = v1::ShowSecretRequest { secret: Some(reference.clone()) };
-                let found = client.show_secret(request).await.map_err(failed)?;
+                let found = fetch::secret(&client, reference.clone()).await?;
                 if copy.store != found.store_id && copy.store != found.store_name {
                     let store = found.store_name;
                     return Err(Failure::usage(format!("a copy stays in its store: write {store}/{} for the copy", copy.secret)));
                 }
             }
             let request = v1::DuplicateSecretRequest { source: Some(reference), name: copy.secret, scopes, ..Default::default() };
-            let reply = client.duplicate_secret(request).await.map_err(failed)?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait.then_some(reply.receipt)).await
+            let reply = client.duplicate_secret(request).await?;
+            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Rollback { secret, to, wait } => {
             let request = v1::MovePointerRequest {
@@ -118,45 +115,14 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 version: to,
                 ..Default::default()
             };
-            let reply = client.move_pointer(request).await.map_err(failed)?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait.then_some(reply.receipt)).await
+            let reply = client.move_pointer(request).await?;
+            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
-        SecretCommand::Delete { secret, force, yes, wait } => {
-            let found = client.show_secret(v1::ShowSecretRequest { secret: Some(session.secret(&secret)?) }).await.map_err(failed)?;
-            let store = v1::StoreRef { account: session.account()?, store: found.store_id.clone() };
-            let preview = deletion::preview(&client, &store, vec![found.id.clone()]).await;
-            let reference = v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret: found.id.clone() };
-            let last_read = readers::last_read(&readers::ask(&client, &reference).await);
-            let missing = if last_read.is_some() { readers::what_is_missing(&client).await } else { None };
-            let cut_off = usage::of_secret(session, &client, &found).await;
-            let is_bound = cut_off.as_ref().is_some_and(|cut_off| cut_off.is_bound);
-            let readers = [cut_off.map(|cut_off| cut_off.who), last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
-            if yes && !readers.is_empty() {
-                session.out.say(&readers);
-            }
-            if !yes && is_bound && !force {
-                // The cluster would refuse the deletion. So do not ask whether to go on.
-                return Err(deletion::needs_force(&readers));
-            }
-            let what = deletion::of_secret(&secret, preview.as_ref());
-            session.ask(&if readers.is_empty() { what } else { format!("{what}. {readers}") }, yes)?;
-            let request = v1::DeleteSecretsRequest { store: Some(store), secrets: vec![found.id], force, ..Default::default() };
-            let reply = client.delete_secrets(request).await.map_err(failed)?;
-            session.out.say(&match &preview {
-                Some(preview) if preview.kept == 0 => format!("deleted {secret} for good"),
-                _ => format!(
-                    "deleted {secret}; `cinnabar secret undelete {secret}` brings it back, for as long as `cinnabar quota show` says"
-                ),
-            });
-            if let Some(losses) = preview.as_ref().and_then(deletion::losses) {
-                session.out.say(&losses);
-            }
-            session.wait_if(wait, &client, reply.receipt).await
-        }
+        SecretCommand::Delete { secret, force, yes, wait } => delete_secret(session, &client, &secret, force, yes, wait).await,
         SecretCommand::Undelete { secret, wait } => {
             let request = v1::UndeleteSecretRequest { secret: Some(session.secret(&secret)?), ..Default::default() };
-            let reply = client.undelete_secret(request).await.map_err(failed)?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait.then_some(reply.receipt)).await
+            let reply = client.undelete_secret(request).await?;
+            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Destroy { secret, exact: version, yes, wait } => {
             let what = match version {
@@ -166,29 +132,24 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             session.confirm(&format!("destroying {what}"), yes)?;
             let secret = Some(session.secret(&secret)?);
             let request = v1::DestroySecretRequest { secret, version: version.unwrap_or(0), ..Default::default() };
-            let reply = client.destroy_secret(request).await.map_err(failed)?;
+            let reply = client.destroy_secret(request).await?;
             session.out.say(&format!("destroyed {what}"));
             session.wait_if(wait, &client, reply.receipt).await
         }
     }
 }
 
-/// This word stands for no scope at all.
-const NO_SCOPE: &str = "none";
 /// This word removes a reminder.
 const NEVER: &str = "never";
 
 /// Parses a time in the future: a date, a moment, or how long from now.
 fn ahead(text: &str) -> Result<u64, Failure> {
-    if let Ok(after) = humantime::parse_duration(text).map(millis)
+    if let Ok(after) = humantime::parse_duration(text).map(to_millis)
         && after > 0
     {
         return Ok(RealClock::wall_millis().saturating_add(after));
     }
-    let whole = if text.len() == "2026-12-31".len() { format!("{text}T00:00:00Z") } else { text.to_owned() };
-    let parsed = humantime::parse_rfc3339_weak(&whole).ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-    let time = parsed
-        .map(millis)
+    let time = parse_time(text)
         .ok_or_else(|| Failure::usage("--expires is no time: write 2026-12-31, 2026-12-31T09:30:00Z, or in how long, such as 90d"))?;
     if time <= RealClock::wall_millis() {
         return Err(Failure::usage("--expires is in the past: give a time that is still to come, or `never` with `secret edit`"));
@@ -197,14 +158,10 @@ fn ahead(text: &str) -> Result<u64, Failure> {
 }
 
 fn every(text: &str) -> Result<u64, Failure> {
-    match arguments::parse_duration(text).map(millis) {
+    match arguments::parse_duration(text).map(to_millis) {
         Ok(0) => Err(Failure::usage("--rotate-every is 0: give the time between two changes, such as 90d, or `never` with `secret edit`")),
         every => every.map_err(|error| Failure::usage(format!("--rotate-every is {error}"))),
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the scopes of a secret after adding some and removing others.
@@ -215,8 +172,7 @@ async fn changed_scopes(
     added: &[String],
     removed: &[String],
 ) -> Result<Vec<String>, Failure> {
-    let request = v1::ShowSecretRequest { secret: Some(session.secret(secret)?) };
-    let mut scopes = client.show_secret(request).await.map_err(failed)?.scopes;
+    let mut scopes = fetch::secret(client, session.secret(secret)?).await?.scopes;
     if let Some(missing) = removed.iter().find(|scope| !scopes.contains(scope)) {
         return Err(Failure::usage(format!("{secret} has no scope {missing:?} to remove; it has {}", or_dash(&scopes.join(",")))));
     }
@@ -224,21 +180,23 @@ async fn changed_scopes(
     scopes.extend_from_slice(added);
     scopes.sort();
     scopes.dedup();
-    Ok(if scopes.is_empty() { vec![NO_SCOPE.to_owned()] } else { scopes })
+    Ok(if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes })
 }
 
-/// Prints a secret after a write. If there is a receipt to wait for, it first waits until the change is live at every edge, so that the
+/// Prints a secret after a write. With `wait`, it first waits until the change is live at every edge, so that the
 /// printed status is up to date. If the time runs out, it still prints the secret, because the write has succeeded.
 async fn shown_when_live(
     session: &Session,
     client: &Client,
     written: v1::Secret,
-    receipt: Option<Option<v1::Receipt>>,
+    wait: bool,
+    receipt: Option<v1::Receipt>,
 ) -> Result<(), Failure> {
-    let Some(receipt) = receipt else { return Row::from(written).print(session) };
+    if !wait {
+        return Row::from(written).print(session);
+    }
     let waited = session.wait_live(client, receipt).await;
-    let reference = v1::SecretRef { account: session.account()?, store: written.store_id.clone(), secret: written.id.clone() };
-    let now = client.show_secret(v1::ShowSecretRequest { secret: Some(reference) }).await.unwrap_or(written);
+    let now = fetch::secret(client, session.secret_by_id(&written)?).await.unwrap_or(written);
     Row::from(now).print(session)?;
     waited
 }
@@ -247,4 +205,35 @@ fn version_row(version: &v1::SecretVersion) -> VersionRow {
     let pointers = [(version.current, "current"), (version.previous, "previous"), (version.candidate, "candidate")];
     let pointers = pointers.into_iter().filter_map(|(is, name)| is.then_some(name)).collect();
     VersionRow { version: version.version, tag: format!("{:016x}", version.tag), created: time(version.created_ms), pointers }
+}
+
+async fn delete_secret(session: &Session, client: &Client, secret: &str, force: bool, yes: bool, wait: bool) -> Result<(), Failure> {
+    let found = fetch::secret(client, session.secret(secret)?).await?;
+    let store = v1::StoreRef { account: session.account()?, store: found.store_id.clone() };
+    let preview = deletion::preview(client, &store, vec![found.id.clone()]).await;
+
+    let last_read = readers::last_read(&readers::ask(client, &session.secret_by_id(&found)?).await);
+    let missing = if last_read.is_some() { readers::what_is_missing(client).await } else { None };
+    let cut_off = usage::of_secret(session, client, &found).await;
+    let is_bound = cut_off.as_ref().is_some_and(|cut_off| cut_off.is_bound);
+    let readers = [cut_off.map(|cut_off| cut_off.who), last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
+    if yes && !readers.is_empty() {
+        session.out.say(&readers);
+    }
+    if !yes && is_bound && !force {
+        // The cluster would refuse the deletion. So do not ask whether to go on.
+        return Err(deletion::needs_force(&readers));
+    }
+    let what = deletion::of_secret(secret, preview.as_ref());
+    session.ask(&if readers.is_empty() { what } else { format!("{what}. {readers}") }, yes)?;
+    let request = v1::DeleteSecretsRequest { store: Some(store), secrets: vec![found.id], force, ..Default::default() };
+    let reply = client.delete_secrets(request).await?;
+    session.out.say(&match &preview {
+        Some(preview) if preview.kept == 0 => format!("deleted {secret} for good"),
+        _ => format!("deleted {secret}; `cinnabar secret undelete {secret}` brings it back, for as long as `cinnabar quota show` says"),
+    });
+    if let Some(losses) = preview.as_ref().and_then(deletion::losses) {
+        session.out.say(&losses);
+    }
+    session.wait_if(wait, client, reply.receipt).await
 }

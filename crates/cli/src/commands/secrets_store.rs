@@ -3,19 +3,14 @@
 //! Without `--remote`, a command goes only to the cluster of `cinnabar dev` on this machine. So a local trial never reaches a cluster that
 //! people depend on.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, time::Duration};
 
-use client::Client;
 use wire::{ErrorKind, v1};
 use zeroize::Zeroizing;
 
-use super::{
-    Session, accounts, all_pages, failed,
-    secret_rows::{Row, secrets_of},
-    stores, usage,
-};
+use super::{Session, accounts, fetch, secret_rows::Row, stores, usage};
 use crate::{
-    Failure, QuotaCommand,
+    Failure, Global, QuotaCommand,
     grammar::{AliasSecretCommand, AliasStoreCommand, PageArgs, Place, SecretsStoreCommand, ValueArgs, Which},
     value,
 };
@@ -36,7 +31,7 @@ pub(super) async fn run(session: &Session, command: SecretsStoreCommand) -> Resu
 /// Returns the session for the chosen cluster. Refuses if that should be `cinnabar dev`, but it is not running.
 async fn open_session(session: &Session, place: Place) -> Result<Session, Failure> {
     if place.remote {
-        let here = Session { global: session.global.clone(), out: session.out, trust: session.trust.clone(), changed: Arc::default() };
+        let here = Session { trust: session.trust.clone(), ..Session::new(&session.global) };
         if let Ok((name, context)) = here.contexts()?.choose(here.global.context.as_deref()) {
             here.out.say(&format!("context {name}, {}", context.control));
         }
@@ -47,13 +42,12 @@ async fn open_session(session: &Session, place: Place) -> Result<Session, Failur
             format!("without --remote, this command uses only `cinnabar dev` on this machine. To use context {other:?}, add --remote");
         return Err(Failure::usage(message));
     }
-    let mut global = session.global.clone();
-    global.context = Some(LOCAL.into());
-    let here = Session { global, out: session.out, trust: Arc::default(), changed: Arc::default() };
-    let remote = remote_contexts(&here);
+    let here = Session::new(&Global { context: Some(LOCAL.into()), ..session.global.clone() });
+    let has_others = here.contexts().is_ok_and(|contexts| contexts.contexts.keys().any(|name| name != LOCAL));
+    let remote = if has_others { ", or add --remote" } else { "" };
     let refuse = |why: &str| {
         let message = format!("without --remote, this command uses `cinnabar dev` on this machine, but {why}: start it{remote}");
-        Failure::with_code(ErrorKind::Unavailable.exit_code(), message)
+        Failure::with_kind(ErrorKind::Unavailable, message)
     };
     let Ok(context) = here.context() else { return Err(refuse("it was never started here")) };
     let Some(address) = context.control.parse::<SocketAddr>().ok().filter(|address| address.ip().is_loopback()) else {
@@ -65,31 +59,19 @@ async fn open_session(session: &Session, place: Place) -> Result<Session, Failur
     }
 }
 
-/// Returns a hint at `--remote`, if there is a context that it could mean.
-fn remote_contexts(session: &Session) -> String {
-    match session.contexts() {
-        Ok(contexts) if contexts.contexts.keys().any(|name| name != LOCAL) => ", or add --remote".into(),
-        _ => String::new(),
-    }
-}
-
 async fn store(session: &Session, command: AliasStoreCommand) -> Result<(), Failure> {
     match command {
         AliasStoreCommand::Create { name, place } => {
             let session = open_session(session, place).await?;
             let request = v1::CreateStoreRequest { account: session.account()?, name, ..Default::default() };
-            let made = session.control()?.create_store(request).await.map_err(failed)?.store.unwrap_or_default();
+            let made = session.control()?.create_store(request).await?.store.unwrap_or_default();
             print_line(&session, &format!("✅ Created store! (Name: {}, ID: {})", made.name, made.id))?;
             if session.out.is_json() { session.out.json(&stores::Row::from(made)) } else { Ok(()) }
         }
         AliasStoreCommand::List { page, place } => {
             let session = open_session(session, place).await?;
-            let (client, account) = (session.control()?, session.account()?);
-            let all = all_pages(|page| {
-                let request = v1::ListStoresRequest { account: account.clone(), page: Some(page) };
-                async { client.list_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
-            });
-            let mut rows: Vec<_> = all.await?.into_iter().map(stores::Row::from).collect();
+            let stores = fetch::stores(&session.control()?, &session.account()?).await?;
+            let mut rows: Vec<_> = stores.into_iter().map(stores::Row::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             session.out.rows(&["name", "id", "accountid", "created", "modified"], part(&rows, page), |row| {
                 vec![row.name.clone(), row.id.clone(), row.account_id.clone(), row.created.clone(), row.modified.clone()]
@@ -98,7 +80,7 @@ async fn store(session: &Session, command: AliasStoreCommand) -> Result<(), Fail
         AliasStoreCommand::Delete { store, place } => {
             let session = open_session(session, place).await?;
             let request = v1::DeleteStoreRequest { store: Some(session.store(&store)?), ..Default::default() };
-            session.control()?.delete_store(request).await.map_err(failed)?;
+            session.control()?.delete_store(request).await?;
             print_line(&session, &format!("✅ Deleted store! (ID: {store})"))
         }
     }
@@ -111,13 +93,13 @@ async fn secret(session: &Session, command: AliasSecretCommand) -> Result<(), Fa
             let value = given(&session, &value, &name)?;
             let item = v1::NewSecret { name, value: value.to_vec(), scopes: trimmed(scopes), comment };
             let request = v1::CreateSecretsRequest { store: Some(session.store(&store)?), secrets: vec![item], ..Default::default() };
-            let reply = session.control()?.create_secrets(request).await.map_err(failed)?;
+            let reply = session.control()?.create_secrets(request).await?;
             print_written(&session, "Created", reply.secrets.into_iter().next().unwrap_or_default())
         }
         AliasSecretCommand::List { store, page, place } => {
             let session = open_session(session, place).await?;
             let (client, store) = (session.control()?, session.store(&store)?);
-            let mut rows: Vec<_> = secrets_of(&client, &store).await?.into_iter().map(Row::from).collect();
+            let mut rows: Vec<_> = fetch::secrets(&client, &store).await?.into_iter().map(Row::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             session
                 .out
@@ -125,8 +107,7 @@ async fn secret(session: &Session, command: AliasSecretCommand) -> Result<(), Fa
         }
         AliasSecretCommand::Get { store, which, place } => {
             let session = open_session(session, place).await?;
-            let request = v1::ShowSecretRequest { secret: Some(reference(&session, &store, &which)?) };
-            print_secret(&session, session.control()?.show_secret(request).await.map_err(failed)?)
+            print_secret(&session, fetch::secret(&session.control()?, reference(&session, &store, &which)?).await?)
         }
         AliasSecretCommand::Update { store, which, scopes, comment, value, place } => {
             let session = open_session(session, place).await?;
@@ -142,10 +123,10 @@ async fn secret(session: &Session, command: AliasSecretCommand) -> Result<(), Fa
             let reference = reference(&session, &store, &which)?;
             let client = session.control()?;
             // Look the secret up first. Then the deletion can name it by its id, and the last line can show that id.
-            let found = client.show_secret(v1::ShowSecretRequest { secret: Some(reference) }).await.map_err(failed)?;
+            let found = fetch::secret(&client, reference).await?;
             let (store, id) = (Some(session.store(&found.store_id)?), found.id);
             let request = v1::DeleteSecretsRequest { store, secrets: vec![id.clone()], ..Default::default() };
-            client.delete_secrets(request).await.map_err(failed)?;
+            client.delete_secrets(request).await?;
             print_line(&session, &format!("✅ Deleted secret! (ID: {id})"))
         }
         AliasSecretCommand::Duplicate { store, secret_id, name, new_name, scopes, comment, place } => {
@@ -153,7 +134,7 @@ async fn secret(session: &Session, command: AliasSecretCommand) -> Result<(), Fa
             let session = open_session(session, place).await?;
             let source = Some(reference(&session, &store, &which)?);
             let request = v1::DuplicateSecretRequest { source, name, scopes: trimmed(scopes), comment, ..Default::default() };
-            let reply = session.control()?.duplicate_secret(request).await.map_err(failed)?;
+            let reply = session.control()?.duplicate_secret(request).await?;
             print_written(&session, "Duplicated", reply.secret.unwrap_or_default())
         }
     }
@@ -176,16 +157,16 @@ async fn update(
     comment: Option<String>,
     value: &ValueArgs,
 ) -> Result<v1::Secret, Failure> {
-    let client: Client = session.control()?;
+    let client = session.control()?;
     let keeps_value = value.value.is_none() && value.file.is_none() && (!scopes.is_empty() || comment.is_some());
     let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
     if keeps_value {
         let request = v1::EditSecretRequest { secret: Some(reference), scopes, comment, ..Default::default() };
-        return Ok(client.edit_secret(request).await.map_err(failed)?.secret.unwrap_or_default());
+        return Ok(client.edit_secret(request).await?.secret.unwrap_or_default());
     }
     let value = given(session, value, &reference.secret)?.to_vec();
     let request = v1::SetValueRequest { secret: Some(reference), value, scopes, comment, ..Default::default() };
-    Ok(client.set_value(request).await.map_err(failed)?.secret.unwrap_or_default())
+    Ok(client.set_value(request).await?.secret.unwrap_or_default())
 }
 
 /// Reads a value from the argument, with a warning, or from a file, stdin or a prompt. Like wrangler, it removes blanks and line breaks at

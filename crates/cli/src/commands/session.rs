@@ -8,24 +8,22 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, ClientError, Config, ConfigError, Tls, Token};
+use client::{Client, Config, ConfigError, Tls, Token};
 use types::Position;
 use wire::{ErrorKind, v1};
 
-use crate::{Context, Contexts, Failure, Global, Output, arguments::refuse_value};
+use crate::{Context, Contexts, Failure, Global, Output, arguments::refuse_value, words::join_first};
 
 /// When a wait times out, name at most this many edges that are behind.
 const LAGGARDS_SHOWN: usize = 8;
 /// A control node that does not answer in this time counts as down, if the context knows another one.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
-/// A longer wait shows a progress bar.
-pub(super) const WAIT_SILENT: Duration = Duration::from_secs(1);
 
 /// Makes a client that soon gives up.
 pub(super) fn quick(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
-    let token = Token::new(context.token.clone()).map_err(|error| unusable(&error))?;
+    let token = Token::new(context.token.clone()).map_err(unusable)?;
     let tls = Tls { ca_pem: context.ca.clone(), ..Tls::default() };
-    Client::new(Config::tls(addresses, tls).token(token).timeout(ANSWERS_WITHIN)).map_err(|error| unusable(&error))
+    Client::new(Config::tls(addresses, tls).token(token).timeout(ANSWERS_WITHIN)).map_err(unusable)
 }
 
 pub(crate) struct Session {
@@ -48,20 +46,23 @@ impl Session {
         Ok(self.contexts()?.choose(self.global.context.as_deref())?.1.clone())
     }
 
+    pub(crate) fn context_name(&self) -> Result<String, Failure> {
+        Ok(self.contexts()?.choose(self.global.context.as_deref())?.0.to_owned())
+    }
+
+    /// Changes this session's context in the user's file.
+    pub(crate) fn change_context(&self, change: impl FnOnce(&mut Context)) -> Result<(), Failure> {
+        Ok(Contexts::change(&Contexts::path()?, |contexts| contexts.choose_mut(self.global.context.as_deref()).map(change))?)
+    }
+
     /// Stores the addresses of the control nodes in the context, so that later commands reach the cluster when one node is down. If the
     /// file cannot be written, the command still succeeds.
     pub(crate) fn remember(&self, members: impl Iterator<Item = String>) {
         let members: Vec<String> = members.filter(|address| !address.is_empty()).collect();
-        let save = || -> Result<(), Failure> {
-            if self.context()?.members == members {
-                return Ok(());
-            }
-            Contexts::change(&Contexts::path()?, |contexts| {
-                contexts.choose_mut(self.global.context.as_deref())?.members = members;
-                Ok(())
-            })
-        };
-        if let Err(error) = save() {
+        if self.context().is_ok_and(|context| context.members == members) {
+            return;
+        }
+        if let Err(error) = self.change_context(|context| context.members = members) {
             self.out.say(&format!("the context does not know the cluster's members: {error}"));
         }
     }
@@ -73,7 +74,7 @@ impl Session {
     /// Makes a client of the context's control nodes.
     pub(crate) fn control(&self) -> Result<Client, Failure> {
         let token = self.context()?.token;
-        self.control_as(Token::new(token).map_err(|error| unusable(&error))?)
+        self.control_as(Token::new(token).map_err(unusable)?)
     }
 
     /// Returns the address of a control node that answers now, for programs that take only one. If none answers, it is the context's own.
@@ -97,7 +98,7 @@ impl Session {
         let tls = Tls { ca_pem: context.ca.clone(), ..Tls::default() };
         let config = Config::tls(context.addresses(), tls).token(token).trust_seen(self.trust.clone()).control_only();
         let config = self.patient(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
-        Client::new(config).map_err(|error| unusable(&error))
+        Client::new(config).map_err(unusable)
     }
 
     /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes about a second, the
@@ -169,6 +170,11 @@ impl Session {
         }
     }
 
+    /// Refers to a secret by its ids, which cannot come to mean another secret meanwhile.
+    pub(crate) fn secret_by_id(&self, secret: &v1::Secret) -> Result<v1::SecretRef, Failure> {
+        Ok(v1::SecretRef { account: self.account()?, store: secret.store_id.clone(), secret: secret.id.clone() })
+    }
+
     /// Makes a reference to a store, by name or id.
     pub(crate) fn store(&self, text: &str) -> Result<v1::StoreRef, Failure> {
         refuse_value(text)?;
@@ -184,16 +190,10 @@ impl Session {
     /// it fails with exit code 7: the change is written, but some edges lack it.
     pub(crate) async fn wait_live(&self, client: &Client, receipt: Option<v1::Receipt>) -> Result<(), Failure> {
         let position = receipt.and_then(|receipt| receipt.position).map(Position::from).unwrap_or_default();
-        let bar = (!self.global.quiet && std::io::IsTerminal::is_terminal(&std::io::stderr())).then(|| {
-            let bar = indicatif::ProgressBar::new_spinner().with_message(format!("waiting until {position} is live at every edge"));
-            bar.enable_steady_tick(WAIT_SILENT);
-            bar
-        });
+        let bar = self.out.show_spinner(format!("waiting until {position} is live at every edge"));
         let reply = client.wait_live(position, self.global.timeout).await;
-        if let Some(bar) = bar {
-            bar.finish_and_clear();
-        }
-        let reply = reply.map_err(failed)?;
+        bar.finish_and_clear();
+        let reply = reply?;
         if reply.is_everywhere() {
             self.out.say(&format!("live on {}/{} edges at {position}", reply.edges_live, reply.edges_known));
             return Ok(());
@@ -205,10 +205,7 @@ impl Session {
         if reply.edges_live >= reply.edges_known {
             return Err(Failure::deadline(unheard(position, &reply)));
         }
-        let mut behind = reply.behind;
-        let more = behind.len().saturating_sub(LAGGARDS_SHOWN);
-        behind.truncate(LAGGARDS_SHOWN);
-        let names = if more > 0 { format!("{} and {more} more", behind.join(", ")) } else { behind.join(", ") };
+        let names = join_first(&reply.behind, LAGGARDS_SHOWN);
         Err(Failure::deadline(format!(
             "written at {position}, but live on {} of {} edges when the time was up; behind: {names}. Look at `cinnabar status`",
             reply.edges_live, reply.edges_known
@@ -239,69 +236,9 @@ impl Session {
 }
 
 /// Makes the failure for a context whose address, certificate or token cannot be used.
-pub(crate) fn unusable(error: &ConfigError) -> Failure {
-    let cause = std::error::Error::source(error).map(|cause| format!(": {cause}")).unwrap_or_default();
+fn unusable(error: ConfigError) -> Failure {
+    let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
     Failure::usage(format!("the context cannot be used: {error}{cause}"))
-}
-
-/// Makes the failure for a call. It says what went wrong, why, and what to do next, and names the request's id.
-pub(crate) fn failed(error: ClientError) -> Failure {
-    let public = &error.error;
-    let mut text = public.message.clone();
-    let is_lookup = error.call.starts_with("lookup.");
-    let advice = match public.kind {
-        ErrorKind::DeadlineExceeded if !error.is_change => "Try again, or give more time with `--timeout`. This command changes nothing.",
-        ErrorKind::Denied if is_lookup && public.message.contains(" of account ") => {
-            "The account comes from `-a`, CINNABAR_ACCOUNT or the context. Does this edge belong to another cluster? `-a ID` names its account."
-        }
-        // The message says what a consumer can do. It has no roles.
-        ErrorKind::Denied | ErrorKind::Absent if is_lookup => "",
-        ErrorKind::AlreadyExists if public.message.ends_with("or replace it") => {
-            "`cinnabar bind --replace` moves the variable without a gap."
-        }
-        ErrorKind::Revoked if public.message.contains(" does not exist in account ") => {
-            "Check the account's id under [[peer]] in the edge's configuration, or create the consumer: `cinnabar consumer create KIND/NAME`."
-        }
-        ErrorKind::NotFound if public.message.starts_with("there is no account") => {
-            "The name comes from `-a`, CINNABAR_ACCOUNT, the context, or ROLE@ACCOUNT/STORE. `cinnabar account list` shows what there is, and `cinnabar account create NAME` creates one."
-        }
-        ErrorKind::Denied if public.message.ends_with("(`cinnabar role grant`)") => {
-            "That is for members. Any other token keeps the roles that it was made with: `cinnabar token create NAME --grant ROLE@ACCOUNT/STORE` makes a new one."
-        }
-        ErrorKind::AlreadyExists if error.call == "secrets.create" => "`cinnabar secret set` gives a secret that exists a new value.",
-        ErrorKind::Unauthenticated if !is_lookup => {
-            "`cinnabar login` stores a new token in the context, and `cinnabar context list` shows which context this is."
-        }
-        ErrorKind::Unavailable if public.message.starts_with("the connection failed") && !is_lookup => {
-            "Is the server running? `cinnabar context list` shows the addresses that commands use."
-        }
-        ErrorKind::Unavailable if is_lookup => "Try again, or ask another edge with `--edge`.",
-        ErrorKind::QuotaExceeded if public.message.ends_with("unbind some") => {
-            "No quota raises this. Bind the whole store instead: `cinnabar bind KIND/NAME --store STORE`."
-        }
-        ErrorKind::QuotaExceeded if public.message.contains(", the most that ") => "No quota raises this.",
-        ErrorKind::InvalidArgument if public.message.starts_with("field `wanted.secret`") => "In this command that is `--secret NAME`.",
-        ErrorKind::Precondition if public.message.ends_with("or use force") => "Add --force to do it all the same.",
-        kind => kind.advice(),
-    };
-    if !advice.is_empty() {
-        text = format!("{text}\n  {advice}");
-    }
-    // A control node without a majority answers like this. An edge needs no majority. Its server name is the path of its socket, which has
-    // a `/`.
-    if public.kind == ErrorKind::DeadlineExceeded && !error.server.contains('/') {
-        text =
-            format!("{text}\n  Without a majority of the voters nothing is written: `cinnabar fleet` shows when each was last heard of.");
-    }
-    if public.message.contains("UnknownIssuer") {
-        text = format!(
-            "{text}\n  The cluster's certificate authority may have been replaced since this context learned it: copy `identity/ca.pem` from the data folder of a control node, and run `cinnabar context ca NAME --ca FILE`"
-        );
-    }
-    if !public.request_id.is_empty() {
-        text = format!("{text}\n  request {}", public.request_id);
-    }
-    Failure::with_code(public.kind.exit_code(), format!("{text} [{}, {}]", public.kind.name(), error.server))
 }
 
 /// Describes an incomplete wait. Every edge that the asked control node knows holds the position. But it does not hear some other nodes,
@@ -312,21 +249,4 @@ fn unheard(position: Position, reply: &v1::WaitLiveReply) -> String {
         "written at {position}, and live on all {} edges that this control node knows. But it cannot reach {who}, so other edges may be behind. Check the network between the control nodes with `cinnabar fleet`",
         reply.edges_known
     )
-}
-
-/// Fetches all pages of a list.
-pub(crate) async fn all_pages<T, F>(mut page: impl FnMut(v1::Page) -> F) -> Result<Vec<T>, Failure>
-where
-    F: Future<Output = Result<(Vec<T>, String), ClientError>>,
-{
-    let mut all = Vec::new();
-    let mut token = String::new();
-    loop {
-        let (mut rows, next) = page(v1::Page { size: 0, token: token.clone() }).await.map_err(failed)?;
-        all.append(&mut rows);
-        if next.is_empty() {
-            return Ok(all);
-        }
-        token = next;
-    }
 }

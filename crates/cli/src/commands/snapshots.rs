@@ -1,13 +1,13 @@
 //! Runs `snapshot save`. The archive gets its final name only when it is complete.
 
-use std::{io::IsTerminal, path::Path};
+use std::path::Path;
 
 use runtime::PendingFile;
 use serde::Serialize;
 use wire::v1::save_snapshot_reply::Part;
 
-use super::{Session, failed};
-use crate::Failure;
+use super::Session;
+use crate::{Failure, words::format_position};
 
 #[derive(Serialize)]
 struct Saved {
@@ -25,30 +25,30 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         return Err(Failure::usage(format!("{shown} is there already: name another file, or replace it with --force")));
     }
     let local = |what: &str, error: std::io::Error| Failure::failed(format!("cannot {what} {shown}: {error}; nothing is left of it"));
-    let mut parts = session.control()?.save_snapshot().await.map_err(failed)?;
+    let mut parts = session.control()?.save_snapshot().await?;
     let mut file = PendingFile::create(path).map_err(|error| local("create", error))?;
-    let bar = (!session.global.quiet && std::io::stderr().is_terminal()).then(|| {
+    let bar = session.out.show_progress(|| {
         let style = indicatif::ProgressStyle::with_template("{msg} {bar:30} {bytes} of about {total_bytes}, {bytes_per_sec}");
         let bar = indicatif::ProgressBar::no_length().with_message("saving");
         style.map_or(bar.clone(), |style| bar.with_style(style))
     });
     let mut begin = None;
     let mut end = None;
-    while let Some(part) = parts.next().await.map_err(failed)? {
+    while let Some(part) = parts.next().await? {
         match part {
             Part::Begin(one) => {
-                bar.iter().for_each(|bar| bar.set_length(one.bytes_about));
+                bar.set_length(one.bytes_about);
                 begin = Some(one);
             }
             Part::Data(bytes) => {
                 // These short writes go into the page cache, so they need no thread of their own.
                 file.write(&bytes).map_err(|error| local("write", error))?;
-                bar.iter().for_each(|bar| bar.set_position(file.written()));
+                bar.set_position(file.written());
             }
             Part::End(one) => end = Some(one),
         }
     }
-    bar.iter().for_each(indicatif::ProgressBar::finish_and_clear);
+    bar.finish_and_clear();
     let (Some(begin), Some(end)) = (begin, end) else {
         return Err(Failure::failed("the server's stream lacks its beginning or its end; nothing was saved"));
     };
@@ -56,15 +56,11 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     if bytes != end.bytes {
         return Err(Failure::failed(format!("{bytes} bytes came where the server sent {}; nothing was saved", end.bytes)));
     }
-    tokio::task::spawn_blocking(move || file.finish())
-        .await
-        .map_err(|_| Failure::failed("the thread that writes ended"))?
-        .map_err(|error| local("finish", error))?;
-    let position = begin.position.map_or_else(|| "-".into(), |position| types::Position::from(position).to_string());
+    finish_file(file, &shown.to_string()).await?;
     let saved = Saved {
         file: shown.to_string(),
         cluster: begin.cluster_id,
-        position,
+        position: format_position(begin.position),
         records: begin.records,
         bytes,
         signers: begin.first_signer_set,
@@ -82,4 +78,10 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     )?;
     session.out.say(&format!("check it where it will be kept: cinnabar snapshot verify {shown} --recovery-key-file recovery.key"));
     Ok(())
+}
+
+/// Syncs the file and gives it its final name.
+pub(super) async fn finish_file(file: PendingFile, name: &str) -> Result<(), Failure> {
+    let finished = tokio::task::spawn_blocking(|| file.finish()).await.map_err(|_| Failure::failed("the thread that writes ended"))?;
+    finished.map_err(|error| Failure::failed(format!("cannot finish {name}: {error}; nothing is left of it")))
 }

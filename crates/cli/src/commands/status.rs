@@ -3,8 +3,11 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, failed, or_dash, roles, time_or_none};
-use crate::Failure;
+use super::{Session, roles};
+use crate::{
+    Failure,
+    words::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no},
+};
 
 #[derive(Serialize)]
 struct Report {
@@ -31,9 +34,9 @@ struct EdgeRow {
 
 pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
-    let status = client.status(v1::ShowStatusRequest {}).await.map_err(failed)?;
+    let status = client.status(v1::ShowStatusRequest {}).await?;
     let edge = |edge: v1::EdgeStatus| EdgeRow {
-        watermark: position(edge.watermark),
+        watermark: format_position(edge.watermark),
         node: edge.node_name,
         node_id: edge.node_id,
         connected: edge.connected,
@@ -41,7 +44,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         seen: time_or_none(edge.seen_ms),
     };
     let report = Report {
-        position: position(status.position),
+        position: format_position(status.position),
         cluster: status.cluster_id,
         node: status.node_name,
         leader: status.leader,
@@ -54,10 +57,8 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     if session.out.is_json() {
         return session.out.json(&report);
     }
-    let contexts = session.contexts()?;
-    let context = contexts.choose(session.global.context.as_deref())?.0;
     let fields = [
-        ("context", context.to_owned()),
+        ("context", session.context_name()?),
         ("cluster", report.cluster.clone()),
         ("control node", format!("{} ({})", report.node, if report.unlocked { "unlocked" } else { "locked" })),
         ("leader", or_dash(&report.leader)),
@@ -77,28 +78,13 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
     }
     session.out.line("")?;
     session.out.rows(&["edge", "connected", "holds", "behind", "seen"], &report.edges, |edge| {
-        let connected = if edge.connected { "yes" } else { "no" };
-        vec![
-            edge.node.clone(),
-            connected.into(),
-            edge.watermark.clone(),
-            or_unknown(edge.lag_revisions),
-            edge.seen.clone().unwrap_or_else(|| NEVER.to_owned()),
-        ]
+        let seen = edge.seen.as_deref().unwrap_or(NEVER).to_owned();
+        vec![edge.node.clone(), yes_or_no(edge.connected), edge.watermark.clone(), some_or_dash(edge.lag_revisions), seen]
     })
-}
-
-/// Formats a number that may be unknown.
-pub(super) fn or_unknown(number: Option<impl ToString>) -> String {
-    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }
 
 /// A table shows this if no control node has heard from a node since the control nodes were started.
 pub(super) const NEVER: &str = "never";
-
-pub(super) fn position(position: Option<v1::Position>) -> String {
-    position.map_or_else(|| "-".into(), |position| types::Position::from(position).to_string())
-}
 
 #[derive(Serialize)]
 struct Me {
@@ -112,7 +98,7 @@ struct Me {
 }
 
 pub(super) async fn whoami(session: &Session) -> Result<(), Failure> {
-    print_me(session, session.control()?.who_am_i(v1::WhoAmIRequest {}).await.map_err(failed)?)
+    print_me(session, session.control()?.who_am_i(v1::WhoAmIRequest {}).await?)
 }
 
 /// Prints whom the server sees behind a token.
@@ -127,7 +113,7 @@ pub(super) fn print_me(session: &Session, reply: v1::WhoAmIReply) -> Result<(), 
         expires: time_or_none(reply.expires_ms),
     };
     let accounts = if me.all_accounts { "all".to_owned() } else { or_dash(&me.accounts.join(", ")) };
-    let expires = or_dash(me.expires.as_deref().unwrap_or_default());
+    let expires = some_or_dash(me.expires.as_ref());
     let fields = [
         ("name", me.name.clone()),
         ("roles", or_dash(&if me.grants.is_empty() { &me.roles } else { &me.grants }.join(", "))),

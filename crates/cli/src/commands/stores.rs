@@ -1,10 +1,14 @@
 //! Runs `store`.
 
+use client::Client;
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, all_pages, deletion, failed, or_dash, shown_scopes, time, time_or_none, usage};
-use crate::{Failure, StoreCommand};
+use super::{Session, deletion, fetch, usage};
+use crate::{
+    Failure, StoreCommand,
+    words::{shown_scopes, some_or_dash, time, time_or_none},
+};
 
 #[derive(Serialize)]
 pub(super) struct Row {
@@ -54,87 +58,41 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
     match command {
         StoreCommand::Create { name } => {
             let request = v1::CreateStoreRequest { account: session.account()?, name, ..Default::default() };
-            Row::from(client.create_store(request).await.map_err(failed)?.store.unwrap_or_default()).print(session)
+            Row::from(client.create_store(request).await?.store.unwrap_or_default()).print(session)
         }
         StoreCommand::List { deleted: true } => {
             let account = session.account()?;
-            let stores = all_pages(|page| {
+            let stores = fetch::all_pages(|page| {
                 let request = v1::ListDeletedStoresRequest { account: account.clone(), page: Some(page) };
                 async { client.list_deleted_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
             });
             let rows: Vec<Row> = stores.await?.into_iter().map(Row::from).collect();
             session.out.rows(&["name", "id", "deleted", "secrets", "undelete until"], &rows, |row| {
-                let shown = |time: &Option<String>| or_dash(time.as_deref().unwrap_or_default());
                 let secrets = row.deleted_secrets.unwrap_or_default().to_string();
-                vec![row.name.clone(), row.id.clone(), shown(&row.deleted), secrets, shown(&row.undelete_until)]
+                let (deleted, until) = (some_or_dash(row.deleted.as_ref()), some_or_dash(row.undelete_until.as_ref()));
+                vec![row.name.clone(), row.id.clone(), deleted, secrets, until]
             })
         }
         StoreCommand::List { deleted: false } => {
-            let account = session.account()?;
-            let stores = all_pages(|page| {
-                let request = v1::ListStoresRequest { account: account.clone(), page: Some(page) };
-                async { client.list_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
-            });
-            let rows: Vec<Row> = stores.await?.into_iter().map(Row::from).collect();
+            let rows: Vec<Row> = fetch::stores(&client, &session.account()?).await?.into_iter().map(Row::from).collect();
             session.out.rows(&["name", "id", "created", "modified"], &rows, |row| {
                 vec![row.name.clone(), row.id.clone(), row.created.clone(), row.modified.clone()]
             })
         }
-        StoreCommand::Show { store } => {
-            let request = v1::ShowStoreRequest { store: Some(session.store(&store)?) };
-            Row::from(client.show_store(request).await.map_err(failed)?).print(session)
-        }
+        StoreCommand::Show { store } => Row::from(fetch::store(&client, session.store(&store)?).await?).print(session),
         StoreCommand::Edit { store, scopes, wait } => {
             let store = session.store(&store)?;
             usage::warn_of_store(session, &client, &store, &scopes).await?;
             let request = v1::EditStoreRequest { store: Some(store), scopes, ..Default::default() };
-            let reply = client.edit_store(request).await.map_err(failed)?;
+            let reply = client.edit_store(request).await?;
             Row::from(reply.store.unwrap_or_default()).print(session)?;
             session.wait_if(wait, &client, reply.receipt).await
         }
-        StoreCommand::Delete { store, force, yes, wait } => {
-            let reference = session.store(&store)?;
-            let preview = deletion::preview(&client, &reference, Vec::new()).await;
-            let who = usage::of_store(session, &client, &reference).await.map(|cut_off| cut_off.who);
-            if !yes && !force && (who.is_some() || preview.as_ref().is_some_and(|preview| preview.secrets > 0)) {
-                // The cluster would refuse the deletion. So do not ask whether to go on.
-                let held = preview.as_ref().map_or(0, |preview| preview.secrets);
-                return Err(deletion::needs_force(&format!(
-                    "{store} has {held} secrets{}",
-                    who.map(|who| format!(", and {who}")).unwrap_or_default()
-                )));
-            }
-            if let Some(who) = who.as_ref().filter(|_| yes) {
-                session.out.say(who);
-            }
-            let what = deletion::of_store(&store, preview.as_ref());
-            session.ask(&who.map_or_else(|| what.clone(), |who| format!("{what}. {who}")), yes)?;
-            let request = v1::DeleteStoreRequest { store: Some(reference), force, ..Default::default() };
-            let reply = client.delete_store(request).await.map_err(failed)?;
-            session.out.say(&match reply.kept {
-                Some(kept) if preview.as_ref().is_some_and(|preview| preview.kept == 0 && preview.secrets > 0) => format!(
-                    "deleted {store}, and destroyed its secrets for good. `cinnabar store undelete {}` brings back the store, but only secrets that were deleted earlier can follow",
-                    kept.id
-                ),
-                Some(kept) => {
-                    let until = time(kept.undelete_until_ms);
-                    let secrets = match preview.as_ref().map_or(0, |preview| preview.kept) {
-                        0 => String::new(),
-                        secrets => format!(", and then `cinnabar secret undelete` each of the {secrets} secrets that are kept"),
-                    };
-                    format!("deleted {store}. Until {until}, `cinnabar store undelete {}` brings back the store{secrets}", kept.id)
-                }
-                None => format!("deleted {store}; nothing of it is kept"),
-            });
-            if let Some(losses) = preview.as_ref().and_then(deletion::losses) {
-                session.out.say(&losses);
-            }
-            session.wait_if(wait, &client, reply.receipt).await
-        }
+        StoreCommand::Delete { store, force, yes, wait } => delete_store(session, &client, &store, force, yes, wait).await,
         StoreCommand::Undelete { store, name, wait } => {
             let name = name.unwrap_or_default();
             let request = v1::UndeleteStoreRequest { store: Some(session.store(&store)?), name, ..Default::default() };
-            let reply = client.undelete_store(request).await.map_err(failed)?;
+            let reply = client.undelete_store(request).await?;
             let back = Row::from(reply.store.unwrap_or_default());
             back.print(session)?;
             let name = &back.name;
@@ -144,4 +102,44 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             session.wait_if(wait, &client, reply.receipt).await
         }
     }
+}
+
+async fn delete_store(session: &Session, client: &Client, store: &str, force: bool, yes: bool, wait: bool) -> Result<(), Failure> {
+    let reference = session.store(store)?;
+    let preview = deletion::preview(client, &reference, Vec::new()).await;
+    let who = usage::of_store(session, client, &reference).await;
+    if !yes && !force && (who.is_some() || preview.as_ref().is_some_and(|preview| preview.secrets > 0)) {
+        // The cluster would refuse the deletion. So do not ask whether to go on.
+        let held = preview.as_ref().map_or(0, |preview| preview.secrets);
+        return Err(deletion::needs_force(&format!(
+            "{store} has {held} secrets{}",
+            who.map(|who| format!(", and {who}")).unwrap_or_default()
+        )));
+    }
+    if let Some(who) = who.as_ref().filter(|_| yes) {
+        session.out.say(who);
+    }
+    let what = deletion::of_store(store, preview.as_ref());
+    session.ask(&who.map_or_else(|| what.clone(), |who| format!("{what}. {who}")), yes)?;
+    let request = v1::DeleteStoreRequest { store: Some(reference), force, ..Default::default() };
+    let reply = client.delete_store(request).await?;
+    session.out.say(&match reply.kept {
+        Some(kept) if preview.as_ref().is_some_and(|preview| preview.kept == 0 && preview.secrets > 0) => format!(
+            "deleted {store}, and destroyed its secrets for good. `cinnabar store undelete {}` brings back the store, but only secrets that were deleted earlier can follow",
+            kept.id
+        ),
+        Some(kept) => {
+            let until = time(kept.undelete_until_ms);
+            let secrets = match preview.as_ref().map_or(0, |preview| preview.kept) {
+                0 => String::new(),
+                secrets => format!(", and then `cinnabar secret undelete` each of the {secrets} secrets that are kept"),
+            };
+            format!("deleted {store}. Until {until}, `cinnabar store undelete {}` brings back the store{secrets}", kept.id)
+        }
+        None => format!("deleted {store}; nothing of it is kept"),
+    });
+    if let Some(losses) = preview.as_ref().and_then(deletion::losses) {
+        session.out.say(&losses);
+    }
+    session.wait_if(wait, client, reply.receipt).await
 }

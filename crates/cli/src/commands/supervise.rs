@@ -15,25 +15,23 @@ use std::{
     time::Duration,
 };
 
-use client::Client;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::mpsc,
     task::JoinHandle,
 };
-use wire::v1;
 
 use super::{
     Session,
     execute::{BELOW, CHECK, choose},
-    lookups,
+    lookups::EdgeReader,
     variables::Variable,
 };
 use crate::{ExecArgs, Failure};
 
 /// Ask the edge for new values this often.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+pub(super) const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The command gets this long to end after SIGTERM.
 const END_WITHIN: Duration = Duration::from_secs(30);
 /// If the command could not start with its new values, try again after this time. The time doubles with each attempt.
@@ -50,39 +48,16 @@ const ENDING: [Signal; 3] = [Signal::TERM, Signal::INT, Signal::QUIT];
 pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::failed(format!("cannot supervise the command: {error}"));
     let consumer = session.consumer_at_edge(&arguments.consumer)?;
-    let client = lookups::edge_that_answers(session, arguments.edge.as_deref(), arguments.token_file.as_deref(), &consumer).await?;
+    let edge = EdgeReader::connect(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref()).await?;
     let mut signals = passed_signals().map_err(failed)?;
-    let mut held = choose(&client, &consumer, arguments).await?.variables;
+    let mut held = choose(&edge, arguments).await?.variables;
     // This process holds no value that needs protection. Undo the hardening, so that the command starts as the user would have started it.
     runtime::process::restore_inherited().map_err(failed)?;
     let mut running = Running::start().map_err(failed)?;
-    let mut retry_after = RETRY_AFTER;
     loop {
-        let other = match running.during(&mut signals, other_values(session, &client, &consumer, arguments, &held)).await {
-            Ok(other) => other,
-            Err(status) => return end_like(status),
-        };
-        let after = random_part_of(arguments.spread);
-        session.out.say(&format!("new values ({}): the command is restarted in {} s", other.join(", "), after.as_secs()));
-        let checked = async {
-            pause(after).await;
-            next_variables(&client, &consumer, arguments, &held).await
-        };
-        let next = match running.during(&mut signals, checked).await {
+        held = match running.during(&mut signals, wait_until_restart(session, &edge, arguments, &held)).await {
             Ok(next) => next,
             Err(status) => return end_like(status),
-        };
-        // A service that runs with old values is better than one that cannot start with the new ones.
-        let Some(next) = next else {
-            let seconds = retry_after.as_secs();
-            session.out.say(&format!(
-                "the command could not start with its new values, so it goes on with the old ones; the next attempt is in {seconds} s"
-            ));
-            if let Err(status) = running.during(&mut signals, pause(retry_after)).await {
-                return end_like(status);
-            }
-            retry_after = (retry_after * 2).min(RETRY_AFTER_MAX);
-            continue;
         };
         running.send(Signal::TERM);
         let ended = match running.during(&mut signals, pause(END_WITHIN)).await {
@@ -97,27 +72,38 @@ pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), F
             return end_like(ended);
         }
         running = Running::start().map_err(failed)?;
-        (held, retry_after) = (next, RETRY_AFTER);
+    }
+}
+
+/// Waits until there are new values with which the command can start. Returns the variables that it will get.
+async fn wait_until_restart(session: &Session, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Vec<Variable> {
+    let mut retry_after = RETRY_AFTER;
+    loop {
+        let other = other_values(session, edge, arguments, held).await;
+        let after = random_part_of(arguments.spread);
+        session.out.say(&format!("new values ({}): the command is restarted in {} s", other.join(", "), after.as_secs()));
+        pause(after).await;
+        if let Some(next) = next_variables(edge, arguments, held).await {
+            return next;
+        }
+        // A service that runs with old values is better than one that cannot start with the new ones.
+        let seconds = retry_after.as_secs();
+        session.out.say(&format!(
+            "the command could not start with its new values, so it goes on with the old ones; the next attempt is in {seconds} s"
+        ));
+        pause(retry_after).await;
+        retry_after = (retry_after * 2).min(RETRY_AFTER_MAX);
     }
 }
 
 /// Waits until one of the command's secrets has a new value. Returns the names of those variables.
-async fn other_values(
-    session: &Session,
-    client: &Client,
-    consumer: &v1::ConsumerRef,
-    arguments: &ExecArgs,
-    held: &[Variable],
-) -> Vec<String> {
+async fn other_values(session: &Session, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Vec<String> {
     let mut said = Vec::new();
     loop {
         pause(LOOK_EVERY).await;
-        let now = match choose(client, consumer, arguments).await {
-            Ok(chosen) => chosen.variables,
-            // The edge does not answer, or a secret that the user named is gone. The command could not start now, so keep waiting.
-            Err(_) => continue,
-        };
-        let Compared { gone, other } = compare(held, &now);
+        // If the edge does not answer, or a secret that the user named is gone, the command could not start now. So keep waiting.
+        let Ok(now) = choose(edge, arguments).await else { continue };
+        let Compared { gone, other } = compare(held, &now.variables);
         if gone.is_empty() && !other.is_empty() {
             return other;
         }
@@ -132,11 +118,11 @@ async fn other_values(
 }
 
 /// Checks that the command could start now, with a value for each variable that it has. Returns the variables that it would get.
-async fn next_variables(client: &Client, consumer: &v1::ConsumerRef, arguments: &ExecArgs, held: &[Variable]) -> Option<Vec<Variable>> {
+async fn next_variables(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Option<Vec<Variable>> {
     if !can_start().await {
         return None;
     }
-    let next = choose(client, consumer, arguments).await.ok()?.variables;
+    let next = choose(edge, arguments).await.ok()?.variables;
     compare(held, &next).gone.is_empty().then_some(next)
 }
 

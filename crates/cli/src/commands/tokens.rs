@@ -1,13 +1,16 @@
 //! Runs `token`, which manages the tokens of people and pipelines.
 
-use std::{path::PathBuf, time::Duration};
+use std::path::PathBuf;
 
 use client::{Client, Config, Tls};
 use serde::Serialize;
 use wire::{internal, v1};
 
-use super::{Session, all_pages, failed, or_dash, roles, time, time_or_none};
-use crate::{Failure, Global, Permission, TokenCommand, value};
+use super::{Session, fetch, roles};
+use crate::{
+    Failure, Global, Permission, TokenCommand, value,
+    words::{or_dash, some_or_dash, time, time_or_none, to_millis},
+};
 
 #[derive(Serialize)]
 struct Made {
@@ -54,11 +57,6 @@ fn shown_reach(reach: &v1::TokenReach) -> String {
     if reach.store.is_empty() { reach.account.clone() } else { format!("{}/{}", reach.account, reach.store) }
 }
 
-/// Converts a duration for a request, where 0 means none.
-fn millis(duration: Option<Duration>) -> u64 {
-    duration.map_or(0, |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
-}
-
 pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure> {
     let client = session.control()?;
     match command {
@@ -70,16 +68,16 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             let request = v1::CreateTokenRequest {
                 name: name.unwrap_or_default(),
                 grants: grants.iter().map(|text| roles::grant(text)).collect(),
-                expires_in_ms: millis(expires_in),
+                expires_in_ms: expires_in.map_or(0, to_millis),
                 member: member.map(|name| roles::member(session, name)),
                 permission: permission.to_owned(),
                 reach: within.iter().map(|text| parse_reach(text)).collect(),
                 ..Default::default()
             };
-            shown_once(session, client.create_token(request).await.map_err(failed)?)
+            print_new_token(session, client.create_token(request).await?)
         }
         TokenCommand::List => {
-            let tokens = all_pages(|page| async {
+            let tokens = fetch::all_pages(|page| async {
                 let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
                 Ok((reply.tokens, reply.next_page))
             });
@@ -92,7 +90,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                     row.permission.clone(),
                     or_dash(&row.reach.join(",")),
                     row.created.clone(),
-                    or_dash(row.expires.as_deref().unwrap_or_default()),
+                    some_or_dash(row.expires.as_ref()),
                 ]
             })
         }
@@ -100,15 +98,15 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             let request = v1::RollTokenRequest {
                 token_id: token,
                 keep_id,
-                grace_ms: millis(grace),
-                expires_in_ms: millis(expires_in),
+                grace_ms: grace.map_or(0, to_millis),
+                expires_in_ms: expires_in.map_or(0, to_millis),
                 ..Default::default()
             };
-            shown_once(session, client.roll_token(request).await.map_err(failed)?)
+            print_new_token(session, client.roll_token(request).await?)
         }
         TokenCommand::Recover { .. } => Err(Failure::failed("the binary makes this token itself")),
         TokenCommand::Revoke { token } => {
-            client.revoke_token(v1::RevokeTokenRequest { token_id: token.clone(), ..Default::default() }).await.map_err(failed)?;
+            client.revoke_token(v1::RevokeTokenRequest { token_id: token.clone(), ..Default::default() }).await?;
             session.out.say(&format!("revoked {token}; every control node refuses it from now on"));
             Ok(())
         }
@@ -136,13 +134,13 @@ pub async fn recover(
                 .map_err(|error| Failure::usage(format!("--control or --ca cannot be used: {}", types::with_causes(&error))))?
         }
     };
-    client.recover_access(request).await.map_err(failed)?;
-    shown_once(&session, token)
+    client.recover_access(request).await?;
+    print_new_token(&session, token)
 }
 
-fn shown_once(session: &Session, reply: v1::TokenReply) -> Result<(), Failure> {
+pub(super) fn print_new_token(session: &Session, reply: v1::TokenReply) -> Result<(), Failure> {
     let made = Made { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
-    let expires = or_dash(made.expires.as_deref().unwrap_or_default());
+    let expires = some_or_dash(made.expires.as_ref());
     session.out.record(&made, &[("token id", made.token_id.clone()), ("token", made.token.clone()), ("expires", expires)])?;
     session.out.say("keep it now: it is not shown again");
     Ok(())

@@ -9,12 +9,13 @@ use types::{Scope, SecretScopes};
 use wire::v1;
 
 use super::{
-    Session, all_pages, failed, or_dash,
+    Session, fetch,
     readers::{day, what_is_missing},
-    secret_rows::secrets_of,
-    words::consumer,
 };
-use crate::Failure;
+use crate::{
+    Failure,
+    words::{format_consumer, or_dash, some_or_dash},
+};
 
 #[derive(Serialize)]
 struct Row {
@@ -34,9 +35,9 @@ struct Row {
 }
 
 pub(super) async fn run(session: &Session, client: &Client, secret: &str) -> Result<(), Failure> {
-    let secret = client.show_secret(v1::ShowSecretRequest { secret: Some(session.secret(secret)?) }).await.map_err(failed)?;
+    let secret = fetch::secret(client, session.secret(secret)?).await?;
     // Fail if the reads are unknown. Otherwise every consumer would look as if it had never read the secret.
-    let reads = client.list_readers(v1::ListReadersRequest { secret: Some(reference(session, &secret)?) }).await.map_err(failed)?;
+    let reads = client.list_readers(v1::ListReadersRequest { secret: Some(session.secret_by_id(&secret)?) }).await?;
     let rows = readers(session, client, &secret, &reads.readers).await?;
     if rows.is_empty() && !session.out.is_json() {
         session
@@ -54,9 +55,9 @@ pub(super) async fn run(session: &Session, client: &Client, secret: &str) -> Res
             row.consumer.clone(),
             reads,
             row.via.to_owned(),
-            or_dash(row.last_read.as_deref().unwrap_or_default()),
+            some_or_dash(row.last_read.as_ref()),
             or_dash(&row.edges.join(", ")),
-            or_dash(note.as_deref().unwrap_or_default()),
+            some_or_dash(note.as_ref()),
         ]
     })?;
     if let Some(missing) = what_is_missing(client).await {
@@ -65,14 +66,10 @@ pub(super) async fn run(session: &Session, client: &Client, secret: &str) -> Res
     Ok(())
 }
 
-fn reference(session: &Session, secret: &v1::Secret) -> Result<v1::SecretRef, Failure> {
-    Ok(v1::SecretRef { account: session.account()?, store: secret.store_id.clone(), secret: secret.id.clone() })
-}
-
 async fn readers(session: &Session, client: &Client, secret: &v1::Secret, reads: &[v1::SecretReader]) -> Result<Vec<Row>, Failure> {
     let mut rows: Vec<Row> = bindings(session, client).await?.iter().filter_map(|binding| row(secret, binding)).collect();
     for row in &mut rows {
-        if let Some(read) = reads.iter().find(|read| consumer(read.consumer_kind, &read.consumer_name) == row.consumer) {
+        if let Some(read) = reads.iter().find(|read| format_consumer(read.consumer_kind, &read.consumer_name) == row.consumer) {
             row.last_read = Some(day(read.last_read_ms));
             row.edges.clone_from(&read.nodes);
         }
@@ -81,12 +78,7 @@ async fn readers(session: &Session, client: &Client, secret: &v1::Secret, reads:
 }
 
 async fn bindings(session: &Session, client: &Client) -> Result<Vec<v1::Binding>, Failure> {
-    let account = session.account()?;
-    all_pages(|page| {
-        let request = v1::ListBindingsRequest { account: account.clone(), consumer: None, page: Some(page) };
-        async { client.list_bindings(request).await.map(|reply| (reply.bindings, reply.next_page)) }
-    })
-    .await
+    fetch::bindings(client, &session.account()?, None).await
 }
 
 /// The consumers that a deletion would cut off.
@@ -105,12 +97,12 @@ pub(super) async fn of_secret(session: &Session, client: &Client, secret: &v1::S
     Some(CutOff { who: may_read(rows.into_iter().filter(|row| row.allowed || row.secret.is_none()).map(|row| row.consumer))?, is_bound })
 }
 
-/// Finds the consumers that are bound to a store or to a secret in it.
-pub(super) async fn of_store(session: &Session, client: &Client, store: &v1::StoreRef) -> Option<CutOff> {
-    let store = client.show_store(v1::ShowStoreRequest { store: Some(store.clone()) }).await.ok()?;
+/// Names the consumers that are bound to a store or to a secret in it.
+pub(super) async fn of_store(session: &Session, client: &Client, store: &v1::StoreRef) -> Option<String> {
+    let store = fetch::store(client, store.clone()).await.ok()?;
     let bindings = bindings(session, client).await.ok()?;
     let bound = bindings.iter().filter(|binding| binding.store_id == store.id && !binding.target_deleted);
-    Some(CutOff { who: may_read(bound.map(|binding| consumer(binding.consumer_kind, &binding.consumer_name)))?, is_bound: true })
+    may_read(bound.map(|binding| format_consumer(binding.consumer_kind, &binding.consumer_name)))
 }
 
 fn may_read(consumers: impl Iterator<Item = String>) -> Option<String> {
@@ -129,14 +121,14 @@ pub(super) async fn warn(session: &Session, client: &Client, secret: &v1::Secret
     // If anything is unknown, there is no warning. The server refuses unknown scopes itself, and a caller may change scopes without the
     // right to list bindings.
     let Ok(wanted) = wire::parse::scopes("scopes", scopes) else { return Ok(()) };
-    let Ok(secret) = client.show_secret(v1::ShowSecretRequest { secret: Some(secret.clone()) }).await else { return Ok(()) };
-    let reads = super::readers::ask(client, &reference(session, &secret)?).await.readers;
+    let Ok(secret) = fetch::secret(client, secret.clone()).await else { return Ok(()) };
+    let reads = super::readers::ask(client, &session.secret_by_id(&secret)?).await.readers;
     let Ok(rows) = readers(session, client, &secret, &reads).await else { return Ok(()) };
     let left = match wanted {
         SecretScopes::Own(_) => v1::ScopeList::from(wanted).scopes,
         SecretScopes::OfStore => {
             let store = v1::StoreRef { account: session.account()?, store: secret.store_id.clone() };
-            let Ok(store) = client.show_store(v1::ShowStoreRequest { store: Some(store) }).await else { return Ok(()) };
+            let Ok(store) = fetch::store(client, store).await else { return Ok(()) };
             store.scopes
         }
     };
@@ -148,7 +140,7 @@ pub(super) async fn warn(session: &Session, client: &Client, secret: &v1::Secret
 pub(super) async fn warn_of_store(session: &Session, client: &Client, store: &v1::StoreRef, scopes: &[String]) -> Result<(), Failure> {
     let Ok(wanted) = wire::parse::scopes("scopes", scopes) else { return Ok(()) };
     let left = v1::ScopeList::from(wanted).scopes;
-    let secrets = secrets_of(client, store);
+    let secrets = fetch::secrets(client, store);
     let (Ok(secrets), Ok(bindings)) = (secrets.await, bindings(session, client).await) else { return Ok(()) };
     let mut lost = Vec::new();
     for secret in secrets.iter().filter(|secret| secret.scopes_of_store) {
@@ -192,7 +184,7 @@ fn row(secret: &v1::Secret, binding: &v1::Binding) -> Option<Row> {
     let needs = kind.map(|kind| Scope::of_kind(kind).name());
     let missing_scope = needs.filter(|needs| !secret.scopes.iter().any(|scope| scope == needs));
     Some(Row {
-        consumer: consumer(binding.consumer_kind, &binding.consumer_name),
+        consumer: format_consumer(binding.consumer_kind, &binding.consumer_name),
         binding: binding.name.clone(),
         secret: whole_store.then(|| secret.name.clone()),
         via: if whole_store { "store binding" } else { "binding" },

@@ -179,8 +179,8 @@ fn missing_names(missing: &str, bound: &[v1::Bound]) -> Failure {
     let known: Vec<String> = bound.iter().take(SHOWN_MAX).map(path_of).collect();
     let known = if known.is_empty() { "nothing".to_owned() } else { known.join(", ") };
     let more = if bound.len() > SHOWN_MAX { " and more" } else { "" };
-    Failure::with_code(
-        wire::ErrorKind::NotBound.exit_code(),
+    Failure::with_kind(
+        wire::ErrorKind::NotBound,
         format!("the consumer may not read {missing}; it may read {known}{more}. Bind it first: `cinnabar bind KIND/NAME VAR=STORE/NAME`"),
     )
 }

@@ -4,8 +4,11 @@ use client::Client;
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, failed, time};
-use crate::{Failure, WorkerCommand};
+use super::Session;
+use crate::{
+    Failure, WorkerCommand,
+    words::{some_or_dash, time},
+};
 
 /// So many digits of a version's id are shown, and are enough to name it.
 const ID_DIGITS: usize = 8;
@@ -46,11 +49,11 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
     match command {
         WorkerCommand::List => list(session, &client).await,
         WorkerCommand::Versions { name } => versions(session, &client, name).await,
-        WorkerCommand::Deploy { name, versions, message, wait } => deploy(session, &client, name, (versions, message), wait).await,
+        WorkerCommand::Deploy { name, versions, message, wait } => deploy(session, &client, name, &versions, message, wait).await,
         WorkerCommand::Delete { name, yes } => {
             session.confirm(&format!("deleting the worker {name} with all its versions"), yes)?;
             let request = v1::DeleteWorkerRequest { worker: Some(worker(session, name.clone())?), ..Default::default() };
-            client.delete_worker(request).await.map_err(failed)?;
+            client.delete_worker(request).await?;
             session.out.say(&format!("deleted {name}"));
             Ok(())
         }
@@ -64,7 +67,7 @@ fn worker(session: &Session, name: String) -> Result<v1::WorkerRef, Failure> {
 }
 
 async fn list(session: &Session, client: &Client) -> Result<(), Failure> {
-    let reply = client.list_workers(v1::ListWorkersRequest { account: session.account()? }).await.map_err(failed)?;
+    let reply = client.list_workers(v1::ListWorkersRequest { account: session.account()? }).await?;
     let row = |worker: v1::Worker| {
         let newest = worker.deployments.into_iter().next().unwrap_or_default();
         let share = |share: v1::WorkerShare| ShareRow { version: share.version_id, percent: f64::from(share.basis_points) / 100.0 };
@@ -85,8 +88,8 @@ async fn list(session: &Session, client: &Client) -> Result<(), Failure> {
 
 async fn versions(session: &Session, client: &Client, name: String) -> Result<(), Failure> {
     let worker = worker(session, name)?;
-    let shown = client.show_worker(v1::ShowWorkerRequest { worker: Some(worker.clone()) }).await.map_err(failed)?;
-    let reply = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker) }).await.map_err(failed)?;
+    let shown = client.show_worker(v1::ShowWorkerRequest { worker: Some(worker.clone()) }).await?;
+    let reply = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker) }).await?;
     let shares = shown.deployments.into_iter().next().unwrap_or_default().shares;
     let row = |version: v1::WorkerVersion| VersionRow {
         percent: shares.iter().find(|share| share.version_id == version.id).map(|share| f64::from(share.basis_points) / 100.0),
@@ -98,7 +101,7 @@ async fn versions(session: &Session, client: &Client, name: String) -> Result<()
     };
     let rows: Vec<VersionRow> = reply.versions.into_iter().map(row).collect();
     session.out.rows(&["version", "no.", "uploaded", "by", "answers", "message"], &rows, |row| {
-        let percent = row.percent.map_or_else(|| "-".to_owned(), |percent| format!("{percent}%"));
+        let percent = some_or_dash(row.percent.map(|percent| format!("{percent}%")));
         vec![short(&row.version), row.number.to_string(), row.uploaded.clone(), row.by.clone(), percent, row.message.clone()]
     })
 }
@@ -106,10 +109,10 @@ async fn versions(session: &Session, client: &Client, name: String) -> Result<()
 async fn limits(session: &Session, client: &Client, version_bytes: Option<u64>, versions: Option<u32>) -> Result<(), Failure> {
     let account = session.account()?;
     let limits = if version_bytes.is_none() && versions.is_none() {
-        client.list_workers(v1::ListWorkersRequest { account }).await.map_err(failed)?.limits
+        client.list_workers(v1::ListWorkersRequest { account }).await?.limits
     } else {
         let request = v1::EditWorkerLimitsRequest { account, version_bytes, versions, ..Default::default() };
-        client.edit_worker_limits(request).await.map_err(failed)?.limits
+        client.edit_worker_limits(request).await?.limits
     };
     let v1::WorkerLimits { version_bytes, versions } = limits.unwrap_or_default();
     let row = LimitsRow { version_bytes, versions };
@@ -120,18 +123,12 @@ fn short(version: &str) -> String {
     version.chars().take(ID_DIGITS).collect()
 }
 
-async fn deploy(
-    session: &Session,
-    client: &Client,
-    name: String,
-    (wanted, message): (Vec<String>, String),
-    wait: bool,
-) -> Result<(), Failure> {
+async fn deploy(session: &Session, client: &Client, name: String, wanted: &[String], message: String, wait: bool) -> Result<(), Failure> {
     let worker = worker(session, name.clone())?;
-    let known = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker.clone()) }).await.map_err(failed)?.versions;
+    let known = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker.clone()) }).await?.versions;
     let shares = wanted.iter().map(|text| share_of(text, &known, wanted.len())).collect::<Result<Vec<_>, _>>()?;
     let request = v1::DeployWorkerRequest { worker: Some(worker), shares, message, ..Default::default() };
-    let reply = client.deploy_worker(request).await.map_err(failed)?;
+    let reply = client.deploy_worker(request).await?;
     let shares = reply.deployment.unwrap_or_default().shares;
     let shown: Vec<_> =
         shares.iter().map(|share| format!("{} {}%", short(&share.version_id), f64::from(share.basis_points) / 100.0)).collect();

@@ -41,9 +41,7 @@ const HTTPS: u16 = 443;
 pub(crate) struct Found {
     pub(crate) name: String,
     /// If the answer has no scopes, or null, the secret follows its store.
-    #[serde(default)]
     pub(crate) scopes: Option<Vec<String>>,
-    #[serde(default)]
     pub(crate) comment: Option<String>,
 }
 
@@ -54,7 +52,6 @@ struct Envelope {
     success: bool,
     #[serde(default)]
     errors: Vec<Complaint>,
-    #[serde(default)]
     result: Option<Vec<Found>>,
 }
 
@@ -127,7 +124,7 @@ impl Api {
         }
         let all = tokio::time::timeout(timeout, self.pages(account, store)).await;
         all.unwrap_or_else(|_| {
-            Err(Failure::with_code(ErrorKind::DeadlineExceeded.exit_code(), format!("{} did not answer within {timeout:?}", self.host)))
+            Err(Failure::with_kind(ErrorKind::DeadlineExceeded, format!("{} did not answer within {timeout:?}", self.host)))
         })
     }
 
@@ -171,7 +168,7 @@ impl Api {
     /// Sends a request and reads the answer.
     async fn ask(&self, path: &str) -> Result<(StatusCode, Bytes), Failure> {
         let lost = |step: &str, error: &dyn fmt::Display| {
-            Failure::with_code(ErrorKind::Unavailable.exit_code(), format!("{} at {}:{}: {error}", step, self.host, self.port))
+            Failure::with_kind(ErrorKind::Unavailable, format!("{} at {}:{}: {error}", step, self.host, self.port))
         };
         let name = ServerName::try_from(self.host.clone()).map_err(|error| lost("no such host", &error))?;
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(|error| lost("cannot connect", &error))?;
@@ -213,7 +210,7 @@ impl Api {
             429 | 500.. => ErrorKind::Unavailable,
             _ => ErrorKind::Internal,
         };
-        Failure::with_code(kind.exit_code(), format!("{} answers {status}: {why}", self.host))
+        Failure::with_kind(kind, format!("{} answers {status}: {why}", self.host))
     }
 }
 

@@ -10,7 +10,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visi
 use zeroize::Zeroizing;
 
 use super::{Doubt, Entry, Parsed, name_doubt};
-use crate::output::one_line;
+use crate::{output::one_line, words::join_first};
 
 const SHAPE: &str = "expected {\"NAME\": \"VALUE\", …}, {\"NAME\": {\"value\": …}, …} or [{\"name\": …, \"value\": …}, …]";
 /// These keys may describe a secret.
@@ -89,9 +89,7 @@ fn secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, parsed
     }
     let has_unknown = !unknown.is_empty();
     if has_unknown {
-        let more = if unknown.len() > UNKNOWN_SHOWN { format!(" and {} more", unknown.len() - UNKNOWN_SHOWN) } else { String::new() };
-        unknown.truncate(UNKNOWN_SHOWN);
-        faults.push(format!("unknown: {}{more}. Known are `name`, `value`, `scopes` and `comment`", unknown.join(", ")));
+        faults.push(format!("unknown: {}. Known are `name`, `value`, `scopes` and `comment`", join_first(&unknown, UNKNOWN_SHOWN)));
     }
     let shown = name.as_deref().map_or("this secret".into(), one_line);
     match (&name, value) {

@@ -1,0 +1,294 @@
+//! The lines of a file that `audit export` writes, each one a JSON object. The binary reads them to verify such a file.
+
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
+use runtime::date_in_millis;
+use serde::{Deserialize, Serialize};
+use wire::v1;
+
+use crate::words::non_empty;
+
+/// The first line of an export has this format number.
+pub const AUDIT_EXPORT_FORMAT: u32 = 1;
+
+/// A line of an export. There is one `Begin`, then the entries, and then one `End`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "line", rename_all = "lowercase")]
+#[allow(clippy::large_enum_variant, reason = "nearly all are entries")]
+pub enum AuditLine {
+    Begin(AuditBegin),
+    Entry(AuditEntryLine),
+    End(AuditEnd),
+}
+
+/// The first line says whose log this is, and where it begins.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditBegin {
+    /// [`AUDIT_EXPORT_FORMAT`].
+    pub format: u32,
+    pub cluster: String,
+    /// The node that exported the log.
+    pub node: u64,
+    pub node_name: String,
+    /// The export begins with the entry of this number, the first that the node
+    /// has. It is 0 if there is none, or if the export begins with a point in time.
+    pub held_from: u64,
+    /// No filter but a time, and no missing right, has left out an entry. Only such an export can be verified.
+    pub whole: bool,
+    /// The last entry that the node has deleted for its age, or for space.
+    pub cut: Option<AuditCutLine>,
+    /// The keys of nodes that may sign, as the exporting node knows them.
+    pub signers: Vec<AuditSignerLine>,
+}
+
+/// The record of deleted entries. It describes the last one of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditCutLine {
+    /// Its number. All entries up to it are gone.
+    pub sequence: u64,
+    pub hash: String,
+    /// Its index in the Raft log.
+    pub index: u64,
+    pub time_ms: u64,
+    /// The node that signed the record, or 0 for none.
+    pub node: u64,
+    /// The signature, in hex.
+    pub signature: String,
+}
+
+/// A node and its signing key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditSignerLine {
+    pub node: u64,
+    /// The Ed25519 public key, in hex.
+    pub key: String,
+}
+
+/// The last line says where the log ends.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditEnd {
+    /// The number of the last entry, or 0 for none.
+    pub sequence: u64,
+    pub hash: String,
+    /// The node's signature over the beginning and the end of the entries, in hex.
+    pub signature: String,
+    /// The number of entries.
+    pub entries: u64,
+}
+
+/// An entry of the log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditEntryLine {
+    pub sequence: u64,
+    pub time: String,
+    pub principal: AuditPrincipalLine,
+    pub action: String,
+    pub target: AuditTargetLine,
+    pub outcome: String,
+    pub position: Option<String>,
+    pub refusal: Option<String>,
+    pub message: Option<String>,
+    pub request_id: Option<String>,
+    pub peer: String,
+    pub label: String,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub calls: Vec<AuditCallLine>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub calls_left_out: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub note_number: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub note_previous: Option<String>,
+    pub index: u64,
+    pub previous: String,
+    pub hash: String,
+    /// The stored bytes in Base64. Only exports have them, and only if the caller may see the whole entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored: Option<String>,
+}
+
+/// The caller of an entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditPrincipalLine {
+    pub kind: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token_id: Option<String>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub node: u64,
+}
+
+/// The objects that an entry is about.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuditTargetLine {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_id: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub secret_ids: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub duplicated_from_id: Option<String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub value_modified: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consumer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub binding: Option<String>,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub node: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_id: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub membership: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub grant: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replaced_token_id: Option<String>,
+    #[serde(skip_serializing_if = "is_zero")]
+    pub version: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub grants: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub permission: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub reach: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub account_name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_name: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub secret_names: Vec<String>,
+}
+
+/// Similar calls that led to no command: reads, and calls that were refused early. They are counted, not logged one by one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditCallLine {
+    pub principal: AuditPrincipalLine,
+    pub call: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account_id: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub store_id: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<String>,
+    pub count: u64,
+    pub first: String,
+    pub last: String,
+    pub peer: String,
+    pub label: String,
+}
+
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
+const fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
+impl From<v1::AuditPrincipal> for AuditPrincipalLine {
+    fn from(principal: v1::AuditPrincipal) -> Self {
+        let v1::AuditPrincipal { kind, name, token_id, node_id } = principal;
+        Self { kind, name: non_empty(name), token_id: non_empty(token_id), node: node_id }
+    }
+}
+
+impl From<v1::AuditCall> for AuditCallLine {
+    fn from(call: v1::AuditCall) -> Self {
+        Self {
+            principal: call.principal.unwrap_or_default().into(),
+            call: call.call,
+            account_id: non_empty(call.account_id),
+            store_id: non_empty(call.store_id),
+            refusal: non_empty(call.refusal),
+            count: call.count,
+            first: date_in_millis(call.first_ms),
+            last: date_in_millis(call.last_ms),
+            peer: call.peer,
+            label: call.label,
+        }
+    }
+}
+
+impl From<v1::AuditEntry> for AuditEntryLine {
+    fn from(entry: v1::AuditEntry) -> Self {
+        let target = entry.target.unwrap_or_default();
+        Self {
+            sequence: entry.sequence,
+            time: date_in_millis(entry.time_ms),
+            principal: entry.principal.unwrap_or_default().into(),
+            action: entry.action,
+            target: AuditTargetLine {
+                account_id: non_empty(target.account_id),
+                store_id: non_empty(target.store_id),
+                secret_ids: target.secret_ids,
+                duplicated_from_id: non_empty(target.duplicated_from_id),
+                value_modified: target.value_modified,
+                consumer: non_empty(target.consumer),
+                binding: non_empty(target.binding),
+                node: target.node_id,
+                token_id: non_empty(target.token_id),
+                membership: non_empty(target.membership),
+                member: non_empty(target.member),
+                grant: non_empty(target.grant),
+                replaced_token_id: non_empty(target.replaced_token_id),
+                version: target.version,
+                grants: target.grants,
+                token_name: non_empty(target.token_name),
+                permission: non_empty(target.permission),
+                reach: target.reach,
+                account_name: non_empty(target.account_name),
+                store_name: non_empty(target.store_name),
+                secret_names: target.secret_names,
+            },
+            outcome: entry.outcome,
+            position: entry.position.map(|position| types::Position::from(position).to_string()),
+            refusal: non_empty(entry.refusal),
+            message: non_empty(entry.message),
+            request_id: non_empty(entry.request_id),
+            peer: entry.peer,
+            label: entry.label,
+            calls: entry.calls.into_iter().map(Into::into).collect(),
+            calls_left_out: entry.calls_left_out,
+            note_number: entry.note_number,
+            note_previous: non_empty(entry.note_previous),
+            index: entry.index,
+            previous: entry.previous,
+            hash: entry.hash,
+            stored: non_empty(BASE64.encode(&entry.stored)),
+        }
+    }
+}
+
+impl From<v1::AuditBegin> for AuditBegin {
+    fn from(begin: v1::AuditBegin) -> Self {
+        let cut = |cut: v1::AuditCut| AuditCutLine {
+            sequence: cut.sequence,
+            hash: cut.hash,
+            index: cut.index,
+            time_ms: cut.time_ms,
+            node: cut.node_id,
+            signature: cut.signature,
+        };
+        Self {
+            format: AUDIT_EXPORT_FORMAT,
+            cluster: begin.cluster_id,
+            node: begin.node_id,
+            node_name: begin.node_name,
+            held_from: begin.held_from,
+            whole: begin.whole,
+            cut: begin.cut.map(cut),
+            signers: begin.signers.into_iter().map(|one| AuditSignerLine { node: one.node_id, key: one.public_key }).collect(),
+        }
+    }
+}
+
+impl From<v1::AuditEnd> for AuditEnd {
+    fn from(end: v1::AuditEnd) -> Self {
+        let head = end.head.unwrap_or_default();
+        Self { sequence: head.sequence, hash: head.hash, signature: end.signature, entries: end.entries }
+    }
+}

@@ -1,0 +1,55 @@
+//! Reads the records and lists that several commands need from the cluster.
+
+use client::{Client, ClientError};
+use wire::v1;
+
+use crate::Failure;
+
+/// Fetches all pages of a list.
+pub(super) async fn all_pages<T, F>(mut page: impl FnMut(v1::Page) -> F) -> Result<Vec<T>, Failure>
+where
+    F: Future<Output = Result<(Vec<T>, String), ClientError>>,
+{
+    let mut all = Vec::new();
+    let mut token = String::new();
+    loop {
+        let (mut rows, next) = page(v1::Page { size: 0, token }).await?;
+        all.append(&mut rows);
+        if next.is_empty() {
+            return Ok(all);
+        }
+        token = next;
+    }
+}
+
+pub(super) async fn stores(client: &Client, account: &str) -> Result<Vec<v1::Store>, Failure> {
+    all_pages(|page| {
+        let request = v1::ListStoresRequest { account: account.to_owned(), page: Some(page) };
+        async { client.list_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
+    })
+    .await
+}
+
+pub(super) async fn secrets(client: &Client, store: &v1::StoreRef) -> Result<Vec<v1::Secret>, Failure> {
+    all_pages(|page| {
+        let request = v1::ListSecretsRequest { store: Some(store.clone()), page: Some(page) };
+        async { client.list_secrets(request).await.map(|reply| (reply.secrets, reply.next_page)) }
+    })
+    .await
+}
+
+pub(super) async fn bindings(client: &Client, account: &str, consumer: Option<&v1::ConsumerRef>) -> Result<Vec<v1::Binding>, Failure> {
+    all_pages(|page| {
+        let request = v1::ListBindingsRequest { account: account.to_owned(), consumer: consumer.cloned(), page: Some(page) };
+        async { client.list_bindings(request).await.map(|reply| (reply.bindings, reply.next_page)) }
+    })
+    .await
+}
+
+pub(super) async fn store(client: &Client, store: v1::StoreRef) -> Result<v1::Store, ClientError> {
+    client.show_store(v1::ShowStoreRequest { store: Some(store) }).await
+}
+
+pub(super) async fn secret(client: &Client, secret: v1::SecretRef) -> Result<v1::Secret, ClientError> {
+    client.show_secret(v1::ShowSecretRequest { secret: Some(secret) }).await
+}

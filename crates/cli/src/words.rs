@@ -1,0 +1,85 @@
+//! Converts between the fields of messages and the words that people and programs read and write.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use wire::{parse::SCOPES_NONE, v1};
+
+/// Formats a time for people, in UTC.
+pub(crate) fn time(millis: u64) -> String {
+    if millis == 0 {
+        return "-".into();
+    }
+    runtime::date(millis)
+}
+
+/// Formats a time for programs. 0 means that there is none.
+pub(crate) fn time_or_none(millis: u64) -> Option<String> {
+    (millis != 0).then(|| time(millis))
+}
+
+/// Formats a duration for people, such as `30d`.
+pub(crate) fn duration(millis: u64) -> String {
+    const DAY: u64 = 86_400_000;
+    // The library would write 90 days as months and a remainder.
+    if millis > 0 && millis.is_multiple_of(DAY) {
+        return format!("{}d", millis / DAY);
+    }
+    humantime::format_duration(Duration::from_millis(millis)).to_string()
+}
+
+/// Formats scopes for people, and says if a secret takes them from its store.
+pub(crate) fn shown_scopes(scopes: &[String], of_store: bool) -> String {
+    let names = if scopes.is_empty() { SCOPES_NONE.to_owned() } else { scopes.join(", ") };
+    if of_store { format!("{names} (of its store)") } else { names }
+}
+
+/// Returns the consumer as people write it, such as `worker/web`.
+pub(crate) fn format_consumer(kind: i32, name: &str) -> String {
+    let kind = wire::parse::consumer_kind("kind", kind).map_or("unknown", types::ConsumerKind::name);
+    format!("{kind}/{name}")
+}
+
+/// Returns the text, or a dash if it is empty.
+pub(crate) fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-".into() } else { text.into() }
+}
+
+pub(crate) fn some_or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+pub(crate) fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}
+
+pub(crate) fn yes_or_no(is_so: bool) -> String {
+    if is_so { "yes" } else { "no" }.to_owned()
+}
+
+pub(crate) fn format_position(position: Option<v1::Position>) -> String {
+    some_or_dash(position.map(types::Position::from))
+}
+
+pub(crate) fn role_name(role: v1::NodeRole) -> &'static str {
+    match role {
+        v1::NodeRole::Control => "control",
+        v1::NodeRole::Edge => "edge",
+        v1::NodeRole::Relay => "relay",
+        v1::NodeRole::Unspecified => "unknown",
+    }
+}
+
+/// Lists the first `most` names and counts the others, as in `a, b and 3 more`.
+pub(crate) fn join_first(names: &[String], most: usize) -> String {
+    if names.len() <= most { names.join(", ") } else { format!("{} and {} more", names[..most].join(", "), names.len() - most) }
+}
+
+pub(crate) fn to_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Parses a date or a moment in UTC, and returns the milliseconds since 1970.
+pub(crate) fn parse_time(text: &str) -> Option<u64> {
+    let moment = if text.len() == "2026-12-31".len() { format!("{text}T00:00:00Z") } else { text.to_owned() };
+    humantime::parse_rfc3339_weak(&moment).ok()?.duration_since(UNIX_EPOCH).ok().map(to_millis)
+}
