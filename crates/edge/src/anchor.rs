@@ -19,20 +19,16 @@ use types::{ClusterId, Hash};
 
 use crate::EdgeError;
 
-/// Reads the anchor of `cluster` from its file.
-///
-/// # Errors
-/// [`EdgeError::Disk`], [`EdgeError::Signers`].
 pub(crate) fn load_anchor(path: &Path, cluster: ClusterId) -> Result<Anchor, EdgeError> {
     let bytes = runtime::read_checked_file(path).map_err(EdgeError::disk("read the first signer set (keys.signers)", path))?;
-    if let Some(anchor) = std::str::from_utf8(&bytes).ok().and_then(in_hex) {
+    if let Some(anchor) = std::str::from_utf8(&bytes).ok().and_then(parse_hex) {
         return Ok(anchor);
     }
     let set = SignerSetRecord::decode(&bytes).map_err(|error| EdgeError::Signers { path: path.to_owned(), detail: error.to_string() })?;
     Ok(Anchor::of(cluster, &set))
 }
 
-fn in_hex(text: &str) -> Option<Anchor> {
+fn parse_hex(text: &str) -> Option<Anchor> {
     let mut words = text.split_whitespace().map(str::parse::<Hash>);
     let first_signer_set = words.next()?.ok()?;
     let recovery = words.next().transpose().ok()?.map(|key| *key.as_bytes());

@@ -32,11 +32,11 @@ use crate::{
     EdgeError, EdgeOptions, EdgeStatus,
     anchor::load_anchor,
     dial::ControlDial,
-    follow::Following,
+    follow::FollowerTask,
     glue::Glue,
     keys::{EdgeKeys, ensure_node_key},
     reads::{self, Reporter},
-    revoked::Mark,
+    revoked::RevocationMark,
     status::{self, Checks, StatusService, StatusSource},
     upstream::Upstream,
     workers::Workers,
@@ -45,7 +45,6 @@ use crate::{
 /// A status request is empty, so this limit is generous. The request is read before the caller is known.
 const STATUS_REQUEST_BYTES_MAX: usize = 4096;
 
-/// The addresses of a running edge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Addresses {
     /// The UNIX socket for lookups.
@@ -105,10 +104,10 @@ impl Edge {
         let client_tls = ClientTls::load(&config.tls, Expect::Judge(Arc::new(judge)))?;
         let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(Served::new(reads::ROWS_MAX)), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
-        let mark = Arc::new(Mark::new(Arc::clone(&disk), data));
+        let mark = Arc::new(RevocationMark::new(Arc::clone(&disk), data));
         let glue = Glue { node, serving, keys: Arc::clone(&keys), mark: Arc::clone(&mark), observer };
         if mark.is_set()? {
-            glue.revoked("it was marked so in an earlier run");
+            glue.revoke_node("it was marked so in an earlier run");
         }
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let readiness = Readiness::new();
@@ -132,7 +131,7 @@ impl Edge {
         let renewal = renewal(&config, users, shared, Arc::clone(&clock), Arc::clone(&entropy));
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
-        let following = Following {
+        let following = FollowerTask {
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
             options: FollowerOptions { level: level_max, ..follower_options(&config, cluster, node) },
             clock: Arc::clone(&clock),
@@ -160,7 +159,7 @@ impl Edge {
             tls: client_tls,
             stop: tasks.token().child_token(),
         };
-        let offer = offer(&config, &lookup, &source, &tasks).await.with_http(Arc::new(workers).router());
+        let offer = make_offer(&config, &lookup, &source, &tasks).await.with_http(Arc::new(workers).router());
         doors.open(offer, &config.connections, server_tls, &tasks, &clock);
         let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
         tasks.spawn("health", Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health door ended"))));
@@ -186,9 +185,8 @@ impl Edge {
         &self.lookup
     }
 
-    /// Returns the current status.
     pub fn status(&self) -> EdgeStatus {
-        self.source.now()
+        self.source.read_status()
     }
 
     /// Refuses new work, lets open calls end, and closes all files. It drops whatever still runs at `deadline`.
@@ -196,7 +194,7 @@ impl Edge {
     /// # Errors
     /// [`Undrained`], which names what was dropped. The state on disk is good in any case.
     pub async fn shutdown(self, deadline: Duration) -> Result<(), Undrained> {
-        self.checks.draining();
+        self.checks.begin_draining();
         self.tasks.drain(deadline).await
     }
 }
@@ -233,7 +231,7 @@ fn renewal(
 }
 
 /// Makes the services for lookups, and adds the status service.
-async fn offer(config: &EdgeConfig, lookup: &Arc<Lookup>, source: &Arc<StatusSource>, tasks: &TokioSpawn) -> Offer {
+async fn make_offer(config: &EdgeConfig, lookup: &Arc<Lookup>, source: &Arc<StatusSource>, tasks: &TokioSpawn) -> Offer {
     let authenticator = doors::authenticator(&config.peer);
     let limits = LookupLimits {
         watches_max: config.limits.watches_max,

@@ -19,23 +19,12 @@ pub enum EdgeError {
     /// The environment variable for the feature level has a level that does not exist.
     #[error("edge: the feature level in the environment cannot be used")]
     Level(#[from] runtime::LevelMaxError),
-    /// The certificate belongs to another node.
     #[error("edge: the certificate at {path} does not name node {node} (node.id); issue one for it, or correct node.id")]
-    Certificate {
-        path: PathBuf,
-        /// The node that the configuration names.
-        node: NodeId,
-    },
+    Certificate { path: PathBuf, node: NodeId },
     #[error(
         "edge: node.cluster is {configured}, but the certificate is for cluster {certified}: correct node.cluster, or use the right certificate"
     )]
-    OtherCluster {
-        /// The cluster in the configuration.
-        configured: ClusterId,
-        /// The cluster in the certificate.
-        certified: ClusterId,
-    },
-    /// The file with the node's key cannot be read or written.
+    OtherCluster { configured: ClusterId, certified: ClusterId },
     #[error("edge: the node key file (keys.node) cannot be used")]
     NodeKeyFile(#[from] SecretFileError),
     /// The file was read, but has no valid key.
@@ -45,16 +34,10 @@ pub enum EdgeError {
         #[source]
         source: SealError,
     },
-    /// The file with the first signer set is not valid.
     #[error(
         "edge: the first signer set in {path} (keys.signers) cannot be used: {detail}; put it back as it was, or export it anew on a control node"
     )]
-    Signers {
-        path: PathBuf,
-        /// The defect that was found in the file.
-        detail: String,
-    },
-    /// The disk failed for one of the edge's files or folders.
+    Signers { path: PathBuf, detail: String },
     #[error("edge: cannot {operation} {path}")]
     Disk {
         operation: &'static str,

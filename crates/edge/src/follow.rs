@@ -20,7 +20,7 @@ const REOPEN_MIN: Duration = Duration::from_secs(1);
 const REOPEN_MAX: Duration = Duration::from_secs(60);
 
 /// Everything that is needed to open a follower, again and again.
-pub(crate) struct Following {
+pub(crate) struct FollowerTask {
     pub(crate) core: CoreOptions,
     pub(crate) options: FollowerOptions,
     pub(crate) clock: Arc<dyn Clock>,
@@ -34,7 +34,7 @@ pub(crate) struct Following {
     pub(crate) health: watch::Sender<FollowerHealth>,
 }
 
-impl Following {
+impl FollowerTask {
     /// Recovers from disk. The state that the disk can prove is published before this returns.
     ///
     /// # Errors
@@ -101,7 +101,7 @@ impl Following {
             () = revoked => running.await,
         };
         if status.borrow().durable > durable {
-            pauses.worked();
+            pauses.reset();
         }
         ended
     }
@@ -113,7 +113,7 @@ impl Following {
             // The follower has ended. The caller handles that, so this must never complete.
             std::future::pending::<()>().await;
         }
-        while !self.glue.revoked("a control node has shown the signed revocation") {
+        while !self.glue.revoke_node("a control node has shown the signed revocation") {
             self.clock.sleep(REOPEN_MAX).await;
         }
     }
@@ -155,7 +155,7 @@ impl Default for Pauses {
 
 impl Pauses {
     /// Starts again with the shortest pause, because something was written to the disk.
-    fn worked(&mut self) {
+    fn reset(&mut self) {
         *self = Self::default();
     }
 
@@ -174,7 +174,7 @@ mod tests {
         let mut pauses = Pauses::default();
         let seconds: Vec<_> = (0..8).map(|_| pauses.next().as_secs()).collect();
         assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 60, 60]);
-        pauses.worked();
+        pauses.reset();
         assert_eq!(pauses.next(), REOPEN_MIN);
     }
 }

@@ -7,21 +7,21 @@ use lookup::{Checkpoint, Serving};
 use state::Root;
 use types::{NodeId, Position};
 
-use crate::{Observer, keys::EdgeKeys, revoked::Mark};
+use crate::{Observer, keys::EdgeKeys, revoked::RevocationMark};
 
 /// Receives what the follower publishes.
 pub(crate) struct Glue {
     pub(crate) node: NodeId,
     pub(crate) serving: Arc<Serving>,
     pub(crate) keys: Arc<EdgeKeys>,
-    pub(crate) mark: Arc<Mark>,
+    pub(crate) mark: Arc<RevocationMark>,
     pub(crate) observer: Option<Arc<dyn Observer>>,
 }
 
 impl Glue {
     /// Stops serving for ever: drops the keys, removes their envelopes, and marks the data folder, so that a restart changes nothing.
     /// Returns false if the disk has not recorded all of that; the caller should then try again.
-    pub(crate) fn revoked(&self, by: &'static str) -> bool {
+    pub(crate) fn revoke_node(&self, by: &'static str) -> bool {
         if !self.serving.is_revoked() {
             tracing::error!(node = %self.node, by, remedy = self.mark.remedy(), "this node has been revoked: it serves nothing more and drops its keys");
         }
@@ -43,7 +43,7 @@ impl Publish for Glue {
         match root.state.node(self.node) {
             Ok(Some(record)) if record.revoked.is_some() => {
                 // The result does not matter: this state is on disk, so the next start finds the revocation again.
-                self.revoked("the chain says so");
+                self.revoke_node("the chain says so");
             }
             Ok(_) => {}
             Err(error) => tracing::error!(%error, "this node's record cannot be read: this copy is damaged"),
@@ -51,7 +51,7 @@ impl Publish for Glue {
         let position = root.state.position();
         self.serving.publish(root);
         // Drop destroyed keys last, because readers needed them for the state before.
-        self.keys.clear_away();
+        self.keys.drop_old_keys();
         if let Some(observer) = &self.observer {
             observer.readable(position);
         }

@@ -67,7 +67,7 @@ struct Inner {
     /// Envelopes that have matched but are not in a file yet.
     unfiled: BTreeMap<EpochName, Bytes>,
     /// This is true if the key ring may still have keys of destroyed epochs.
-    over: bool,
+    has_destroyed: bool,
     /// Destroyed epochs whose files may still exist.
     unremoved: BTreeSet<EpochName>,
     /// This is true after the node was revoked. It then accepts no envelopes.
@@ -75,9 +75,6 @@ struct Inner {
 }
 
 /// Reads the node's key file. At the first start, it makes a new key and writes the file. The node registry has the public half.
-///
-/// # Errors
-/// [`EdgeError::NodeKeyFile`], [`EdgeError::NodeKey`].
 pub fn ensure_node_key(path: &Path, entropy: &dyn Entropy) -> Result<NodeKeyPair, EdgeError> {
     let failed = |source| EdgeError::NodeKey { path: path.to_owned(), source };
     match read_secret_file(path).map(zeroize::Zeroizing::new) {
@@ -114,7 +111,7 @@ impl EdgeKeys {
                 continue;
             }
             let Some(epoch) = parse_name(&name) else { continue };
-            match read(&*disk, &folder.join(&name)) {
+            match read_envelope(&*disk, &folder.join(&name)) {
                 Ok(bytes) => {
                     inner.waiting.insert(epoch.clone(), bytes);
                     inner.filed.insert(epoch);
@@ -128,7 +125,7 @@ impl EdgeKeys {
     }
 
     /// Takes the epochs of a new state, and opens the envelopes that match them. Keys of destroyed epochs stay until
-    /// [`EdgeKeys::clear_away`].
+    /// [`EdgeKeys::drop_old_keys`].
     pub(crate) fn follow(&self, state: &Propagated) {
         let announced = match epochs(state) {
             Ok(announced) => announced,
@@ -143,20 +140,20 @@ impl EdgeKeys {
         }
         if inner.announced != announced {
             inner.announced = announced;
-            inner.over = true;
+            inner.has_destroyed = true;
             if self.ring.epochs().len() >= WAITING_MAX {
                 // The key ring is full, so new keys fit only after the destroyed ones are gone.
                 self.drop_destroyed(&mut inner);
             }
             self.open_waiting(&mut inner);
         }
-        self.file(&mut inner);
+        self.write_envelopes(&mut inner);
     }
 
     /// Drops the keys and files of destroyed epochs. Call it when nobody reads an older state any more.
-    pub(crate) fn clear_away(&self) {
+    pub(crate) fn drop_old_keys(&self) {
         let mut inner = self.lock();
-        if std::mem::take(&mut inner.over) {
+        if std::mem::take(&mut inner.has_destroyed) {
             self.drop_destroyed(&mut inner);
         }
         // If new envelopes could not be written, keep the old files too. Otherwise the edge might have neither after a restart.
@@ -253,7 +250,7 @@ impl EdgeKeys {
     }
 
     /// Writes matched envelopes to disk. A failure is tried again at the next root.
-    fn file(&self, inner: &mut Inner) {
+    fn write_envelopes(&self, inner: &mut Inner) {
         while let Some((epoch, envelope)) = inner.unfiled.pop_first() {
             if let Err(error) = self.disk.replace(&self.path(&epoch), &envelope) {
                 tracing::warn!(domain = %epoch.0, epoch = %epoch.1, %error, "a key envelope cannot be written to disk. Until that works, this edge needs the control plane after a restart to open its secrets");
@@ -298,7 +295,7 @@ impl KeyReceiver for EdgeKeys {
         }
         self.open_waiting(&mut inner);
         // The next root may be hours away, and a restart without the control plane needs the envelope.
-        self.file(&mut inner);
+        self.write_envelopes(&mut inner);
     }
 
     fn holds(&self) -> Vec<proto::KeyEpoch> {
@@ -327,7 +324,7 @@ fn remove(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-fn read(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
+fn read_envelope(disk: &dyn Disk, path: &Path) -> io::Result<Bytes> {
     let file = disk.open(path, OpenMode::Read)?;
     let len = file.len()?;
     if len > ENVELOPE_BYTES_MAX {

@@ -26,7 +26,6 @@ pub struct EdgeOptions {
     pub entropy: Arc<dyn Entropy>,
     /// The disk for the log, snapshot files and envelopes. The table opens its own files.
     pub disk: Arc<dyn Disk>,
-    /// The metrics for `/metrics`.
     pub metrics: Metrics,
     /// An observer for measurements. There is none in production.
     pub observer: Option<Arc<dyn Observer>>,

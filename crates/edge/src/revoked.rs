@@ -19,13 +19,12 @@ const FILE: &str = "revoked";
 const TEXT: &[u8] =
     b"The control plane has revoked this edge, with a signature that this edge verified. It serves nothing while this file is here.\n";
 
-/// The mark in one data folder.
-pub(crate) struct Mark {
+pub(crate) struct RevocationMark {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
 }
 
-impl Mark {
+impl RevocationMark {
     pub(crate) fn new(disk: Arc<dyn Disk>, data: &Path) -> Self {
         Self { disk, folder: data.to_owned() }
     }
@@ -34,10 +33,6 @@ impl Mark {
         self.folder.join(FILE)
     }
 
-    /// Tells if the mark exists.
-    ///
-    /// # Errors
-    /// [`EdgeError::Disk`] if the disk cannot tell.
     pub(crate) fn is_set(&self) -> Result<bool, EdgeError> {
         match self.disk.open(&self.path(), OpenMode::Read) {
             Ok(_) => {
@@ -82,7 +77,7 @@ mod tests {
     fn mark_survives_a_crash_and_setting_it_twice_is_fine() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("data")).unwrap();
-        let mark = Mark::new(Arc::new(disk.clone()), Path::new("data"));
+        let mark = RevocationMark::new(Arc::new(disk.clone()), Path::new("data"));
         assert!(!mark.is_set().unwrap());
         mark.set().unwrap();
         mark.set().unwrap();
@@ -93,7 +88,7 @@ mod tests {
     #[test]
     fn mark_that_is_found_is_durable() {
         let disk = SimDisk::new();
-        let mark = Mark::new(Arc::new(disk.clone()), Path::new("data"));
+        let mark = RevocationMark::new(Arc::new(disk.clone()), Path::new("data"));
         // This is the mark of a process that died before it synced the folder.
         disk.open(Path::new("data/revoked"), OpenMode::CreateNew).unwrap();
         assert!(mark.is_set().unwrap());

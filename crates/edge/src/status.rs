@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use types::{ClusterId, NodeId, NodeName, Position, roughly};
 use wire::v1;
 
-use crate::{follow::FollowerHealth, keys::EdgeKeys, revoked::Mark};
+use crate::{follow::FollowerHealth, keys::EdgeKeys, revoked::RevocationMark};
 
 /// Readiness and gauges are updated this often, which is as often as checkpoints come.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,14 +62,13 @@ pub(crate) struct StatusSource {
     pub(crate) owner: u32,
     pub(crate) lookup: Arc<Lookup>,
     pub(crate) keys: Arc<EdgeKeys>,
-    pub(crate) mark: Arc<Mark>,
+    pub(crate) mark: Arc<RevocationMark>,
     pub(crate) follower: tokio::sync::watch::Receiver<FollowerHealth>,
     pub(crate) entrance: Entrance,
 }
 
 impl StatusSource {
-    /// Reads the current status.
-    pub(crate) fn now(&self) -> EdgeStatus {
+    pub(crate) fn read_status(&self) -> EdgeStatus {
         let serving = self.lookup.serving();
         let missing = self.keys.missing();
         let synced = serving.position().is_some();
@@ -130,12 +129,12 @@ impl Checks {
     }
 
     /// Reports that the edge is shutting down, so that load balancers choose another.
-    pub(crate) fn draining(&self) {
+    pub(crate) fn begin_draining(&self) {
         self.draining.store(true, Ordering::Relaxed);
         self.accepting.not_ready("shutting down");
     }
 
-    fn follow(&self, status: &EdgeStatus) {
+    fn update(&self, status: &EdgeStatus) {
         let set = |check: &Check, good: bool, reason: &str| if good { check.ready() } else { check.not_ready(reason) };
         set(&self.synced, status.position.is_some(), "no complete copy yet");
         if status.serving && status.clock_behind > CLOCK_BEHIND_MAX {
@@ -162,24 +161,24 @@ impl Checks {
     }
 }
 
-/// Updates readiness and gauges until `cancel` is cancelled. It logs each problem that lasts for two looks, and logs when all are over. So a
-/// healthy start logs none.
+/// Updates readiness and gauges until `cancel` is cancelled. It logs each problem that lasts for two looks, and logs when all are over. So
+/// a healthy start logs none.
 pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel: CancellationToken) {
     let clock = Arc::clone(source.lookup.serving().clock());
     let mut positions = source.lookup.serving().watch_position();
-    let (mut told, mut before) = (Vec::new(), Vec::new());
+    let (mut logged, mut before) = (Vec::new(), Vec::new());
     loop {
-        let status = source.now();
-        checks.follow(&status);
-        gauges(&source.name, &status);
+        let status = source.read_status();
+        checks.update(&status);
+        set_gauges(&source.name, &status);
         let lasting: Vec<String> = status.problems.iter().filter(|problem| before.contains(*problem)).cloned().collect();
-        for problem in lasting.iter().filter(|problem| !told.contains(*problem)) {
+        for problem in lasting.iter().filter(|problem| !logged.contains(*problem)) {
             tracing::warn!(node = %source.name, problem, "problem");
         }
-        if status.problems.is_empty() && !told.is_empty() {
+        if status.problems.is_empty() && !logged.is_empty() {
             tracing::info!(node = %source.name, "all problems are solved");
         }
-        (told, before) = (lasting, status.problems);
+        (logged, before) = (lasting, status.problems);
         tokio::select! {
             biased;
             () = cancel.cancelled() => return,
@@ -190,7 +189,7 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
     }
 }
 
-fn gauges(node: &NodeName, status: &EdgeStatus) {
+fn set_gauges(node: &NodeName, status: &EdgeStatus) {
     let gauge = |name: &'static str, value: f64| metrics::gauge!(name, "node" => node.to_string()).set(value);
     let flag = |name, value| gauge(name, f64::from(u8::from(value)));
     flag("cinnabar_edge_serving", status.serving);
@@ -202,7 +201,6 @@ fn gauges(node: &NodeName, status: &EdgeStatus) {
     gauge("cinnabar_edge_age_seconds", status.age_ms.map_or(f64::INFINITY, |age| age as f64 / 1000.0));
 }
 
-/// The gRPC service `Status` of an edge.
 pub(crate) struct StatusService {
     pub(crate) source: Arc<StatusSource>,
     pub(crate) authenticator: Authenticator,
@@ -210,7 +208,7 @@ pub(crate) struct StatusService {
 
 impl StatusService {
     /// Allows consumers in the served state, nodes of the cluster, root, and the user who runs this edge.
-    fn may_see<T>(&self, request: &Request<T>) -> Result<(), LookupError> {
+    fn check_caller<T>(&self, request: &Request<T>) -> Result<(), LookupError> {
         let peer = request.extensions().get::<Peer>();
         let node = peer.and_then(Peer::identity).is_some_and(|identity| identity.node().is_some());
         let owner = peer.and_then(Peer::uid).is_some_and(|uid| uid == 0 || uid == self.source.owner);
@@ -225,8 +223,8 @@ impl StatusService {
 #[tonic::async_trait]
 impl v1::status_server::Status for StatusService {
     async fn show(&self, request: Request<v1::ShowStatusRequest>) -> Result<Response<v1::NodeStatus>, Status> {
-        self.may_see(&request).map_err(|error| error.public())?;
-        let status = self.source.now();
+        self.check_caller(&request).map_err(|error| error.public())?;
+        let status = self.source.read_status();
         let root = self.source.lookup.serving().root();
         let settings = root.as_ref().and_then(|root| root.state.settings().ok().flatten());
         Ok(Response::new(v1::NodeStatus {

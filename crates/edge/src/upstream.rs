@@ -50,13 +50,13 @@ impl Judge for Upstream {
             Some(Err(_)) => return Err(format!("this edge's record of node {node} cannot be read")),
             None => (None, self.peers.of(node)),
         };
-        self.verdict(node, server, record.as_ref(), told, expired)
+        self.check_certificate(node, server, record.as_ref(), told, expired)
     }
 }
 
 impl Upstream {
     /// Judges a certificate by the node's record in the registry, or by what the edge was told about the node when it joined.
-    fn verdict(
+    fn check_certificate(
         &self,
         node: NodeId,
         server: &PeerCertificate,
@@ -137,7 +137,7 @@ mod tests {
     fn upstream_is_judged_by_the_registry_and_an_expired_one_only_renews() {
         let judged = |record: Option<NodeRecord>, told: &[(u64, &[u8])], expired, renewing| {
             let (upstream, server) = (upstream(told, renewing), node(CLUSTER, 7));
-            upstream.verdict(NodeId::new(7), &server, record.as_ref(), upstream.peers.of(NodeId::new(7)), expired)
+            upstream.check_certificate(NodeId::new(7), &server, record.as_ref(), upstream.peers.of(NodeId::new(7)), expired)
         };
         let control = || Some(record(NodeRole::Control, KEY, false));
         let cases = [

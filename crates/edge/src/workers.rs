@@ -5,8 +5,8 @@
 //! | `/v1/workers` | the [`Plan`](workers::Plan): all workers of the accounts whose workers the caller may read as |
 //! | `/v1/workers/modules/HASH` | the bytes of a module that this plan names |
 //!
-//! The plan follows from the signed state alone, so it is there after a restart without the control plane. So are the modules that were fetched
-//! before: this edge keeps them on its disk, and checks each against the hash in the state.
+//! The plan follows from the signed state alone, so it is there after a restart without the control plane. So are the modules that were
+//! fetched before: this edge keeps them on its disk, and checks each against the hash in the state.
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -38,9 +38,9 @@ use workers::{AccountPlan, BindingPlan, ModulePlan, Plan, SharePlan, VersionPlan
 /// The longest time that an answer may wait for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// Changes that come together are looked at together.
-const SETTLE: Duration = Duration::from_millis(20);
+const DEBOUNCE: Duration = Duration::from_millis(20);
 
-/// Answers those who run workers.
+/// Serves plans and modules to `cinnabar worker run`.
 pub(crate) struct Workers {
     pub(crate) serving: Arc<Serving>,
     pub(crate) authenticator: Authenticator,
@@ -51,13 +51,12 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// The paths that it answers.
     pub(crate) fn router(self: Arc<Self>) -> Router {
         Router::new().route("/v1/workers", get(plan)).route("/v1/workers/modules/{hash}", get(module)).with_state(self)
     }
 
     /// The accounts whose workers the caller may run: those for which a `[[peer]]` lets it read as every worker.
-    fn accounts(&self, request: &Request) -> Result<BTreeSet<AccountId>, PublicError> {
+    fn allowed_accounts(&self, request: &Request) -> Result<BTreeSet<AccountId>, PublicError> {
         let uid = request.extensions().get::<Peer>().and_then(Peer::uid);
         let uid =
             uid.ok_or_else(|| PublicError::new(ErrorKind::Unauthenticated, "workers are run on the edge's machine: use its UNIX socket"))?;
@@ -77,7 +76,6 @@ impl Workers {
         self.serving.root().ok_or_else(|| PublicError::new(ErrorKind::NotSynced, "this edge has not received its state yet"))
     }
 
-    /// The plan of this moment.
     fn current_plan(&self, accounts: &BTreeSet<AccountId>) -> Result<Plan, PublicError> {
         let root = self.root()?;
         let accounts = accounts.iter().map(|account| account_plan(&root.state, *account)).collect::<Result<_, _>>().map_err(damaged)?;
@@ -85,7 +83,7 @@ impl Workers {
     }
 
     /// Returns the bytes of a module, from the disk or from a control node.
-    async fn content(&self, hash: Hash) -> Result<Bytes, PublicError> {
+    async fn load_module(&self, hash: Hash) -> Result<Bytes, PublicError> {
         if let Some(content) = self.files.run(move |files| files.get(hash)).await.map_err(unusable)? {
             return Ok(content.into());
         }
@@ -117,7 +115,7 @@ impl Workers {
     }
 }
 
-/// The log has the cause.
+/// `ScriptFiles::run` has logged the cause already.
 fn unusable(_: io::Error) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, "this edge cannot use its folder of scripts, and its log says why")
 }
@@ -144,9 +142,9 @@ impl IntoResponse for Refused {
 
 /// Answers with the plan. A caller who has it already, and says how long to wait, gets the next one as soon as there is one.
 async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<Response, Refused> {
-    let accounts = workers.accounts(&request)?;
+    let accounts = workers.allowed_accounts(&request)?;
     let known = request.headers().get(header::IF_NONE_MATCH).cloned();
-    let wait = wait_of(request.uri().query().unwrap_or_default())?;
+    let wait = parse_wait(request.uri().query().unwrap_or_default())?;
     let clock = workers.serving.clock();
     let end = clock.monotonic().saturating_add(wait);
     let mut positions = workers.serving.watch_position();
@@ -156,17 +154,17 @@ async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<R
         let tag = format!("\"{}\"", hash_of_script(&json));
         let is_known = known.as_ref().is_some_and(|known| known.as_bytes() == tag.as_bytes());
         if !is_known {
-            return Ok(tagged(&tag, StatusCode::OK, json));
+            return Ok(reply_with_etag(&tag, StatusCode::OK, json));
         }
         let left = end.saturating_sub(clock.monotonic());
         if left.is_zero() {
-            return Ok(tagged(&tag, StatusCode::NOT_MODIFIED, Vec::new()));
+            return Ok(reply_with_etag(&tag, StatusCode::NOT_MODIFIED, Vec::new()));
         }
         tokio::select! {
             biased;
             () = workers.stop.cancelled() => return Err(PublicError::new(ErrorKind::Unavailable, "this edge is shutting down").into()),
             changed = positions.changed() => match changed {
-                Ok(()) => clock.sleep(SETTLE).await,
+                Ok(()) => clock.sleep(DEBOUNCE).await,
                 Err(_) => return Err(PublicError::new(ErrorKind::Unavailable, "this edge is shutting down").into()),
             },
             () = clock.sleep(left) => {}
@@ -175,20 +173,20 @@ async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<R
 }
 
 /// Reads `wait=20s`.
-fn wait_of(query: &str) -> Result<Duration, PublicError> {
+fn parse_wait(query: &str) -> Result<Duration, PublicError> {
     let wait = query.split('&').find_map(|pair| pair.strip_prefix("wait=")).map(humantime::parse_duration);
     let invalid = |_| PublicError::new(ErrorKind::InvalidArgument, "`wait` is not a duration: write for example 20s");
     Ok(wait.transpose().map_err(invalid)?.unwrap_or_default().min(WAIT_MAX))
 }
 
-fn tagged(tag: &str, status: StatusCode, body: Vec<u8>) -> Response {
+fn reply_with_etag(tag: &str, status: StatusCode, body: Vec<u8>) -> Response {
     let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store"), (header::ETAG, tag)];
     (status, headers, Body::from(body)).into_response()
 }
 
 /// Answers with the bytes of a module.
 async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, request: Request) -> Result<Response, Refused> {
-    let accounts = workers.accounts(&request)?;
+    let accounts = workers.allowed_accounts(&request)?;
     let plan = workers.current_plan(&accounts)?;
     let unknown = || PublicError::new(ErrorKind::NotFound, "no worker that you may run has this module");
     let mut modules =
@@ -196,7 +194,7 @@ async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, r
     if !modules.any(|module| module.hash == hash) {
         return Err(unknown().into());
     }
-    let content = workers.content(hash.parse().map_err(|_| unknown())?).await?;
+    let content = workers.load_module(hash.parse().map_err(|_| unknown())?).await?;
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from(content)).into_response())
 }
 
@@ -208,7 +206,7 @@ fn account_plan(state: &Propagated, account: AccountId) -> Result<AccountPlan, R
     Ok(AccountPlan { id: account.to_string(), workers })
 }
 
-/// The plan of a worker; none if it was never deployed.
+/// Returns none if it was never deployed.
 fn worker_plan(state: &Propagated, account: AccountId, name: &WorkerName, record: &WorkerRecord) -> Result<Option<WorkerPlan>, ReadError> {
     let Some(newest) = record.deployments.first() else { return Ok(None) };
     let bound = bound_by_hand(state, account, name)?;
@@ -254,7 +252,7 @@ fn version_plan(
     bound: &[BindingPlan],
 ) -> VersionPlan {
     let (content, consumer) = (&record.content, ConsumerRef::worker_version(account, name, id));
-    let shown = |binding: &state::record::WorkerBinding| {
+    let binding_plan = |binding: &state::record::WorkerBinding| {
         let (name, path) = (binding.name.clone(), secret_path(&consumer, &binding.name));
         match &binding.target {
             WorkerTarget::Secret { store, name: secret_name, .. } => {
@@ -274,7 +272,7 @@ fn version_plan(
             }
         }
     };
-    let mut bindings: Vec<BindingPlan> = content.bindings.iter().map(shown).collect();
+    let mut bindings: Vec<BindingPlan> = content.bindings.iter().map(binding_plan).collect();
     bindings.extend(bound.iter().filter(|bound| content.bindings.iter().all(|binding| binding.name != bound.name())).cloned());
     let module = |module: &state::record::WorkerModule| ModulePlan {
         name: module.name.clone(),

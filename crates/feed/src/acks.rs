@@ -29,7 +29,7 @@ use seams::Clock;
 use tokio::sync::Notify;
 use types::{FeatureLevel, NodeId, Position};
 
-use self::row::{Moment, Own, Row, Said, ago, moment, since};
+use self::row::{LocalStream, Moment, NodeReports, StreamReport, ago, moment, since};
 use crate::changes::{Changes, Changing};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,7 +118,7 @@ pub struct Sight {
 
 #[derive(Default)]
 struct Inner {
-    rows: BTreeMap<NodeId, Row>,
+    rows: BTreeMap<NodeId, NodeReports>,
     streams: u64,
     /// The last version that a change of an own subscriber got.
     version: u64,
@@ -128,10 +128,10 @@ struct Inner {
 
 impl Inner {
     /// Returns the row of a node. If the node is new and the table is full, another row is dropped first.
-    fn row(&mut self, node: NodeId, nodes_max: usize) -> &mut Row {
+    fn row(&mut self, node: NodeId, nodes_max: usize) -> &mut NodeReports {
         if !self.rows.contains_key(&node) && self.rows.len() >= nodes_max {
             let idle = self.rows.iter().filter(|(_, row)| row.via() == Via::Nowhere);
-            if let Some(oldest) = idle.min_by_key(|(_, row)| row.last()).map(|(node, _)| *node) {
+            if let Some(oldest) = idle.min_by_key(|(_, row)| row.last_seen_or_expected()).map(|(node, _)| *node) {
                 self.remove(oldest);
             }
         }
@@ -139,11 +139,11 @@ impl Inner {
     }
 
     /// Returns the row of a claim's node, unless a newer stream has taken it over.
-    fn claimed_row(&mut self, claim: &StreamClaim) -> Option<&mut Row> {
+    fn claimed_row(&mut self, claim: &StreamClaim) -> Option<&mut NodeReports> {
         self.rows.get_mut(&claim.node).filter(|row| row.own.as_ref().is_some_and(|own| own.number == claim.stream))
     }
 
-    fn remove(&mut self, node: NodeId) -> Option<Row> {
+    fn remove(&mut self, node: NodeId) -> Option<NodeReports> {
         let row = self.rows.remove(&node)?;
         if let Some(own) = &row.own {
             self.changes.remove(&own.version);
@@ -170,11 +170,10 @@ pub struct Acks {
     changed: Changing<u64>,
     /// Changes only with this process's own subscribers, so that reports from other control nodes are not sent on.
     own_changed: Changing<u64>,
-    hears: OnceLock<Box<Hears>>,
+    observer: OnceLock<Box<AckObserver>>,
 }
 
-/// A function that is called for each acknowledgement.
-type Hears = dyn Fn(NodeId, Position) + Send + Sync;
+type AckObserver = dyn Fn(NodeId, Position) + Send + Sync;
 
 /// The claim of a stream to speak for its node. Dropping it marks the node as not connected here.
 pub struct StreamClaim {
@@ -187,14 +186,14 @@ pub struct StreamClaim {
 impl Acks {
     pub fn new(options: AcksOptions, clock: Arc<dyn Clock>) -> Arc<Self> {
         let (changed, own_changed) = (Changing::new(0), Changing::new(0));
-        Arc::new(Self { options, clock, inner: Mutex::default(), changed, own_changed, hears: OnceLock::new() })
+        Arc::new(Self { options, clock, inner: Mutex::default(), changed, own_changed, observer: OnceLock::new() })
     }
 
     /// Counts the nodes that have `position` on their disk. `counts` picks the nodes that matter, such as edges that are not revoked.
     pub fn live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
         let now = self.now();
         let inner = self.lock();
-        let active = inner.rows.iter().filter(|(node, row)| self.active(row, now) && counts(**node));
+        let active = inner.rows.iter().filter(|(node, row)| self.is_active(row, now) && counts(**node));
         active.fold(Liveness::default(), |sum, (_, row)| Liveness {
             live: sum.live + usize::from(row.durable() >= Some(position)),
             of: sum.of + 1,
@@ -208,7 +207,7 @@ impl Acks {
         let mut inner = self.lock();
         for node in nodes {
             let row = inner.row(node, self.options.nodes_max);
-            if row.heard().is_none() {
+            if row.last_heard().is_none() {
                 row.expected = Some(now);
             }
         }
@@ -242,7 +241,7 @@ impl Acks {
             row.recalled = row.recalled.max(unseen_for.map(|unseen| ago(now, unseen)));
             row.expected = None;
         }
-        self.moved();
+        self.wake_waiters();
     }
 
     /// Waits until at least one node counts and all that count have `position`. The caller sets the deadline. Safe to cancel.
@@ -269,41 +268,41 @@ impl Acks {
     pub fn first_behind(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let now = self.now();
         let inner = self.lock();
-        let mut behind = inner.rows.iter().filter(|(_, row)| self.active(row, now) && row.durable() < Some(position));
+        let mut behind = inner.rows.iter().filter(|(_, row)| self.is_active(row, now) && row.durable() < Some(position));
         behind.find(|(node, _)| counts(**node)).map(|(node, _)| *node)
     }
 
     fn is_behind(&self, node: NodeId, position: Position) -> bool {
         let now = self.now();
-        self.lock().rows.get(&node).is_some_and(|row| self.active(row, now) && row.durable() < Some(position))
+        self.lock().rows.get(&node).is_some_and(|row| self.is_active(row, now) && row.durable() < Some(position))
     }
 
     /// Sets a function that is called for each acknowledgement, to measure propagation. It runs on the stream's own task, so it must return
     /// at once. Only the first call of `on_acknowledged` has an effect.
-    pub fn on_acknowledged(&self, hears: impl Fn(NodeId, Position) + Send + Sync + 'static) {
-        let _ = self.hears.set(Box::new(hears));
+    pub fn on_acknowledged(&self, observer: impl Fn(NodeId, Position) + Send + Sync + 'static) {
+        let _ = self.observer.set(Box::new(observer));
     }
 
     /// Returns all rows, in the order of node ids.
     pub fn rows(&self) -> Vec<AckRow> {
         let now = self.now();
-        self.lock().rows.iter().map(|(node, row)| self.shown(*node, row, now)).collect()
+        self.lock().rows.iter().map(|(node, row)| self.describe_row(*node, row, now)).collect()
     }
 
     /// Returns the row of one node, or none if the node was neither seen nor expected.
     pub fn row(&self, node: NodeId) -> Option<AckRow> {
         let now = self.now();
-        self.lock().rows.get(&node).map(|row| self.shown(node, row, now))
+        self.lock().rows.get(&node).map(|row| self.describe_row(node, row, now))
     }
 
-    fn shown(&self, node: NodeId, row: &Row, now: Moment) -> AckRow {
+    fn describe_row(&self, node: NodeId, row: &NodeReports, now: Moment) -> AckRow {
         let via = row.via();
         AckRow {
             node,
             durable: row.durable(),
             via,
             connected: via != Via::Nowhere,
-            active: self.active(row, now),
+            active: self.is_active(row, now),
             unseen_for: unseen_for(row, now),
             level: row.level(),
         }
@@ -314,7 +313,7 @@ impl Acks {
         if let Some(row) = self.lock().remove(node) {
             row.supersede();
         }
-        self.moved();
+        self.wake_waiters();
     }
 
     /// Returns what this process's own subscribers have reported since version `after`, with the oldest change first. 0 asks for
@@ -329,11 +328,11 @@ impl Acks {
             let Some(own) = inner.rows.get(node).and_then(|row| row.own.as_ref()) else { continue };
             reports.push(Report {
                 node: *node,
-                durable: own.said.durable,
-                connected: own.said.connected,
-                heard_ago: since(now, own.said.heard),
-                claimed_ago: since(now, own.said.claimed),
-                level: own.said.level,
+                durable: own.last.durable,
+                connected: own.last.connected,
+                heard_ago: since(now, own.last.heard),
+                claimed_ago: since(now, own.last.claimed),
+                level: own.last.level,
             });
         }
         (reports, version)
@@ -361,16 +360,16 @@ impl Acks {
             tracing::error!(%node, at = %reporter, "one node id is connected here and at another control node, so two machines use the same identity. Shut it out with `cinnabar node revoke`, and let both machines join again under new names");
         }
         if !reports.is_empty() {
-            self.moved();
+            self.wake_waiters();
         }
     }
 
     /// Marks another control node as lost. Its reports stay, but its subscribers no longer count as connected.
     pub fn lost(&self, reporter: NodeId) {
         let now = self.now();
-        let changed = self.lock().rows.values_mut().filter_map(|row| row.lost(reporter, now).then_some(())).count();
+        let changed = self.lock().rows.values_mut().filter_map(|row| row.disconnect_reporter(reporter, now).then_some(())).count();
         if changed > 0 {
-            self.moved();
+            self.wake_waiters();
         }
     }
 
@@ -382,34 +381,34 @@ impl Acks {
         inner.streams += 1;
         let stream = inner.streams;
         let superseded = Arc::new(Notify::new());
-        let said = Said { durable: None, connected: true, heard: now, claimed: now, level };
+        let last = StreamReport { durable: None, connected: true, heard: now, claimed: now, level };
         let row = inner.row(node, self.options.nodes_max);
         row.supersede();
         let before = row.own.take();
-        let duplicate = before.as_ref().is_some_and(|own| own.said.connected);
+        let duplicate = before.as_ref().is_some_and(|own| own.last.connected);
         // Keep the old version, so that `touch` can remove it from the index.
-        row.own = Some(Own { said, number: stream, superseded: superseded.clone(), version: before.map_or(0, |own| own.version) });
+        row.own = Some(LocalStream { last, number: stream, superseded: superseded.clone(), version: before.map_or(0, |own| own.version) });
         inner.touch(node);
         drop(inner);
-        self.own_moved();
+        self.wake_reporters();
         (StreamClaim { acks: self.clone(), node, stream, superseded }, duplicate)
     }
 
-    fn active(&self, row: &Row, now: Moment) -> bool {
-        row.active(now, self.options.active_for)
+    fn is_active(&self, row: &NodeReports, now: Moment) -> bool {
+        row.is_active(now, self.options.active_for)
     }
 
     fn now(&self) -> Moment {
         moment(self.clock.monotonic())
     }
 
-    fn moved(&self) {
+    fn wake_waiters(&self) {
         self.changed.change(|version| *version = version.wrapping_add(1));
     }
 
-    fn own_moved(&self) {
+    fn wake_reporters(&self) {
         self.own_changed.change(|version| *version = version.wrapping_add(1));
-        self.moved();
+        self.wake_waiters();
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -423,42 +422,42 @@ impl StreamClaim {
     /// raises an alarm, but the node may go on and catch up.
     pub(crate) fn present(&self, held: Option<Position>, shown: bool) -> Option<Position> {
         let mut inner = self.acks.lock();
-        let Some(Row { own: Some(own), highest, .. }) = inner.claimed_row(self) else { return None };
+        let Some(NodeReports { own: Some(own), highest, .. }) = inner.claimed_row(self) else { return None };
         let went_back_from = highest.filter(|highest| held < Some(*highest));
         if shown {
             *highest = held.max(*highest);
-            own.said.durable = own.said.durable.max(held);
+            own.last.durable = own.last.durable.max(held);
             inner.touch(self.node);
         }
         drop(inner);
-        self.acks.own_moved();
+        self.acks.wake_reporters();
         went_back_from
     }
 
     /// Records a position as durable. Returns false if the node has a newer stream; this one must then end.
     pub fn acknowledge(&self, durable: Position, level: FeatureLevel) -> bool {
-        if let Some(hears) = self.acks.hears.get() {
-            hears(self.node, durable);
+        if let Some(observer) = self.acks.observer.get() {
+            observer(self.node, durable);
         }
         let now = self.acks.now();
         let mut inner = self.acks.lock();
-        let Some(Row { own: Some(own), highest, .. }) = inner.claimed_row(self) else { return false };
-        own.said = Said { durable: own.said.durable.max(Some(durable)), heard: now, level, ..own.said };
+        let Some(NodeReports { own: Some(own), highest, .. }) = inner.claimed_row(self) else { return false };
+        own.last = StreamReport { durable: own.last.durable.max(Some(durable)), heard: now, level, ..own.last };
         *highest = Some(durable).max(*highest);
         inner.touch(self.node);
         drop(inner);
-        self.acks.own_moved();
+        self.acks.wake_reporters();
         true
     }
 
     /// Tells if this is still the node's newest stream.
-    pub(crate) fn stands(&self) -> bool {
+    pub(crate) fn is_newest(&self) -> bool {
         self.acks.lock().claimed_row(self).is_some()
     }
 
     /// Completes when the node has opened a newer stream. Safe to cancel.
     pub(crate) async fn superseded(&self) {
-        while self.stands() {
+        while self.is_newest() {
             self.superseded.notified().await;
         }
     }
@@ -468,18 +467,18 @@ impl Drop for StreamClaim {
     fn drop(&mut self) {
         let now = self.acks.now();
         let mut inner = self.acks.lock();
-        if let Some(Row { own: Some(own), .. }) = inner.claimed_row(self) {
-            own.said = Said { connected: false, heard: now, ..own.said };
+        if let Some(NodeReports { own: Some(own), .. }) = inner.claimed_row(self) {
+            own.last = StreamReport { connected: false, heard: now, ..own.last };
             inner.touch(self.node);
         }
         drop(inner);
-        self.acks.own_moved();
+        self.acks.wake_reporters();
     }
 }
 
 /// Returns the time since a node was last seen, which is zero while it has a stream.
-fn unseen_for(row: &Row, now: Moment) -> Option<Duration> {
-    if row.via() == Via::Nowhere { row.seen().map(|seen| since(now, seen)) } else { Some(Duration::ZERO) }
+fn unseen_for(row: &NodeReports, now: Moment) -> Option<Duration> {
+    if row.via() == Via::Nowhere { row.last_seen().map(|seen| since(now, seen)) } else { Some(Duration::ZERO) }
 }
 
 #[cfg(test)]

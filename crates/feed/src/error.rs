@@ -7,238 +7,100 @@ use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
 
 /// A reason to refuse input from a stream or a disk. The follower always reacts in the same way: it keeps the last good root, drops the
 /// stream or sets the file aside, and syncs again. Each fault has its own name, so that an alarm tells what happened.
+///
+/// In the fields, `got` and `at` describe the refused input, and `have` and `want` describe this edge. `what` is the kind of data, such as
+/// "seal". The follower does not call the peer again for `retry_after_ms`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
     /// The bytes do not decode as a known format.
     #[error("malformed {what}: {detail}")]
-    Malformed {
-        /// The kind of data that was expected, such as "seal".
-        what: &'static str,
-        detail: String,
-    },
+    Malformed { what: &'static str, detail: String },
     /// This message is not allowed at this point of the protocol.
     #[error("protocol: {0}")]
     Protocol(&'static str),
     #[error("{what}: {got} bytes came, but at most {max} are allowed")]
-    TooLarge {
-        /// The thing that was counted, such as "change sets without a seal".
-        what: &'static str,
-        got: u64,
-        max: u64,
-    },
+    TooLarge { what: &'static str, got: u64, max: u64 },
     /// The next state does not fit into the memory that this edge may use. The last state that fitted stays in service.
     #[error(
         "the state at {at} needs {got} bytes of memory, but this edge may use {max}: raise limits.index_bytes_max, or use a larger machine"
     )]
-    IndexFull {
-        /// The position of the state that does not fit.
-        at: Position,
-        /// The size of that state in bytes.
-        got: u64,
-        max: u64,
-    },
+    IndexFull { at: Position, got: u64, max: u64 },
     #[error("the data is signed for cluster {got}, but this node is in cluster {want}")]
-    WrongCluster {
-        /// The cluster that the signed statement names.
-        got: ClusterId,
-        want: ClusterId,
-    },
+    WrongCluster { got: ClusterId, want: ClusterId },
     #[error("it belongs to chain {got}, followed is {want}")]
-    WrongChain {
-        /// The chain that the message names.
-        got: ChainId,
-        want: ChainId,
-    },
+    WrongChain { got: ChainId, want: ChainId },
     /// The position has another generation than ours. Only a recovery that the offline key signed may change the generation.
     #[error("{got} is of another generation than {have}; only a signed recovery of the control plane may change it")]
-    WrongGeneration {
-        /// The position in the refused message.
-        got: Position,
-        /// The position held here.
-        have: Position,
-    },
+    WrongGeneration { got: Position, have: Position },
     /// The recovery key has not signed the beginning of this generation, or the statement does not fit.
     #[error("generation {generation} is not trusted: {detail}")]
-    UntrustedGeneration {
-        generation: Generation,
-        /// The part that is missing or wrong.
-        detail: String,
-    },
+    UntrustedGeneration { generation: Generation, detail: String },
     /// The other side follows another generation. Either a newer generation has replaced it, or it is newer itself and has no signed
-    /// statement to prove that.
+    /// statement to prove that. `at` is the position held here.
     #[error("the control node has another generation than this edge, which is at {at} ({detail}). The edge keeps its state")]
-    OtherGeneration {
-        /// The position held here.
-        at: Position,
-        /// The explanation of the other side.
-        detail: String,
-        /// The follower does not call this peer again for so long.
-        retry_after_ms: u64,
-    },
+    OtherGeneration { at: Position, detail: String, retry_after_ms: u64 },
     /// At least one change set is missing between the last one here and the one that came.
     #[error("gap: expected revision after {have}, got {got}")]
-    Gap {
-        /// The position held here.
-        have: Position,
-        /// The position of the change set that came.
-        got: Position,
-    },
+    Gap { have: Position, got: Position },
     /// A change set came again that the chain here already contains.
     #[error("repeat: {got} came again, the chain stands at {have}")]
-    Repeat {
-        /// The position held here.
-        have: Position,
-        /// The position of the change set that came.
-        got: Position,
-    },
+    Repeat { have: Position, got: Position },
     /// The change set names another predecessor than the last change set here.
     #[error("wrong previous hash at {at}: the change set does not follow the last one on this edge")]
-    WrongPrevious {
-        /// The position of the refused change set.
-        at: Position,
-    },
+    WrongPrevious { at: Position },
     /// The change set's bytes do not have the hash that it states, or its changes do not have the stated Merkle root.
     #[error("wrong hash at {at}: {detail}")]
-    WrongHash {
-        /// The position of the refused change set.
-        at: Position,
-        detail: String,
-    },
+    WrongHash { at: Position, detail: String },
     /// The change set breaks another rule of the chain.
     #[error("change set refused at {at}: {detail}")]
-    BadChangeSet {
-        /// The position of the refused change set.
-        at: Position,
-        detail: String,
-    },
+    BadChangeSet { at: Position, detail: String },
     /// Change sets came, and then a message of another kind instead of their seal.
     #[error("unsigned: change sets after {have} came without a seal")]
-    Unsigned {
-        /// The last sealed position.
-        have: Position,
-    },
+    Unsigned { have: Position },
     /// The signer is not in the signer set in force.
     #[error("{what} at {at} is signed by node {signer}, which is not in signer set {set}")]
-    UnknownSigner {
-        /// The kind of statement: seal or checkpoint.
-        what: &'static str,
-        at: Position,
-        /// The node that the statement names as its signer.
-        signer: NodeId,
-        /// The version of the signer set in force.
-        set: u32,
-    },
+    UnknownSigner { what: &'static str, at: Position, signer: NodeId, set: u32 },
     /// The signer set in force has this signer, but its node is revoked.
     #[error("{what} at {at} is signed by node {signer}, which is revoked")]
-    RevokedSigner {
-        /// The kind of statement: seal or checkpoint.
-        what: &'static str,
-        at: Position,
-        /// The node that the statement names as its signer.
-        signer: NodeId,
-    },
+    RevokedSigner { what: &'static str, at: Position, signer: NodeId },
     /// The statement names another version of the signer set than the one in force at its position.
     #[error("{what} at {at} is signed under signer set {got}, but set {want} is in force")]
-    WrongSignerSet {
-        /// The kind of statement: seal or checkpoint.
-        what: &'static str,
-        at: Position,
-        /// The version that the statement names.
-        got: u32,
-        /// The version in force.
-        want: u32,
-    },
+    WrongSignerSet { what: &'static str, at: Position, got: u32, want: u32 },
     #[error("{what} at {at}: the signature of node {signer} does not verify")]
-    BadSignature {
-        /// The kind of statement: seal or checkpoint.
-        what: &'static str,
-        at: Position,
-        /// The node that the statement names as its signer.
-        signer: NodeId,
-    },
+    BadSignature { what: &'static str, at: Position, signer: NodeId },
     /// The signer set does not descend from the pinned one.
     #[error("signer set {version} is not trusted: {detail}")]
-    UntrustedSignerSet {
-        /// The version of the untrusted set.
-        version: u32,
-        /// The link that is missing or wrong.
-        detail: String,
-    },
+    UntrustedSignerSet { version: u32, detail: String },
     /// The seal covers another position than that of the last change set.
     #[error("the seal is for {sealed}, the change sets end at {have}")]
-    SealElsewhere {
-        sealed: Position,
-        /// The position of the last change set.
-        have: Position,
-    },
-    /// The chain hash differs from the one in the seal.
+    SealElsewhere { sealed: Position, have: Position },
     #[error("the chain hash at {at} is not the sealed one")]
-    SealedChainHash {
-        /// The sealed position.
-        at: Position,
-    },
-    /// The state root differs from the one in the seal.
+    SealedChainHash { at: Position },
     #[error("the state root at {at} is not the sealed one")]
-    SealedStateRoot {
-        /// The sealed position.
-        at: Position,
-    },
+    SealedStateRoot { at: Position },
     /// The checkpoint is not newer than the last one. This happens when the follower changes to a control node that is a tick behind.
     #[error("checkpoint of {} ms is not newer than the last, of {} ms", got.get(), have.get())]
-    OldCheckpoint {
-        got: UnixMillis,
-        /// The time of the last checkpoint.
-        have: UnixMillis,
-    },
+    OldCheckpoint { got: UnixMillis, have: UnixMillis },
     /// The checkpoint covers a position that this follower has not received.
     #[error("checkpoint for {got}, the chain here stands at {have}")]
-    CheckpointAhead {
-        got: Position,
-        /// The position held here.
-        have: Position,
-    },
+    CheckpointAhead { got: Position, have: Position },
     /// The checkpoint names the position held here with another chain hash or state root, so two histories exist.
     #[error("checkpoint at {at} names another state than the one held: a fork")]
-    CheckpointFork {
-        /// The position of the checkpoint.
-        at: Position,
-    },
-    /// A chunk of a snapshot does not match the sealed state root: a record is missing, changed or added.
+    CheckpointFork { at: Position },
+    /// A chunk of a snapshot does not match the sealed state root: a record is missing, changed or added. Chunks count from 0.
     #[error("chunk {chunk} of the snapshot at {at} does not match what the control plane signed: {detail}")]
-    SnapshotChunk {
-        /// The position of the snapshot.
-        at: Position,
-        /// The number of the chunk, from 0.
-        chunk: u32,
-        detail: String,
-    },
+    SnapshotChunk { at: Position, chunk: u32, detail: String },
     /// The snapshot as a whole does not match its seal, or a part of it is missing.
     #[error("snapshot at {at}: {detail}")]
-    SnapshotWhole {
-        /// The position of the snapshot.
-        at: Position,
-        detail: String,
-    },
-    /// The snapshot is not newer than the state held here.
+    SnapshotWhole { at: Position, detail: String },
     #[error("the snapshot at {got} is not newer than this edge's state at {have}")]
-    SnapshotBack {
-        /// The position of the snapshot.
-        got: Position,
-        have: Position,
-    },
-    /// The other side has another chain hash at a position that both know, so two histories exist.
+    SnapshotBack { got: Position, have: Position },
+    /// The other side has another chain hash at a position that both know, so two histories exist. `at` is the position held here.
     #[error(
         "fork: the control node and this edge have different histories at {at} ({detail}). The edge takes no changes from this control node. Check if one of them was restored from an old backup"
     )]
-    Fork {
-        /// The position held here.
-        at: Position,
-        /// The explanation of the other side.
-        detail: String,
-        /// The follower does not call this peer again for so long.
-        retry_after_ms: u64,
-    },
+    Fork { at: Position, detail: String, retry_after_ms: u64 },
 }
 
 impl Fault {
@@ -304,18 +166,10 @@ pub enum FeedError {
     #[error("refused ({})", .0.name())]
     Fault(#[from] Fault),
     #[error("the stream to {peer} ended: {reason}")]
-    Closed {
-        peer: String,
-        /// The reason, as far as this side knows it.
-        reason: String,
-    },
+    Closed { peer: String, reason: String },
     /// No new change set or checkpoint came for too long.
     #[error("nothing came from {peer} for {silent_ms} ms; the stream is dropped")]
-    Silent {
-        /// The peer that was silent.
-        peer: String,
-        silent_ms: u64,
-    },
+    Silent { peer: String, silent_ms: u64 },
     #[error("{peer} refused the subscription ({kind}): {message}")]
     Refused {
         peer: String,
@@ -328,7 +182,6 @@ pub enum FeedError {
     /// The peer has proved with a signature that a node was revoked.
     #[error("{peer} has proved that node {node} was revoked")]
     Revoked { peer: String, node: NodeId, retry_after_ms: u64 },
-    /// No stream could be opened.
     #[error("cannot reach the control plane")]
     Dial(#[source] seams::DialError),
     /// The edge log failed. Nobody knows which entries are durable, so the core must be opened again.

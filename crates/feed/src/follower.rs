@@ -44,7 +44,6 @@ pub struct CoreOptions {
     pub folder: PathBuf,
     /// Decides which threads write the log and the table.
     pub drive: Drive,
-    /// The size of one segment of the log.
     pub segment_bytes: u64,
     /// A snapshot file is due after this many bytes of log.
     pub snapshot_every_bytes: u64,
@@ -62,7 +61,6 @@ pub struct CoreOptions {
 }
 
 impl CoreOptions {
-    /// The defaults: segments of 16 MiB, a snapshot file per 64 MiB of log, and 64 MiB of change sets without a seal.
     pub fn new(cluster: ClusterId, anchor: Anchor, folder: impl Into<PathBuf>) -> Self {
         Self {
             cluster,
@@ -85,11 +83,8 @@ pub struct CoreParts {
     pub clock: Arc<dyn Clock>,
     /// The disk for the log, the snapshot files and the mark.
     pub disk: Arc<dyn Disk>,
-    /// Opens the table.
     pub tables: Box<dyn Tables>,
-    /// Receives verified roots.
     pub publish: Arc<dyn Publish>,
-    /// Receives key envelopes.
     pub keys: Arc<dyn KeyReceiver>,
 }
 
@@ -158,8 +153,5 @@ pub trait Tables: Send + Sync + 'static {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError>;
 
     /// Moves the table aside and opens an empty one. The caller must have dropped the old one.
-    ///
-    /// # Errors
-    /// The same as for [`Tables::open`].
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError>;
 }

@@ -55,10 +55,6 @@ pub fn encode_marks(marks: &[(Position, Hash)]) -> Bytes {
     bytes.freeze()
 }
 
-/// Decodes the bytes of a file.
-///
-/// # Errors
-/// [`MarksError`].
 pub fn decode_marks(bytes: &[u8]) -> Result<Vec<(Position, Hash)>, MarksError> {
     let rest = bytes.strip_prefix(MAGIC).ok_or(MarksError::Format)?;
     let got = bytes.len();

@@ -28,7 +28,7 @@ use crate::{
     Acks, Cut, Offload, SigningKey,
     changes::Changing,
     messages::CHAIN,
-    snapshot::Begun,
+    snapshot::PartialSnapshot,
     window::{After, SealPoint, Tail, Window, WindowLimits},
 };
 
@@ -87,7 +87,6 @@ pub struct PublisherParts {
     /// Runs the planning of snapshots on threads that may block.
     pub offload: Arc<dyn Offload>,
     pub handover: Arc<dyn Handover>,
-    /// Records the acknowledgements of subscribers.
     pub acks: Arc<Acks>,
 }
 
@@ -102,8 +101,8 @@ pub struct Publisher {
     /// This lock is held while a snapshot is planned, so that streams that wait for it can share the snapshot. Take it before `inner`,
     /// never while holding `inner`.
     cuts: Mutex<VecDeque<(Duration, Arc<Cut>)>>,
-    /// Streams that need a snapshot take turns here before they call [`Publisher::cut`]. If they waited there, hundreds of them could take
-    /// all threads that may block.
+    /// Streams that need a snapshot take turns here before they call [`Publisher::cut_snapshot`]. If they waited there, hundreds of them
+    /// could take all threads that may block.
     pub(crate) planning: Arc<tokio::sync::Mutex<()>>,
     streams: AtomicUsize,
     /// Wakes the streams when they have something to do. The number rises when they must also look for new key envelopes: at each change
@@ -156,7 +155,7 @@ const SKEW_MAX: Duration = Duration::from_secs(1);
 const REPLAY_MAX: Duration = Duration::from_secs(10);
 
 /// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
-fn show_counters() {
+fn register_counters() {
     metrics::counter!("cinnabar_feed_checkpoints_unsigned_total").increment(0);
     metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(0);
     metrics::counter!("cinnabar_feed_forks_total").increment(0);
@@ -165,14 +164,13 @@ fn show_counters() {
 }
 
 impl Publisher {
-    /// Makes a publisher that begins at `state`.
     pub fn new(options: PublisherOptions, key: SigningKey, parts: PublisherParts, state: &State) -> Arc<Self> {
         let tip = seal_point(state.propagated());
         let may_sign = is_signer(&options, &key, state.propagated());
         let mut window = Window::new(options.window, tip);
-        window.restore_marks(beginning_of(state.propagated()));
+        window.restore_marks(generation_mark(state.propagated()));
         let inner = Inner { window, state: state.clone(), may_sign, ticks: VecDeque::new(), unsigned_since: None };
-        show_counters();
+        register_counters();
         Arc::new(Self {
             options,
             parts,
@@ -192,7 +190,7 @@ impl Publisher {
         let mut inner = self.lock();
         // This keeps the marks. A subscriber with another history must still be noticed after a replacement.
         inner.window.push(&[], seal_point(state.propagated()), true);
-        inner.window.restore_marks(beginning_of(state.propagated()));
+        inner.window.restore_marks(generation_mark(state.propagated()));
         inner.may_sign = is_signer(&self.options, &self.key, state.propagated());
         inner.state = state.clone();
         inner.ticks.clear();
@@ -252,12 +250,12 @@ impl Publisher {
         inner.state = state.clone();
         inner.unsigned_since = None;
         if inner.ticks.back().is_none_or(|(_, before)| *before < time) {
-            keep(&mut inner.ticks, (point, time));
+            push_bounded(&mut inner.ticks, (point, time));
         }
         drop(inner);
         // If the lock is taken, somebody is planning a snapshot and has dropped the old ones already.
         if let Ok(mut cuts) = self.cuts.try_lock() {
-            self.forget_old(&mut cuts);
+            self.drop_old_cuts(&mut cuts);
         }
         self.wake.change(|round| *round += 1);
     }
@@ -275,7 +273,7 @@ impl Publisher {
 
     /// Returns a refusal that proves to `node` that it was revoked. It contains the signed revocation, and the signer sets by which the
     /// node can check the signature. If this node may not sign, the refusal proves nothing.
-    pub(crate) fn revocation(&self, node: NodeId) -> proto::Refused {
+    pub(crate) fn prove_revocation(&self, node: NodeId) -> proto::Refused {
         let state = self.state();
         let Some(signed) = self.sign(RevocationStatement { cluster: self.options.cluster, node }, &state) else {
             return proto::Refused::default();
@@ -318,7 +316,7 @@ impl Publisher {
     }
 
     /// Takes a place for one more stream, or returns none if all are taken.
-    pub(crate) fn enter(self: &Arc<Self>) -> Option<StreamPlace> {
+    pub(crate) fn take_place(self: &Arc<Self>) -> Option<StreamPlace> {
         let room = |open: usize| (open < self.options.subscribers_max).then_some(open + 1);
         self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, room).ok()?;
         metrics::gauge!("cinnabar_feed_subscribers").set(self.subscribers() as f64);
@@ -340,7 +338,7 @@ impl Publisher {
     }
 
     /// Fails if this node cannot seal what it would serve.
-    pub(crate) fn may_serve(&self) -> Result<(), NoSigner> {
+    pub(crate) fn check_signer(&self) -> Result<(), NoSigner> {
         if self.lock().may_sign { Ok(()) } else { Err(NoSigner) }
     }
 
@@ -356,15 +354,15 @@ impl Publisher {
     }
 
     /// Returns the newest checkpoint that is later than `after` and does not go beyond `position`.
-    pub(crate) fn checkpoint(&self, position: Position, after: UnixMillis) -> Option<(UnixMillis, proto::Checkpoint)> {
+    pub(crate) fn sign_checkpoint(&self, position: Position, after: UnixMillis) -> Option<(UnixMillis, proto::Checkpoint)> {
         let inner = self.lock();
         // After a change of the signer set, wait for the next tick: edges refuse a signature under the old set.
         let in_force = inner.window.tip().signer_set;
-        let fits = |point: &SealPoint| point.position <= position && point.signer_set == in_force;
+        let is_usable = |point: &SealPoint| point.position <= position && point.signer_set == in_force;
         let newer = inner.ticks.iter().rev().take_while(|(_, time)| inner.may_sign && *time > after);
-        let (point, time) = newer.copied().find(|(point, _)| fits(point))?;
+        let (point, time) = newer.copied().find(|(point, _)| is_usable(point))?;
         drop(inner);
-        let checkpoint = get_or_make(&mut self.signed().checkpoints, time, || {
+        let checkpoint = get_or_make(&mut self.lock_cache().checkpoints, time, || {
             let SealStatement { cluster, chain, position, chain_hash, state_root } = self.statement(point);
             let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time };
             metrics::counter!("cinnabar_feed_checkpoints_signed_total").increment(1);
@@ -376,9 +374,9 @@ impl Publisher {
     /// Returns a snapshot to send. It takes the one to be resumed if that is still kept, else one whose position the window still reaches,
     /// else it makes a new one. `base` is the state that the subscriber holds. If a snapshot of that state is kept, the new one has only
     /// the differences. This call reads the whole state, so it blocks.
-    pub(crate) fn cut(&self, resume: Option<Begun>, base: Option<(Position, Hash)>) -> Result<Arc<Cut>, NoSigner> {
+    pub(crate) fn cut_snapshot(&self, resume: Option<PartialSnapshot>, base: Option<(Position, Hash)>) -> Result<Arc<Cut>, NoSigner> {
         let mut cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
-        self.forget_old(&mut cuts);
+        self.drop_old_cuts(&mut cuts);
         let inner = self.lock();
         if !inner.may_sign {
             return Err(NoSigner);
@@ -397,7 +395,7 @@ impl Publisher {
         if let Some(cut) = kept.find(|cut| cut.base() == at && reached.contains(&cut.position())) {
             return Ok(cut.clone());
         }
-        let seal = self.sign_seal(&mut self.signed().seals, seal_point(&state));
+        let seal = self.sign_seal(&mut self.lock_cache().seals, seal_point(&state));
         let cut = Arc::new(Cut::new(state, seal, base.as_ref().map(|base| (base.position(), base.state())), self.options.chunk_bytes));
         metrics::counter!("cinnabar_feed_snapshots_cut_total").increment(1);
         if cuts.len() >= self.options.cuts_max.max(1) {
@@ -407,7 +405,7 @@ impl Publisher {
         Ok(cut)
     }
 
-    fn forget_old(&self, cuts: &mut VecDeque<(Duration, Arc<Cut>)>) {
+    fn drop_old_cuts(&self, cuts: &mut VecDeque<(Duration, Arc<Cut>)>) {
         let now = self.parts.clock.monotonic();
         cuts.retain(|(made, _)| now.saturating_sub(*made) <= CUT_KEPT);
     }
@@ -415,7 +413,7 @@ impl Publisher {
     /// Returns the messages for a run of change sets, each with about [`PublisherOptions::batch_bytes_max`] bytes. The last one has the
     /// seal. All streams share them.
     pub(crate) fn seal_batches(&self, from: Position, tail: Tail) -> Arc<[proto::Batch]> {
-        let signed = &mut *self.signed();
+        let signed = &mut *self.lock_cache();
         get_or_make(&mut signed.batches, (from, tail.end.position), || {
             let (mut batches, mut batch, mut bytes) = (Vec::new(), proto::Batch::default(), 0);
             for set in tail.sets {
@@ -453,7 +451,7 @@ impl Publisher {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn signed(&self) -> MutexGuard<'_, SignedCache> {
+    fn lock_cache(&self) -> MutexGuard<'_, SignedCache> {
         self.signed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -479,8 +477,8 @@ fn seal_point(state: &Propagated) -> SealPoint {
 
 /// Returns the beginning of the state's generation as a mark. Two control planes that were recovered from the same archive differ in this
 /// mark.
-fn beginning_of(state: &Propagated) -> Option<(Position, Hash)> {
-    let signed = crate::sign::generation_of(state, state.generation()).ok().flatten()?;
+fn generation_mark(state: &Propagated) -> Option<(Position, Hash)> {
+    let signed = crate::sign::read_generation_start(state, state.generation()).ok().flatten()?;
     Some((signed.statement.begins, signed.statement.chain_hash))
 }
 
@@ -488,7 +486,7 @@ fn is_signer(options: &PublisherOptions, key: &SigningKey, state: &Propagated) -
     crate::sign::may_sign(state, options.node, &key.public())
 }
 
-fn keep<T>(kept: &mut VecDeque<T>, new: T) {
+fn push_bounded<T>(kept: &mut VecDeque<T>, new: T) {
     if kept.len() >= KEPT {
         kept.pop_front();
     }
@@ -500,6 +498,6 @@ fn get_or_make<K: PartialEq, V: Clone>(cache: &mut VecDeque<(K, V)>, key: K, mak
         return value.clone();
     }
     let value = make();
-    keep(cache, (key, value.clone()));
+    push_bounded(cache, (key, value.clone()));
     value
 }

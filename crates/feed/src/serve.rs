@@ -20,10 +20,10 @@ use crate::{
     acks::StreamClaim,
     blocking::run_blocking,
     changes::Changes,
-    messages::{CHAIN, ChainMark, MARKS_MAX, hash_in, marks_in, marks_out},
+    messages::{CHAIN, ChainMark, MARKS_MAX, hash_from_bytes, marks_from_proto, marks_to_proto},
     publisher::NoSigner,
-    sign::{generation_of, level_in_force},
-    snapshot::Begun,
+    sign::{level_in_force, read_generation_start},
+    snapshot::PartialSnapshot,
     window::After,
 };
 
@@ -39,7 +39,6 @@ pub struct Session {
 }
 
 impl Session {
-    /// A session with the usual deadlines: 10 s for the first message, 60 s for a send.
     pub const fn new(node: NodeId) -> Self {
         Self { node, hello_within: Duration::from_secs(10), send_within: Duration::from_secs(60) }
     }
@@ -76,7 +75,7 @@ pub async fn serve_subscriber(link: Link<SubscribeDown, SubscribeUp>, publisher:
     let mut sender = Sender { half: sender, publisher: publisher.clone(), within: session.send_within, is_stuck: false };
     let Err(end) = serve(&mut sender, &mut *receiver, &publisher, &session).await;
     if let ServeEnd::Refused { kind, message } = &end {
-        let proof = if *kind == RefusedKind::Revoked { publisher.revocation(session.node) } else { proto::Refused::default() };
+        let proof = if *kind == RefusedKind::Revoked { publisher.prove_revocation(session.node) } else { proto::Refused::default() };
         let refused = proto::Refused { kind: (*kind).into(), message: message.clone(), retry_after_ms: retry_after(*kind), ..proof };
         // The stream's place is free already, so do not wait long. If the subscriber is gone or does not read, only this node's log shows
         // the refusal.
@@ -97,7 +96,7 @@ struct Greeting {
     marks: Vec<ChainMark>,
     /// This is true if readers at the subscriber see the state at `held`.
     shown: bool,
-    resume: Option<Begun>,
+    resume: Option<PartialSnapshot>,
     level: FeatureLevel,
 }
 
@@ -107,20 +106,20 @@ async fn serve(
     publisher: &Arc<Publisher>,
     session: &Session,
 ) -> Result<Infallible, ServeEnd> {
-    let _place = publisher.enter().ok_or_else(|| refuse(RefusedKind::Busy, "no room for another stream here"))?;
-    let greeting = greet(receiver, publisher, session).await?;
+    let _place = publisher.take_place().ok_or_else(|| refuse(RefusedKind::Busy, "no room for another stream here"))?;
+    let greeting = receive_hello(receiver, publisher, session).await?;
     // Subscribe before the check, so that no revocation is missed in between.
     let registry = publisher.registry.changes();
-    if let Err(refused) = admit(publisher, session.node) {
+    if let Err(refused) = check_not_revoked(publisher, session.node) {
         // Announce a newer generation first: the node needs its signers to check the proof of the revocation.
         if let Some((held, _)) = greeting.held.filter(|(held, _)| held.generation < publisher.head().generation) {
-            announce(sender, publisher, held).await?;
+            announce_generations(sender, publisher, held).await?;
         }
         return Err(refused);
     }
-    follows(publisher, greeting.level)?;
-    same_history(publisher, &greeting)?;
-    publisher.may_serve()?;
+    check_feature_level(publisher, greeting.level)?;
+    check_history(publisher, &greeting)?;
+    publisher.check_signer()?;
     let (claim, duplicate) = publisher.acks().claim(session.node, greeting.level);
     if duplicate {
         metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
@@ -136,14 +135,14 @@ async fn serve(
     tokio::select! {
         biased;
         () = claim.superseded() => Err(refuse(RefusedKind::Duplicate, "the node opened another stream; this one is cut")),
-        end = revoked(registry, publisher, session.node, greeting.level) => end,
+        end = watch_registry(registry, publisher, session.node, greeting.level) => end,
         end = receive_acks(receiver, publisher, &claim) => end,
         end = stream_down(sender, publisher, &claim, greeting) => end,
     }
 }
 
 /// Receives the hello and checks its cluster, node, chain and feature level.
-async fn greet(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Publisher, session: &Session) -> Result<Greeting, ServeEnd> {
+async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Publisher, session: &Session) -> Result<Greeting, ServeEnd> {
     let first = tokio::select! {
         biased;
         first = receiver.recv() => first.map_err(ServeEnd::Closed)?,
@@ -163,15 +162,15 @@ async fn greet(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Publisher, 
         return Err(refuse(RefusedKind::UnknownChain, format!("chain {} is not served here", hello.chain)));
     }
     let level = FeatureLevel::new(hello.feature_level);
-    follows(publisher, level)?;
+    check_feature_level(publisher, level)?;
     let bad = |_| refuse(RefusedKind::Protocol, "the hello's hash has not 32 bytes");
     let held = match hello.position {
-        Some(position) => Some((position.into(), hash_in(&hello.chain_hash).map_err(bad)?)),
+        Some(position) => Some((position.into(), hash_from_bytes(&hello.chain_hash).map_err(bad)?)),
         None => None,
     };
     let resume = match hello.resume {
         Some(proto::SnapshotResume { position: Some(position), state_root, next_chunk, chunks }) => {
-            Some(Begun { position: position.into(), state_root: hash_in(&state_root).map_err(bad)?, next_chunk, chunks })
+            Some(PartialSnapshot { position: position.into(), state_root: hash_from_bytes(&state_root).map_err(bad)?, next_chunk, chunks })
         }
         _ => None,
     };
@@ -179,14 +178,14 @@ async fn greet(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Publisher, 
         let message = format!("the hello has {} marks of the chain, at most {MARKS_MAX} may be sent", hello.marks.len());
         return Err(refuse(RefusedKind::Protocol, message));
     }
-    let marks = marks_in(&hello.marks, Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX)));
+    let marks = marks_from_proto(&hello.marks, Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX)));
     Ok(Greeting { held, marks, shown: !hello.held_back, resume, level })
 }
 
 /// Refuses a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also refuses
 /// a subscriber in a newer generation, because a recovery has then replaced this control plane. A node that has just started cannot tell
 /// that yet. The state on its disk may be older than the generation that its own cluster is in.
-fn same_history(publisher: &Publisher, greeting: &Greeting) -> Result<(), ServeEnd> {
+fn check_history(publisher: &Publisher, greeting: &Greeting) -> Result<(), ServeEnd> {
     let head = publisher.head();
     // The marks count too, because an edge that has lost its state may still have them.
     let held = greeting.held.iter().chain(&greeting.marks).map(|(position, _)| *position).max();
@@ -202,14 +201,14 @@ fn same_history(publisher: &Publisher, greeting: &Greeting) -> Result<(), ServeE
         return Err(refuse(RefusedKind::Generation, message));
     }
     match greeting.marks.iter().find(|(position, hash)| publisher.contradicts(*position, *hash)) {
-        Some((position, _)) => Err(fork(*position)),
+        Some((position, _)) => Err(refuse_fork(*position)),
         None => Ok(()),
     }
 }
 
-/// Refuses a revoked node. This runs at the start of a stream and whenever the registry changes ([`revoked`]). The transport decides about
-/// nodes without a record, so they pass here.
-fn admit(publisher: &Publisher, node: NodeId) -> Result<(), ServeEnd> {
+/// Refuses a revoked node. This runs at the start of a stream and whenever the registry changes ([`watch_registry`]). The transport decides
+/// about nodes without a record, so they pass here.
+fn check_not_revoked(publisher: &Publisher, node: NodeId) -> Result<(), ServeEnd> {
     match publisher.state().propagated().node(node) {
         Ok(Some(record)) if record.revoked.is_some() => Err(refuse(RefusedKind::Revoked, "the node has been revoked")),
         Ok(_) => Ok(()),
@@ -218,8 +217,8 @@ fn admit(publisher: &Publisher, node: NodeId) -> Result<(), ServeEnd> {
 }
 
 /// Refuses a node that does not know the cluster's feature level, because it could not read new records. This runs at the start of a stream
-/// and whenever the settings change ([`revoked`]).
-fn follows(publisher: &Publisher, level: FeatureLevel) -> Result<(), ServeEnd> {
+/// and whenever the settings change ([`watch_registry`]).
+fn check_feature_level(publisher: &Publisher, level: FeatureLevel) -> Result<(), ServeEnd> {
     let in_force = level_in_force(publisher.state().propagated());
     if level >= in_force {
         return Ok(());
@@ -229,11 +228,16 @@ fn follows(publisher: &Publisher, level: FeatureLevel) -> Result<(), ServeEnd> {
 }
 
 /// Ends the stream when its node is revoked or no longer knows the feature level. This also works while a send waits.
-async fn revoked(mut registry: Changes<()>, publisher: &Publisher, node: NodeId, level: FeatureLevel) -> Result<Infallible, ServeEnd> {
+async fn watch_registry(
+    mut registry: Changes<()>,
+    publisher: &Publisher,
+    node: NodeId,
+    level: FeatureLevel,
+) -> Result<Infallible, ServeEnd> {
     loop {
         registry.changed().await;
-        admit(publisher, node)?;
-        follows(publisher, level)?;
+        check_not_revoked(publisher, node)?;
+        check_feature_level(publisher, level)?;
     }
 }
 
@@ -249,12 +253,13 @@ async fn receive_acks(
             return Err(refuse(RefusedKind::Protocol, "only acknowledgements follow the hello"));
         };
         let position: Position = ack.position.ok_or_else(|| refuse(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
-        let hash = hash_in(&ack.chain_hash).map_err(|_| refuse(RefusedKind::Protocol, "an acknowledgement's hash has not 32 bytes"))?;
+        let hash =
+            hash_from_bytes(&ack.chain_hash).map_err(|_| refuse(RefusedKind::Protocol, "an acknowledgement's hash has not 32 bytes"))?;
         if position > publisher.head() {
             return Err(refuse(RefusedKind::Protocol, format!("{position} is acknowledged, but was never sent")));
         }
         if publisher.contradicts(position, hash) {
-            return Err(fork(position));
+            return Err(refuse_fork(position));
         }
         metrics::counter!("cinnabar_feed_acks_total").increment(1);
         if !claim.acknowledge(position, FeatureLevel::new(ack.feature_level)) {
@@ -293,7 +298,7 @@ async fn stream_down(
         if !presented && matches!(next, After::Tail(_) | After::Current | After::Behind) {
             // The subscriber's history agrees with this node's, so the position that it presents counts from now on.
             presented = true;
-            present(claim, &greeting);
+            record_presented(claim, &greeting);
         }
         match next {
             After::Tail(tail) => {
@@ -314,20 +319,20 @@ async fn stream_down(
             }
             After::Behind => held = Some(send_snapshot(sender, publisher, resume.take(), held).await?),
             After::OtherGeneration => {
-                announce(sender, publisher, position).await?;
+                announce_generations(sender, publisher, position).await?;
                 held = Some(send_snapshot(sender, publisher, resume.take(), held).await?);
             }
             After::Ahead => {
                 let message = format!("this control node is still at {}, behind the edge at {position}", publisher.head());
                 return Err(refuse(RefusedKind::Behind, message));
             }
-            After::Fork => return Err(fork(position)),
+            After::Fork => return Err(refuse_fork(position)),
         }
     }
 }
 
 /// Records the position that a subscriber presents, and raises an alarm if it once acknowledged more.
-fn present(claim: &StreamClaim, greeting: &Greeting) {
+fn record_presented(claim: &StreamClaim, greeting: &Greeting) {
     let held = greeting.held.map(|(position, _)| position);
     if mutation::is_on(Mutation::BackupUnnoticed) {
         return;
@@ -341,20 +346,24 @@ fn present(claim: &StreamClaim, greeting: &Greeting) {
 
 /// Sends the newest checkpoint that is later than `last` and does not go beyond the subscriber's position.
 async fn send_checkpoint(sender: &mut Sender, publisher: &Publisher, position: Position, last: &mut UnixMillis) -> Result<(), ServeEnd> {
-    if let Some((time, checkpoint)) = publisher.checkpoint(position, *last) {
+    if let Some((time, checkpoint)) = publisher.sign_checkpoint(position, *last) {
         *last = time;
         sender.send(Message::Checkpoint(checkpoint)).await?;
     }
     Ok(())
 }
 
-async fn plan(publisher: &Arc<Publisher>, resume: Option<Begun>, base: Option<(Position, Hash)>) -> Result<Arc<Cut>, ServeEnd> {
+async fn plan_snapshot(
+    publisher: &Arc<Publisher>,
+    resume: Option<PartialSnapshot>,
+    base: Option<(Position, Hash)>,
+) -> Result<Arc<Cut>, ServeEnd> {
     let planner = publisher.clone();
     let turn = publisher.planning.clone().lock_owned().await;
     let work = move || {
         // The turn ends with the work, even if the stream is dropped before that.
         let _turn = turn;
-        planner.cut(resume, base)
+        planner.cut_snapshot(resume, base)
     };
     let cut = run_blocking(&*publisher.parts.offload, work).await;
     Ok(cut.map_err(|_| refuse(RefusedKind::Unavailable, "the snapshot could not be cut"))??)
@@ -362,12 +371,12 @@ async fn plan(publisher: &Arc<Publisher>, resume: Option<Begun>, base: Option<(P
 
 /// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would refuse the snapshot
 /// that follows.
-async fn announce(sender: &mut Sender, publisher: &Publisher, held: Position) -> Result<(), ServeEnd> {
+async fn announce_generations(sender: &mut Sender, publisher: &Publisher, held: Position) -> Result<(), ServeEnd> {
     let state = publisher.state();
     let newest = state.propagated().generation();
     for generation in held.generation.get().saturating_add(1)..=newest.get() {
         let generation = Generation::new(generation);
-        match generation_of(state.propagated(), generation) {
+        match read_generation_start(state.propagated(), generation) {
             Ok(Some(signed)) => {
                 let begun = proto::GenerationBegun { signed_encoded: signed.encode() };
                 sender.send(Message::Generation(begun)).await?;
@@ -391,12 +400,12 @@ async fn announce(sender: &mut Sender, publisher: &Publisher, held: Position) ->
 async fn send_snapshot(
     sender: &mut Sender,
     publisher: &Arc<Publisher>,
-    resume: Option<Begun>,
+    resume: Option<PartialSnapshot>,
     held: Option<ChainMark>,
 ) -> Result<ChainMark, ServeEnd> {
-    let cut = plan(publisher, resume, held).await?;
+    let cut = plan_snapshot(publisher, resume, held).await?;
     let first_chunk = resume.filter(|begun| cut.continues(begun)).map_or(0, |begun| begun.next_chunk);
-    let marks = marks_out(&publisher.marks_until(cut.position()));
+    let marks = marks_to_proto(&publisher.marks_until(cut.position()));
     sender.send(Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) })).await?;
     for index in first_chunk..cut.chunks() {
         let chunk = cut.chunk(index).ok_or_else(|| refuse(RefusedKind::Unavailable, "a snapshot's chunk cannot be made"))?;
@@ -434,7 +443,7 @@ fn refuse(kind: RefusedKind, message: impl Into<String>) -> ServeEnd {
     ServeEnd::Refused { kind, message: message.into() }
 }
 
-fn fork(position: Position) -> ServeEnd {
+fn refuse_fork(position: Position) -> ServeEnd {
     metrics::counter!("cinnabar_feed_forks_total").increment(1);
     tracing::error!(%position, "fork: an edge has another history than this control node. Check if one of them was restored from an old backup");
     refuse(RefusedKind::Fork, format!("another history at {position}"))

@@ -45,10 +45,7 @@ pub enum SigningKeyError {
     Format,
     /// It is cut off or too long.
     #[error("the signing key file has {got} bytes instead of {}: put it back as it was", FILE_BYTES)]
-    Length {
-        /// The length of the file.
-        got: usize,
-    },
+    Length { got: usize },
     /// The public key does not belong to the secret seed.
     #[error("the signing key file is damaged: put it back as it was")]
     Damaged,
@@ -112,9 +109,6 @@ pub fn sign_signer_set(key: &SigningKey, node: NodeId, cluster: ClusterId, next:
 
 /// Checks that `next` may follow `set`: its version is one higher, its threshold can be reached, and enough members of `set` have signed
 /// it.
-///
-/// # Errors
-/// [`Fault::UntrustedSignerSet`], which says what is missing.
 pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &SignerSetRecord) -> Result<(), Fault> {
     let refuse = |detail: String| Fault::UntrustedSignerSet { version: next.version, detail };
     if Some(next.version) != set.version.checked_add(1) {
@@ -157,9 +151,6 @@ impl Anchor {
 }
 
 /// Checks that the recovery key signed this statement, and that it belongs to this cluster and chain.
-///
-/// # Errors
-/// [`Fault::UntrustedGeneration`], which says what is wrong.
 fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGeneration) -> Result<(), Fault> {
     let statement = &signed.statement;
     let refuse = |detail: String| Err(Fault::UntrustedGeneration { generation: statement.generation(), detail });
@@ -181,7 +172,7 @@ pub(crate) fn level_in_force(state: &Propagated) -> FeatureLevel {
 }
 
 /// Returns the signed statement that began `generation`, as the state keeps it. The first generation has none.
-pub(crate) fn generation_of(state: &Propagated, generation: Generation) -> Result<Option<SignedGeneration>, Fault> {
+pub(crate) fn read_generation_start(state: &Propagated, generation: Generation) -> Result<Option<SignedGeneration>, Fault> {
     let malformed = |detail: String| Fault::UntrustedGeneration { generation, detail };
     let Some(record) = state.generation_begun(generation).map_err(|error| malformed(error.to_string()))? else { return Ok(None) };
     let signed = SignedGeneration::decode(&record.signed).map_err(|error| malformed(error.to_string()))?;
@@ -224,9 +215,6 @@ impl Trust {
 
     /// Verifies the statement that begins a new generation, for a follower that stands at `have`. The statement only allows a snapshot of
     /// that generation, and the snapshot must contain the same statement. Statements of the current or an older generation are ignored.
-    ///
-    /// # Errors
-    /// [`Fault::UntrustedGeneration`].
     pub(crate) fn announce(&mut self, have: Position, signed: SignedGeneration) -> Result<(), Fault> {
         let statement = &signed.statement;
         let generation = statement.generation();
@@ -272,7 +260,7 @@ impl Trust {
         }
         let mut set = match known {
             Some(set) => Arc::clone(set),
-            None => Arc::new(self.beginning(state)?),
+            None => Arc::new(self.find_starting_set(state)?),
         };
         if set.version > version {
             return Err(Fault::UntrustedSignerSet { version, detail: format!("set {} was in force before", set.version) });
@@ -289,23 +277,23 @@ impl Trust {
     }
 
     /// Returns the set at which the generation of `state` starts for this edge: the one that the signed statement names, or the pinned one.
-    fn beginning(&self, state: &Propagated) -> Result<SignerSetRecord, Fault> {
+    fn find_starting_set(&self, state: &Propagated) -> Result<SignerSetRecord, Fault> {
         let generation = state.generation();
         let untrusted = |detail: &str| Fault::UntrustedGeneration { generation, detail: detail.into() };
         if generation < self.generation.max(self.floor) {
             return Err(untrusted("a newer one was followed here before"));
         }
-        let Some(signed) = generation_of(state, generation)? else {
+        let Some(signed) = read_generation_start(state, generation)? else {
             return match self.set {
                 Some(_) => Err(untrusted("the state keeps no statement of the recovery key for it")),
-                None => self.pinned(state, 1),
+                None => self.find_pinned_set(state, 1),
             };
         };
         let statement = &signed.statement;
         match &self.anchor.recovery {
             Some(recovery) => verify_generation(self.cluster, recovery, &signed)?,
             // The edge was enrolled in this generation, so its pinned set belongs to it.
-            None if self.set.is_none() => return self.pinned(state, statement.signer_set),
+            None if self.set.is_none() => return self.find_pinned_set(state, statement.signer_set),
             None => return Err(untrusted("no recovery key is known here, by which it could be verified; enrol this node anew")),
         }
         signer_set_at(state, statement.signer_set)
@@ -314,7 +302,7 @@ impl Trust {
     }
 
     /// Finds the pinned set among the sets of version `first` and later.
-    fn pinned(&self, state: &Propagated, first: u32) -> Result<SignerSetRecord, Fault> {
+    fn find_pinned_set(&self, state: &Propagated, first: u32) -> Result<SignerSetRecord, Fault> {
         let refuse = |detail: &str| Fault::UntrustedSignerSet { version: first, detail: detail.into() };
         let mut sets = (first..=u32::MAX).map_while(|version| signer_set_at(state, version)).peekable();
         if sets.peek().is_none() {
@@ -347,7 +335,7 @@ impl Trust {
 
     /// Returns the node whose revocation a refusal proves, or none if it proves nothing. A member of a trusted signer set must have signed
     /// the revocation. The set must descend from the one believed here, or from the first set of an announced generation.
-    pub(crate) fn revoked_by(&self, refused: &proto::Refused) -> Option<NodeId> {
+    pub(crate) fn verify_revocation(&self, refused: &proto::Refused) -> Option<NodeId> {
         let signed = Signed::<RevocationStatement>::decode(&refused.revocation_encoded).ok()?;
         let sets = refused.signer_sets_encoded.iter().map(|set| SignerSetRecord::decode(set).ok()).collect::<Option<Vec<_>>>()?;
         let mut set = match &self.announced {
@@ -377,7 +365,7 @@ pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: 
     let refuse = |detail: &str| Fault::UntrustedSignerSet { version: 1, detail: detail.into() };
     let first = first_set(state)?;
     let anchor = Anchor { recovery: Some(recovery), ..Anchor::of(cluster, &first) };
-    if let Some(signed) = generation_of(state, state.generation())? {
+    if let Some(signed) = read_generation_start(state, state.generation())? {
         // This does not compare the first set with the statement. Each later check with the anchor does that.
         return verify_generation(cluster, &recovery, &signed).map(|()| anchor);
     }
@@ -492,11 +480,11 @@ mod tests {
             ("nobody's", proto::Refused::default(), false),
         ];
         for (case, refused, good) in &cases {
-            assert_eq!(trust.revoked_by(refused), good.then(|| NodeId::new(9)), "{case}");
+            assert_eq!(trust.verify_revocation(refused), good.then(|| NodeId::new(9)), "{case}");
         }
         trust.revoked = [NodeId::new(1)].into();
-        assert_eq!(trust.revoked_by(&cases[0].1), None, "of a member that was revoked itself");
-        assert_eq!(Trust::new(CLUSTER, Anchor::of(CLUSTER, &first)).revoked_by(&cases[0].1), None, "before anything is known");
+        assert_eq!(trust.verify_revocation(&cases[0].1), None, "of a member that was revoked itself");
+        assert_eq!(Trust::new(CLUSTER, Anchor::of(CLUSTER, &first)).verify_revocation(&cases[0].1), None, "before anything is known");
     }
 
     #[test]

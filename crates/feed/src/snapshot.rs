@@ -33,7 +33,7 @@ use wire::internal as proto;
 
 use crate::{
     Fault, head,
-    messages::{CHAIN, ChainMark, marks_in},
+    messages::{CHAIN, ChainMark, marks_from_proto},
     sign::{Anchor, Trust},
 };
 
@@ -103,7 +103,7 @@ impl Cut {
     }
 
     /// Tells if this is the snapshot that a subscriber has received in part.
-    pub(crate) fn continues(&self, begun: &Begun) -> bool {
+    pub(crate) fn continues(&self, begun: &PartialSnapshot) -> bool {
         (self.position(), self.state_root()) == (begun.position, begun.state_root) && [0, self.chunks()].contains(&begun.chunks)
     }
 
@@ -145,7 +145,7 @@ impl Cut {
 
 /// A snapshot that a subscriber has received in part.
 #[derive(Clone, Copy)]
-pub(crate) struct Begun {
+pub(crate) struct PartialSnapshot {
     pub(crate) position: Position,
     pub(crate) state_root: Hash,
     /// The first chunk that is missing.
@@ -236,7 +236,7 @@ impl SnapshotBuilder {
                 next: 0,
                 bytes: 0,
                 bytes_max,
-                marks: marks_in(&begin.marks, at),
+                marks: marks_from_proto(&begin.marks, at),
             }),
             _ => Err(Fault::Protocol("the control node continued a snapshot that it had not begun")),
         }

@@ -26,7 +26,6 @@ use types::{Hash, Position, Revision};
 pub struct WindowLimits {
     /// The most bytes of encoded change sets.
     pub bytes_max: usize,
-    /// The most change sets.
     pub sets_max: usize,
     /// The window keeps a mark for each multiple of this revision. A mark takes about 48 bytes.
     pub mark_every: u64,
@@ -127,7 +126,7 @@ impl Window {
                 self.bytes = 0;
             }
             self.bytes += set.encoded().len();
-            self.mark(position, set.hash);
+            self.mark_if_due(position, set.hash);
             self.tip.position = position;
             self.tip.chain_hash = set.hash;
             self.entries.push_back(Entry { position, previous, hash: set.hash, encoded: set.encoded().clone(), sealable: None });
@@ -205,7 +204,7 @@ impl Window {
             return After::Current;
         }
         let skip = self.entries.front().and_then(|first| (position.revision.get() + 1).checked_sub(first.position.revision.get()));
-        skip.and_then(|skip| self.tail(skip as usize, bytes_max)).map_or(After::Behind, After::Tail)
+        skip.and_then(|skip| self.collect_tail(skip as usize, bytes_max)).map_or(After::Behind, After::Tail)
     }
 
     /// Tells if the window still has everything that follows `position`.
@@ -213,7 +212,7 @@ impl Window {
         matches!(self.after(position, hash, 0), After::Tail(_) | After::Current)
     }
 
-    fn tail(&self, skip: usize, bytes_max: usize) -> Option<Tail> {
+    fn collect_tail(&self, skip: usize, bytes_max: usize) -> Option<Tail> {
         let (mut bytes, mut take, mut end) = (0, 0, None);
         for (place, entry) in self.entries.iter().enumerate().skip(skip) {
             bytes += entry.encoded.len();
@@ -245,28 +244,29 @@ impl Window {
         in_window.or_else(|| self.marks.get(&revision).copied())
     }
 
-    fn mark(&mut self, position: Position, hash: Hash) {
+    fn mark_if_due(&mut self, position: Position, hash: Hash) {
         let revision = position.revision.get();
         if revision > 0 && (revision.is_multiple_of(self.limits.mark_every.max(1)) || revision <= self.dense_until) {
             self.marks.insert(position.revision, hash);
         }
     }
 
-    /// Marks the tip, and makes [`Window::mark`] mark each revision up to the next regular mark. It drops the oldest dense runs if there
-    /// are too many.
+    /// Marks the tip, and makes [`Window::mark_if_due`] mark each revision up to the next regular mark. It drops the oldest dense runs if
+    /// there are too many.
     fn begin_at_tip(&mut self) {
         let (every, tip) = (self.limits.mark_every.max(1), self.tip.position.revision.get());
         if tip == 0 {
             // No other history can part from this one before the first change set.
             return;
         }
-        let mut runs: Vec<u64> = self.marks.keys().filter(|one| !one.get().is_multiple_of(every)).map(|one| one.get() / every).collect();
+        let mut runs: Vec<u64> =
+            self.marks.keys().filter(|revision| !revision.get().is_multiple_of(every)).map(|revision| revision.get() / every).collect();
         runs.dedup();
         if let Some(oldest) = runs.len().checked_sub(DENSE_RUNS_KEPT).and_then(|gone| runs.get(gone)) {
-            self.marks.retain(|one, _| one.get().is_multiple_of(every) || one.get() / every >= *oldest);
+            self.marks.retain(|revision, _| revision.get().is_multiple_of(every) || revision.get() / every >= *oldest);
         }
         self.dense_until = (tip / every).saturating_add(1).saturating_mul(every);
-        self.mark(self.tip.position, self.tip.chain_hash);
+        self.mark_if_due(self.tip.position, self.tip.chain_hash);
     }
 
     /// Drops the oldest runs, and never a part of one, so that the window begins where a seal can be made.

@@ -152,7 +152,6 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    /// The default options for a log in `folder`.
     pub fn new(folder: impl Into<PathBuf>) -> Self {
         Self {
             folder: folder.into(),

@@ -1,7 +1,7 @@
 //! Files of scripts, each under the SHA-256 of its bytes.
 //!
-//! The same bytes are kept once, however many versions of workers name them, and whoever reads a file can check it. Control nodes keep the files of
-//! all versions, and an edge keeps those that it runs.
+//! The same bytes are kept once, however many versions of workers name them, and whoever reads a file can check it. Control nodes keep the
+//! files of all versions, and an edge keeps those that it runs.
 
 use std::{
     collections::BTreeSet,
@@ -33,9 +33,6 @@ impl ScriptFiles {
     }
 
     /// Runs disk work on a thread that may block. An error is logged here.
-    ///
-    /// # Errors
-    /// Returns the error of `work`.
     pub async fn run<T: Send + 'static>(&self, work: impl FnOnce(&Self) -> io::Result<T> + Send + 'static) -> io::Result<T> {
         let files = self.clone();
         let done = tokio::task::spawn_blocking(move || work(&files)).await.unwrap_or_else(|error| Err(io::Error::other(error)));
@@ -43,9 +40,6 @@ impl ScriptFiles {
     }
 
     /// Keeps these bytes durably.
-    ///
-    /// # Errors
-    /// Returns the error of the operating system.
     pub fn put(&self, bytes: &[u8]) -> io::Result<Hash> {
         let hash = hash_of_script(bytes);
         if self.get(hash)?.is_none() {
@@ -56,9 +50,6 @@ impl ScriptFiles {
     }
 
     /// Reads a file. One whose bytes have changed is removed, as if it had never been there.
-    ///
-    /// # Errors
-    /// Returns the error of the operating system.
     pub fn get(&self, hash: Hash) -> io::Result<Option<Vec<u8>>> {
         let path = self.path(hash);
         let file = match self.disk.open(&path, OpenMode::Read) {
@@ -75,10 +66,6 @@ impl ScriptFiles {
         Ok(None)
     }
 
-    /// Lists the files.
-    ///
-    /// # Errors
-    /// Returns the error of the operating system.
     pub fn list(&self) -> io::Result<Vec<Hash>> {
         match self.disk.list(&self.folder) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
@@ -87,9 +74,6 @@ impl ScriptFiles {
     }
 
     /// Removes a file, if it is there.
-    ///
-    /// # Errors
-    /// Returns the error of the operating system.
     pub fn remove(&self, hash: Hash) -> io::Result<()> {
         match self.disk.remove_file(&self.path(hash)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -98,9 +82,6 @@ impl ScriptFiles {
     }
 
     /// Removes all files but these.
-    ///
-    /// # Errors
-    /// Returns the error of the operating system.
     pub fn keep_only(&self, named: &BTreeSet<Hash>) -> io::Result<()> {
         self.list()?.into_iter().filter(|hash| !named.contains(hash)).try_for_each(|hash| self.remove(hash))
     }

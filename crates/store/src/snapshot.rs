@@ -65,7 +65,6 @@ pub struct SnapshotInfo {
     /// The caller's bytes from the header.
     pub meta: Bytes,
     pub records: u64,
-    /// The length of the file.
     pub bytes: u64,
     /// The SHA-256 of everything before the footer.
     pub hash: [u8; 32],
@@ -75,7 +74,6 @@ pub struct SnapshotInfo {
 pub enum SnapshotError {
     #[error("snapshot: cannot {operation} {file}")]
     Io {
-        /// The operation as a verb, such as `write`.
         operation: &'static str,
         file: PathBuf,
         #[source]
@@ -83,34 +81,14 @@ pub enum SnapshotError {
     },
     /// The disk is full. The unfinished file was removed. Older files are unchanged.
     #[error("snapshot: cannot {operation} {file}: the disk is full; free space, and the next snapshot will succeed")]
-    Full {
-        /// The operation as a verb, such as `write`.
-        operation: &'static str,
-        file: PathBuf,
-    },
+    Full { operation: &'static str, file: PathBuf },
     /// The stored bytes are not the bytes that were written.
     #[error("snapshot {file} is damaged at offset {offset}: {detail}. An older snapshot or another node has to provide the state")]
-    Damaged {
-        file: PathBuf,
-        /// The position of the damage in the file.
-        offset: u64,
-        detail: &'static str,
-    },
-    /// A newer version of Cinnabar wrote the file.
+    Damaged { file: PathBuf, offset: u64, detail: &'static str },
     #[error("snapshot {file} has format {found}, newest known here is {known}: start the newer Cinnabar that wrote it")]
-    Newer {
-        file: PathBuf,
-        found: u32,
-        /// The newest format that this version can read.
-        known: u32,
-    },
+    Newer { file: PathBuf, found: u32, known: u32 },
     #[error("snapshot: {what} of {got} bytes, at most {max}")]
-    TooLarge {
-        what: &'static str,
-        got: usize,
-        /// The limit in bytes.
-        max: usize,
-    },
+    TooLarge { what: &'static str, got: usize, max: usize },
 }
 
 impl SnapshotError {

@@ -140,7 +140,7 @@ fn destroyed_epoch_is_dropped_from_the_ring_and_the_disk() {
     let destroyed = KekEpochRecord { state: KekState::Destroyed, ..record };
     keys.follow(&chain(&[&destroyed, &active]));
     assert!(keys.ring.holds(&destroyed.domain, destroyed.n), "the state before is still read");
-    keys.clear_away();
+    keys.drop_old_keys();
     assert_eq!(keys.ring.epochs(), [(domain(), KekEpoch::new(2))]);
     assert_eq!(node.files(), ["global-eu-2.envelope"]);
 }
@@ -166,7 +166,7 @@ fn destroyed_epoch_leaves_no_file_even_of_one_that_could_not_be_read_or_was_repl
     keys.follow(&chain(&[&record, &other]));
     let destroyed = [record, other].map(|record| KekEpochRecord { state: KekState::Destroyed, ..record });
     keys.follow(&chain(&[&destroyed[0], &destroyed[1]]));
-    keys.clear_away();
+    keys.drop_old_keys();
     assert_eq!(node.files(), Vec::<String>::new());
 }
 

@@ -32,7 +32,7 @@ pub(super) fn since(now: Moment, then: Moment) -> Duration {
 
 /// The last report of one stream of the node.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Said {
+pub(super) struct StreamReport {
     pub(super) durable: Option<Position>,
     pub(super) connected: bool,
     pub(super) heard: Moment,
@@ -41,8 +41,8 @@ pub(super) struct Said {
 }
 
 /// The newest stream of the node at this process.
-pub(super) struct Own {
-    pub(super) said: Said,
+pub(super) struct LocalStream {
+    pub(super) last: StreamReport,
     pub(super) number: u64,
     /// Each stream has its own `Notify`, so that an acknowledgement from one node does not wake the streams of others.
     pub(super) superseded: Arc<Notify>,
@@ -51,10 +51,10 @@ pub(super) struct Own {
 }
 
 #[derive(Default)]
-pub(super) struct Row {
-    pub(super) own: Option<Own>,
+pub(super) struct NodeReports {
+    pub(super) own: Option<LocalStream>,
     /// At most one report from each control node.
-    remote: Vec<(NodeId, Said)>,
+    remote: Vec<(NodeId, StreamReport)>,
     /// The highest position that the node ever acknowledged to any control node.
     pub(super) highest: Option<Position>,
     /// The time at which this process began to expect the node, without having seen it.
@@ -65,7 +65,7 @@ pub(super) struct Row {
     doubled: bool,
 }
 
-impl Row {
+impl NodeReports {
     /// Tells the stream at this process that it no longer counts. `notify_one` keeps the signal if the stream does not listen yet.
     pub(super) fn supersede(&self) {
         if let Some(own) = &self.own {
@@ -73,56 +73,56 @@ impl Row {
         }
     }
 
-    fn all(&self) -> impl Iterator<Item = (Via, &Said)> {
-        let remote = self.remote.iter().map(|(reporter, said)| (Via::Node(*reporter), said));
-        self.own.iter().map(|own| (Via::Here, &own.said)).chain(remote)
+    fn reports(&self) -> impl Iterator<Item = (Via, &StreamReport)> {
+        let remote = self.remote.iter().map(|(reporter, last)| (Via::Node(*reporter), last));
+        self.own.iter().map(|own| (Via::Here, &own.last)).chain(remote)
     }
 
     /// Returns the report of the stream that counts, and the place of that stream.
-    pub(super) fn newest(&self) -> Option<(Via, &Said)> {
-        self.all().max_by_key(|(_, said)| (said.connected, said.claimed, said.durable))
+    pub(super) fn newest(&self) -> Option<(Via, &StreamReport)> {
+        self.reports().max_by_key(|(_, last)| (last.connected, last.claimed, last.durable))
     }
 
     pub(super) fn durable(&self) -> Option<Position> {
-        self.newest().and_then(|(_, said)| said.durable)
+        self.newest().and_then(|(_, last)| last.durable)
     }
 
     pub(super) fn level(&self) -> FeatureLevel {
-        self.newest().map(|(_, said)| said.level).unwrap_or_default()
+        self.newest().map(|(_, last)| last.level).unwrap_or_default()
     }
 
     pub(super) fn via(&self) -> Via {
-        self.newest().filter(|(_, said)| said.connected).map_or(Via::Nowhere, |(via, _)| via)
+        self.newest().filter(|(_, last)| last.connected).map_or(Via::Nowhere, |(via, _)| via)
     }
 
     /// Returns the time at which any control node last heard the node, or none.
-    pub(super) fn heard(&self) -> Option<Moment> {
-        self.all().map(|(_, said)| said.heard).max()
+    pub(super) fn last_heard(&self) -> Option<Moment> {
+        self.reports().map(|(_, last)| last.heard).max()
     }
 
     /// Returns the time at which the node was last seen, even if that was before this process started.
-    pub(super) fn seen(&self) -> Option<Moment> {
-        self.heard().max(self.recalled)
+    pub(super) fn last_seen(&self) -> Option<Moment> {
+        self.last_heard().max(self.recalled)
     }
 
     /// Returns the last time at which the node was seen or expected.
-    pub(super) fn last(&self) -> Moment {
-        self.seen().max(self.expected).unwrap_or(Moment::MIN)
+    pub(super) fn last_seen_or_expected(&self) -> Moment {
+        self.last_seen().max(self.expected).unwrap_or(Moment::MIN)
     }
 
     /// Tells if the node counts only because it may have been seen shortly before this process started.
     pub(super) fn is_expected(&self, now: Moment, active_for: Duration) -> bool {
-        self.via() == Via::Nowhere && self.expected > self.seen() && self.active(now, active_for)
+        self.via() == Via::Nowhere && self.expected > self.last_seen() && self.is_active(now, active_for)
     }
 
-    pub(super) fn active(&self, now: Moment, active_for: Duration) -> bool {
-        self.via() != Via::Nowhere || self.last() >= ago(now, active_for)
+    pub(super) fn is_active(&self, now: Moment, active_for: Duration) -> bool {
+        self.via() != Via::Nowhere || self.last_seen_or_expected() >= ago(now, active_for)
     }
 
     /// Replaces the last report of `reporter`. Returns true if two streams of the node turn out to be alive at once, and this was not yet
     /// known.
     pub(super) fn merge(&mut self, reporter: NodeId, report: &Report, now: Moment) -> bool {
-        let mut said = Said {
+        let mut last = StreamReport {
             durable: report.durable,
             connected: report.connected,
             heard: ago(now, report.heard_ago),
@@ -132,37 +132,37 @@ impl Row {
         self.highest = self.highest.max(report.durable);
         match self.remote.iter_mut().find(|(node, _)| *node == reporter) {
             Some((_, before)) => {
-                said.heard = said.heard.max(before.heard);
-                *before = said;
+                last.heard = last.heard.max(before.heard);
+                *before = last;
             }
-            None => self.remote.push((reporter, said)),
+            None => self.remote.push((reporter, last)),
         }
         // Drop reports of closed streams, except the one that counts and the one that was heard last.
         let counts = self.newest().map(|(via, _)| via);
-        let heard = self.heard();
-        self.remote.retain(|(node, said)| said.connected || Some(said.heard) == heard || counts == Some(Via::Node(*node)));
-        let doubled = self.two_live();
+        let heard = self.last_heard();
+        self.remote.retain(|(node, last)| last.connected || Some(last.heard) == heard || counts == Some(Via::Node(*node)));
+        let doubled = self.has_two_live_streams();
         let first = doubled && !self.doubled;
         self.doubled = doubled;
         first
     }
 
     /// Tells if the stream here and one elsewhere are both alive: the older one was heard after the newer one began.
-    fn two_live(&self) -> bool {
-        let Some(own) = self.own.as_ref().map(|own| &own.said).filter(|own| own.connected) else { return false };
-        self.remote.iter().filter(|(_, said)| said.connected).any(|(_, said)| {
-            let (older, newer) = if said.claimed < own.claimed { (said, own) } else { (own, said) };
+    fn has_two_live_streams(&self) -> bool {
+        let Some(own) = self.own.as_ref().map(|own| &own.last).filter(|own| own.connected) else { return false };
+        self.remote.iter().filter(|(_, last)| last.connected).any(|(_, last)| {
+            let (older, newer) = if last.claimed < own.claimed { (last, own) } else { (own, last) };
             older.heard > newer.claimed.saturating_add(BOTH_LIVE_MS)
         })
     }
 
     /// Marks the stream at `reporter` as closed, because that control node is lost. The rest of its report stays. Returns true if this
     /// changed anything.
-    pub(super) fn lost(&mut self, reporter: NodeId, now: Moment) -> bool {
-        let said = self.remote.iter_mut().find(|(node, said)| *node == reporter && said.connected);
-        let Some((_, said)) = said else { return false };
-        said.connected = false;
-        said.heard = now;
+    pub(super) fn disconnect_reporter(&mut self, reporter: NodeId, now: Moment) -> bool {
+        let last = self.remote.iter_mut().find(|(node, last)| *node == reporter && last.connected);
+        let Some((_, last)) = last else { return false };
+        last.connected = false;
+        last.heard = now;
         true
     }
 }

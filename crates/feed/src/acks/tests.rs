@@ -102,7 +102,7 @@ fn acks_presenting_less_or_twice_is_told_and_the_newest_stream_counts() {
     assert!(old.superseded().now_or_never().is_some());
     assert_eq!(acks.live(at(1), |_| true), Liveness { live: 0, of: 1 }, "the lost disk counts as lost");
     drop(old);
-    assert!(new.stands(), "the old stream's end does not end the new one's claim");
+    assert!(new.is_newest(), "the old stream's end does not end the new one's claim");
     assert_eq!(highest(&acks), Some(at(9)));
 }
 

@@ -36,7 +36,7 @@ use super::{
     record,
     table::TableBehind,
     values::Values,
-    verify::{Held, Staged, read_change_set, verify_batch, verify_checkpoint},
+    verify::{StagedChanges, VerifiedState, read_change_set, verify_batch, verify_checkpoint},
 };
 use crate::{Fault, FeedError, SnapshotBuilder, blocking::block_on, sign::level_in_force};
 
@@ -50,7 +50,6 @@ const MARK_EVERY: Duration = Duration::from_secs(60);
 /// This node's clock may be this far behind the control plane's and still count as correct.
 const SKEW: Duration = Duration::from_secs(5);
 
-/// A position and the chain hash there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Synced {
     pub position: Position,
@@ -82,7 +81,7 @@ pub struct Core {
     pub(super) table: TableBehind,
     /// The large values of `held` and of all roots that came from it.
     pub(super) values: Arc<Values>,
-    pub(super) held: Held,
+    pub(super) held: VerifiedState,
     /// The latest log time that `held` surely contains. It comes from a change set that was verified here, or from a checkpoint for `held`.
     pub(super) proven_time: UnixMillis,
     /// The position that readers see. It never goes back.
@@ -119,20 +118,20 @@ impl Core {
     /// # Errors
     /// [`FeedError`]. The head of this module says what to do after each kind.
     pub fn handle(&mut self, messages: Vec<SubscribeDown>) -> Result<Handled, FeedError> {
-        self.is_whole()?;
+        self.check_large_values()?;
         let began = self.parts.clock.monotonic();
         let mut handled = Handled::default();
-        let mut staged = Staged::new(self.held.clone());
+        let mut staged = StagedChanges::new(self.held.clone());
         let result = messages.into_iter().try_for_each(|message| self.handle_message(message, &mut staged, &mut handled));
         if result.is_err() {
             self.unsealed.clear();
         }
         self.make_durable(staged, &mut handled, began)?;
-        self.is_whole()?;
+        self.check_large_values()?;
         result.map(|()| handled)
     }
 
-    fn handle_message(&mut self, message: SubscribeDown, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
+    fn handle_message(&mut self, message: SubscribeDown, staged: &mut StagedChanges, handled: &mut Handled) -> Result<(), FeedError> {
         let message = message.message.ok_or(Fault::Protocol("a message without content"))?;
         if !self.unsealed.is_empty() && !may_divide_a_batch(&message) {
             return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
@@ -140,16 +139,16 @@ impl Core {
         match message {
             Message::Welcome(welcome) if welcome.cluster[..] == self.options.cluster.as_bytes()[..] => Ok(()),
             Message::Welcome(_) => Err(Fault::Protocol("the server is of another cluster").into()),
-            Message::Batch(batch) => self.batch(batch, staged, handled),
-            Message::Checkpoint(checkpoint) => self.checkpoint(&checkpoint.checkpoint_encoded, staged, handled),
+            Message::Batch(batch) => self.stage_batch(batch, staged, handled),
+            Message::Checkpoint(checkpoint) => self.stage_checkpoint(&checkpoint.checkpoint_encoded, staged, handled),
             Message::SnapshotBegin(begin) => {
-                self.settle_now(staged, handled)?;
-                self.snapshot_begin(&begin)
+                self.flush_staged(staged, handled)?;
+                self.begin_receiving(&begin)
             }
             Message::SnapshotChunk(chunk) => self.receive_chunk(&chunk, handled),
             Message::SnapshotEnd(_) => {
-                self.settle_now(staged, handled)?;
-                self.snapshot_end(handled)?;
+                self.flush_staged(staged, handled)?;
+                self.install_snapshot(handled)?;
                 staged.held = self.held.clone();
                 Ok(())
             }
@@ -160,20 +159,20 @@ impl Core {
             // No control node sends this yet.
             Message::AckWanted(_) => Ok(()),
             Message::Generation(begun) => {
-                self.settle_now(staged, handled)?;
-                self.announced(&begun)?;
+                self.flush_staged(staged, handled)?;
+                self.accept_generation(&begun)?;
                 staged.held = self.held.clone();
                 Ok(())
             }
-            Message::Refused(refused) => Err(match self.held.trust.revoked_by(&refused) {
+            Message::Refused(refused) => Err(match self.held.trust.verify_revocation(&refused) {
                 Some(node) => FeedError::Revoked { peer: String::new(), node, retry_after_ms: refused.retry_after_ms },
-                None => refusal(&refused, self.held.state.position()),
+                None => refusal_to_error(&refused, self.held.state.position()),
             }),
         }
     }
 
     /// Takes a batch or a part of one. The batch is verified when its seal comes.
-    fn batch(&mut self, batch: proto::Batch, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
+    fn stage_batch(&mut self, batch: proto::Batch, staged: &mut StagedChanges, handled: &mut Handled) -> Result<(), FeedError> {
         let have = staged.held.state.position();
         // Change sets continue the held state. An unfinished snapshot might now lead back behind them.
         self.builder = None;
@@ -196,7 +195,7 @@ impl Core {
         }
         let sets = mem::take(&mut self.unsealed).into_iter().map(read_change_set).collect::<Result<Vec<_>, _>>()?;
         let verified = verify_batch(&staged.held, &sets, &batch.seal_encoded)?;
-        self.fits(&staged.held.state, &verified.state)?;
+        self.check_limits(&staged.held.state, &verified.state)?;
         for (place, set) in sets.iter().enumerate() {
             let seal = (place + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
             staged.entries.push(record::encode(set.encoded(), seal));
@@ -211,7 +210,7 @@ impl Core {
 
     /// Refuses a state whose feature level this node does not know, and one that needs too much memory. A state that is smaller than the
     /// one before passes in any case, so that a delete can free memory.
-    pub(super) fn fits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
+    pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
         let (level, known) = (level_in_force(after), self.options.level_max);
         if level > known {
             let detail = format!("it is of feature level {level}, this node knows up to {known}: update this node");
@@ -227,7 +226,7 @@ impl Core {
         Err(Fault::IndexFull { at: after.position(), got, max })
     }
 
-    fn checkpoint(&mut self, encoded: &Bytes, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
+    fn stage_checkpoint(&mut self, encoded: &Bytes, staged: &mut StagedChanges, handled: &mut Handled) -> Result<(), FeedError> {
         // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
         self.builder = None;
         if staged.held.seal.is_none() {
@@ -251,14 +250,14 @@ impl Core {
     }
 
     /// Makes staged changes durable and publishes them before the next message is handled.
-    fn settle_now(&mut self, staged: &mut Staged, handled: &mut Handled) -> Result<(), FeedError> {
-        let so_far = mem::replace(staged, Staged::new(staged.held.clone()));
+    fn flush_staged(&mut self, staged: &mut StagedChanges, handled: &mut Handled) -> Result<(), FeedError> {
+        let so_far = mem::replace(staged, StagedChanges::new(staged.held.clone()));
         self.make_durable(so_far, handled, self.parts.clock.monotonic())
     }
 
     /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the mark, swap the root,
     /// and only then update the table.
-    fn make_durable(&mut self, staged: Staged, handled: &mut Handled, began: Duration) -> Result<(), FeedError> {
+    fn make_durable(&mut self, staged: StagedChanges, handled: &mut Handled, began: Duration) -> Result<(), FeedError> {
         let moved = !staged.sets.is_empty();
         if moved {
             if mutation::is_on(Mutation::PublishedBeforeDurable) {
@@ -271,25 +270,25 @@ impl Core {
             }
             let verified = self.parts.clock.monotonic();
             metrics::histogram!("cinnabar_feed_verify_seconds").record(verified.saturating_sub(began).as_secs_f64());
-            self.append(staged.entries)?;
+            self.append_to_log(staged.entries)?;
             let durable = self.parts.clock.monotonic();
             metrics::histogram!("cinnabar_feed_append_seconds").record(durable.saturating_sub(verified).as_secs_f64());
             self.advance_held(staged.held, &staged.sets);
-            self.keep_past()?;
+            self.save_past()?;
         }
         let checkpointed = staged.checkpoint.is_some();
         if let Some(checkpoint) = staged.checkpoint {
             self.proven_time = self.proven_time.max(checkpoint.statement.time);
             // The control plane has signed this time, so it has surely passed, even if the wall clock here shows less.
-            let (signed, now) = (less_skew(checkpoint.statement.time), self.parts.clock.monotonic());
+            let (signed, now) = (subtract_skew(checkpoint.statement.time), self.parts.clock.monotonic());
             self.wall_floor = (self.parts.clock.wall().max(signed), now);
-            self.passed_floor = (self.passed().max(signed), now);
+            self.passed_floor = (self.surely_passed_time().max(signed), now);
             self.checkpoint = Some(checkpoint);
         }
         if !moved && !checkpointed {
             return Ok(());
         }
-        handled.acknowledge = self.show(checkpointed)?.or(handled.acknowledge);
+        handled.acknowledge = self.publish_held(checkpointed)?.or(handled.acknowledge);
         if moved {
             self.table.push(&staged.sets, &self.held, &mut *self.parts.tables);
         } else {
@@ -299,7 +298,7 @@ impl Core {
         Ok(())
     }
 
-    fn append(&mut self, entries: Vec<Bytes>) -> Result<(), FeedError> {
+    fn append_to_log(&mut self, entries: Vec<Bytes>) -> Result<(), FeedError> {
         if mutation::is_on(Mutation::AcknowledgedBeforeDurable) {
             return Ok(());
         }
@@ -308,7 +307,7 @@ impl Core {
     }
 
     /// Holds `next` from now on. The change sets that led to it must be verified and durable.
-    pub(super) fn advance_held(&mut self, next: Held, sets: &[Arc<ChangeSet>]) {
+    pub(super) fn advance_held(&mut self, next: VerifiedState, sets: &[Arc<ChangeSet>]) {
         self.held = next;
         // The seal covers these change sets through their chain of hashes, so their times are those of the control plane.
         self.proven_time = sets.last().map_or(self.proven_time, |set| set.header.time.max(self.proven_time));
@@ -316,7 +315,7 @@ impl Core {
     }
 
     /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was damaged.
-    pub(super) fn show(&mut self, checkpointed: bool) -> Result<Option<Synced>, FeedError> {
+    pub(super) fn publish_held(&mut self, checkpointed: bool) -> Result<Option<Synced>, FeedError> {
         if self.held.seal.is_none() {
             return Ok(None);
         }
@@ -348,7 +347,7 @@ impl Core {
         Ok(self.synced())
     }
 
-    fn swap_root(&self, held: &Held) {
+    fn swap_root(&self, held: &VerifiedState) {
         if let Some(seal) = held.seal {
             self.parts.publish.publish(Arc::new(Root { state: held.state.clone(), seal }));
         }
@@ -360,7 +359,7 @@ impl Core {
     }
 
     /// Returns the latest time that has surely passed, whatever the wall clock here has shown.
-    pub(super) fn passed(&self) -> UnixMillis {
+    pub(super) fn surely_passed_time(&self) -> UnixMillis {
         let (floor, since) = self.passed_floor;
         floor.plus(self.parts.clock.monotonic().saturating_sub(since))
     }
@@ -375,7 +374,7 @@ impl Core {
         }
         self.mark.time = self.newest_time().max(self.mark.time);
         self.mark.wall = self.parts.clock.wall().max(floor.plus(now.saturating_sub(since)));
-        self.mark.passed = Some(self.passed());
+        self.mark.passed = Some(self.surely_passed_time());
         self.mark.checkpoint = self.checkpoint.as_ref().map(Signed::encode);
         self.marked = now;
         self.mark_file.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))
@@ -383,7 +382,7 @@ impl Core {
 
     /// Checks that all large values can still be read. If not, opening the core again finds them in the snapshot file and the log, or gets
     /// them from the control plane.
-    fn is_whole(&self) -> Result<(), FeedError> {
+    fn check_large_values(&self) -> Result<(), FeedError> {
         let detail = match self.values.trouble() {
             Some(detail) => detail,
             None if self.table.has_lost() => "it failed, and large values went with it".to_owned(),
@@ -402,7 +401,6 @@ impl Core {
         self.published
     }
 
-    /// Returns the copy from which the start went on.
     pub fn base(&self) -> Base {
         self.base
     }
@@ -418,30 +416,28 @@ impl Core {
     }
 
     /// Forgets change sets whose seal has not come, because the stream has ended. The proven chunks of a snapshot are kept.
-    pub fn disconnected(&mut self) {
+    pub fn forget_stream(&mut self) {
         self.unsealed.clear();
         self.held.trust.forget_announced();
     }
 
-    /// Tells if the mark is a minute old, or if [`Core::keep_mark`] has a failure to report.
+    /// Tells if the mark is a minute old, or if [`Core::write_mark_if_due`] has a failure to report.
     pub fn mark_due(&self) -> bool {
-        self.is_whole().is_err() || self.held.seal.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_EVERY
+        self.check_large_values().is_err()
+            || self.held.seal.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_EVERY
     }
 
     /// Writes the mark if it is due. The mark must record the wall time even if the edge is without a control plane for days.
     ///
     /// # Errors
     /// [`FeedError::Disk`], or [`FeedError::Table`] if a large value could not be read.
-    pub fn keep_mark(&mut self) -> Result<(), FeedError> {
-        self.is_whole()?;
+    pub fn write_mark_if_due(&mut self) -> Result<(), FeedError> {
+        self.check_large_values()?;
         if self.mark_due() { self.write_mark() } else { Ok(()) }
     }
 
     /// Makes the mark durable, writes what waits for the table, and closes all files. Afterwards the folder can be opened again with
     /// [`Core::open`].
-    ///
-    /// # Errors
-    /// [`FeedError`] of the disk.
     pub fn close(mut self) -> Result<(), FeedError> {
         if self.held.seal.is_some() {
             self.write_mark()?;
@@ -461,7 +457,7 @@ where
 }
 
 /// Subtracts from a time of the control plane what a correct clock here may be behind.
-pub(super) fn less_skew(time: UnixMillis) -> UnixMillis {
+pub(super) fn subtract_skew(time: UnixMillis) -> UnixMillis {
     UnixMillis::new(time.get().saturating_sub(SKEW.as_millis() as u64))
 }
 
@@ -470,8 +466,7 @@ const fn may_divide_a_batch(message: &Message) -> bool {
     matches!(message, Message::Batch(_) | Message::Envelopes(_) | Message::AckWanted(_) | Message::Refused(_))
 }
 
-/// Translates the other side's refusal into an error.
-fn refusal(refused: &proto::Refused, at: Position) -> FeedError {
+fn refusal_to_error(refused: &proto::Refused, at: Position) -> FeedError {
     let kind = refused.kind();
     let (detail, retry_after_ms) = (refused.message.chars().take(200).collect(), refused.retry_after_ms);
     match kind {

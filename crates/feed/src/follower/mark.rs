@@ -56,7 +56,6 @@ const CHECKPOINT_MAX: usize = 1024;
 const HEAD: usize = 82;
 const NAME: &str = "mark";
 
-/// The content of the mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Mark {
     /// A position that was durable when the mark was written.
@@ -78,7 +77,7 @@ pub struct Mark {
 
 /// The mark that a start found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum StoredMark {
     /// There is no mark, so nothing was ever published from this folder.
     Nothing,
     /// The newest valid mark.
@@ -93,11 +92,7 @@ pub(crate) struct MarkFile {
 }
 
 impl MarkFile {
-    /// Opens or creates the file in `folder`.
-    ///
-    /// # Errors
-    /// The error of the disk.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, folder: &Path) -> io::Result<(Self, Found)> {
+    pub(crate) fn open(disk: &Arc<dyn Disk>, folder: &Path) -> io::Result<(Self, StoredMark)> {
         let path = folder.join(NAME);
         let file = match disk.open(&path, OpenMode::Write) {
             Ok(file) => file,
@@ -106,7 +101,7 @@ impl MarkFile {
                 file.set_len(2 * BLOCK as u64)?;
                 file.sync_data()?;
                 disk.sync_dir(folder)?;
-                return Ok((Self { file, sequence: 0 }, Found::Nothing));
+                return Ok((Self { file, sequence: 0 }, StoredMark::Nothing));
             }
             Err(error) => return Err(error),
         };
@@ -118,17 +113,14 @@ impl MarkFile {
         let untouched = blocks.iter().all(|block| block.iter().all(|byte| *byte == 0));
         let newest = blocks.iter().filter_map(|block| decode(block)).max_by_key(|(sequence, _)| *sequence);
         let (sequence, found) = match newest {
-            Some((sequence, mark)) => (sequence, Found::Mark(mark)),
-            None if untouched => (0, Found::Nothing),
-            None => (0, Found::Damaged),
+            Some((sequence, mark)) => (sequence, StoredMark::Mark(mark)),
+            None if untouched => (0, StoredMark::Nothing),
+            None => (0, StoredMark::Damaged),
         };
         Ok((Self { file, sequence }, found))
     }
 
     /// Makes `mark` durable.
-    ///
-    /// # Errors
-    /// The error of the disk.
     pub(crate) fn write(&mut self, mark: &Mark) -> io::Result<()> {
         self.sequence += 1;
         let block = encode(self.sequence, mark);
@@ -212,7 +204,7 @@ mod tests {
         }
     }
 
-    fn open(disk: &SimDisk) -> (MarkFile, Found) {
+    fn open(disk: &SimDisk) -> (MarkFile, StoredMark) {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         MarkFile::open(&disk, Path::new("edge")).unwrap()
     }
@@ -220,11 +212,11 @@ mod tests {
     #[test]
     fn mark_of_a_new_folder_is_nothing_and_then_the_last_written() {
         let disk = SimDisk::new();
-        assert_eq!(open(&disk).1, Found::Nothing);
-        assert_eq!(open(&disk).1, Found::Nothing);
+        assert_eq!(open(&disk).1, StoredMark::Nothing);
+        assert_eq!(open(&disk).1, StoredMark::Nothing);
         for revision in 1..5 {
             open(&disk).0.write(&mark(revision)).unwrap();
-            assert_eq!(open(&disk).1, Found::Mark(mark(revision)));
+            assert_eq!(open(&disk).1, StoredMark::Mark(mark(revision)));
         }
     }
 
@@ -239,7 +231,7 @@ mod tests {
             file.file.write_all_at(&encode(3, &mark(3)), BLOCK as u64).unwrap();
             disk.crash(&SimEntropy::new(seed));
             let found = open(&disk).1;
-            assert!(found == Found::Mark(mark(2)) || found == Found::Mark(mark(3)), "{found:?}");
+            assert!(found == StoredMark::Mark(mark(2)) || found == StoredMark::Mark(mark(3)), "{found:?}");
         }
     }
 
@@ -251,10 +243,10 @@ mod tests {
         file.write(&mark(1)).unwrap();
         file.write(&mark(2)).unwrap();
         file.file.write_all_at(&encode(3, &mark(3)), BLOCK as u64).unwrap();
-        assert_eq!(open(&disk).1, Found::Mark(mark(3)));
+        assert_eq!(open(&disk).1, StoredMark::Mark(mark(3)));
         for seed in 0..20 {
             disk.crash_losing(&SimEntropy::new(seed), Loss::Suffix);
-            assert_eq!(open(&disk).1, Found::Mark(mark(3)));
+            assert_eq!(open(&disk).1, StoredMark::Mark(mark(3)));
         }
     }
 
@@ -265,8 +257,8 @@ mod tests {
         file.write(&mark(1)).unwrap();
         file.write(&mark(2)).unwrap();
         disk.damage(Path::new("edge/mark"), 20, 1).unwrap();
-        assert_eq!(open(&disk).1, Found::Mark(mark(1)));
+        assert_eq!(open(&disk).1, StoredMark::Mark(mark(1)));
         disk.damage(Path::new("edge/mark"), BLOCK as u64 + 20, 1).unwrap();
-        assert_eq!(open(&disk).1, Found::Damaged);
+        assert_eq!(open(&disk).1, StoredMark::Damaged);
     }
 }

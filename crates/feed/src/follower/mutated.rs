@@ -8,12 +8,12 @@ use state::{ChangeSet, Propagated};
 
 use super::{
     record,
-    verify::{Held, Staged, read_change_set},
+    verify::{StagedChanges, VerifiedState, read_change_set},
 };
 use crate::Fault;
 
 /// Accepts change sets without checking them against the seal.
-pub(super) fn stage_unverified(sets: Vec<Bytes>, seal: &Bytes, staged: &mut Staged) -> Result<(), Fault> {
+pub(super) fn stage_unverified(sets: Vec<Bytes>, seal: &Bytes, staged: &mut StagedChanges) -> Result<(), Fault> {
     for encoded in sets {
         let set = read_change_set(encoded)?;
         let _ = staged.held.state.accept(&set);
@@ -25,7 +25,7 @@ pub(super) fn stage_unverified(sets: Vec<Bytes>, seal: &Bytes, staged: &mut Stag
 }
 
 /// Applies only half of a change set, at the position of the whole one.
-pub(super) fn apply_half(held: &Held, sets: &[Arc<ChangeSet>]) -> Option<Held> {
+pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Option<VerifiedState> {
     let (_, place) = held.seal.zip(sets.iter().position(|set| set.changes.len() > 1))?;
     let mut torn = held.clone();
     let (before, whole) = (&sets[..place], &sets[place]);

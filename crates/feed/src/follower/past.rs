@@ -58,7 +58,7 @@ impl Core {
 
     /// Verifies the statement that begins a new generation. Without it, the edge accepts nothing of that generation. An edge that holds
     /// nothing needs no statement, because its pinned signer set decides.
-    pub(super) fn announced(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
+    pub(super) fn accept_generation(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
         let signed = SignedGeneration::decode(&begun.signed_encoded).map_err(|error| Fault::malformed("generation", error))?;
         if self.held.seal.is_some() {
             self.held.trust.announce(self.held.state.position(), signed)?;
@@ -69,14 +69,13 @@ impl Core {
     }
 
     /// Records the facts about the held state, and makes them durable if they have changed.
-    pub(super) fn keep_past(&mut self) -> Result<(), FeedError> {
-        self.past.verified(&self.held.state);
+    pub(super) fn save_past(&mut self) -> Result<(), FeedError> {
+        self.past.pin_recovery_key(&self.held.state);
         self.held.trust.pin(self.past.recovery, self.past.followed_generation());
-        self.past_file.keep(&self.past).map_err(FeedError::disk("writing the files `past` and `past.copy`"))
+        self.past_file.save(&self.past).map_err(FeedError::disk("writing the files `past` and `past.copy`"))
     }
 }
 
-/// The facts that the files contain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Past {
     pub(crate) recovery: Option<[u8; 32]>,
@@ -93,11 +92,11 @@ impl Past {
     /// Adds the marks from change sets that were verified.
     pub(crate) fn mark_change_sets(&mut self, sets: &[Arc<ChangeSet>], every: u64) {
         let marks = sets.iter().map(|set| (set.position(), set.hash));
-        self.mark(marks.filter(|(position, _)| position.revision.get() > 0 && position.revision.get().is_multiple_of(every)));
+        self.add_marks(marks.filter(|(position, _)| position.revision.get() > 0 && position.revision.get().is_multiple_of(every)));
     }
 
     /// Adds marks, and keeps only the newest ones of the newest generation.
-    pub(crate) fn mark(&mut self, marks: impl IntoIterator<Item = ChainMark>) {
+    pub(crate) fn add_marks(&mut self, marks: impl IntoIterator<Item = ChainMark>) {
         self.marks.extend(marks);
         self.marks.sort_by_key(|(position, _)| *position);
         self.marks.dedup_by_key(|(position, _)| *position);
@@ -108,7 +107,7 @@ impl Past {
     }
 
     /// Pins the recovery key that a verified state names, if none is pinned yet.
-    pub(crate) fn verified(&mut self, state: &Propagated) {
+    pub(crate) fn pin_recovery_key(&mut self, state: &Propagated) {
         let Ok(Some(named)) = state.recovery() else { return };
         match self.recovery {
             None => self.recovery = Some(named.signing_key),
@@ -118,9 +117,9 @@ impl Past {
     }
 
     /// Records the statement that began the generation now held.
-    pub(crate) fn began(&mut self, signed: SignedGeneration) {
+    pub(crate) fn begin_generation(&mut self, signed: SignedGeneration) {
         self.generation = Some(signed);
-        self.mark([(signed.statement.begins, signed.statement.chain_hash)]);
+        self.add_marks([(signed.statement.begins, signed.statement.chain_hash)]);
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -168,9 +167,6 @@ pub(crate) struct PastFile {
 
 impl PastFile {
     /// Opens the files in a folder. A damaged file is logged and counts as missing.
-    ///
-    /// # Errors
-    /// The error of the disk.
     pub(crate) fn open(disk: &Arc<dyn Disk>, folder: &Path) -> io::Result<(Self, Past)> {
         let mut found = None;
         let mut whole = true;
@@ -196,7 +192,7 @@ impl PastFile {
     ///
     /// # Errors
     /// The error of the disk. Each file then has either its old or its new content.
-    pub(crate) fn keep(&mut self, past: &Past) -> io::Result<()> {
+    pub(crate) fn save(&mut self, past: &Past) -> io::Result<()> {
         if self.written == *past {
             return Ok(());
         }
@@ -247,9 +243,9 @@ mod tests {
     #[test]
     fn past_round_trips_over_a_restart_and_a_crash_keeps_one_or_the_other() {
         let mut full = Past { recovery: Some([7; 32]), ..Past::default() };
-        full.mark((1..4).map(|n| (at(1, n * 1024), Hash::from_bytes([n as u8; 32]))));
+        full.add_marks((1..4).map(|n| (at(1, n * 1024), Hash::from_bytes([n as u8; 32]))));
         let mut later = full.clone();
-        later.began(signed());
+        later.begin_generation(signed());
         for seed in 0..50 {
             let sim = SimDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(sim.clone());
@@ -257,9 +253,9 @@ mod tests {
             disk.create_dir_all(folder).unwrap();
             let (mut file, none) = PastFile::open(&disk, folder).unwrap();
             assert_eq!(none, Past::default());
-            file.keep(&full).unwrap();
+            file.save(&full).unwrap();
             assert_eq!(PastFile::open(&disk, folder).unwrap().1, full);
-            file.keep(&later).unwrap();
+            file.save(&later).unwrap();
             sim.crash(&SimEntropy::new(seed));
             assert_eq!(PastFile::open(&disk, folder).unwrap().1, later);
         }
@@ -268,17 +264,17 @@ mod tests {
     #[test]
     fn past_damaged_in_one_file_is_read_from_the_other_and_written_anew() {
         let mut past = Past { recovery: Some([7; 32]), ..Past::default() };
-        past.began(signed());
+        past.begin_generation(signed());
         for name in NAMES {
             let sim = SimDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(sim.clone());
             let folder = Path::new("edge");
             disk.create_dir_all(folder).unwrap();
-            PastFile::open(&disk, folder).unwrap().0.keep(&past).unwrap();
+            PastFile::open(&disk, folder).unwrap().0.save(&past).unwrap();
             sim.damage(&folder.join(name), 20, 1).unwrap();
             let (mut file, found) = PastFile::open(&disk, folder).unwrap();
             assert_eq!(found, past, "{name}");
-            file.keep(&found).unwrap();
+            file.save(&found).unwrap();
             for other in NAMES {
                 assert_eq!(Past::decode(&sim.read(&folder.join(other)).unwrap()), Some(past.clone()), "{name} was damaged");
             }
@@ -288,7 +284,7 @@ mod tests {
     #[test]
     fn past_damaged_anywhere_counts_as_none() {
         let mut past = Past { recovery: Some([7; 32]), ..Past::default() };
-        past.began(signed());
+        past.begin_generation(signed());
         let good = past.encode();
         assert_eq!(Past::decode(&good), Some(past));
         for place in 0..good.len() {
@@ -302,9 +298,9 @@ mod tests {
     #[test]
     fn past_keeps_the_newest_marks_of_the_newest_generation() {
         let mut past = Past::default();
-        past.mark((1..9).map(|n| (at(1, n * 4), Hash::ZERO)));
+        past.add_marks((1..9).map(|n| (at(1, n * 4), Hash::ZERO)));
         assert_eq!(past.marks.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(), [20, 24, 28, 32]);
-        past.began(signed());
+        past.begin_generation(signed());
         assert_eq!(past.marks, [(at(2, 5000), Hash::from_bytes([3; 32]))]);
     }
 }

@@ -20,13 +20,13 @@ use types::{Position, UnixMillis};
 
 use super::{
     CheckpointSeen, CoreOptions, CoreParts,
-    core::{Base, Core, less_skew, wait_for_log},
-    mark::{Found, Mark, MarkFile, STRIDE},
+    core::{Base, Core, subtract_skew, wait_for_log},
+    mark::{Mark, MarkFile, STRIDE, StoredMark},
     past::PastFile,
     record,
-    table::{InTable, Load, TableBehind},
+    table::{TableBehind, TableContent, TableLoader},
     values::Values,
-    verify::{Held, read_change_set, verify_batch, verify_checkpoint},
+    verify::{VerifiedState, read_change_set, verify_batch, verify_checkpoint},
 };
 use crate::{Fault, FeedError, sign::Trust};
 
@@ -37,7 +37,7 @@ const ASIDE_KEPT: usize = 2;
 const REPLAY_BYTES: usize = 4 << 20;
 
 /// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
-fn show_counters() {
+fn register_counters() {
     for what in ["log", "past", "table", "value", "snapshot"] {
         metrics::counter!("cinnabar_feed_damaged_total", "what" => what).increment(0);
     }
@@ -52,7 +52,7 @@ impl Core {
     /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the log or the snapshot file that is needed. Damage is no error: the
     /// damaged part is set aside, and the control plane sends the lost data again.
     pub fn open(mut options: CoreOptions, mut parts: CoreParts) -> Result<Self, FeedError> {
-        show_counters();
+        register_counters();
         let folder = &options.folder;
         parts.disk.create_dir_all(folder).map_err(FeedError::disk("creating the folder"))?;
         let (mark_file, found) = MarkFile::open(&parts.disk, folder).map_err(FeedError::disk("opening the high-water mark"))?;
@@ -65,14 +65,14 @@ impl Core {
         let trust = Trust::new(options.cluster, options.anchor);
         let (table, in_table) = open_table(&mut parts, &values, &trust);
         let mut core = Self {
-            held: Held { state: Propagated::empty_with(values.clone()), trust, seal: None },
+            held: VerifiedState { state: Propagated::empty_with(values.clone()), trust, seal: None },
             log,
             reader,
             snapshots,
             mark_file,
             mark: match &found {
-                Found::Mark(mark) => mark.clone(),
-                Found::Nothing | Found::Damaged => Mark::default(),
+                StoredMark::Mark(mark) => mark.clone(),
+                StoredMark::Nothing | StoredMark::Damaged => Mark::default(),
             },
             past_file,
             past,
@@ -92,9 +92,9 @@ impl Core {
             parts,
         };
         let in_table = core.choose_base(in_table)?;
-        let whole = core.recover(log_whole, found == Found::Damaged)?;
-        core.keep_past()?;
-        core.remember(&found, whole)?;
+        let whole = core.recover(log_whole, found == StoredMark::Damaged)?;
+        core.save_past()?;
+        core.decide_hold(&found, whole)?;
         if core.held.seal.is_some() && in_table.position() != core.held.state.position() {
             core.table.replace(&in_table, &core.held, &mut *core.parts.tables);
         }
@@ -102,22 +102,22 @@ impl Core {
         core.passed_floor.0 = core.mark.passed.unwrap_or_default();
         core.restore_checkpoint();
         let wall_before = core.mark.wall;
-        core.show(false)?;
-        core.announce(wall_before);
+        core.publish_held(false)?;
+        core.report_recovery(wall_before);
         Ok(core)
     }
 
     /// Chooses the copy from which the start goes on, and holds it. Returns the state that the table then has.
-    fn choose_base(&mut self, in_table: InTable) -> Result<Propagated, FeedError> {
+    fn choose_base(&mut self, in_table: TableContent) -> Result<Propagated, FeedError> {
         match in_table {
             // The log must continue the table. If the log begins later, a snapshot file may be newer.
-            InTable::Proven(held) if self.connects(&held) => {
+            TableContent::Proven(held) if self.log_continues(&held) => {
                 self.base = Base::Table(held.state.position());
                 self.held = *held;
                 return Ok(self.held.state.clone());
             }
-            InTable::Empty => {}
-            of_no_use @ (InTable::Proven(_) | InTable::Unfinished) => {
+            TableContent::Empty => {}
+            of_no_use @ (TableContent::Proven(_) | TableContent::Unfinished) => {
                 // Drop the state first, because its large values would count as lost with the table. Reset the table before a snapshot file
                 // is read, because the large values of that file go into the table at once.
                 drop(of_no_use);
@@ -125,7 +125,7 @@ impl Core {
             }
         }
         let empty = self.held.state.emptied();
-        if let Some(held) = self.newest_snapshot()? {
+        if let Some(held) = self.load_newest_snapshot()? {
             self.base = Base::Snapshot(held.state.position());
             self.held = held;
         }
@@ -133,7 +133,7 @@ impl Core {
     }
 
     /// Tells if the log can continue this state, and if the state is not of an older generation than the edge has followed.
-    fn connects(&self, held: &Held) -> bool {
+    fn log_continues(&self, held: &VerifiedState) -> bool {
         held.state.position().revision.get() + 1 >= self.reader.first_index() && held.state.generation() >= self.past.followed_generation()
     }
 
@@ -141,10 +141,10 @@ impl Core {
     fn recover(&mut self, log_whole: bool, mark_lost: bool) -> Result<bool, FeedError> {
         let base = self.held.state.position();
         let mut whole = log_whole;
-        if !self.connects(&self.held) {
+        if !self.log_continues(&self.held) {
             tracing::error!(base = %base, log_begins = self.reader.first_index(), "the log begins after the newest copy of the state on this disk. The control plane will send the missing part");
             whole = false;
-        } else if let Err(fault) = self.replay() {
+        } else if let Err(fault) = self.replay_log() {
             tracing::error!(error = &fault as &dyn std::error::Error, at = %self.held.state.position(), "a part of the log on this disk does not verify. The control plane will send that part again");
             fault.count_refusal();
             whole = false;
@@ -174,7 +174,7 @@ impl Core {
     }
 
     /// Applies the log's entries to the held state, batch by batch.
-    fn replay(&mut self) -> Result<(), Fault> {
+    fn replay_log(&mut self) -> Result<(), Fault> {
         let mut index = self.held.state.position().revision.get() + 1;
         let (mut sets, mut replayed) = (Vec::new(), 0_u64);
         while index < self.reader.next_index() {
@@ -192,7 +192,7 @@ impl Core {
                 let Some(seal) = seal else { continue };
                 self.advance_held(verify_batch(&self.held, &sets, &seal)?, &sets);
                 sets.clear();
-                self.table.relieve();
+                self.table.spill_values();
             }
         }
         self.log_bytes = replayed;
@@ -200,17 +200,17 @@ impl Core {
     }
 
     /// Decides if readers may have seen more than the held state has. If so, the mark records it for the next start too.
-    fn remember(&mut self, found: &Found, whole: bool) -> Result<(), FeedError> {
+    fn decide_hold(&mut self, found: &StoredMark, whole: bool) -> Result<(), FeedError> {
         let hold = match found {
             _ if mutation::is_on(Mutation::MarkForgotten) => None,
-            Found::Nothing => None,
-            Found::Mark(_) if whole => self.mark.hold,
-            Found::Mark(mark) => Some(mark.hold.unwrap_or_default().max(mark.time.plus(STRIDE))),
-            Found::Damaged if whole => None,
+            StoredMark::Nothing => None,
+            StoredMark::Mark(_) if whole => self.mark.hold,
+            StoredMark::Mark(mark) => Some(mark.hold.unwrap_or_default().max(mark.time.plus(STRIDE))),
+            StoredMark::Damaged if whole => None,
             // Nobody knows what was published. Wait for a change or a checkpoint that the control plane makes from now on.
-            Found::Damaged => Some(self.parts.clock.wall()),
+            StoredMark::Damaged => Some(self.parts.clock.wall()),
         };
-        if hold != self.mark.hold || *found == Found::Damaged {
+        if hold != self.mark.hold || *found == StoredMark::Damaged {
             self.mark.hold = hold;
             self.mark_file.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))?;
         }
@@ -223,8 +223,8 @@ impl Core {
         match verify_checkpoint(&self.held, UnixMillis::default(), &encoded) {
             Ok(checkpoint) => {
                 self.proven_time = self.proven_time.max(checkpoint.statement.time);
-                self.wall_floor.0 = self.wall_floor.0.max(less_skew(checkpoint.statement.time));
-                self.passed_floor.0 = self.passed_floor.0.max(less_skew(checkpoint.statement.time));
+                self.wall_floor.0 = self.wall_floor.0.max(subtract_skew(checkpoint.statement.time));
+                self.passed_floor.0 = self.passed_floor.0.max(subtract_skew(checkpoint.statement.time));
                 self.checkpoint = Some(checkpoint);
             }
             Err(fault) => {
@@ -236,13 +236,13 @@ impl Core {
         }
     }
 
-    fn announce(&self, wall_before: UnixMillis) {
+    fn report_recovery(&self, wall_before: UnixMillis) {
         if let (Some(position), Some(checkpoint)) = (self.published, &self.checkpoint) {
             let seen = CheckpointSeen {
                 position: checkpoint.statement.position.min(position),
                 time: checkpoint.statement.time,
                 restored_wall: Some(wall_before),
-                passed: self.passed(),
+                passed: self.surely_passed_time(),
             };
             self.parts.publish.checkpoint(seen);
         }
@@ -265,33 +265,33 @@ impl Core {
 }
 
 /// Opens the table and checks its content, which means to read all of it once. A damaged table is set aside.
-fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Option<Box<dyn Table>>, InTable) {
-    let mut load = Load::new(values);
+fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Option<Box<dyn Table>>, TableContent) {
+    let mut load = TableLoader::new(values);
     let opened = match parts.tables.open(&mut |key, value| load.visit(key, value)) {
         Ok(opened) => opened,
         Err(source) => {
-            damaged(&FeedError::Table { operation: "was opened", source });
-            return (None, InTable::Empty);
+            report_damaged_table(&FeedError::Table { operation: "was opened", source });
+            return (None, TableContent::Empty);
         }
     };
     if let Some(source) = opened.damage {
-        damaged(&FeedError::Table { operation: "was read at start", source });
+        report_damaged_table(&FeedError::Table { operation: "was read at start", source });
         drop(load);
         values.begin_anew(None);
-        return (Some(opened.table), InTable::Empty);
+        return (Some(opened.table), TableContent::Empty);
     }
     let content = load.verify_content(trust).unwrap_or_else(|why| {
         if let FeedError::Fault(fault) = &why {
             fault.count_refusal();
         }
-        damaged(&why);
+        report_damaged_table(&why);
         // The caller resets the table, as it does with an unfinished one.
-        InTable::Unfinished
+        TableContent::Unfinished
     });
     (Some(opened.table), content)
 }
 
-fn damaged(why: &FeedError) {
+fn report_damaged_table(why: &FeedError) {
     metrics::counter!("cinnabar_feed_damaged_total", "what" => "table").increment(1);
     tracing::error!(
         error = why as &dyn std::error::Error,

@@ -1,7 +1,7 @@
 //! The async loop around the [`Core`]: dial, say which position is held, collect waiting messages, hand them to the core, acknowledge. If
 //! the stream ends, begin again.
 //!
-//! If a stream fails, the follower dials the next peer at once. It pauses only after all peers have failed in turn ([`Turns`]). It also
+//! If a stream fails, the follower dials the next peer at once. It pauses only after all peers have failed in turn ([`PeerTurns`]). It also
 //! leaves a stream that brings nothing new. A control node that is cut off from its majority still serves what it has, and only the missing
 //! checkpoints show that. If a peer asks the follower to stay away for a while, the follower does so and tries the others.
 //!
@@ -18,11 +18,11 @@ use tokio_util::sync::CancellationToken;
 use types::{ClusterId, FeatureLevel, NodeId, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
-use super::{Core, KeyReceiver, Synced, core::SET_OVERHEAD, turns::Turns};
+use super::{Core, KeyReceiver, Synced, core::SET_OVERHEAD, turns::PeerTurns};
 use crate::{
     FeedError, Offload,
     blocking::run_blocking,
-    messages::{CHAIN, marks_out},
+    messages::{CHAIN, marks_to_proto},
 };
 
 /// The follower sleeps for at most this long before it checks the mark.
@@ -69,7 +69,6 @@ pub struct FollowerParts {
     pub clock: Arc<dyn Clock>,
     /// The randomness for the waits.
     pub entropy: Arc<dyn Entropy>,
-    /// Runs blocking work.
     pub offload: Arc<dyn Offload>,
     /// Tells which key epochs the node already has.
     pub keys: Arc<dyn KeyReceiver>,
@@ -91,7 +90,6 @@ pub enum SyncState {
 #[derive(Clone, Debug, Default)]
 pub struct FollowerStatus {
     pub sync: SyncState,
-    /// The durable position.
     pub durable: Option<Position>,
     /// The position that readers see.
     pub published: Option<Position>,
@@ -123,7 +121,6 @@ pub struct Follower {
     peer: Option<String>,
 }
 
-/// The events that the loop waits for.
 enum Event {
     Stop,
     Message(Result<SubscribeDown, LinkClosed>),
@@ -135,11 +132,10 @@ impl Follower {
     /// Makes a follower around a core that has recovered.
     pub fn new(core: Core, options: FollowerOptions, parts: FollowerParts) -> Self {
         let follower = Self { options, parts, core: Some(core), status: watch::Sender::default(), snapshot: None, peer: None };
-        follower.report(|_| {});
+        follower.update_status(|_| {});
         follower
     }
 
-    /// Returns a receiver for the status.
     pub fn status(&self) -> watch::Receiver<FollowerStatus> {
         self.status.subscribe()
     }
@@ -163,25 +159,25 @@ impl Follower {
 
     /// Opens one stream after another, until it is told to stop or the core cannot go on.
     async fn run_streams(&mut self, stop: CancellationToken) -> Result<(), FeedError> {
-        let mut turns = Turns::new(self.parts.dial.peers());
+        let mut turns = PeerTurns::new(self.parts.dial.peers());
         loop {
-            self.keep_mark().await.inspect_err(|error| self.lost(error))?;
+            self.write_mark_if_due().await.inspect_err(|error| self.report_lost_stream(error))?;
             let mut fresh = false;
-            let error = self.follow(&stop, &turns, &mut fresh).await.err().unwrap_or(FeedError::Stopping);
+            let error = self.run_stream(&stop, &turns, &mut fresh).await.err().unwrap_or(FeedError::Stopping);
             if let Some(core) = &mut self.core {
-                core.disconnected();
+                core.forget_stream();
             }
             if stop.is_cancelled() {
                 let core = self.core.take().ok_or(FeedError::Lost)?;
                 return run_blocking(&*self.parts.offload, move || core.close()).await.map_err(|_| FeedError::Lost)?;
             }
-            self.lost(&error);
+            self.report_lost_stream(&error);
             if !error.retryable() {
                 return Err(error);
             }
             let peer = self.peer.take();
-            turns.ended(&error, peer, fresh, self.parts.clock.monotonic());
-            let wait = self.backoff(turns.failures()).max(turns.asked(self.parts.clock.monotonic()));
+            turns.record_end(&error, peer, fresh, self.parts.clock.monotonic());
+            let wait = self.backoff(turns.failures()).max(turns.requested_wait(self.parts.clock.monotonic()));
             self.pause(wait, &stop).await?;
         }
     }
@@ -199,38 +195,38 @@ impl Follower {
                 () = stop.cancelled() => {}
                 () = self.parts.clock.sleep(rest.min(PAUSE)) => {}
             }
-            self.keep_mark().await.inspect_err(|error| self.lost(error))?;
+            self.write_mark_if_due().await.inspect_err(|error| self.report_lost_stream(error))?;
         }
     }
 
     /// Writes the mark if it is due. With the default deadlines, the loops call this about every 30 seconds.
-    async fn keep_mark(&mut self) -> Result<(), FeedError> {
-        if self.core.as_ref().is_some_and(Core::mark_due) { self.run_on_core(Core::keep_mark).await } else { Ok(()) }
+    async fn write_mark_if_due(&mut self) -> Result<(), FeedError> {
+        if self.core.as_ref().is_some_and(Core::mark_due) { self.run_on_core(Core::write_mark_if_due).await } else { Ok(()) }
     }
 
     /// Runs one stream, from dialling to its end.
-    async fn follow(&mut self, stop: &CancellationToken, turns: &Turns, fresh: &mut bool) -> Result<(), FeedError> {
-        let silence_max = turns.patience(self.options.quiet_max, self.options.silence_max);
+    async fn run_stream(&mut self, stop: &CancellationToken, turns: &PeerTurns, fresh: &mut bool) -> Result<(), FeedError> {
+        let silence_max = turns.silence_limit(self.options.quiet_max, self.options.silence_max);
         let dialled = tokio::select! {
             biased;
             () = stop.cancelled() => return Ok(()),
-            dialled = next_peer(&self.parts, turns) => dialled,
+            dialled = dial_next_peer(&self.parts, turns) => dialled,
             () = self.parts.clock.sleep(self.options.silence_max) => {
                 return Err(FeedError::Silent { peer: "the control node that was called".into(), silent_ms: millis(self.options.silence_max) });
             }
         };
         let mut link = dialled.map_err(FeedError::Dial)?;
         self.peer = Some(link.peer.clone());
-        self.send(&mut link, Up::Hello(self.hello()?)).await?;
-        self.report(|status| status.peer = Some(link.peer.clone()));
+        self.send(&mut link, Up::Hello(self.make_hello()?)).await?;
+        self.update_status(|status| status.peer = Some(link.peer.clone()));
         let mut last_fresh = self.parts.clock.monotonic();
         let mut silence = self.parts.clock.sleep(silence_max);
         loop {
-            match self.choose(&mut link, stop, &mut silence).await {
+            match self.next_event(&mut link, stop, &mut silence).await {
                 Event::Stop => return Ok(()),
                 Event::Message(first) => {
                     let first = first.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
-                    let (messages, closed) = self.collect(&mut link, first);
+                    let (messages, closed) = self.collect_waiting(&mut link, first);
                     let handled = self.run_on_core(|core| core.handle(messages)).await;
                     let handled = handled.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
                     for fault in &handled.passed_over {
@@ -241,15 +237,15 @@ impl Follower {
                         last_fresh = self.parts.clock.monotonic();
                     }
                     if let Some(synced) = handled.acknowledge {
-                        self.send(&mut link, Up::Ack(self.ack(synced))).await?;
+                        self.send(&mut link, Up::Ack(self.make_ack(synced))).await?;
                     }
-                    self.report(|status| {
+                    self.update_status(|status| {
                         status.sync = if status.published.is_some() { SyncState::Following } else { SyncState::NotSynced }
                     });
                     if let Some(closed) = closed {
                         return Err(FeedError::Closed { peer: link.peer.clone(), reason: closed.reason });
                     }
-                    self.snapshot_when_due();
+                    self.start_snapshot_if_due();
                 }
                 Event::Silence => {
                     let silent = self.parts.clock.monotonic().saturating_sub(last_fresh);
@@ -258,15 +254,15 @@ impl Follower {
                     };
                     silence = self.parts.clock.sleep(rest);
                 }
-                Event::Snapshot(written) => self.snapshot_done(written).await?,
+                Event::Snapshot(written) => self.finish_snapshot(written).await?,
             }
-            self.keep_mark().await?;
+            self.write_mark_if_due().await?;
         }
     }
 
     /// Waits for the next event. No message is lost if another event wins, because receiving is safe to cancel, and the timer is kept
     /// outside.
-    async fn choose(&mut self, link: &mut ControlLink, stop: &CancellationToken, silence: &mut BoxFuture<'static, ()>) -> Event {
+    async fn next_event(&mut self, link: &mut ControlLink, stop: &CancellationToken, silence: &mut BoxFuture<'static, ()>) -> Event {
         let snapshot = async {
             match &mut self.snapshot {
                 Some(running) => running.await.unwrap_or(Err(FeedError::Lost)),
@@ -284,13 +280,13 @@ impl Follower {
 
     /// Collects all messages that wait already, so that they cost one append and one swap. Also returns the end of the stream, if that
     /// waits too.
-    fn collect(&self, link: &mut ControlLink, first: SubscribeDown) -> (Vec<SubscribeDown>, Option<LinkClosed>) {
-        let mut bytes = size(&first);
+    fn collect_waiting(&self, link: &mut ControlLink, first: SubscribeDown) -> (Vec<SubscribeDown>, Option<LinkClosed>) {
+        let mut bytes = message_bytes(&first);
         let mut messages = vec![first];
         while bytes < MERGE_BYTES_MAX {
             match link.receiver.recv().now_or_never() {
                 Some(Ok(message)) => {
-                    bytes += size(&message);
+                    bytes += message_bytes(&message);
                     messages.push(message);
                 }
                 Some(Err(closed)) => return (messages, Some(closed)),
@@ -311,7 +307,7 @@ impl Follower {
         result
     }
 
-    fn hello(&self) -> Result<proto::Hello, FeedError> {
+    fn make_hello(&self) -> Result<proto::Hello, FeedError> {
         let core = self.core.as_ref().ok_or(FeedError::Lost)?;
         let synced = core.synced();
         Ok(proto::Hello {
@@ -325,11 +321,11 @@ impl Follower {
             software: env!("CARGO_PKG_VERSION").into(),
             holds: self.parts.keys.holds(),
             held_back: synced.is_some() && core.published().is_none(),
-            marks: marks_out(core.marks()),
+            marks: marks_to_proto(core.marks()),
         })
     }
 
-    fn ack(&self, synced: Synced) -> proto::Ack {
+    fn make_ack(&self, synced: Synced) -> proto::Ack {
         proto::Ack {
             position: Some(synced.position.into()),
             chain_hash: Bytes::copy_from_slice(synced.chain_hash.as_bytes()),
@@ -352,13 +348,13 @@ impl Follower {
     }
 
     /// Starts to write a snapshot file in the background, if the log has grown enough.
-    fn snapshot_when_due(&mut self) {
+    fn start_snapshot_if_due(&mut self) {
         let due = self.core.as_mut().filter(|core| self.snapshot.is_none() && core.snapshot_due());
         let Some(job) = due.and_then(Core::begin_snapshot) else { return };
         self.snapshot = Some(run_blocking(&*self.parts.offload, move || job.run()));
     }
 
-    async fn snapshot_done(&mut self, written: Result<Position, FeedError>) -> Result<(), FeedError> {
+    async fn finish_snapshot(&mut self, written: Result<Position, FeedError>) -> Result<(), FeedError> {
         self.snapshot = None;
         let position = match written {
             Ok(position) => position,
@@ -370,10 +366,10 @@ impl Follower {
             }
         };
         tracing::info!(%position, "snapshot file written");
-        self.run_on_core(Core::snapshot_written).await
+        self.run_on_core(Core::cut_log).await
     }
 
-    fn lost(&self, error: &FeedError) {
+    fn report_lost_stream(&self, error: &FeedError) {
         let chain = types::with_causes(error);
         let fault = if let FeedError::Fault(fault) = error { Some(fault) } else { None };
         if let Some(fault) = fault {
@@ -384,7 +380,7 @@ impl Follower {
             Some(fault) => tracing::warn!(fault = fault.name(), "refused, syncing again: {chain}"),
             None => tracing::warn!("the stream was lost: {chain}"),
         }
-        self.report(|status| {
+        self.update_status(|status| {
             status.peer = None;
             status.sync = if status.published.is_some() { SyncState::Alone } else { SyncState::NotSynced };
             status.last_error = Some(chain);
@@ -396,7 +392,7 @@ impl Follower {
         });
     }
 
-    fn report(&self, change: impl FnOnce(&mut FollowerStatus)) {
+    fn update_status(&self, change: impl FnOnce(&mut FollowerStatus)) {
         self.status.send_modify(|status| {
             if let Some(core) = &self.core {
                 status.durable = core.synced().map(|synced| synced.position);
@@ -419,7 +415,7 @@ impl Follower {
 }
 
 /// Opens a stream to the next peer that has not asked the follower to stay away. If all have asked, it takes the next one anyway.
-async fn next_peer(parts: &FollowerParts, turns: &Turns) -> Result<ControlLink, DialError> {
+async fn dial_next_peer(parts: &FollowerParts, turns: &PeerTurns) -> Result<ControlLink, DialError> {
     let mut dialled = parts.dial.dial().await;
     for _ in 1..parts.dial.peers() {
         let away = dialled.as_ref().is_ok_and(|link| turns.is_away(&link.peer, parts.clock.monotonic()));
@@ -436,7 +432,7 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// Returns the size of a message, for the limit on messages that are handled together.
-fn size(message: &SubscribeDown) -> usize {
+fn message_bytes(message: &SubscribeDown) -> usize {
     match &message.message {
         Some(Message::Batch(batch)) => batch.change_sets_encoded.iter().map(|set| set.len() + SET_OVERHEAD).sum(),
         Some(Message::SnapshotChunk(chunk)) => chunk.records.len(),

@@ -15,28 +15,28 @@ use wire::internal as proto;
 use super::{
     core::{Core, Handled, wait_for_log},
     mutated,
-    verify::{Held, verify_seal},
+    verify::{VerifiedState, verify_seal},
 };
 use crate::{
     Fault, FeedError, SnapshotBuilder, head,
-    sign::{Trust, generation_of},
+    sign::{Trust, read_generation_start},
 };
 
 /// The newest snapshot file, and one in case that is damaged.
 const SNAPSHOTS_KEPT: usize = 2;
 
 impl Core {
-    pub(super) fn snapshot_begin(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
-        // A snapshot that is smaller than the held state passes even if memory is full. See `fits`.
+    pub(super) fn begin_receiving(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
+        // A snapshot that is smaller than the held state passes even if memory is full. See `check_limits`.
         let bytes_max = self.options.index_bytes_max.max(self.held.state.bytes());
         let builder = SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, self.builder.take())?;
-        self.leads_on(builder.position())?;
+        self.check_newer(builder.position())?;
         self.builder = Some(builder);
         Ok(())
     }
 
     /// Refuses a snapshot that is not newer than the held state.
-    fn leads_on(&self, got: Position) -> Result<(), Fault> {
+    fn check_newer(&self, got: Position) -> Result<(), Fault> {
         let have = self.held.state.position();
         if self.held.seal.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }
     }
@@ -45,47 +45,47 @@ impl Core {
         let builder = self.builder.as_mut().ok_or(Fault::Protocol("a snapshot's chunk without its beginning"))?;
         // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
         builder.chunk(chunk).inspect_err(|_| self.builder = None)?;
-        self.table.relieve();
+        self.table.spill_values();
         handled.fresh = true;
         Ok(())
     }
 
     /// Installs a complete snapshot: make its file durable, restart the log behind it, then publish it.
-    pub(super) fn snapshot_end(&mut self, handled: &mut Handled) -> Result<(), FeedError> {
+    pub(super) fn install_snapshot(&mut self, handled: &mut Handled) -> Result<(), FeedError> {
         let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot's end without its beginning"))?;
         // The held state may have moved on since the snapshot began.
-        self.leads_on(builder.position())?;
+        self.check_newer(builder.position())?;
         let marks = builder.marks();
         let (state, seal) = builder.finish(self.newest_time())?;
         let mut verified = verify_seal(state, &self.held.trust, &seal)?;
         if mutation::is_on(Mutation::SnapshotPutOnTop) {
             verified.state = mutated::merge_snapshot(&self.held.state, &verified.state);
         }
-        self.fits(&self.held.state, &verified.state)?;
-        let begun = generation_of(&verified.state, verified.state.generation())?;
+        self.check_limits(&self.held.state, &verified.state)?;
+        let begun = read_generation_start(&verified.state, verified.state.generation())?;
         let before = mem::replace(&mut self.held, verified);
         if let Err(error) = self.write_snapshot().and_then(|()| self.restart_log()) {
             self.held = before;
             return Err(error);
         }
         if let Some(begun) = begun {
-            self.past.began(begun);
+            self.past.begin_generation(begun);
         }
-        self.past.mark(marks);
-        self.keep_past()?;
+        self.past.add_marks(marks);
+        self.save_past()?;
         handled.fresh = true;
         self.parts.publish.verified(self.held.state.position());
         // The mark needs the new position before this is published. Nobody signs a snapshot's time, so after damage only the position tells
         // if the content of the snapshot is back.
         self.write_mark()?;
-        handled.acknowledge = self.show(false)?.or(handled.acknowledge);
+        handled.acknowledge = self.publish_held(false)?.or(handled.acknowledge);
         self.table.replace(&before.state, &self.held, &mut *self.parts.tables);
         tracing::info!(position = %self.held.state.position(), "snapshot installed");
         Ok(())
     }
 
     /// Returns the state of the newest snapshot file whose records have the state root of its seal.
-    pub(super) fn newest_snapshot(&mut self) -> Result<Option<Held>, FeedError> {
+    pub(super) fn load_newest_snapshot(&mut self) -> Result<Option<VerifiedState>, FeedError> {
         for order in self.snapshots.orders().map_err(FeedError::snapshot("listing"))? {
             let opened = match self.snapshots.read(order) {
                 // This file is not damaged. To go back to an older one would silently drop what the newer Cinnabar has received.
@@ -103,7 +103,7 @@ impl Core {
         Ok(None)
     }
 
-    fn load_snapshot(&mut self, mut reader: SnapshotReader) -> Result<Held, FeedError> {
+    fn load_snapshot(&mut self, mut reader: SnapshotReader) -> Result<VerifiedState, FeedError> {
         let failed = FeedError::snapshot("reading");
         let (head, seal) = head::decode("snapshot file", reader.meta().clone())?;
         let mut loading = self.held.state.emptied().load();
@@ -112,7 +112,7 @@ impl Core {
                 // Copy the record, because a slice would keep the whole chunk in memory.
                 loading.put(Key::from_bytes(&key[..]), Bytes::copy_from_slice(&value).into());
             }
-            self.table.relieve();
+            self.table.spill_values();
         }
         Ok(verify_seal(loading.finish(head), &Trust::new(self.options.cluster, self.options.anchor), &seal)?)
     }
@@ -120,7 +120,7 @@ impl Core {
     /// Writes a snapshot file of the held state, if there is none yet, and removes the oldest.
     pub(super) fn write_snapshot(&self) -> Result<(), FeedError> {
         let Some(job) = self.snapshot_job() else { return Ok(()) };
-        let order = order_of(job.run()?);
+        let order = snapshot_order(job.run()?);
         let failed = FeedError::snapshot("removing old files");
         // Files of later positions cannot be used, or this one would not be needed. They must not push it out.
         let later = self.snapshots.orders().map_err(failed)?.iter().filter(|other| **other > order).count();
@@ -146,10 +146,7 @@ impl Core {
 
     /// Cuts the log after a snapshot file was written. The log goes back to the older of the two files, so that a start still works if the
     /// newer one is damaged.
-    ///
-    /// # Errors
-    /// [`FeedError`] of the log or of the folder.
-    pub fn snapshot_written(&mut self) -> Result<(), FeedError> {
+    pub fn cut_log(&mut self) -> Result<(), FeedError> {
         let failed = FeedError::snapshot("listing");
         self.snapshots.keep_newest(SNAPSHOTS_KEPT).map_err(failed)?;
         let orders = self.snapshots.orders().map_err(failed)?;
@@ -176,7 +173,7 @@ impl Core {
 }
 
 /// Returns the number that names a snapshot file. Later positions have higher numbers.
-fn order_of(position: Position) -> u128 {
+fn snapshot_order(position: Position) -> u128 {
     u128::from(position.generation.get()) << 64 | u128::from(position.revision.get())
 }
 
@@ -195,7 +192,7 @@ impl SnapshotJob {
     /// [`FeedError::Snapshot`], or [`FeedError::Disk`] if a damaged file cannot be removed.
     pub fn run(self) -> Result<Position, FeedError> {
         let position = self.state.position();
-        let order = order_of(position);
+        let order = snapshot_order(position);
         if self.folder.orders().map_err(FeedError::snapshot("listing"))?.contains(&order) {
             if self.verify(order).is_ok() {
                 return Ok(position);

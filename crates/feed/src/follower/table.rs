@@ -22,7 +22,7 @@ use types::Hash;
 use super::{
     Tables,
     values::{LARGE_VALUE_KEY, Values},
-    verify::{Held, verify_seal},
+    verify::{VerifiedState, verify_seal},
 };
 use crate::{FeedError, blocking::block_on, head, sign::Trust};
 
@@ -45,16 +45,16 @@ const RELIEVE_BYTES: usize = 1 << 20;
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
 /// The content of the table at a start.
-pub(super) enum InTable {
+pub(super) enum TableContent {
     Empty,
     /// The table has records but no head, because a rewrite was interrupted.
     Unfinished,
     /// The table has a state that matches its seal.
-    Proven(Box<Held>),
+    Proven(Box<VerifiedState>),
 }
 
 /// Reads a whole table, entry by entry.
-pub(super) struct Load<'a> {
+pub(super) struct TableLoader<'a> {
     values: &'a Arc<Values>,
     head: Option<(ChainHead, Bytes)>,
     loading: Loading,
@@ -64,7 +64,7 @@ pub(super) struct Load<'a> {
     unnamed: Vec<Hash>,
 }
 
-impl<'a> Load<'a> {
+impl<'a> TableLoader<'a> {
     /// The table's large values are added to `values`.
     pub(super) fn new(values: &'a Arc<Values>) -> Self {
         let loading = Propagated::empty_with(values.clone()).load();
@@ -81,7 +81,7 @@ impl<'a> Load<'a> {
             Some((&RECORD, key)) => {
                 self.records += 1;
                 let key = Key::from_bytes(key);
-                let content = self.content(&key, value)?;
+                let content = self.read_content(&key, value)?;
                 self.loading.put(key, content);
             }
             Some((&LARGE_VALUE_KEY, leaf)) => {
@@ -97,7 +97,7 @@ impl<'a> Load<'a> {
         Ok(())
     }
 
-    fn content(&mut self, key: &Key, value: &[u8]) -> Result<Content, TableError> {
+    fn read_content(&mut self, key: &Key, value: &[u8]) -> Result<Content, TableError> {
         let unknown = || damaged("a record of an unknown kind".into());
         match value.split_first() {
             Some((&INLINE, bytes)) => Ok(Content::Inline(Bytes::copy_from_slice(bytes))),
@@ -112,16 +112,16 @@ impl<'a> Load<'a> {
     }
 
     /// Checks the table against its seal, after its last entry was visited.
-    pub(super) fn verify_content(self, trust: &Trust) -> Result<InTable, FeedError> {
+    pub(super) fn verify_content(self, trust: &Trust) -> Result<TableContent, FeedError> {
         if !self.named.is_empty() {
             let source = damaged(format!("{} large values are missing", self.named.len()));
             return Err(FeedError::Table { operation: "was read at start", source });
         }
-        self.unnamed.into_iter().for_each(|leaf| self.values.unnamed(leaf));
+        self.unnamed.into_iter().for_each(|leaf| self.values.add_unnamed(leaf));
         Ok(match self.head {
-            Some((head, seal)) => InTable::Proven(Box::new(verify_seal(self.loading.finish(head), trust, &seal)?)),
-            None if self.records == 0 => InTable::Empty,
-            None => InTable::Unfinished,
+            Some((head, seal)) => TableContent::Proven(Box::new(verify_seal(self.loading.finish(head), trust, &seal)?)),
+            None if self.records == 0 => TableContent::Empty,
+            None => TableContent::Unfinished,
         })
     }
 }
@@ -142,7 +142,6 @@ pub(super) struct TableBehind {
 }
 
 impl TableBehind {
-    /// Takes a table that was opened, or none.
     pub(super) fn new(table: Option<Box<dyn Table>>, values: Arc<Values>, drive: Drive) -> Self {
         let mut behind = Self { behind: None, values, drive, number: 0, lost: false };
         let reader = table.and_then(|table| behind.start_writer(table));
@@ -151,7 +150,7 @@ impl TableBehind {
     }
 
     /// Hands changes to the table's writer. If the table has failed, it is replaced and filled again.
-    pub(super) fn push(&mut self, sets: &[Arc<ChangeSet>], held: &Held, tables: &mut dyn Tables) {
+    pub(super) fn push(&mut self, sets: &[Arc<ChangeSet>], held: &VerifiedState, tables: &mut dyn Tables) {
         let mut batch = TableBatch::default();
         for change in sets.iter().flat_map(|set| &set.changes) {
             // Take the record from the held state, because a later change set may have changed it again.
@@ -168,7 +167,7 @@ impl TableBehind {
 
     /// Hands large values to the writer if there are many, so that they do not fill the memory. Their records come later, or never if a
     /// check fails.
-    pub(super) fn relieve(&mut self) {
+    pub(super) fn spill_values(&mut self) {
         if self.values.fresh_bytes() >= RELIEVE_BYTES {
             // If this fails, the next batch of records fails too and handles it.
             self.put_values();
@@ -192,14 +191,14 @@ impl TableBehind {
     }
 
     /// Changes the table from the state `before` to the state `held`.
-    pub(super) fn replace(&mut self, before: &Propagated, held: &Held, tables: &mut dyn Tables) {
+    pub(super) fn replace(&mut self, before: &Propagated, held: &VerifiedState, tables: &mut dyn Tables) {
         if !self.rewrite(before, held) {
             self.rebuild(held, tables);
         }
     }
 
     /// Sets the table aside and fills a new one.
-    fn rebuild(&mut self, held: &Held, tables: &mut dyn Tables) {
+    fn rebuild(&mut self, held: &VerifiedState, tables: &mut dyn Tables) {
         if self.behind.is_none() {
             // The table failed before, and so did its replacement. The next start tries again.
             return;
@@ -225,7 +224,7 @@ impl TableBehind {
 
     /// Writes everything that waits, and drops the table.
     pub(super) fn close(&mut self) {
-        self.values.end();
+        self.values.mark_closed();
         if let Some(behind) = self.behind.take()
             && let Err(error) = behind.close()
         {
@@ -243,7 +242,7 @@ impl TableBehind {
         let values = Arc::downgrade(&self.values);
         behind.on_written(move |number| {
             if let Some(values) = values.upgrade() {
-                values.written(number);
+                values.release_written(number);
             }
         });
         self.behind = Some(behind);
@@ -270,7 +269,7 @@ impl TableBehind {
     }
 
     /// Writes the differences between two states, bucket by bucket.
-    fn rewrite(&mut self, before: &Propagated, held: &Held) -> bool {
+    fn rewrite(&mut self, before: &Propagated, held: &VerifiedState) -> bool {
         if !self.put_values() {
             return false;
         }
@@ -304,7 +303,7 @@ impl TableBehind {
 impl Drop for TableBehind {
     fn drop(&mut self) {
         // The writer's thread still writes what waits and then drops the table, as after `close`.
-        self.values.end();
+        self.values.mark_closed();
     }
 }
 
@@ -312,7 +311,6 @@ fn record_key(key: &Key) -> Vec<u8> {
     [&[RECORD], key.as_bytes()].concat()
 }
 
-/// Encodes the table's value for a record.
 fn encode_content(content: &Content) -> Vec<u8> {
     match content {
         Content::Inline(bytes) => [&[INLINE], &bytes[..]].concat(),
@@ -320,7 +318,7 @@ fn encode_content(content: &Content) -> Vec<u8> {
     }
 }
 
-fn put_head(batch: &mut TableBatch, held: &Held) {
+fn put_head(batch: &mut TableBatch, held: &VerifiedState) {
     if let Some(seal) = &held.seal {
         batch.put(HEAD_KEY, head::encode(&held.state.head(), [&seal.encode()[..]]).to_vec());
     }

@@ -9,7 +9,7 @@ const ASKED_MAX: Duration = Duration::from_secs(300);
 
 /// Counters and deadlines that outlive a stream. The number of peers limits their size.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct PeerTurns {
     /// The number of streams in a row that brought nothing new.
     fruitless: u32,
     /// The number of streams in a row that ended in silence, and were not refused or lost.
@@ -21,14 +21,13 @@ pub(super) struct Turns {
     all_away: Duration,
 }
 
-impl Turns {
-    /// Starts the memory for this number of peers.
+impl PeerTurns {
     pub(super) fn new(peers: usize) -> Self {
         Self { peers: u32::try_from(peers).unwrap_or(u32::MAX).max(1), ..Self::default() }
     }
 
     /// Records how a stream to `peer` ended at `now`. `fresh` tells if it had brought something new.
-    pub(super) fn ended(&mut self, error: &FeedError, peer: Option<String>, fresh: bool, now: Duration) {
+    pub(super) fn record_end(&mut self, error: &FeedError, peer: Option<String>, fresh: bool, now: Duration) {
         self.fruitless = if fresh { 0 } else { self.fruitless.saturating_add(1) };
         let silent = matches!(error, FeedError::Silent { .. });
         self.silent = if silent && !fresh { self.silent.saturating_add(1) } else { 0 };
@@ -51,7 +50,7 @@ impl Turns {
     }
 
     /// Returns how long no peer may be dialled, because the peers asked for it.
-    pub(super) fn asked(&self, now: Duration) -> Duration {
+    pub(super) fn requested_wait(&self, now: Duration) -> Duration {
         let soonest = self.away.iter().map(|(_, until)| *until).min().unwrap_or_default();
         let nobody_left = self.away.len() >= self.peers as usize;
         self.all_away.max(if nobody_left { soonest } else { Duration::ZERO }).saturating_sub(now)
@@ -64,7 +63,7 @@ impl Turns {
 
     /// Returns how long a stream may bring nothing new. With several peers it is `quiet`, which doubles each time that all of them were
     /// silent, up to `silence`.
-    pub(super) fn patience(&self, quiet: Duration, silence: Duration) -> Duration {
+    pub(super) fn silence_limit(&self, quiet: Duration, silence: Duration) -> Duration {
         match self.peers {
             0 | 1 => silence,
             peers => quiet.saturating_mul(1 << (self.silent / peers).min(8)).min(silence),
@@ -102,54 +101,54 @@ mod tests {
 
     #[test]
     fn turns_wait_only_when_all_peers_have_failed_in_turn() {
-        let mut turns = Turns::new(3);
+        let mut turns = PeerTurns::new(3);
         let waits: Vec<u32> = (0..7)
             .map(|_| {
-                turns.ended(&refused(RefusedKind::Behind, 0), Some("a".into()), false, SECOND);
+                turns.record_end(&refused(RefusedKind::Behind, 0), Some("a".into()), false, SECOND);
                 turns.failures()
             })
             .collect();
         assert_eq!(waits, [0, 0, 1, 0, 0, 2, 0]);
-        turns.ended(&refused(RefusedKind::Behind, 0), Some("a".into()), true, SECOND);
+        turns.record_end(&refused(RefusedKind::Behind, 0), Some("a".into()), true, SECOND);
         assert_eq!(turns.failures(), 0);
-        let mut alone = Turns::new(1);
-        alone.ended(&refused(RefusedKind::Behind, 0), Some("a".into()), false, SECOND);
+        let mut alone = PeerTurns::new(1);
+        alone.record_end(&refused(RefusedKind::Behind, 0), Some("a".into()), false, SECOND);
         assert_eq!(alone.failures(), 1);
     }
 
     #[test]
     fn turns_leave_alone_who_asks_for_it_and_wait_when_all_do() {
-        let mut turns = Turns::new(2);
-        turns.ended(&fork(), Some("a".into()), false, SECOND);
+        let mut turns = PeerTurns::new(2);
+        turns.record_end(&fork(), Some("a".into()), false, SECOND);
         assert!(turns.is_away("a", SECOND) && !turns.is_away("b", SECOND));
-        assert_eq!(turns.asked(SECOND), Duration::ZERO, "b is left");
-        turns.ended(&fork(), Some("b".into()), false, 11 * SECOND);
-        assert_eq!(turns.asked(11 * SECOND), 50 * SECOND);
+        assert_eq!(turns.requested_wait(SECOND), Duration::ZERO, "b is left");
+        turns.record_end(&fork(), Some("b".into()), false, 11 * SECOND);
+        assert_eq!(turns.requested_wait(11 * SECOND), 50 * SECOND);
         assert!(!turns.is_away("a", 61 * SECOND) && turns.is_away("b", 61 * SECOND));
-        let mut revoked = Turns::new(2);
-        revoked.ended(&refused(RefusedKind::Revoked, 60_000), Some("a".into()), false, SECOND);
-        assert_eq!(revoked.asked(SECOND), Duration::ZERO, "what is not proved is asked of b");
+        let mut revoked = PeerTurns::new(2);
+        revoked.record_end(&refused(RefusedKind::Revoked, 60_000), Some("a".into()), false, SECOND);
+        assert_eq!(revoked.requested_wait(SECOND), Duration::ZERO, "what is not proved is asked of b");
         let proved = FeedError::Revoked { peer: "b".into(), node: types::NodeId::new(1), retry_after_ms: 60_000 };
-        revoked.ended(&proved, Some("b".into()), false, SECOND);
-        assert_eq!(revoked.asked(SECOND), 60 * SECOND, "what is proved, all would say");
+        revoked.record_end(&proved, Some("b".into()), false, SECOND);
+        assert_eq!(revoked.requested_wait(SECOND), 60 * SECOND, "what is proved, all would say");
     }
 
     #[test]
     fn turns_grow_patient_when_all_are_silent() {
-        let mut turns = Turns::new(2);
+        let mut turns = PeerTurns::new(2);
         let silent = FeedError::Silent { peer: "a".into(), silent_ms: 3000 };
-        let patience = |turns: &Turns| turns.patience(3 * SECOND, 10 * SECOND).as_secs();
+        let patience = |turns: &PeerTurns| turns.silence_limit(3 * SECOND, 10 * SECOND).as_secs();
         let grown: Vec<u64> = (0..6)
             .map(|_| {
-                turns.ended(&silent, Some("a".into()), false, SECOND);
+                turns.record_end(&silent, Some("a".into()), false, SECOND);
                 patience(&turns)
             })
             .collect();
         assert_eq!(grown, [3, 6, 6, 10, 10, 10]);
-        turns.ended(&silent, Some("a".into()), true, SECOND);
+        turns.record_end(&silent, Some("a".into()), true, SECOND);
         assert_eq!(patience(&turns), 3);
-        let mut alone = Turns::new(1);
-        alone.ended(&silent, Some("a".into()), false, SECOND);
+        let mut alone = PeerTurns::new(1);
+        alone.record_end(&silent, Some("a".into()), false, SECOND);
         assert_eq!(patience(&alone), 10);
     }
 }

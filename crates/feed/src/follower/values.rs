@@ -62,12 +62,12 @@ struct Entry {
     handle: Weak<LargeValue>,
     /// The value, until it is written to the table.
     bytes: Option<Bytes>,
-    on_its_way: Way,
+    progress: Progress,
 }
 
 /// The progress of a value on its way to the table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Way {
+enum Progress {
     /// The writer does not have it yet. The number is its key in `fresh`.
     Fresh(u64),
     /// The writer got it in the batch with this number, or it was in the table at the start (0).
@@ -88,17 +88,17 @@ impl Values {
     }
 
     /// Records that the table is about to be closed. States outlive it, and their readers may still reach its values.
-    pub(super) fn end(&self) {
+    pub(super) fn mark_closed(&self) {
         self.lock().ended = true;
     }
 
     /// Returns a handle for a value that is already in the table.
     pub(super) fn adopt(self: &Arc<Self>, leaf: Hash, len: u32) -> Arc<LargeValue> {
-        self.name(leaf, len, |entry, _| entry.on_its_way = Way::Handed(0))
+        self.get_handle(leaf, len, |entry, _| entry.progress = Progress::Handed(0))
     }
 
     /// Records that the table has a value that no record names.
-    pub(super) fn unnamed(&self, leaf: Hash) {
+    pub(super) fn add_unnamed(&self, leaf: Hash) {
         self.lock().unnamed.push(leaf);
     }
 
@@ -113,7 +113,7 @@ impl Values {
             let Some(value) = &entry.bytes else { continue };
             bytes += value.len();
             batch.put(table_key(&leaf), value.to_vec());
-            entry.on_its_way = Way::Handed(number);
+            entry.progress = Progress::Handed(number);
             inner.waiting.push_back((number, leaf));
         }
         inner.fresh_bytes -= bytes;
@@ -132,10 +132,10 @@ impl Values {
     }
 
     /// Drops the values of all batches up to this number from memory, because the table has them now.
-    pub(super) fn written(&self, number: u64) {
+    pub(super) fn release_written(&self, number: u64) {
         let inner = &mut *self.lock();
         while let Some((batch, leaf)) = inner.waiting.pop_front_if(|(batch, _)| *batch <= number) {
-            if let Some(entry) = inner.entries.get_mut(&leaf).filter(|entry| entry.on_its_way == Way::Handed(batch)) {
+            if let Some(entry) = inner.entries.get_mut(&leaf).filter(|entry| entry.progress == Progress::Handed(batch)) {
                 inner.memory_bytes -= entry.bytes.take().map_or(0, |bytes| bytes.len());
             }
         }
@@ -151,9 +151,9 @@ impl Values {
             if entry.bytes.is_some() {
                 inner.arrivals += 1;
                 inner.fresh.insert(inner.arrivals, *leaf);
-                entry.on_its_way = Way::Fresh(inner.arrivals);
+                entry.progress = Progress::Fresh(inner.arrivals);
             } else {
-                entry.on_its_way = Way::Lost;
+                entry.progress = Progress::Lost;
                 whole = false;
             }
         }
@@ -177,22 +177,22 @@ impl Values {
     }
 
     /// Returns the handle of a value, or makes a new one. `fill` completes the entry if nothing of the value is there yet.
-    fn name(self: &Arc<Self>, leaf: Hash, len: u32, fill: impl FnOnce(&mut Entry, &mut Inner)) -> Arc<LargeValue> {
+    fn get_handle(self: &Arc<Self>, leaf: Hash, len: u32, fill: impl FnOnce(&mut Entry, &mut Inner)) -> Arc<LargeValue> {
         let inner = &mut *self.lock();
         let entry = inner.entries.remove(&leaf);
         // This is also none while another thread drops the last handle. The entry is still correct then.
         let lives = entry.as_ref().and_then(|entry| entry.handle.upgrade());
         let handle = lives.unwrap_or_else(|| LargeValue::new(self.clone(), leaf, len));
-        let mut entry = entry.unwrap_or_else(|| Entry { handle: Weak::new(), bytes: None, on_its_way: Way::Lost });
+        let mut entry = entry.unwrap_or_else(|| Entry { handle: Weak::new(), bytes: None, progress: Progress::Lost });
         entry.handle = Arc::downgrade(&handle);
-        if entry.on_its_way == Way::Lost {
+        if entry.progress == Progress::Lost {
             fill(&mut entry, inner);
         }
         inner.entries.insert(leaf, entry);
         handle
     }
 
-    fn trouble_is(&self, detail: String) -> Unreadable {
+    fn report_damage(&self, detail: String) -> Unreadable {
         if self.lock().ended {
             return Unreadable { detail: format!("the table is closed, and {detail}") };
         }
@@ -213,12 +213,12 @@ impl LargeValues for Values {
     }
 
     fn keep(self: Arc<Self>, leaf: Hash, bytes: Bytes) -> Arc<LargeValue> {
-        self.name(leaf, u32::try_from(bytes.len()).unwrap_or(u32::MAX), |entry, inner| {
+        self.get_handle(leaf, u32::try_from(bytes.len()).unwrap_or(u32::MAX), |entry, inner| {
             inner.memory_bytes += bytes.len();
             inner.fresh_bytes += bytes.len();
             inner.arrivals += 1;
             inner.fresh.insert(inner.arrivals, leaf);
-            (entry.bytes, entry.on_its_way) = (Some(bytes), Way::Fresh(inner.arrivals));
+            (entry.bytes, entry.progress) = (Some(bytes), Progress::Fresh(inner.arrivals));
         })
     }
 
@@ -233,14 +233,14 @@ impl LargeValues for Values {
         let Some(table) = table else { return Err(Unreadable { detail: "there is no table".to_owned() }) };
         match table.get(&table_key(leaf)) {
             Ok(Some(bytes)) => Ok(Bytes::from(bytes)),
-            Ok(None) => Err(self.trouble_is("it is not in the table".to_owned())),
+            Ok(None) => Err(self.report_damage("it is not in the table".to_owned())),
             Err(error) if for_lack_of_files(&error) => Err(Unreadable { detail: error.to_string() }),
-            Err(error) => Err(self.trouble_is(error.to_string())),
+            Err(error) => Err(self.report_damage(error.to_string())),
         }
     }
 
     fn damaged(&self, _leaf: &Hash) {
-        self.trouble_is("its bytes in the table are not those that were written".to_owned());
+        self.report_damage("its bytes in the table are not those that were written".to_owned());
     }
 
     fn released(&self, leaf: &Hash) {
@@ -252,13 +252,13 @@ impl LargeValues for Values {
         let Some(entry) = inner.entries.remove(leaf) else { return };
         let bytes = entry.bytes.map_or(0, |bytes| bytes.len());
         inner.memory_bytes -= bytes;
-        match entry.on_its_way {
-            Way::Fresh(arrival) => {
+        match entry.progress {
+            Progress::Fresh(arrival) => {
                 inner.fresh.remove(&arrival);
                 inner.fresh_bytes -= bytes;
             }
-            Way::Handed(_) => inner.unnamed.push(*leaf),
-            Way::Lost => {}
+            Progress::Handed(_) => inner.unnamed.push(*leaf),
+            Progress::Lost => {}
         }
     }
 }

@@ -10,9 +10,9 @@ use types::{ClusterId, Position, UnixMillis};
 
 use crate::{Fault, messages::CHAIN, sign::Trust};
 
-/// A verified state, with the signers that are believed there, and its seal.
+/// A state with its seal, and the signers that are trusted there.
 #[derive(Clone)]
-pub(super) struct Held {
+pub(super) struct VerifiedState {
     pub(super) state: Propagated,
     pub(super) trust: Trust,
     /// None while the edge holds nothing.
@@ -20,16 +20,16 @@ pub(super) struct Held {
 }
 
 /// Changes that are verified in memory but not yet durable.
-pub(super) struct Staged {
-    pub(super) held: Held,
+pub(super) struct StagedChanges {
+    pub(super) held: VerifiedState,
     pub(super) sets: Vec<Arc<ChangeSet>>,
     /// The same change sets with their seals, encoded for the log.
     pub(super) entries: Vec<Bytes>,
     pub(super) checkpoint: Option<Signed<CheckpointStatement>>,
 }
 
-impl Staged {
-    pub(super) fn new(held: Held) -> Self {
+impl StagedChanges {
+    pub(super) fn new(held: VerifiedState) -> Self {
         Self { held, sets: Vec::new(), entries: Vec::new(), checkpoint: None }
     }
 }
@@ -41,7 +41,7 @@ pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, Fault> {
 
 /// Applies change sets to a copy of the held state and compares the result with the seal. It checks the chain, the signers, the
 /// signature, and then both hashes. Either everything passes or nothing changes.
-pub(super) fn verify_batch(held: &Held, sets: &[Arc<ChangeSet>], seal: &Bytes) -> Result<Held, Fault> {
+pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], seal: &Bytes) -> Result<VerifiedState, Fault> {
     let mut next = held.state.clone();
     for set in sets {
         let position = set.header.position;
@@ -55,7 +55,7 @@ pub(super) fn verify_batch(held: &Held, sets: &[Arc<ChangeSet>], seal: &Bytes) -
 }
 
 /// Checks a state against its seal. The signer set in force comes from that state itself, so it must descend from the trusted one.
-pub(super) fn verify_seal(state: Propagated, trust: &Trust, seal: &Bytes) -> Result<Held, Fault> {
+pub(super) fn verify_seal(state: Propagated, trust: &Trust, seal: &Bytes) -> Result<VerifiedState, Fault> {
     let seal = Signed::<SealStatement>::decode(seal).map_err(|error| Fault::malformed("seal", error))?;
     let statement = &seal.statement;
     let at = statement.position;
@@ -74,12 +74,12 @@ pub(super) fn verify_seal(state: Propagated, trust: &Trust, seal: &Bytes) -> Res
     {
         return Err(Fault::SealedStateRoot { at });
     }
-    Ok(Held { state, trust, seal: Some(seal) })
+    Ok(VerifiedState { state, trust, seal: Some(seal) })
 }
 
 /// Verifies a checkpoint. It must be later than `last`, and must not go beyond the held position.
-pub(super) fn verify_checkpoint(held: &Held, last: UnixMillis, encoded: &Bytes) -> Result<Signed<CheckpointStatement>, Fault> {
-    let Held { state, trust, .. } = held;
+pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded: &Bytes) -> Result<Signed<CheckpointStatement>, Fault> {
+    let VerifiedState { state, trust, .. } = held;
     let signed = Signed::<CheckpointStatement>::decode(encoded).map_err(|error| Fault::malformed("checkpoint", error))?;
     let seal = &signed.statement.seal();
     let (at, have) = (seal.position, state.position());
@@ -100,7 +100,6 @@ pub(super) fn verify_checkpoint(held: &Held, last: UnixMillis, encoded: &Bytes) 
     Ok(signed)
 }
 
-/// Translates an error of the chain's rules into a fault.
 fn chain_fault(error: ChainError, have: Position, got: Position) -> Fault {
     match error {
         ChainError::Chain { chain, own, .. } => Fault::WrongChain { got: chain, want: own },

@@ -90,7 +90,7 @@ impl Run {
         let Some(core) = &mut self.core else { return };
         if let Some(job) = core.begin_snapshot() {
             job.run().unwrap();
-            core.snapshot_written().unwrap();
+            core.cut_log().unwrap();
         }
     }
 

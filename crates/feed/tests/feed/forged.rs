@@ -104,7 +104,7 @@ pub(crate) fn stream_that_is_wrong_is_refused_by_name_never_shown_and_healed() {
     let before = edge.seen.root().map(|root| root_of(&root));
     for (case, message, fault) in cases {
         assert_eq!(fault_of(core.handle(vec![message])), fault, "{case}");
-        core.disconnected();
+        core.forget_stream();
         assert_eq!(edge.seen.root().map(|root| root_of(&root)), before, "{case}: nothing is shown");
         assert_eq!(core.synced().map(|synced| synced.position), Some(at(3)), "{case}: nothing is held");
     }
@@ -139,7 +139,7 @@ fn unsigned_change_sets_wait_for_their_seal_and_are_dropped_with_the_stream() {
     let handled = take(&mut core, batch(&plane.sets[3..4], None));
     assert!(handled.acknowledge.is_none() && !handled.fresh);
     assert_eq!(edge.seen.position(), Some(at(3)), "nothing is shown without a seal");
-    core.disconnected();
+    core.forget_stream();
     // If the unsealed sets were still held, this batch would be refused as a repeat.
     take(&mut core, batch(&plane.sets[3..4], None));
     let handled = take(&mut core, batch(&plane.sets[4..5], Some(&plane.seal())));
@@ -288,7 +288,7 @@ fn index_full_keeps_the_last_position_and_goes_on_once_something_was_deleted() {
     assert_eq!(edge.seen.position(), Some(held), "the last position that fitted stays in service");
     // The control plane makes room. The edge accepts the waiting changes together, since their result fits.
     plane.commit(vec![delete(500)]);
-    core.disconnected();
+    core.forget_stream();
     take(&mut core, batch(&plane.sets[plane.sets.len() - 2..], Some(&plane.seal())));
     assert_eq!(edge.seen.position(), Some(plane.position()));
 }

@@ -116,7 +116,7 @@ fn generation_is_refused_where_anything_is_less_than_it_must_be() {
 
     // When a stream is lost, the generation that it announced is forgotten too.
     take(&mut core, begun(&good));
-    core.disconnected();
+    core.forget_stream();
     assert_eq!(fault_of(core.handle(snapshot(&plane))), "wrong_generation");
 
     // This generation begins below the edge's position, so the edge's log could not continue there.

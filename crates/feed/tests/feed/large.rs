@@ -261,7 +261,7 @@ fn large_value_damaged_at_rest_is_never_served_and_heals() {
         assert_eq!(unread, 1, "{case}");
         // The follower ends at the next message or when it checks its mark. Then the core is opened again.
         assert!(core.mark_due());
-        assert!(matches!(core.keep_mark(), Err(error @ FeedError::Table { .. }) if !error.retryable()));
+        assert!(matches!(core.write_mark_if_due(), Err(error @ FeedError::Table { .. }) if !error.retryable()));
         assert!(matches!(core.handle(vec![]), Err(FeedError::Table { .. })));
         drop(core);
         let core = edge.open();
@@ -382,7 +382,7 @@ fn run(seed: u64) {
                     && let Some(job) = open.begin_snapshot()
                 {
                     job.run().unwrap();
-                    open.snapshot_written().unwrap();
+                    open.cut_log().unwrap();
                 }
             }
             6 if core.as_ref().unwrap().synced().map(|synced| synced.position) < Some(plane.position()) => {
@@ -451,7 +451,7 @@ fn large_values_in_a_table_that_the_log_has_left_behind_are_taken_from_the_snaps
         plane.commit(vec![put(1, bytes_of(1, turn, LARGE))]);
         follow(&plane, &mut core);
         core.begin_snapshot().unwrap().run().unwrap();
-        core.snapshot_written().unwrap();
+        core.cut_log().unwrap();
     }
     core.close().unwrap();
     // Put the old table back. It is intact but of no use, because the log does not reach back to it. The snapshot file also has two of the

@@ -60,7 +60,7 @@ fn restart_after_days_alone_and_a_loss_of_power_is_not_fooled_by_a_clock_that_be
     assert!(core.mark_due());
     // The wall clock is set back before the mark is written. The time since the checkpoint must count all the same.
     plane.clock.set_wall(wall);
-    core.keep_mark().unwrap();
+    core.write_mark_if_due().unwrap();
     assert!(!core.mark_due());
     edge.crash(core, &SimEntropy::new(3));
     plane.clock.set_wall(wall.plus(Duration::from_secs(3600)));
@@ -205,7 +205,7 @@ fn log_is_cut_only_below_the_older_of_two_verified_snapshots_and_either_carries_
         take(&mut core, batch(&plane.sets[plane.sets.len() - 4..], Some(&plane.seal())));
         assert!(core.snapshot_due());
         core.begin_snapshot().unwrap().run().unwrap();
-        core.snapshot_written().unwrap();
+        core.cut_log().unwrap();
         assert!(!core.snapshot_due());
     }
     plane.write(1);
@@ -239,7 +239,7 @@ fn snapshot_file_of_a_newer_cinnabar_is_neither_passed_over_nor_removed() {
         plane.write(1);
         follow(&plane, &mut core);
         core.begin_snapshot().unwrap().run().unwrap();
-        core.snapshot_written().unwrap();
+        core.cut_log().unwrap();
     }
     core.close().unwrap();
     let newest = edge.files("edge/snapshots").pop().unwrap();
@@ -287,7 +287,7 @@ fn core_on_threads_of_its_own_does_the_same() {
         follow(&plane, &mut core);
     }
     core.begin_snapshot().unwrap().run().unwrap();
-    core.snapshot_written().unwrap();
+    core.cut_log().unwrap();
     core.close().unwrap();
     let core = edge.open_with(store::Drive::Thread);
     assert_serves_all(&plane, &edge, &core);

@@ -303,7 +303,7 @@ async fn snapshot_is_resumed_over_another_stream_at_the_chunk_that_is_missing() 
     }
     drop(link);
     serving.await.unwrap();
-    core.disconnected();
+    core.forget_stream();
     plane.write(2);
     let resume = core.resume().unwrap();
     let (mut link, _serving) = served(&plane.publisher, EDGE, 4);
@@ -344,7 +344,7 @@ async fn snapshot_is_resumed_though_a_smaller_one_of_the_same_state_was_made_sin
     }
     drop(link);
     serving.await.unwrap();
-    core.disconnected();
+    core.forget_stream();
     // This subscriber has the state of the first snapshot, so it gets only the differences.
     let (mut other, _other) = served(&plane.publisher, NodeId::new(21), 64);
     other.sender.send(named_hello(21, before)).await.unwrap();

@@ -214,7 +214,7 @@ fn snapshot_is_gone_on_with_after_the_stream_was_lost() {
     take(&mut core, begin(cut.begin(0)));
     take(&mut core, chunk(cut.chunk(0).unwrap()));
     take(&mut core, chunk(cut.chunk(1).unwrap()));
-    core.disconnected();
+    core.forget_stream();
     let resume = core.resume().unwrap();
     assert_eq!(resume.next_chunk, 2);
     assert_eq!(resume.state_root, cut.state_root().as_bytes()[..]);
@@ -363,7 +363,7 @@ fn snapshot_signed_by_nobody_known_is_refused_at_its_beginning_and_a_stale_one_d
     let seal = other_key().sign(plane.seal().statement, CONTROL, 1);
     assert_eq!(fault_of(core.handle(vec![begin(SnapshotBegin { seal_encoded: seal.encode(), ..cut.begin(0) })])), "bad_signature");
     take(&mut core, begin(cut.begin(0)));
-    core.disconnected();
+    core.forget_stream();
     assert!(core.resume().is_some());
     take(&mut core, crate::harness::checkpoint(&plane.checkpoint_of(41, crate::harness::START_MS + 1)));
     assert_eq!(core.resume(), None, "the next stream went on without it");

@@ -6,37 +6,21 @@ use std::{io, path::PathBuf, sync::Arc};
 pub enum LogError {
     #[error("log: cannot {operation} {file}")]
     Io {
-        /// The operation as a verb, such as `write`.
         operation: &'static str,
         file: PathBuf,
         #[source]
         source: io::Error,
     },
     #[error("log: {operation} {file}: the disk is full; free space, then restart the node")]
-    Full {
-        /// The operation as a verb, such as `write`.
-        operation: &'static str,
-        file: PathBuf,
-    },
+    Full { operation: &'static str, file: PathBuf },
     /// The stored bytes are not the bytes that were written. Nothing was cut.
     #[error(
         "log {file} is damaged at offset {offset}: {detail}. Nothing was deleted. Replace a voter from its peers under a new name; \
          on an edge, move the log's folder aside and restart it, so that it fetches a new copy"
     )]
-    Damaged {
-        file: PathBuf,
-        /// The position of the damage in the file.
-        offset: u64,
-        detail: String,
-    },
-    /// A newer version of Cinnabar wrote the file.
+    Damaged { file: PathBuf, offset: u64, detail: String },
     #[error("log {file} has format {found}, newest known here is {known}: start the newer Cinnabar that wrote it")]
-    Newer {
-        file: PathBuf,
-        found: u32,
-        /// The newest format that this version can read.
-        known: u32,
-    },
+    Newer { file: PathBuf, found: u32, known: u32 },
     /// A write or a sync failed, now or earlier. Nobody knows which operations since then are durable.
     #[error("log: stopped by a failure; restart the node when its cause is gone")]
     Stopped(#[source] Arc<LogError>),
@@ -46,26 +30,13 @@ pub enum LogError {
     WriterDied,
     /// The index is not the next one. Nothing was changed.
     #[error("log: the next index is {expected}, got {got}")]
-    Gap {
-        /// The only index that the log accepts now.
-        expected: u64,
-        got: u64,
-    },
+    Gap { expected: u64, got: u64 },
     /// The index was purged already. Nothing was changed.
     #[error("log: index {index} was purged, the first is {first}")]
-    Purged {
-        index: u64,
-        /// The first index that the log holds.
-        first: u64,
-    },
+    Purged { index: u64, first: u64 },
     /// The operation is too large. Nothing was changed.
     #[error("log: the {what} has {got} bytes, but at most {max} are allowed")]
-    TooLarge {
-        what: &'static str,
-        got: usize,
-        /// The limit in bytes.
-        max: usize,
-    },
+    TooLarge { what: &'static str, got: usize, max: usize },
     #[error("log: option {option} must be {expected}, is {got}")]
     Option {
         option: &'static str,

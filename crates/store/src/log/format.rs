@@ -135,7 +135,7 @@ impl BlockBuilder {
     }
 
     /// Adds an entry, and returns the offset of its bytes in the block.
-    pub(super) fn entry(&mut self, index: u64, entry: &[u8]) -> u64 {
+    pub(super) fn put_entry(&mut self, index: u64, entry: &[u8]) -> u64 {
         self.start(ENTRY);
         self.bytes.put_u64_le(index);
         self.bytes.extend_from_slice(&(entry.len() as u32).to_le_bytes());
@@ -145,25 +145,25 @@ impl BlockBuilder {
         at
     }
 
-    pub(super) fn truncate(&mut self, from: u64) {
+    pub(super) fn put_truncate(&mut self, from: u64) {
         self.start(TRUNCATE);
         self.bytes.put_u64_le(from);
     }
 
-    pub(super) fn purge(&mut self, before: u64, note: &[u8]) {
+    pub(super) fn put_purge(&mut self, before: u64, note: &[u8]) {
         self.start(PURGE);
         self.bytes.put_u64_le(before);
         put_small(&mut self.bytes, note);
     }
 
-    pub(super) fn slot(&mut self, slot: Slot, sequence: u64, bytes: &[u8]) {
+    pub(super) fn put_slot(&mut self, slot: Slot, sequence: u64, bytes: &[u8]) {
         self.start(SLOT);
         self.bytes.push(slot as u8);
         self.bytes.put_u64_le(sequence);
         put_small(&mut self.bytes, bytes);
     }
 
-    pub(super) fn carry(&mut self, next: u64, first: u64, note: &[u8]) {
+    pub(super) fn put_carry(&mut self, next: u64, first: u64, note: &[u8]) {
         self.start(CARRY);
         self.bytes.put_u64_le(next);
         self.bytes.put_u64_le(first);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     LogError, Slot,
     format::entry_crc,
-    segments::{Located, Segment},
+    segments::{EntryLocation, Segment},
     view::Place,
     writer::Shared,
 };
@@ -65,9 +65,6 @@ impl LogReader {
     }
 
     /// Like [`LogReader::read`], but returns `None` instead of reading the disk. It never blocks.
-    ///
-    /// # Errors
-    /// [`LogError::Stopped`] if the log has failed.
     pub fn cached(&self, range: Range<u64>, bytes_max: usize) -> Result<Option<Vec<(u64, Bytes)>>, Arc<LogError>> {
         let (start, places) = self.places(range, bytes_max)?;
         let memory = places.into_iter().map(|place| match place {
@@ -79,7 +76,7 @@ impl LogReader {
 
     fn places(&self, range: Range<u64>, bytes_max: usize) -> Result<(u64, Vec<Place>), Arc<LogError>> {
         let inner = self.shared.lock();
-        inner.running()?;
+        inner.check_running()?;
         Ok(inner.view.places(range, bytes_max))
     }
 }
@@ -87,7 +84,7 @@ impl LogReader {
 /// Collects the entries. Entries that are close to each other in a file are fetched with one read.
 fn fetch(start: u64, places: Vec<Place>) -> Result<Vec<(u64, Bytes)>, LogError> {
     let mut entries = Vec::with_capacity(places.len());
-    let mut run: Vec<(u64, Located)> = Vec::new();
+    let mut run: Vec<(u64, EntryLocation)> = Vec::new();
     let mut run_file: Option<Segment> = None;
     for (index, place) in (start..).zip(places) {
         let joins = match (&place, run.first()) {
@@ -118,7 +115,7 @@ fn fetch(start: u64, places: Vec<Place>) -> Result<Vec<(u64, Bytes)>, LogError> 
 /// The size of the checksum that precedes the entry in its record.
 const CRC_BYTES: u32 = 4;
 
-fn read_run(file: &Segment, run: &[(u64, Located)], entries: &mut Vec<(u64, Bytes)>) -> Result<(), LogError> {
+fn read_run(file: &Segment, run: &[(u64, EntryLocation)], entries: &mut Vec<(u64, Bytes)>) -> Result<(), LogError> {
     let (Some((_, first)), Some((_, last))) = (run.first(), run.last()) else { return Ok(()) };
     let base = first.offset - CRC_BYTES;
     let mut bytes = vec![0; (last.offset - base) as usize + last.len as usize];

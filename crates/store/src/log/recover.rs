@@ -16,7 +16,7 @@ use super::{
     LogError, LogOptions, Slot,
     format::{ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader, block_len},
     marks::{Mark, Marks},
-    segments::{Located, Segment, SegmentLog, Summary, segment_name},
+    segments::{EntryLocation, Segment, SegmentLog, Summary, segment_name},
 };
 
 /// The bytes that were cut off the end of a log when it was opened. They came from a write that a crash interrupted before it was
@@ -34,7 +34,7 @@ pub struct Cut {
 pub(super) struct Recovered {
     pub(super) log: SegmentLog,
     /// The places of all its entries, in order.
-    pub(super) entries: VecDeque<Located>,
+    pub(super) entries: VecDeque<EntryLocation>,
     pub(super) cut: Option<Cut>,
 }
 
@@ -163,7 +163,7 @@ struct Replay {
     summary: Summary,
     /// The index of the first entry in `entries`.
     start: u64,
-    entries: VecDeque<Located>,
+    entries: VecDeque<EntryLocation>,
     cut: Option<Cut>,
 }
 
@@ -194,7 +194,7 @@ impl Replay {
         }
         self.offset = SEGMENT_HEADER_BYTES;
         self.chain = chain;
-        self.blocks(&bytes, number, last)?;
+        self.replay_blocks(&bytes, number, last)?;
         if self.mark.segment == number && !self.mark_seen {
             return Err(self.damaged(self.offset, format!("the log was durable up to offset {}, but ends here", self.mark.offset)));
         }
@@ -205,7 +205,7 @@ impl Replay {
     }
 
     /// Replays the blocks of one segment, and handles the bytes behind the last good block.
-    fn blocks(&mut self, bytes: &[u8], number: u64, last: bool) -> Result<(), LogError> {
+    fn replay_blocks(&mut self, bytes: &[u8], number: u64, last: bool) -> Result<(), LogError> {
         loop {
             if number == self.mark.segment && self.offset == self.mark.offset {
                 if self.chain != self.mark.chain {
@@ -223,18 +223,18 @@ impl Replay {
             });
             match good {
                 Some((header, len)) => {
-                    self.records(&rest[BLOCK_HEADER_BYTES..][..header.payload_len as usize], &header)?;
+                    self.replay_records(&rest[BLOCK_HEADER_BYTES..][..header.payload_len as usize], &header)?;
                     self.offset += len as u64;
                     self.chain = header.crc;
                 }
                 None if rest.iter().all(|byte| *byte == 0) => return Ok(()),
-                None => return self.bad_block(rest, number, header, last),
+                None => return self.cut_torn_block(rest, number, header, last),
             }
         }
     }
 
     /// Cuts a torn end, or explains why the block is damage. The header of [`crate::log`] has the rules.
-    fn bad_block(&mut self, rest: &[u8], number: u64, header: Option<BlockHeader>, last: bool) -> Result<(), LogError> {
+    fn cut_torn_block(&mut self, rest: &[u8], number: u64, header: Option<BlockHeader>, last: bool) -> Result<(), LogError> {
         if !last {
             return Err(self.damaged(self.offset, "a block fails its checksum, and a later segment shows that it was durable"));
         }
@@ -271,7 +271,7 @@ impl Replay {
         Ok(())
     }
 
-    fn records(&mut self, payload: &[u8], header: &BlockHeader) -> Result<(), LogError> {
+    fn replay_records(&mut self, payload: &[u8], header: &BlockHeader) -> Result<(), LogError> {
         let mut fields = Cursor::new(payload);
         for nth in 0..header.records {
             let record =
@@ -280,7 +280,7 @@ impl Replay {
             if matches!(record, Record::Carry { .. }) != first_of_segment {
                 return Err(self.damaged(self.offset, "a segment must begin with a carry record, and have no other"));
             }
-            self.record(record).map_err(|detail| self.damaged(self.offset, detail))?;
+            self.replay_record(record).map_err(|detail| self.damaged(self.offset, detail))?;
         }
         if fields.position() != payload.len() as u64 {
             return Err(self.damaged(self.offset, "the block is longer than its records"));
@@ -288,7 +288,7 @@ impl Replay {
         Ok(())
     }
 
-    fn record(&mut self, record: Record) -> Result<(), String> {
+    fn replay_record(&mut self, record: Record) -> Result<(), String> {
         let next = self.summary.next;
         match record {
             Record::Carry { next, first, note } if !self.begun => {
@@ -306,7 +306,7 @@ impl Replay {
                 }
                 let offset = (self.offset + BLOCK_HEADER_BYTES as u64 + at as u64) as u32;
                 if let Some(segment) = self.segments.back_mut() {
-                    self.entries.push_back(Located { segment: segment.number, offset, len });
+                    self.entries.push_back(EntryLocation { segment: segment.number, offset, len });
                     segment.last = Some(index);
                 }
                 self.summary.next = index + 1;

@@ -39,11 +39,10 @@ impl Operation {
 
 /// The place of an entry on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Located {
+pub(super) struct EntryLocation {
     pub(super) segment: u64,
     /// The position in the file of the entry's first byte.
     pub(super) offset: u32,
-    /// The length of the entry in bytes.
     pub(super) len: u32,
 }
 
@@ -110,7 +109,7 @@ impl SegmentLog {
     }
 
     /// Makes a group of operations durable with one block, one write and one sync. Returns the place of each entry, in order.
-    pub(super) fn commit(&mut self, operations: &[Operation]) -> Result<Vec<Located>, LogError> {
+    pub(super) fn commit(&mut self, operations: &[Operation]) -> Result<Vec<EntryLocation>, LogError> {
         for operation in operations {
             if let Operation::Slot { slot: Slot::Committed, bytes } = operation {
                 self.set_slot(Slot::Committed, bytes);
@@ -128,7 +127,7 @@ impl SegmentLog {
         Ok(located)
     }
 
-    pub(super) fn append_block(&mut self, operations: &[Operation]) -> Result<Vec<Located>, LogError> {
+    pub(super) fn append_block(&mut self, operations: &[Operation]) -> Result<Vec<EntryLocation>, LogError> {
         let hint = 12 + self.summary.slots[Slot::Committed as usize].bytes.len();
         let payload = hint as u64 + operations.iter().map(|operation| operation.encoded_len() as u64).sum::<u64>();
         self.block.clear();
@@ -136,7 +135,7 @@ impl SegmentLog {
         let carry = 19 + self.summary.note.len() + self.summary.slots.iter().map(|slot| 12 + slot.bytes.len()).sum::<usize>();
         let room = |log: &Self| log.active().map_or(0, |segment| segment.len - log.offset);
         if block_len(payload + carry as u64) > room(self) && (block_len(payload) > room(self) || self.offset == SEGMENT_HEADER_BYTES) {
-            self.roll(block_len(payload + carry as u64))?;
+            self.start_segment(block_len(payload + carry as u64))?;
         }
         if self.offset == SEGMENT_HEADER_BYTES {
             self.push_carry();
@@ -147,7 +146,7 @@ impl SegmentLog {
         }
         if self.hint_pending {
             let hint = &self.summary.slots[Slot::Committed as usize];
-            self.block.slot(Slot::Committed, hint.sequence, &hint.bytes);
+            self.block.put_slot(Slot::Committed, hint.sequence, &hint.bytes);
             self.hint_pending = false;
         }
         if !self.block.is_empty() {
@@ -157,22 +156,22 @@ impl SegmentLog {
     }
 
     fn push_carry(&mut self) {
-        self.block.carry(self.summary.next, self.summary.first, &self.summary.note);
+        self.block.put_carry(self.summary.next, self.summary.first, &self.summary.note);
         for slot in Slot::ALL {
             let value = &self.summary.slots[slot as usize];
             if value.sequence > 0 {
-                self.block.slot(slot, value.sequence, &value.bytes);
+                self.block.put_slot(slot, value.sequence, &value.bytes);
             }
         }
     }
 
-    fn push(&mut self, operation: &Operation, located: &mut Vec<Located>) {
+    fn push(&mut self, operation: &Operation, located: &mut Vec<EntryLocation>) {
         match operation {
             Operation::Append { first, entries } => {
                 for (index, entry) in (*first..).zip(entries) {
-                    let at = self.block.entry(index, entry);
+                    let at = self.block.put_entry(index, entry);
                     let segment = self.active().map_or(0, |segment| segment.number);
-                    located.push(Located { segment, offset: (self.offset + at) as u32, len: entry.len() as u32 });
+                    located.push(EntryLocation { segment, offset: (self.offset + at) as u32, len: entry.len() as u32 });
                 }
                 self.summary.next = first + entries.len() as u64;
                 if let Some(segment) = self.segments.back_mut()
@@ -182,19 +181,19 @@ impl SegmentLog {
                 }
             }
             Operation::Truncate { from } => {
-                self.block.truncate(*from);
+                self.block.put_truncate(*from);
                 self.summary.next = self.summary.next.min(*from);
                 self.segments.iter_mut().for_each(|segment| segment.truncate(*from));
             }
             Operation::Purge { before, note } => {
-                self.block.purge(*before, note);
+                self.block.put_purge(*before, note);
                 self.summary.first = *before;
                 self.summary.next = self.summary.next.max(*before);
                 self.summary.note = note.clone();
             }
             Operation::Slot { slot: Slot::Vote, bytes } => {
                 let sequence = self.set_slot(Slot::Vote, bytes);
-                self.block.slot(Slot::Vote, sequence, bytes);
+                self.block.put_slot(Slot::Vote, sequence, bytes);
             }
             // `append_block` adds the hint once, at the end of the block.
             Operation::Slot { slot: Slot::Committed, .. } => {}
@@ -229,7 +228,7 @@ impl SegmentLog {
     }
 
     /// Starts the next segment, with room for a block of `block` bytes.
-    fn roll(&mut self, block: u64) -> Result<(), LogError> {
+    fn start_segment(&mut self, block: u64) -> Result<(), LogError> {
         let number = self.active().map_or(0, |segment| segment.number) + 1;
         let len = self.segment_bytes.max(SEGMENT_HEADER_BYTES + block).next_multiple_of(ALIGN);
         let new = self.folder.join(format!("{number:016x}.new"));

@@ -9,19 +9,19 @@ use bytes::Bytes;
 
 use super::{
     LogError,
-    segments::{Located, Operation, Segment, SegmentLog, Summary},
+    segments::{EntryLocation, Operation, Segment, SegmentLog, Summary},
 };
 
 pub(super) enum Place {
     Memory(Bytes),
-    Disk(Segment, Located),
+    Disk(Segment, EntryLocation),
 }
 
 /// The visible log: first the durable entries, then those that wait for the disk.
 #[derive(Default)]
 pub(super) struct View {
     pub(super) first: u64,
-    located: VecDeque<Located>,
+    located: VecDeque<EntryLocation>,
     /// The newest durable entries, up to `cache_bytes_max`.
     cache: VecDeque<Bytes>,
     cache_bytes: usize,
@@ -36,7 +36,7 @@ pub(super) struct View {
 }
 
 impl View {
-    pub(super) fn new(log: &SegmentLog, located: VecDeque<Located>, cache_bytes_max: usize) -> Self {
+    pub(super) fn new(log: &SegmentLog, located: VecDeque<EntryLocation>, cache_bytes_max: usize) -> Self {
         let Summary { first, note, slots, .. } = log.summary.clone();
         let slots = slots.map(|slot| (slot.sequence > 0).then_some(slot.bytes));
         let mut view = Self { first, located, cache_bytes_max, note, slots, ..Self::default() };
@@ -73,7 +73,7 @@ impl View {
     }
 
     /// Makes an operation visible that [`View::check`] has accepted.
-    pub(super) fn show(&mut self, id: u64, operation: &Operation) {
+    pub(super) fn make_visible(&mut self, id: u64, operation: &Operation) {
         match operation {
             Operation::Append { entries, .. } => self.pending.extend(entries.iter().map(|entry| (id, entry.clone()))),
             Operation::Truncate { from } => {
@@ -103,7 +103,7 @@ impl View {
     }
 
     /// Records the places of the entries of a durable append, as far as these entries are still visible.
-    pub(super) fn settle(&mut self, id: u64, first: u64, located: &[Located]) {
+    pub(super) fn mark_durable(&mut self, id: u64, first: u64, located: &[EntryLocation]) {
         for (index, place) in (first..).zip(located) {
             if index == self.durable()
                 && let Some((_, entry)) = self.pending.pop_front_if(|(owner, _)| *owner == id)

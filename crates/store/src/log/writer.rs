@@ -35,12 +35,12 @@ pub fn completion() -> (Done, impl Future<Output = Result<(), Arc<LogError>>>) {
 #[derive(Clone)]
 pub struct LogWriter {
     shared: Arc<Shared>,
-    _open: Arc<Open>,
+    _open: Arc<CloseOnDrop>,
 }
 
-struct Open(Arc<Shared>);
+struct CloseOnDrop(Arc<Shared>);
 
-impl Drop for Open {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         self.0.lock().closing = true;
         self.0.wake.notify_all();
@@ -77,7 +77,7 @@ struct Queued {
 
 impl Inner {
     /// Returns the failure that stopped the log, if there was one.
-    pub(super) fn running(&self) -> Result<(), Arc<LogError>> {
+    pub(super) fn check_running(&self) -> Result<(), Arc<LogError>> {
         self.failed.clone().map_or(Ok(()), Err)
     }
 }
@@ -89,13 +89,13 @@ impl Shared {
 
     /// Writes one group, or prepares the next segment if the queue is empty. Returns false if there was nothing to do, or if another thread
     /// is writing.
-    fn turn(&self) -> bool {
+    fn write_group(&self) -> bool {
         let mut inner = self.lock();
         if inner.queue.is_empty() {
-            return self.idle_turn(inner);
+            return self.prepare_spare(inner);
         }
         let Some(mut log) = inner.log.take() else { return false };
-        let group = self.group(&mut inner.queue);
+        let group = self.take_group(&mut inner.queue);
         drop(inner);
 
         let (operations, waiting): (Vec<_>, Vec<_>) =
@@ -110,7 +110,7 @@ impl Shared {
                 for (operation, (id, ..)) in operations.iter().zip(&waiting) {
                     if let Operation::Append { first, entries } = operation {
                         let (own, others) = rest.split_at(entries.len().min(rest.len()));
-                        inner.view.settle(*id, *first, own);
+                        inner.view.mark_durable(*id, *first, own);
                         rest = others;
                     }
                 }
@@ -139,7 +139,7 @@ impl Shared {
         true
     }
 
-    fn idle_turn(&self, mut inner: MutexGuard<'_, Inner>) -> bool {
+    fn prepare_spare(&self, mut inner: MutexGuard<'_, Inner>) -> bool {
         let Some(mut log) = inner.log.take_if(|log| log.wants_spare()) else { return false };
         drop(inner);
         log.prepare_spare();
@@ -147,7 +147,7 @@ impl Shared {
         true
     }
 
-    fn group(&self, queue: &mut VecDeque<Queued>) -> Vec<Queued> {
+    fn take_group(&self, queue: &mut VecDeque<Queued>) -> Vec<Queued> {
         let (mut group, mut bytes) = (Vec::new(), 0usize);
         while let Some(queued) = queue.pop_front_if(|next| group.is_empty() || bytes + next.weight <= self.options.group_bytes_max) {
             bytes += queued.weight;
@@ -166,7 +166,7 @@ impl Shared {
     fn run(&self) {
         let _guard = DiedGuard(self);
         loop {
-            while self.turn() {}
+            while self.write_group() {}
             let inner = self.lock();
             // Another thread may be writing a group with `append_here`. It gives the log back, and wakes this thread if work is left.
             let lent = inner.log.is_none() && inner.failed.is_none();
@@ -187,7 +187,7 @@ impl Shared {
         let free = inner.log.is_some() && !inner.queue.is_empty();
         drop(inner);
         if free {
-            self.turn();
+            self.write_group();
         }
         let inner = self.lock();
         let left = !inner.queue.is_empty() || inner.closing || inner.log.as_ref().is_some_and(|log| log.wants_spare());
@@ -217,9 +217,6 @@ impl Drop for DiedGuard<'_> {
 
 impl LogWriter {
     /// Opens or creates the log. This blocks, because it reads the whole log.
-    ///
-    /// # Errors
-    /// [`LogError::Damaged`], [`LogError::Newer`], [`LogError::Io`], [`LogError::Full`], [`LogError::Option`].
     pub fn open(disk: Arc<dyn Disk>, options: LogOptions, drive: Drive) -> Result<(Self, LogReader), LogError> {
         let Recovered { log, entries, cut } = recover::open(disk, &options)?;
         let view = View::new(&log, entries, options.cache_bytes_max);
@@ -240,7 +237,7 @@ impl LogWriter {
             *shared.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
         }
         let reader = LogReader { shared: shared.clone() };
-        Ok((Self { _open: Arc::new(Open(shared.clone())), shared }, reader))
+        Ok((Self { _open: Arc::new(CloseOnDrop(shared.clone())), shared }, reader))
     }
 
     /// Appends entries. `first` must be the next index. The entries are readable on return, and durable when `done` is called.
@@ -258,12 +255,9 @@ impl LogWriter {
 
     /// Like [`LogWriter::append`], but with [`Drive::Thread`] the caller's thread writes the group itself if no other thread is writing. So
     /// this call may block. It saves two thread switches for a caller that waits for `done` anyway.
-    ///
-    /// # Errors
-    /// The same as for [`LogWriter::append`].
     pub async fn append_here(&self, first: u64, entries: Vec<Bytes>, done: Done) -> Result<(), Arc<LogError>> {
         check_entries(&entries)?;
-        self.queue(Operation::Append { first, entries }, done).await?;
+        self.push_operation(Operation::Append { first, entries }, done).await?;
         match self.shared.drive {
             Drive::Thread => self.shared.write_here(),
             Drive::Inline | Drive::Manual => self.drive(),
@@ -287,7 +281,7 @@ impl LogWriter {
     /// # Errors
     /// [`LogError::TooLarge`] for a note over 1 KiB, [`LogError::Closed`], or the failure that stopped the log.
     pub async fn purge_before(&self, index: u64, note: Bytes, done: Done) -> Result<(), Arc<LogError>> {
-        limit("purge note", note.len(), SMALL_BYTES_MAX)?;
+        check_size("purge note", note.len(), SMALL_BYTES_MAX)?;
         self.enqueue(Operation::Purge { before: index, note }, done).await
     }
 
@@ -296,24 +290,24 @@ impl LogWriter {
     /// # Errors
     /// [`LogError::TooLarge`] for a value over 1 KiB, [`LogError::Closed`], or the failure that stopped the log.
     pub async fn write_slot(&self, slot: Slot, bytes: Bytes, done: Done) -> Result<(), Arc<LogError>> {
-        limit("slot", bytes.len(), SMALL_BYTES_MAX)?;
+        check_size("slot", bytes.len(), SMALL_BYTES_MAX)?;
         self.enqueue(Operation::Slot { slot, bytes }, done).await
     }
 
     async fn enqueue(&self, operation: Operation, done: Done) -> Result<(), Arc<LogError>> {
-        self.queue(operation, done).await?;
+        self.push_operation(operation, done).await?;
         self.drive();
         Ok(())
     }
 
     /// Makes an operation visible and puts it in the queue.
-    async fn queue(&self, operation: Operation, done: Done) -> Result<(), Arc<LogError>> {
+    async fn push_operation(&self, operation: Operation, done: Done) -> Result<(), Arc<LogError>> {
         let weight = operation.encoded_len().max(SMALL_WEIGHT);
         // An operation that is larger than the queue waits until the queue is empty.
         let permits = weight.min(self.shared.options.queue_bytes_max.clamp(SMALL_WEIGHT, u32::MAX as usize >> 1)) as u32;
         let permit = self.shared.permits.clone().acquire_many_owned(permits).await.map_err(|_| Arc::new(LogError::Closed))?;
         let mut inner = self.shared.lock();
-        inner.running()?;
+        inner.check_running()?;
         if inner.closing {
             return Err(Arc::new(LogError::Closed));
         }
@@ -322,7 +316,7 @@ impl LogWriter {
         let operation = if changes { operation } else { Operation::Append { first: inner.view.next(), entries: Vec::new() } };
         let id = inner.next_id;
         inner.next_id += 1;
-        inner.view.show(id, &operation);
+        inner.view.make_visible(id, &operation);
         inner.queue.push_back(Queued { id, operation, done, weight, _permit: permit });
         Ok(())
     }
@@ -331,14 +325,14 @@ impl LogWriter {
     fn drive(&self) {
         match self.shared.drive {
             Drive::Thread => self.shared.wake.notify_all(),
-            Drive::Inline => while self.shared.turn() {},
+            Drive::Inline => while self.shared.write_group() {},
             Drive::Manual => {}
         }
     }
 
     /// Writes one group, or prepares the next segment. Returns false if there was nothing to do. For [`Drive::Manual`].
     pub fn run_pending(&self) -> bool {
-        self.shared.turn()
+        self.shared.write_group()
     }
 
     /// The torn end that was cut when the log was opened.
@@ -363,20 +357,20 @@ impl LogWriter {
             }
             None if self.shared.drive == Drive::Thread => {}
             None => {
-                while self.shared.turn() {}
+                while self.shared.write_group() {}
                 self.shared.finish();
             }
         }
-        self.shared.lock().running()
+        self.shared.lock().check_running()
     }
 }
 
 fn check_entries(entries: &[Bytes]) -> Result<(), Arc<LogError>> {
     let longest = entries.iter().map(Bytes::len).max().unwrap_or(0);
-    limit("entry", longest, ENTRY_BYTES_MAX)?;
-    limit("append", entries.iter().map(|entry| entry.len() + ENTRY_HEADER_BYTES).sum(), APPEND_BYTES_MAX)
+    check_size("entry", longest, ENTRY_BYTES_MAX)?;
+    check_size("append", entries.iter().map(|entry| entry.len() + ENTRY_HEADER_BYTES).sum(), APPEND_BYTES_MAX)
 }
 
-fn limit(what: &'static str, got: usize, max: usize) -> Result<(), Arc<LogError>> {
+fn check_size(what: &'static str, got: usize, max: usize) -> Result<(), Arc<LogError>> {
     if got > max { Err(Arc::new(LogError::TooLarge { what, got, max })) } else { Ok(()) }
 }

@@ -20,9 +20,6 @@ pub struct SnapshotFolder {
 
 impl SnapshotFolder {
     /// Creates the folder if it is missing, and removes files that an interrupted writer left.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Io`].
     pub fn open(disk: Arc<dyn Disk>, folder: impl Into<PathBuf>) -> Result<Self, SnapshotError> {
         let folder = folder.into();
         disk.create_dir_all(&folder).map_err(SnapshotError::io("create", &folder))?;
@@ -42,17 +39,11 @@ impl SnapshotFolder {
     }
 
     /// Starts a new file. `order` becomes its name, and `meta` (at most 1 MiB) is stored in its header.
-    ///
-    /// # Errors
-    /// [`SnapshotError::TooLarge`], [`SnapshotError::Full`], [`SnapshotError::Io`].
     pub fn create(&self, order: u128, meta: &[u8]) -> Result<SnapshotWriter, SnapshotError> {
         SnapshotWriter::create(self.disk.clone(), &self.folder, order, meta)
     }
 
     /// Moves a complete, durable file here from another folder on the same disk. This needs no extra space.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Io`].
     pub fn adopt(&self, order: u128, path: &Path) -> Result<PathBuf, SnapshotError> {
         let own = self.path(order);
         self.disk.rename(path, &own).map_err(SnapshotError::io("rename", path))?;
@@ -61,9 +52,6 @@ impl SnapshotFolder {
     }
 
     /// The orders of all files, newest first. The files are not checked.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Io`].
     pub fn orders(&self) -> Result<Vec<u128>, SnapshotError> {
         let names = self.disk.list(&self.folder).map_err(SnapshotError::io("list", &self.folder))?;
         let order = |found: &String| found.strip_suffix(".snap").and_then(|digits| u128::from_str_radix(digits, 16).ok());
@@ -77,10 +65,6 @@ impl SnapshotFolder {
         self.folder.join(name(order))
     }
 
-    /// Opens a file for reading.
-    ///
-    /// # Errors
-    /// The same as for [`SnapshotReader::open`].
     pub fn read(&self, order: u128) -> Result<SnapshotReader, SnapshotError> {
         SnapshotReader::open(&*self.disk, &self.path(order))
     }
@@ -109,9 +93,6 @@ impl SnapshotFolder {
     }
 
     /// Removes all files except the newest `keep`, without checking them. Call it right after writing a snapshot, and keep two.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Io`].
     pub fn keep_newest(&self, keep: usize) -> Result<(), SnapshotError> {
         let old: Vec<u128> = self.orders()?.into_iter().skip(keep).collect();
         for order in &old {

@@ -46,7 +46,7 @@ impl Header {
         (meta_len <= META_BYTES_MAX).then(|| Self { format, meta_len, order: fields.get_u128_le(), crc: fields.get_u32_le() })
     }
 
-    pub(super) fn checks(&self, bytes: &[u8], meta: &[u8]) -> bool {
+    pub(super) fn matches_checksum(&self, bytes: &[u8], meta: &[u8]) -> bool {
         bytes.get(..32).is_some_and(|fixed| crc32c::crc32c_append(crc32c::crc32c(fixed), meta) == self.crc)
     }
 }

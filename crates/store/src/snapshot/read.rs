@@ -21,12 +21,10 @@ pub struct SnapshotReader {
     chunks: u32,
     records: u64,
     hash: Sha256,
-    done: Option<[u8; 32]>,
+    verified_hash: Option<[u8; 32]>,
 }
 
 impl SnapshotReader {
-    /// # Errors
-    /// [`SnapshotError::Io`], [`SnapshotError::Damaged`], [`SnapshotError::Newer`].
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, SnapshotError> {
         let file = disk.open(path, OpenMode::Read).map_err(SnapshotError::io("open", path))?;
         let len = file.len().map_err(SnapshotError::io("measure", path))?;
@@ -42,13 +40,13 @@ impl SnapshotReader {
             chunks: 0,
             records: 0,
             hash: Sha256::new(),
-            done: None,
+            verified_hash: None,
         };
         let fixed = reader.take(HEADER_BYTES)?;
         let header = Header::decode(&fixed).ok_or_else(|| damaged("not a snapshot file"))?;
         reader.meta = reader.take(header.meta_len)?;
         reader.order = header.order;
-        if !header.checks(&fixed, &reader.meta) {
+        if !header.matches_checksum(&fixed, &reader.meta) {
             return Err(damaged("the header fails its checksum"));
         }
         match header.format {
@@ -72,15 +70,12 @@ impl SnapshotReader {
     }
 
     /// Returns the next records, or `None` when all have been read and the footer was correct.
-    ///
-    /// # Errors
-    /// [`SnapshotError::Io`], [`SnapshotError::Damaged`].
     pub fn next_chunk(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, SnapshotError> {
-        if self.done.is_some() {
+        if self.verified_hash.is_some() {
             return Ok(None);
         }
         if self.at == self.end {
-            return self.footer().map(|()| None);
+            return self.check_footer().map(|()| None);
         }
         let fixed = self.take(CHUNK_HEADER_BYTES)?;
         let header = ChunkHeader::decode(&fixed).ok_or_else(|| self.damaged("not a chunk"))?;
@@ -95,12 +90,9 @@ impl SnapshotReader {
     }
 
     /// Reads the rest of the file and checks it.
-    ///
-    /// # Errors
-    /// The same as for [`SnapshotReader::next_chunk`].
     pub fn verify(mut self) -> Result<SnapshotInfo, SnapshotError> {
         loop {
-            if let Some(hash) = self.done {
+            if let Some(hash) = self.verified_hash {
                 let bytes = self.end + FOOTER_BYTES as u64;
                 return Ok(SnapshotInfo { path: self.path, order: self.order, meta: self.meta, records: self.records, bytes, hash });
             }
@@ -108,14 +100,14 @@ impl SnapshotReader {
         }
     }
 
-    fn footer(&mut self) -> Result<(), SnapshotError> {
+    fn check_footer(&mut self) -> Result<(), SnapshotError> {
         let mut bytes = vec![0; FOOTER_BYTES];
         self.file.read_exact_at(&mut bytes, self.end).map_err(SnapshotError::io("read", &self.path))?;
         let hash: [u8; 32] = self.hash.clone().finalize().into();
         let expected = Footer { chunks: self.chunks, records: self.records, len: self.end, hash };
         match Footer::decode(&bytes) {
             Some(footer) if footer == expected => {
-                self.done = Some(hash);
+                self.verified_hash = Some(hash);
                 Ok(())
             }
             Some(_) => Err(self.damaged("the footer does not match what was read")),

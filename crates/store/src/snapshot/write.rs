@@ -31,7 +31,7 @@ pub struct SnapshotWriter {
 
 impl SnapshotWriter {
     pub(super) fn create(disk: Arc<dyn Disk>, folder: &Path, order: u128, meta: &[u8]) -> Result<Self, SnapshotError> {
-        limit("meta", meta.len(), META_BYTES_MAX)?;
+        check_size("meta", meta.len(), META_BYTES_MAX)?;
         let new = folder.join(format!("{order:032x}.new"));
         let file = disk.open(&new, OpenMode::CreateNew).map_err(SnapshotError::io("create", &new))?;
         let mut writer = Self {
@@ -58,8 +58,8 @@ impl SnapshotWriter {
     /// # Errors
     /// [`SnapshotError::TooLarge`] for a key over 4 KiB or a value over 1 MiB, [`SnapshotError::Full`], [`SnapshotError::Io`].
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> Result<(), SnapshotError> {
-        limit("key", key.len(), KEY_BYTES_MAX)?;
-        limit("value", value.len(), VALUE_BYTES_MAX)?;
+        check_size("key", key.len(), KEY_BYTES_MAX)?;
+        check_size("value", value.len(), VALUE_BYTES_MAX)?;
         self.chunk.put(key, value);
         self.records += 1;
         if self.chunk.is_full() { self.end_chunk() } else { Ok(()) }
@@ -117,6 +117,6 @@ impl Drop for SnapshotWriter {
     }
 }
 
-fn limit(what: &'static str, got: usize, max: usize) -> Result<(), SnapshotError> {
+fn check_size(what: &'static str, got: usize, max: usize) -> Result<(), SnapshotError> {
     if got > max { Err(SnapshotError::TooLarge { what, got, max }) } else { Ok(()) }
 }

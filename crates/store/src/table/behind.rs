@@ -87,11 +87,11 @@ struct Shared {
     durable: watch::Sender<Durable>,
     options: WriteBehindOptions,
     drive: Drive,
-    written: OnceLock<Written>,
+    written: OnceLock<OnWritten>,
 }
 
 /// Called with the mark of each merged batch that was written.
-type Written = Box<dyn Fn(u64) + Send + Sync>;
+type OnWritten = Box<dyn Fn(u64) + Send + Sync>;
 
 struct Inner {
     queue: VecDeque<Queued>,
@@ -117,7 +117,7 @@ impl Shared {
     }
 
     /// Writes the waiting batches, up to the merge limit. Returns false if there was nothing to do, or if another thread is writing.
-    fn turn(&self) -> bool {
+    fn write_merged(&self) -> bool {
         let mut inner = self.lock();
         if inner.queue.is_empty() {
             return false;
@@ -188,17 +188,17 @@ impl Shared {
             }
             let lingers = |inner: &mut Inner| !inner.closing && !inner.hurried && inner.bytes < self.options.enough_bytes();
             drop(self.wake.wait_timeout_while(inner, self.options.linger, lingers).unwrap_or_else(PoisonError::into_inner));
-            while self.turn() {}
+            while self.write_merged() {}
         }
-        self.end();
+        self.drop_table();
     }
 
-    fn end(&self) {
+    fn drop_table(&self) {
         let table = self.lock().table.take();
         drop(table);
     }
 
-    fn state(&self) -> Result<(), WriteBehindError> {
+    fn check_running(&self) -> Result<(), WriteBehindError> {
         match &self.durable.borrow().error {
             Some(error) => Err(WriteBehindError::Failed(error.clone())),
             None => Ok(()),
@@ -226,9 +226,6 @@ impl Drop for DiedGuard<'_> {
 
 impl WriteBehind {
     /// Takes the table over, and starts the thread if `drive` asks for one.
-    ///
-    /// # Errors
-    /// [`TableError`] if the thread cannot be started.
     pub fn start(table: Box<dyn Table>, options: WriteBehindOptions, drive: Drive) -> Result<Self, TableError> {
         let shared = Arc::new(Shared {
             inner: Mutex::new(Inner { queue: VecDeque::new(), bytes: 0, table: Some(table), closing: false, hurried: false }),
@@ -268,7 +265,7 @@ impl WriteBehind {
         };
         let wakes = {
             let mut inner = self.shared.lock();
-            self.shared.state()?;
+            self.shared.check_running()?;
             if inner.closing {
                 return Err(WriteBehindError::Closed);
             }
@@ -281,7 +278,7 @@ impl WriteBehind {
         match self.shared.drive {
             // Wake the thread for the first batch, and again when enough bytes have come. In between, let it wait.
             Drive::Thread if wakes => self.shared.wake.notify_all(),
-            Drive::Inline => while self.shared.turn() {},
+            Drive::Inline => while self.shared.write_merged() {},
             Drive::Thread | Drive::Manual => {}
         }
         Ok(())
@@ -298,13 +295,10 @@ impl WriteBehind {
 
     /// Writes some of the waiting batches. Returns false if there are none. For [`Drive::Manual`].
     pub fn run_pending(&self) -> bool {
-        self.shared.turn()
+        self.shared.write_merged()
     }
 
     /// Writes the waiting batches, ends the thread and drops the table. This blocks. Later batches are refused.
-    ///
-    /// # Errors
-    /// [`WriteBehindError::Failed`] if the table has failed.
     pub fn close(&self) -> Result<(), WriteBehindError> {
         self.shared.lock().closing = true;
         self.shared.wake.notify_all();
@@ -315,11 +309,11 @@ impl WriteBehind {
             }
             None if self.shared.drive == Drive::Thread => {}
             None => {
-                while self.shared.turn() {}
-                self.shared.end();
+                while self.shared.write_merged() {}
+                self.shared.drop_table();
             }
         }
-        self.shared.state()
+        self.shared.check_running()
     }
 }
 

@@ -30,7 +30,6 @@ pub struct SetAside {
     pub cause: TableError,
 }
 
-/// The result of [`open_or_set_aside`].
 pub struct OpenedTable {
     /// The table as it was, or a new and empty one.
     pub table: SledTable,
@@ -59,18 +58,18 @@ pub fn open_or_set_aside(
     let cause = if unended >= UNENDED_OPENINGS_MAX {
         failed("open", format!("the process died {unended} times while it opened the table"))
     } else {
-        mark(&marker, unended + 1)?;
+        mark_opening(&marker, unended + 1)?;
         // This process may have dropped the table a moment ago, and sled may still be closing it.
         let _ = wait_until_free(folder);
         let held = is_held(folder);
         if matches!(held, Ok(true)) {
             // The folder is not damaged, so this opening must not count against it.
-            unmark(&marker)?;
+            unmark_opening(&marker)?;
             return Err(failed("open", format!("another process holds {}", folder.display())));
         }
         match held.and_then(|_| open_and_scan(folder, options.clone(), values, visit)) {
             Ok(table) => {
-                unmark(&marker)?;
+                unmark_opening(&marker)?;
                 return Ok(OpenedTable { table, set_aside: None });
             }
             Err(cause) => cause,
@@ -78,7 +77,7 @@ pub fn open_or_set_aside(
     };
     let aside = set_aside(folder, values)?;
     tracing::error!(folder = %aside.display(), cause = &cause as &dyn std::error::Error, "moved a damaged table aside; this node builds a new one by itself");
-    unmark(&marker)?;
+    unmark_opening(&marker)?;
     let mut table = SledTable::open(folder, options)?;
     table.set_live_bytes(0);
     Ok(OpenedTable { table, set_aside: Some(SetAside { folder: aside, cause }) })
@@ -109,7 +108,7 @@ fn open_and_scan(folder: &Path, options: SledOptions, values: Option<&ValueFiles
 }
 
 /// Records that an opening has begun, in case the process dies before it ends. The marker file has one byte for each such opening.
-fn mark(marker: &Path, count: usize) -> Result<(), TableError> {
+fn mark_opening(marker: &Path, count: usize) -> Result<(), TableError> {
     let write = || {
         if let Some(parent) = marker.parent() {
             std::fs::create_dir_all(parent)?;
@@ -122,7 +121,7 @@ fn mark(marker: &Path, count: usize) -> Result<(), TableError> {
     sync_parent(marker)
 }
 
-fn unmark(marker: &Path) -> Result<(), TableError> {
+fn unmark_opening(marker: &Path) -> Result<(), TableError> {
     match std::fs::remove_file(marker) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed("end the opening", error)),
         _ => Ok(()),

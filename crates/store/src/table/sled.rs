@@ -53,7 +53,7 @@ impl Default for SledOptions {
 
 /// Runs a call into sled, and turns its errors and panics into a [`TableError`]. The message of a panic is dropped, because it may quote
 /// records.
-fn guarded<T>(operation: &'static str, call: impl FnOnce() -> sled::Result<T>) -> Result<T, TableError> {
+fn call_sled<T>(operation: &'static str, call: impl FnOnce() -> sled::Result<T>) -> Result<T, TableError> {
     match seams::contained(call) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(sled::Error::Corruption { at, .. })) => {
@@ -100,7 +100,7 @@ impl Database {
     fn call<T>(&self, operation: &'static str, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, TableError> {
         let db = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let db = db.as_ref().ok_or_else(|| failed(operation, "the table is closed"))?;
-        guarded(operation, || call(db))
+        call_sled(operation, || call(db))
     }
 }
 
@@ -127,7 +127,7 @@ pub struct SledTable {
     live_bytes: Option<u64>,
     /// The table is not copied again below this size on disk, because the last copy could not make it smaller.
     compact_above: u64,
-    copying: Option<Copying>,
+    copying: Option<Compaction>,
 }
 
 /// A copy of the table into a new folder, to save space.
@@ -137,7 +137,7 @@ pub struct SledTable {
 ///
 /// **Invariant**: up to the key `after`, the copy and the table hold the same records, because each batch is written to both. Later keys
 /// are copied with the value that they have by then.
-struct Copying {
+struct Compaction {
     copy: Box<SledTable>,
     after: Option<sled::IVec>,
     /// The number of bytes to copy with each flush.
@@ -149,9 +149,9 @@ struct Copying {
 /// A copy takes at most this many flushes, plus those for records that are written meanwhile.
 const COPY_SLICES: u64 = 128;
 
-impl Copying {
+impl Compaction {
     /// Copies the next slice. Returns true if it was the last.
-    fn slice(&mut self, table: &Database) -> Result<bool, TableError> {
+    fn copy_slice(&mut self, table: &Database) -> Result<bool, TableError> {
         /// The most bytes of records in one batch of the copy.
         const BATCH_BYTES: u64 = 1 << 20;
         let from = self.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -161,7 +161,7 @@ impl Copying {
             let (mut batch, mut bytes, mut count) = (sled::Batch::default(), 0, 0);
             let mut last = None;
             while bytes < BATCH_BYTES.min(self.slice)
-                && let Some((key, stored)) = guarded("copy", || records.next().transpose())?
+                && let Some((key, stored)) = call_sled("copy", || records.next().transpose())?
             {
                 bytes += live_bytes_of(&key, decode_record("copy", &key, &stored)?);
                 count += 1;
@@ -233,15 +233,15 @@ impl SledTable {
         // The end of an earlier copy may have left these folders. The swap needs both names.
         let cleared = remove_folder(&fresh).and_then(|()| remove_folder(&beside(&self.folder, "old")));
         match cleared.and_then(|()| Self::open(&fresh, options)) {
-            Ok(copy) => self.go_on(Copying { copy: Box::new(copy), after: None, slice, before })?,
+            Ok(copy) => self.continue_copy(Compaction { copy: Box::new(copy), after: None, slice, before })?,
             Err(error) => self.give_copy_up(before, None, &error),
         }
         Ok(())
     }
 
     /// Copies a slice. After the last slice, the copy replaces the table.
-    fn go_on(&mut self, mut copying: Copying) -> Result<(), TableError> {
-        match copying.slice(&self.db) {
+    fn continue_copy(&mut self, mut copying: Compaction) -> Result<(), TableError> {
+        match copying.copy_slice(&self.db) {
             Ok(true) => self.swap(copying)?,
             Ok(false) => self.copying = Some(copying),
             Err(error) => self.give_copy_up(copying.before, Some(copying), &error),
@@ -250,7 +250,7 @@ impl SledTable {
     }
 
     /// Gives up a copy that failed, for example on a full disk. The table stays as it was.
-    fn give_copy_up(&mut self, before: u64, copying: Option<Copying>, error: &TableError) {
+    fn give_copy_up(&mut self, before: u64, copying: Option<Compaction>, error: &TableError) {
         // Close the copy before its folder is removed.
         drop(copying);
         tracing::warn!(error = error as &dyn std::error::Error, "cannot copy the table to save space");
@@ -265,7 +265,7 @@ impl SledTable {
             self.begin_copy()?;
         }
         while let Some(copying) = self.copying.take() {
-            self.go_on(copying)?;
+            self.continue_copy(copying)?;
         }
         Ok(())
     }
@@ -274,7 +274,7 @@ impl SledTable {
     ///
     /// # Errors
     /// [`TableError`]. The table must not be used after that.
-    fn swap(&mut self, copying: Copying) -> Result<(), TableError> {
+    fn swap(&mut self, copying: Compaction) -> Result<(), TableError> {
         let fresh = copying.copy.folder.clone();
         let before = copying.before;
         drop(copying);
@@ -320,7 +320,7 @@ pub(super) const fn live_bytes_of(key: &[u8], value: &[u8]) -> u64 {
 impl Table for SledTable {
     fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), TableError>) -> Result<(), TableError> {
         let mut records = self.db.call("scan", |db| Ok(db.iter()))?;
-        while let Some((key, stored)) = guarded("scan", || records.next().transpose())? {
+        while let Some((key, stored)) = call_sled("scan", || records.next().transpose())? {
             visit(&key, decode_record("scan", &key, &stored)?)?;
         }
         Ok(())
@@ -359,7 +359,7 @@ impl Table for SledTable {
         self.sync()?;
         match self.copying.take() {
             None => self.copy_if_due(),
-            Some(copying) => self.go_on(copying),
+            Some(copying) => self.continue_copy(copying),
         }
     }
 
@@ -378,7 +378,7 @@ impl Drop for SledTable {
 fn open_db(folder: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableError> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io_failed("create"))?;
     let config = sled::Config::new().path(folder).cache_capacity(options.cache_bytes).use_compression(false).flush_every_ms(None);
-    let db = guarded("open", || config.open())?;
+    let db = call_sled("open", || config.open())?;
     let file = File::open(folder.join("db")).map_err(io_failed("open"))?;
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_failed("sync"))?;
     sync_parent(folder)?;

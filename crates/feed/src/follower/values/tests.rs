@@ -37,7 +37,7 @@ impl Scene {
             self.number += 1;
             self.table.write(&batch).unwrap();
         }
-        self.values.written(self.number);
+        self.values.release_written(self.number);
         if let Some(batch) = self.values.take_unnamed() {
             self.number += 1;
             self.table.write(&batch).unwrap();
@@ -68,7 +68,7 @@ fn value_is_read_from_memory_until_it_is_written_and_from_the_table_then() {
     let batch = scene.values.take_fresh(1).unwrap();
     assert_eq!((content.bytes(&key(1)).unwrap(), scene.values.fresh_bytes()), (Bytes::from_static(LONG), 0));
     scene.table.write(&batch).unwrap();
-    scene.values.written(1);
+    scene.values.release_written(1);
     assert_eq!((content.bytes(&key(1)).unwrap(), scene.values.memory_bytes()), (Bytes::from_static(LONG), 0));
     assert!(scene.values.trouble().is_none());
 }
@@ -125,12 +125,12 @@ fn value_dropped_and_named_again_between_hand_over_and_writing_is_not_let_go_ear
     let again = scene.hold(1, LONG);
     let put_again = scene.values.take_fresh(3).unwrap();
     scene.table.write(&put).unwrap();
-    scene.values.written(1);
+    scene.values.release_written(1);
     scene.table.write(&removed).unwrap();
-    scene.values.written(2);
+    scene.values.release_written(2);
     assert_eq!(again.bytes(&key(1)).unwrap(), LONG, "in the table it is gone at this moment");
     scene.table.write(&put_again).unwrap();
-    scene.values.written(3);
+    scene.values.release_written(3);
     assert_eq!((again.bytes(&key(1)).unwrap(), scene.values.memory_bytes()), (Bytes::from_static(LONG), 0));
 }
 
@@ -160,7 +160,7 @@ fn values_of_a_table_that_was_dropped_are_read_while_they_are_there_and_no_troub
     let mut scene = Scene::new();
     let content = scene.hold(1, LONG);
     scene.write();
-    scene.values.end();
+    scene.values.mark_closed();
     assert!(content.bytes(&key(1)).is_ok());
     scene.values.attach(Some(MemTable::new().reader()));
     assert!(content.bytes(&key(1)).is_err());

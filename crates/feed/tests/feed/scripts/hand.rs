@@ -19,7 +19,7 @@ pub(super) fn make(plane: &Plane, held: u64, what: &str, args: &mut Args<'_>) ->
     match what {
         "checkpoint" => Ok(vec![checkpoint(&checkpoint_of(plane, held, args)?)]),
         "snapshot" => snapshot_of(plane, held, args),
-        "generation" => generation_of(plane, args),
+        "generation" => read_generation_start(plane, args),
         "refusal" => {
             let refused = wire::internal::Refused { message: "because".into(), ..Default::default() };
             Ok(vec![down(Message::Refused(refused))])
@@ -78,7 +78,7 @@ fn batch_of(plane: &Plane, held: usize, what: &str) -> Result<SubscribeDown, Fai
 }
 
 /// Parses `generation [WRONG]`, and makes the signed statement of control's current generation.
-fn generation_of(plane: &Plane, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
+fn read_generation_start(plane: &Plane, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
     let generation = plane.propagated().generation();
     let record = plane.propagated().generation_begun(generation)?.ok_or("control's generation has no statement")?;
     let mut signed = SignedGeneration::decode(&record.signed)?;

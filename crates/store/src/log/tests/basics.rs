@@ -291,11 +291,11 @@ proptest! {
         block.clear();
         for (kind, number, bytes) in &records {
             match kind {
-                0 => { block.entry(*number, bytes); }
-                1 => block.truncate(*number),
-                2 => block.purge(*number, bytes),
-                3 => block.slot(Slot::Committed, *number, bytes),
-                _ => block.carry(*number, 7, bytes),
+                0 => { block.put_entry(*number, bytes); }
+                1 => block.put_truncate(*number),
+                2 => block.put_purge(*number, bytes),
+                3 => block.put_slot(Slot::Committed, *number, bytes),
+                _ => block.put_carry(*number, 7, bytes),
             }
         }
         let (bytes, crc) = block.seal(segment, offset, chain);
