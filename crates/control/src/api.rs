@@ -1,4 +1,7 @@
 //! gRPC and REST requests arrive here. Each call is identified, counted and limited before an operation sees it.
+//!
+//! A gRPC call passes `door.rs`, which reads its [`call::Call`] and finds its [`caller::Caller`]. The tables in `services.rs` name its
+//! operation, and `run.rs` runs that. REST has its own routes between the same two ends.
 
 pub(crate) mod call;
 pub(crate) mod caller;

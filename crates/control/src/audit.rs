@@ -28,12 +28,12 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{api::limits::take_place, core::Core};
 pub(crate) use filter::{Filter, Sight};
-pub(crate) use notes::{Spool, keep, note_read, note_refusal};
+pub(crate) use notes::{Spool, note_read, note_refusal, write_notes};
 pub(crate) use scan::{Page, Span, scan};
-pub(crate) use search::{Found, search};
+pub(crate) use search::{SearchResult, search};
 pub use show::exported;
 
-pub(crate) fn place(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, PublicError> {
+pub(crate) fn take_reader_place(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, PublicError> {
     take_place(places, "too many callers are reading the audit log of this node: try again in a moment", Duration::from_millis(250))
 }
 
@@ -51,7 +51,7 @@ pub(crate) async fn read_log<T: Send + 'static>(
     core: &Arc<Core>,
     work: impl FnOnce(&AuditLog) -> Result<T, Arc<LogError>> + Send + 'static,
 ) -> Result<T, PublicError> {
-    read_log_at(core, place(&core.audit.readers)?, work).await
+    read_log_at(core, take_reader_place(&core.audit.readers)?, work).await
 }
 
 /// Reads the log at a place that the caller holds already. The place stays taken until the work is done, because the caller may have gone

@@ -18,8 +18,8 @@ use crate::{
     api::limits::Limits,
     audit::log::Audit,
     cluster::{enrol::enrolment::Enrolment, peers::Transport, scripts::Scripts, watermarks::Standings},
-    node::{lookups::Lookups, recent::Recent, timing::timeout},
-    operations::sorted::Sorted,
+    node::{lookups::Lookups, recent::RecentChanges, timing::timeout},
+    operations::sorted::SortCache,
 };
 
 pub(crate) struct Core {
@@ -36,27 +36,23 @@ pub(crate) struct Core {
     /// This token is cancelled when the node starts to serve the public.
     pub(crate) opened: CancellationToken,
     pub(crate) ring: Arc<KeyRing>,
-    /// This holds the node's own keys, and what it needs to enrol others.
     pub(crate) enrolment: Enrolment,
     pub(crate) publisher: Arc<Publisher>,
-    pub(crate) recent: Arc<Recent>,
+    pub(crate) recent: Arc<RecentChanges>,
     /// The time when a leader was last confirmed, in milliseconds of the monotonic clock. At first, it is the time when the node started.
     pub(crate) leader_confirmed_ms: AtomicU64,
-    /// This holds what other control nodes last reported about themselves.
+    /// The last reports of other control nodes about themselves.
     pub(crate) standings: Arc<Standings>,
     /// This is set if the configuration makes the node serve lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
-    /// These are the files of workers' scripts.
     pub(crate) scripts: Scripts,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) tasks: Arc<TokioSpawn>,
     /// Each change in progress holds a permit. When none is left, the next change is refused with `busy`.
     pub(crate) changes: Arc<Semaphore>,
-    /// These limit how often one caller may do something that costs others.
     pub(crate) limits: Limits,
-    /// These lists were sorted or searched last.
-    pub(crate) sorted: Sorted,
+    pub(crate) sorted: SortCache,
     /// Each archive in progress holds a permit.
     pub(crate) saves: Arc<Semaphore>,
     /// The node supports feature levels up to this one.

@@ -35,9 +35,9 @@ impl SealingKey {
     /// Chooses the account's current data key if it is young and has `uses` left. Otherwise makes a new one.
     pub(crate) fn choose(core: &Core, state: &State, account: AccountId, uses: usize) -> Result<Self, PublicError> {
         match state.sealing_dek(account, now(core, state)).map_err(damaged)? {
-            SealingDek::Use(dek) if Self::has_uses_left(state, &dek, uses)? => Self::existing(core, &dek),
-            SealingDek::Use(dek) => Self::minted(core, state, account, Some(dek.id)),
-            SealingDek::Mint { replaces } => Self::minted(core, state, account, replaces),
+            SealingDek::Use(dek) if Self::has_uses_left(state, &dek, uses)? => Self::from_record(core, &dek),
+            SealingDek::Use(dek) => Self::mint(core, state, account, Some(dek.id)),
+            SealingDek::Mint { replaces } => Self::mint(core, state, account, replaces),
         }
     }
 
@@ -46,14 +46,14 @@ impl SealingKey {
         Ok(state.dek_uses(dek.account, dek.id).map_err(damaged)?.saturating_add(uses as u64) <= max)
     }
 
-    fn existing(core: &Core, dek: &DekRecord) -> Result<Self, PublicError> {
+    fn from_record(core: &Core, dek: &DekRecord) -> Result<Self, PublicError> {
         let wrap = dek.wrap(&core.domain).ok_or_else(|| {
             PublicError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {}", dek.id, core.domain))
         })?;
         Ok(Self { account: dek.account, id: dek.id, epoch: wrap.epoch, wrapped: wrap.bytes.clone(), new_dek: None })
     }
 
-    fn minted(core: &Core, state: &State, account: AccountId, replaces: Option<DekId>) -> Result<Self, PublicError> {
+    fn mint(core: &Core, state: &State, account: AccountId, replaces: Option<DekId>) -> Result<Self, PublicError> {
         let epoch = active_epoch(core, state)?;
         let minted = core.ring.mint_dek(&*core.entropy, &core.domain, epoch, account).map_err(not_sealed)?;
         let wrapped = minted.wrapped.as_bytes().to_vec();
@@ -83,7 +83,7 @@ pub(crate) fn active_epoch(core: &Core, state: &State) -> Result<KekEpoch, Publi
     let active = active.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
     if !core.ring.holds(&core.domain, active.n) {
         // A new epoch comes together with its envelope for this node, so the ring may be able to take it now.
-        refresh(core, state);
+        refresh_ring(core, state);
     }
     Ok(active.n)
 }
@@ -121,8 +121,8 @@ pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(),
 }
 
 /// Makes the ring follow the state. It takes epochs that are sealed for this node, and drops destroyed ones. If an epoch cannot be opened,
-/// the node stays as locked as it was. The result says why, and [`epochs::keep`] logs it.
-pub(crate) fn refresh(core: &Core, state: &State) -> Vec<String> {
+/// the node stays as locked as it was. The result says why, and [`epochs::maintain_epochs`] logs it.
+pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
     let epochs = match all_epochs(state) {
         Ok(epochs) => epochs,
         Err(error) => return vec![types::with_causes(&error)],
@@ -159,7 +159,6 @@ pub(crate) fn all_epochs(state: &State) -> Result<Vec<KekEpochRecord>, state::Re
     state::each(|after| state.all_kek_epochs(after, PAGE_MAX)).collect()
 }
 
-/// A node stays locked for one of these reasons.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UnlockError {
     /// An envelope in the state does not open.
@@ -195,7 +194,7 @@ impl Handover for Envelopes {
 }
 
 /// Opens a sealed value so that it can be duplicated. The plaintext never leaves this node, and no reply contains it.
-pub(crate) fn open(
+pub(crate) fn open_value(
     core: &Core,
     state: &State,
     secret: SecretId,
@@ -242,14 +241,14 @@ impl NewKek {
         }
         for (recipient, key) in recipients {
             let bytes = seal::seal_envelope(entropy, name, recipient, &key, &kek)?;
-            envelopes.push((in_keys(recipient), EnvelopeRecord { bytes }));
+            envelopes.push((stored_recipient(recipient), EnvelopeRecord { bytes }));
         }
         Ok(Self { kek, commitment, envelopes })
     }
 }
 
 /// Converts a recipient to the form that the state uses in its keys.
-pub(crate) const fn in_keys(recipient: seal::Recipient) -> Recipient {
+pub(crate) const fn stored_recipient(recipient: seal::Recipient) -> Recipient {
     match recipient {
         seal::Recipient::Node(node) => Recipient::Node(node),
         seal::Recipient::Recovery => Recipient::Recovery,

@@ -21,7 +21,6 @@ pub(crate) const LABEL_BYTES_MAX: usize = 64;
 /// The credential that a caller has shown. Nobody has compared it with the state yet.
 #[derive(Clone)]
 pub(crate) enum Credential {
-    /// The caller has shown nothing.
     None,
     /// A bearer token was sent, but it does not have the form of one. This must not count as `None`: after a typing mistake, the call would
     /// run as the node whose certificate the connection has.
@@ -31,12 +30,15 @@ pub(crate) enum Credential {
     /// The connection has a node's certificate that has expired.
     Expired,
     /// The connection has a valid certificate with this node's id and key.
-    Node { node: NodeId, public_key: Vec<u8> },
+    Node {
+        node: NodeId,
+        public_key: Vec<u8>,
+    },
 }
 
 /// A change that was sent with a request id. A retry is recognised by that id.
 #[derive(Clone)]
-pub(crate) struct Sent {
+pub(crate) struct IdempotentRequest {
     pub(crate) id: RequestId,
     /// This is the name of the operation and the message without its id. It may hold a value, so it is wiped on drop.
     pub(crate) content: Zeroizing<Vec<u8>>,
@@ -49,7 +51,7 @@ pub(crate) struct Call {
     /// The audit log keeps this.
     pub(crate) origin: Origin,
     /// This is set if the change came with a request id.
-    pub(crate) sent: Option<Sent>,
+    pub(crate) sent: Option<IdempotentRequest>,
     /// The caller stops waiting at this time of the monotonic clock. `None` means that it has set no timeout.
     pub(crate) deadline: Option<Duration>,
     /// Another control node has handed this call over.
@@ -87,7 +89,7 @@ impl Call {
         };
         let label = sent.filter(usable).map_or_else(|| RequestId::from_bytes(core.entropy.id()).to_string(), str::to_owned);
         let origin = Origin { peer: peer.map_or_else(|| "unknown".to_owned(), ToString::to_string), request: label };
-        Self::new(credential(core, headers, peer), origin)
+        Self::new(read_credential(core, headers, peer), origin)
     }
 
     /// Makes the call that another control node hands over, with the token, origin and remaining time of the original one.
@@ -96,9 +98,8 @@ impl Call {
         Self { deadline, handed_over: true, ..Self::new(Credential::Token(token), origin) }
     }
 
-    /// Makes a call for tests that start behind the API.
     #[cfg(test)]
-    pub(crate) fn of_a_test(credential: Credential) -> Self {
+    pub(crate) fn for_test(credential: Credential) -> Self {
         Self::new(credential, Origin { peer: "a test".to_owned(), request: "test".to_owned() })
     }
 
@@ -109,13 +110,13 @@ impl Call {
     /// Counts a change against the limit of its token. A call that was handed over was already counted at the node that received it.
     pub(crate) fn count_change(&self, core: &Core) -> Result<(), PublicError> {
         match &self.credential {
-            Credential::Token(token) if !self.handed_over => core.limits.write(token),
+            Credential::Token(token) if !self.handed_over => core.limits.count_write(token),
             _ => Ok(()),
         }
     }
 
     /// Returns the time that is left for the call: as long as the caller waits, but at most as long as a request may take.
-    pub(crate) fn left(&self, core: &Core) -> Duration {
+    pub(crate) fn time_left(&self, core: &Core) -> Duration {
         let told = self.deadline.map_or(Duration::MAX, |deadline| deadline.saturating_sub(core.clock.monotonic()));
         told.min(core.request_timeout)
     }
@@ -142,7 +143,7 @@ fn read_timeout(headers: &HeaderMap) -> Option<Duration> {
     Some(told - (told / 10).min(ANSWER_MARGIN_MAX))
 }
 
-fn credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Credential {
+fn read_credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Credential {
     if let Some(token) = read_token(headers) {
         return token;
     }

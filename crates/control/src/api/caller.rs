@@ -30,7 +30,7 @@ const NEWEST_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) struct Caller {
     principal: Principal,
     rights: Rights,
-    who: Who,
+    identity: CallerIdentity,
     trace: Arc<Mutex<Trace>>,
 }
 
@@ -41,7 +41,7 @@ pub(crate) fn token_in_force(state: &State, hash: &[u8; 32], now: UnixMillis) ->
 }
 
 /// The identity of a caller. Status replies show it to the caller.
-pub(crate) enum Who {
+pub(crate) enum CallerIdentity {
     Operator { name: PrincipalName, token: TokenId, expires: Option<UnixMillis> },
     Node(NodeId),
 }
@@ -54,14 +54,19 @@ impl Caller {
             Credential::Expired => Err(Self::expired()),
             Credential::Token(hash) => {
                 let Operator { token, rights, .. } = token_in_force(state, hash, now).map_err(error::damaged)?.ok_or_else(Self::unknown)?;
-                let who = Who::Operator { name: token.name, token: token.token_id, expires: token.expires };
-                Ok(Self { principal: Principal::Operator { token: *hash }, rights, who, trace: call.trace.clone() })
+                let identity = CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires };
+                Ok(Self { principal: Principal::Operator { token: *hash }, rights, identity, trace: call.trace.clone() })
             }
             // The key in the registry identifies a node. Only control nodes may read metadata.
             Credential::Node { node, public_key } => match state.node(*node).map_err(error::damaged)? {
                 Some(record) if record.revoked.is_none() && record.public_key == *public_key && record.role == NodeRole::Control => {
                     let none = Rights::new(Permission::Read, Vec::new(), &[]);
-                    Ok(Self { principal: Principal::Node { node: *node }, rights: none, who: Who::Node(*node), trace: call.trace.clone() })
+                    Ok(Self {
+                        principal: Principal::Node { node: *node },
+                        rights: none,
+                        identity: CallerIdentity::Node(*node),
+                        trace: call.trace.clone(),
+                    })
                 }
                 _ => Err(Self::unknown()),
             },
@@ -82,27 +87,26 @@ impl Caller {
         )
     }
 
-    /// Returns the principal that commands name.
     pub(crate) fn principal(&self) -> Principal {
         self.principal
     }
 
     /// Returns the owner under whom the caller's request ids are remembered.
     pub(crate) fn owner(&self) -> RequestOwner {
-        match self.who {
-            Who::Operator { token, .. } => RequestOwner::Token(token),
-            Who::Node(node) => RequestOwner::Node(node),
+        match self.identity {
+            CallerIdentity::Operator { token, .. } => RequestOwner::Token(token),
+            CallerIdentity::Node(node) => RequestOwner::Node(node),
         }
     }
 
-    pub(crate) fn who(&self) -> &Who {
-        &self.who
+    pub(crate) fn identity(&self) -> &CallerIdentity {
+        &self.identity
     }
 
     pub(crate) fn name(&self) -> String {
-        match &self.who {
-            Who::Operator { name, .. } => name.to_string(),
-            Who::Node(node) => format!("node {node}"),
+        match &self.identity {
+            CallerIdentity::Operator { name, .. } => name.to_string(),
+            CallerIdentity::Node(node) => format!("node {node}"),
         }
     }
 
@@ -117,20 +121,20 @@ impl Caller {
 
     /// Returns true if role, reach and permission allow `operation` on `target`.
     pub(crate) fn may(&self, operation: Operation, target: GrantScope) -> bool {
-        match self.who {
-            Who::Operator { .. } => self.rights.allows(operation, target),
-            Who::Node(_) => operation.open_to_nodes(),
+        match self.identity {
+            CallerIdentity::Operator { .. } => self.rights.allows(operation, target),
+            CallerIdentity::Node(_) => operation.open_to_nodes(),
         }
     }
 
     /// Refuses a caller who may not do `operation` anywhere. For all others, a list shows what lies within their reach.
     pub(crate) fn require_somewhere(&self, operation: Operation) -> Result<(), PublicError> {
-        let fits = |grant: &&Grant| self.may(operation, grant.scope) || self.rights.has_role(operation, grant.scope);
-        match self.grants().iter().find(fits) {
+        let is_relevant = |grant: &&Grant| self.may(operation, grant.scope) || self.rights.has_role(operation, grant.scope);
+        match self.grants().iter().find(is_relevant) {
             Some(grant) => self.require(operation, grant.scope),
             None if self.may(operation, GrantScope::Cluster) => Ok(()),
             None => {
-                self.about(GrantScope::Cluster);
+                self.trace_reach(GrantScope::Cluster);
                 Err(Self::refusal(operation, "the cluster, an account or a store"))
             }
         }
@@ -139,11 +143,11 @@ impl Caller {
     /// Refuses what role, reach or permission does not allow. For a change this only saves work, because `apply` checks again. For a read
     /// it is the only check.
     pub(crate) fn require(&self, operation: Operation, target: GrantScope) -> Result<(), PublicError> {
-        self.about(target);
+        self.trace_reach(target);
         if self.may(operation, target) {
             return Ok(());
         }
-        if matches!(self.who, Who::Operator { .. }) && self.rights.has_role(operation, target) {
+        if matches!(self.identity, CallerIdentity::Operator { .. }) && self.rights.has_role(operation, target) {
             let (what, needed) = (operation.name(), operation.permission().name());
             let message = format!("this token is for reading, so it may not {what}: use one with the permission {needed}");
             return Err(PublicError::new(ErrorKind::Denied, message));
@@ -168,13 +172,13 @@ impl Caller {
     }
 
     /// Tells the audit log what the caller asks about.
-    pub(crate) fn about(&self, reach: GrantScope) {
+    pub(crate) fn trace_reach(&self, reach: GrantScope) {
         self.trace.lock().unwrap_or_else(PoisonError::into_inner).reach = Some(reach);
     }
 
     /// Returns true if the caller may know that something in `account` exists.
-    pub(crate) fn sees(&self, account: AccountId) -> bool {
-        self.seen_accounts().is_none_or(|seen| seen.contains(&account)) || mutation::is_on(Mutation::ForeignAccountShown)
+    pub(crate) fn sees_account(&self, account: AccountId) -> bool {
+        self.visible_accounts().is_none_or(|seen| seen.contains(&account)) || mutation::is_on(Mutation::ForeignAccountShown)
     }
 
     pub(crate) fn sees_store(&self, account: AccountId, store: StoreId) -> bool {
@@ -182,10 +186,10 @@ impl Caller {
     }
 
     /// Returns the accounts that the caller may know about, or `None` if it may know about all of them.
-    pub(crate) fn seen_accounts(&self) -> Option<BTreeSet<AccountId>> {
-        match self.who {
-            Who::Operator { .. } => self.grants().iter().map(|grant| grant.scope.account()).collect(),
-            Who::Node(_) => None,
+    pub(crate) fn visible_accounts(&self) -> Option<BTreeSet<AccountId>> {
+        match self.identity {
+            CallerIdentity::Operator { .. } => self.grants().iter().map(|grant| grant.scope.account()).collect(),
+            CallerIdentity::Node(_) => None,
         }
     }
 }
@@ -203,12 +207,14 @@ impl Core {
         find: impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync + 'a,
     ) -> BoxFuture<'a, Result<T, PublicError>> {
         Box::pin(async move {
-            some_credential(call)?;
+            require_credential(call)?;
             let on = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
             match on(&self.consensus.local()) {
                 // The local state may be behind, so it refuses only requests that are wrong in themselves. A caller that it does not know
                 // may be known by now. One that it knows may be revoked, and must not learn from the error what this node holds.
-                Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => on(&self.newest_for(call).await?),
+                Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {
+                    on(&self.newest_state_for(call).await?)
+                }
                 found => found,
             }
         })
@@ -217,8 +223,8 @@ impl Core {
     /// Returns the caller and the newest state. Metadata is always read from this state.
     pub(crate) fn identify_on_newest<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<(Caller, State), PublicError>> {
         Box::pin(async move {
-            some_credential(call)?;
-            let state = self.newest_for(call).await?;
+            require_credential(call)?;
+            let state = self.newest_state_for(call).await?;
             Ok((Caller::identify(&state, call, self.now())?, state))
         })
     }
@@ -241,14 +247,14 @@ impl Core {
 
     /// Identifies a caller who asks about this node itself. If a leader with a majority is heard, this needs the newest state: while the
     /// node is behind, the caller waits, because a revocation may be on its way. Without such a leader, the state that this node last heard
-    /// of will do, but for no longer than the lease ([`Core::heard_lately`]).
+    /// of will do, but for no longer than the lease ([`Core::state_within_lease`]).
     pub(crate) async fn identify_here(&self, call: &Call) -> Result<(Caller, State), PublicError> {
-        some_credential(call)?;
-        let mut newest = self.newest();
+        require_credential(call)?;
+        let mut newest = self.newest_state();
         let state = loop {
             match timeout(&*self.clock, NEWEST_WITHIN, &mut newest).await {
                 Some(Ok(state)) => break state,
-                _ if !self.is_led().await => break self.heard_lately()?,
+                _ if !self.is_led().await => break self.state_within_lease()?,
                 Some(Err(error)) => return Err(error),
                 None => {}
             }
@@ -257,19 +263,21 @@ impl Core {
     }
 
     /// Returns the newest state, or an error if this node cannot know it.
-    pub(crate) fn newest(&self) -> BoxFuture<'_, Result<State, PublicError>> {
+    pub(crate) fn newest_state(&self) -> BoxFuture<'_, Result<State, PublicError>> {
         Box::pin(async { self.consensus.linearizable().await.map_err(error::not_read) })
     }
 
     /// Returns the newest state, but waits no longer than the caller does.
-    async fn newest_for(&self, call: &Call) -> Result<State, PublicError> {
+    async fn newest_state_for(&self, call: &Call) -> Result<State, PublicError> {
         let message = "too few control nodes answered in time, so nothing was done: try again with a longer timeout, and look at `cinnabar cluster status`";
-        timeout(&*self.clock, call.left(self), self.newest()).await.ok_or_else(|| PublicError::new(ErrorKind::DeadlineExceeded, message))?
+        timeout(&*self.clock, call.time_left(self), self.newest_state())
+            .await
+            .ok_or_else(|| PublicError::new(ErrorKind::DeadlineExceeded, message))?
     }
 }
 
 /// Refuses a call without a usable credential, before it costs a look at the state or the log.
-fn some_credential(call: &Call) -> Result<(), PublicError> {
+fn require_credential(call: &Call) -> Result<(), PublicError> {
     match call.credential {
         Credential::None | Credential::Malformed => Err(Caller::unknown()),
         Credential::Expired => Err(Caller::expired()),

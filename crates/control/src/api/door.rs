@@ -93,13 +93,13 @@ async fn catch_up_for_unknown_token(core: &Core, head: &Parts) -> Result<(), Pub
     if !is_unknown() {
         return Ok(());
     }
-    core.limits.stranger(peer_ip(&head.extensions))?;
+    core.limits.count_unknown_token(peer_ip(&head.extensions))?;
     if !core.is_leader()
         && matches!(token, Credential::Token(_))
         && let Some(_place) = core.limits.place_to_ask()
     {
         // Ignore an error: the door decides with the state that this node has then.
-        let _ = core.newest().await;
+        let _ = core.newest_state().await;
     }
     if is_unknown() {
         metrics::counter!("cinnabar_control_failed_logins_total").increment(1);

@@ -38,10 +38,10 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
     // The encoded message is wiped once it is decoded. The operation that seals the value wipes the decoded one.
     let message = Bytes::from_owner(Zeroizing::new(request.message));
     let outcome = match request.operation.as_str() {
-        "secrets.create" => outcome(run_change(core, "secrets.create", call, decode(message)?, secrets::create).await),
-        "secrets.set_value" => outcome(run_change(core, "secrets.set_value", call, decode(message)?, secrets::set_value).await),
-        "secrets.duplicate" => outcome(run_change(core, "secrets.duplicate", call, decode(message)?, secrets::duplicate).await),
-        REMOVE => outcome(run_read(core, REMOVE, call, decode(message)?, cluster::remove).await),
+        "secrets.create" => encode_outcome(run_change(core, "secrets.create", call, decode(message)?, secrets::create).await),
+        "secrets.set_value" => encode_outcome(run_change(core, "secrets.set_value", call, decode(message)?, secrets::set_value).await),
+        "secrets.duplicate" => encode_outcome(run_change(core, "secrets.duplicate", call, decode(message)?, secrets::duplicate).await),
+        REMOVE => encode_outcome(run_read(core, REMOVE, call, decode(message)?, cluster::remove).await),
         _ => return Err(malformed()),
     };
     Ok(HandOverReply { outcome: Some(outcome) })
@@ -58,7 +58,7 @@ fn decode<M: Message + Default>(message: Bytes) -> Result<M, PublicError> {
     M::decode(message).map_err(|_| malformed())
 }
 
-fn outcome<R: Message>(answer: Result<R, PublicError>) -> Outcome {
+fn encode_outcome<R: Message>(answer: Result<R, PublicError>) -> Outcome {
     match answer {
         Ok(reply) => Outcome::Reply(reply.encode_to_vec().into()),
         Err(error) => Outcome::Error(error.detail().encode_to_vec().into()),

@@ -2,7 +2,7 @@
 //! that sends them, and all together.
 //!
 //! Each limit is a leaky bucket (GCRA, from the library `governor`) in this node's memory alone, so a refusal touches neither the log nor
-//! another node. The library's own tables grow without bound, so the table is ours ([`Cells`]).
+//! another node. The library's own tables grow without bound, so the table is ours ([`Buckets`]).
 //!
 //! **Invariants**
 //! 1. A token that this node knows is never refused because of unknown tokens, whoever sends those.
@@ -75,24 +75,18 @@ impl Limits {
     }
 
     /// Counts a change against the limit of its token.
-    ///
-    /// # Errors
-    /// [`ErrorKind::Busy`] says how long to wait.
-    pub(crate) fn write(&self, token: &[u8; 32]) -> Result<(), PublicError> {
+    pub(crate) fn count_write(&self, token: &[u8; 32]) -> Result<(), PublicError> {
         let over = "this token has reached the limit for changes at this node (`rates` in the node's configuration): wait, or send several changes in one call";
-        passes(self.writes.as_ref(), token, "writes", over)
+        check_limit(self.writes.as_ref(), token, "writes", over)
     }
 
     /// Counts a token that this node does not know. This comes before any work for the caller.
-    ///
-    /// # Errors
-    /// [`ErrorKind::Busy`] says how long to wait.
-    pub(crate) fn stranger(&self, from: Option<IpAddr>) -> Result<(), PublicError> {
+    pub(crate) fn count_unknown_token(&self, from: Option<IpAddr>) -> Result<(), PublicError> {
         let from = from.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), network);
         let over = "too many unknown tokens came from this address: check your token, wait, and try again";
-        passes(self.strangers.as_ref(), &from, "failed_logins", over)?;
+        check_limit(self.strangers.as_ref(), &from, "failed_logins", over)?;
         let over = "this node has received too many unknown tokens: try again later, or use another control node";
-        passes(self.all_strangers.as_ref(), &(), "failed_logins_in_all", over)
+        check_limit(self.all_strangers.as_ref(), &(), "failed_logins_in_all", over)
     }
 }
 
@@ -101,7 +95,7 @@ pub(crate) fn take_place(places: &Arc<Semaphore>, busy: &str, retry_after: Durat
     places.clone().try_acquire_owned().map_err(|_| PublicError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
 }
 
-fn passes<K: Ord + Clone + Hash>(limit: Option<&Limit<K>>, key: &K, name: &'static str, over: &str) -> Result<(), PublicError> {
+fn check_limit<K: Ord + Clone + Hash>(limit: Option<&Limit<K>>, key: &K, name: &'static str, over: &str) -> Result<(), PublicError> {
     if mutation::is_on(Mutation::RateIgnored) {
         return Ok(());
     }
@@ -112,11 +106,11 @@ fn passes<K: Ord + Clone + Hash>(limit: Option<&Limit<K>>, key: &K, name: &'stat
 }
 
 /// Counts events for each key separately, all against the same quota.
-struct Limit<K: Ord + Clone>(RateLimiter<K, Cells<K>, Monotonic, NoOpMiddleware<Duration>>);
+struct Limit<K: Ord + Clone>(RateLimiter<K, Buckets<K>, Monotonic, NoOpMiddleware<Duration>>);
 
 impl<K: Ord + Clone + Hash> Limit<K> {
     fn new(quota: Quota, keys_max: usize, clock: &Arc<dyn Clock>) -> Self {
-        let cells = Cells { cells: Mutex::default(), most: keys_max };
+        let cells = Buckets { cells: Mutex::default(), most: keys_max };
         Self(RateLimiter::new(quota, cells, Monotonic(clock.clone())))
     }
 
@@ -142,12 +136,12 @@ impl governor::clock::Clock for Monotonic {
 }
 
 /// Maps each key to the time when its bucket is empty again. There are at most `most` keys.
-struct Cells<K> {
+struct Buckets<K> {
     cells: Mutex<BTreeMap<K, Nanos>>,
     most: usize,
 }
 
-impl<K: Ord + Clone> StateStore for Cells<K> {
+impl<K: Ord + Clone> StateStore for Buckets<K> {
     type Key = K;
 
     fn measure_and_replace<T, F, E>(&self, key: &K, decide: F) -> Result<T, E>
@@ -205,27 +199,27 @@ mod tests {
         let (limits, clock) = limits(Rates { writes_per_second: 10, writes_burst: 5, ..Rates::default() });
         let (one, other) = ([1; 32], [2; 32]);
         for _ in 0..5 {
-            limits.write(&one).unwrap();
+            limits.count_write(&one).unwrap();
         }
-        let wait = waits(limits.write(&one));
+        let wait = waits(limits.count_write(&one));
         assert!(wait > Duration::from_millis(90) && wait <= Duration::from_millis(101), "{wait:?}");
-        limits.write(&other).unwrap();
+        limits.count_write(&other).unwrap();
         clock.advance(wait);
-        limits.write(&one).unwrap();
-        waits(limits.write(&one));
+        limits.count_write(&one).unwrap();
+        waits(limits.count_write(&one));
         clock.advance(Duration::from_secs(1));
         for _ in 0..5 {
-            limits.write(&one).unwrap();
+            limits.count_write(&one).unwrap();
         }
-        waits(limits.write(&one));
+        waits(limits.count_write(&one));
     }
 
     #[test]
     fn token_without_a_limit_never_waits() {
         let (limits, _) = limits(Rates { writes_per_second: 0, failed_logins_per_minute: 0, ..Rates::default() });
         for _ in 0..5000 {
-            limits.write(&[1; 32]).unwrap();
-            limits.stranger(address(1)).unwrap();
+            limits.count_write(&[1; 32]).unwrap();
+            limits.count_unknown_token(address(1)).unwrap();
         }
     }
 
@@ -234,33 +228,33 @@ mod tests {
         let rates = Rates { failed_logins_per_minute: 3, failed_logins_in_all_per_minute: 8, ..Rates::default() };
         let (limits, clock) = limits(rates);
         for _ in 0..3 {
-            limits.stranger(address(1)).unwrap();
+            limits.count_unknown_token(address(1)).unwrap();
         }
         for _ in 0..100 {
-            waits(limits.stranger(address(1)));
+            waits(limits.count_unknown_token(address(1)));
         }
         // Attempts that were refused for one address do not count towards the total.
         for number in 2..7 {
-            limits.stranger(address(number)).unwrap();
+            limits.count_unknown_token(address(number)).unwrap();
         }
-        let wait = waits(limits.stranger(address(7)));
+        let wait = waits(limits.count_unknown_token(address(7)));
         assert!(wait <= Duration::from_millis(7501), "{wait:?}");
         clock.advance(wait);
-        limits.stranger(address(8)).unwrap();
+        limits.count_unknown_token(address(8)).unwrap();
     }
 
     #[test]
     fn network_of_many_addresses_counts_as_one_address() {
         let (limits, _) = limits(Rates { failed_logins_per_minute: 2, ..Rates::default() });
         let of = |network: u16, host: u16| Some(IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, network, 0, 0, 0, host)));
-        limits.stranger(of(0, 1)).unwrap();
-        limits.stranger(of(0, 2)).unwrap();
-        waits(limits.stranger(of(0, 3)));
-        limits.stranger(of(1, 1)).unwrap();
+        limits.count_unknown_token(of(0, 1)).unwrap();
+        limits.count_unknown_token(of(0, 2)).unwrap();
+        waits(limits.count_unknown_token(of(0, 3)));
+        limits.count_unknown_token(of(1, 1)).unwrap();
         // A server that listens for both sees an IPv4 address in its IPv6 form.
         let mapped = |number: u32| Some(IpAddr::V6(Ipv4Addr::from(number).to_ipv6_mapped()));
         for number in 0..3 {
-            limits.stranger(mapped(number)).unwrap();
+            limits.count_unknown_token(mapped(number)).unwrap();
         }
     }
 
@@ -273,13 +267,13 @@ mod tests {
             token
         };
         for _ in 0..3 {
-            limits.write(&token(0)).unwrap();
+            limits.count_write(&token(0)).unwrap();
         }
         for number in 1..3 * TOKENS_MAX as u32 {
-            limits.write(&token(number)).unwrap();
+            limits.count_write(&token(number)).unwrap();
             clock.advance(Duration::from_nanos(1));
         }
-        waits(limits.write(&token(0)));
+        waits(limits.count_write(&token(0)));
         let held = limits.writes.unwrap().0.into_state_store().cells.into_inner().unwrap().len();
         assert!(held <= TOKENS_MAX, "{held}");
     }

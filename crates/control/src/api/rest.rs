@@ -58,8 +58,8 @@ use crate::{
 pub(crate) const ROOT: &str = "/client/v4";
 
 /// Builds the routes together with their description.
-fn described() -> OpenApiRouter<Arc<Core>> {
-    OpenApiRouter::with_openapi(openapi::head())
+fn build_routes() -> OpenApiRouter<Arc<Core>> {
+    OpenApiRouter::with_openapi(openapi::describe_api())
         .routes(routes!(stores::list, stores::create))
         .routes(routes!(stores::show, stores::delete))
         .routes(routes!(secrets::list, secrets::create, secrets::delete_many))
@@ -83,22 +83,22 @@ fn described() -> OpenApiRouter<Arc<Core>> {
         .routes(routes!(versions::receipt))
         .routes(routes!(bindings::list, bindings::create))
         .routes(routes!(bindings::delete))
-        .merge(workers::described())
+        .merge(workers::build_routes())
 }
 
 /// Answers requests under [`ROOT`], and all others that no gRPC service takes.
 pub(crate) fn router(core: &Arc<Core>) -> Router {
-    let (routes, api) = described().split_for_parts();
-    let api = openapi::completed(api);
+    let (routes, api) = build_routes().split_for_parts();
+    let api = openapi::complete_description(api);
     let routes = Router::new()
         .nest(ROOT, routes.merge(openapi::route(&api)))
         .fallback(no_route)
         .method_not_allowed_fallback(no_method)
-        .layer(middleware::from_fn_with_state(core.clone(), labelled))
+        .layer(middleware::from_fn_with_state(core.clone(), label_request))
         .with_state(core.clone());
     // Clients join a base URL and a path without checking their slashes.
     let routes = Router::new().fallback(move |mut request: Request| {
-        if let Some(uri) = joined(request.uri()) {
+        if let Some(uri) = normalize_slashes(request.uri()) {
             *request.uri_mut() = uri;
         }
         routes.clone().oneshot(request)
@@ -118,7 +118,7 @@ pub(crate) async fn answer_in_memory(router: Router, request: http::Request<Byte
 
 /// Returns the address with single slashes and none at the end, or `None` if it has that form. A client that gets 404 because of a slash would
 /// take the object for deleted.
-fn joined(uri: &Uri) -> Option<Uri> {
+fn normalize_slashes(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     if path == "/" || !path.contains("//") && !path.ends_with('/') {
         return None;
@@ -141,7 +141,7 @@ fn joined(uri: &Uri) -> Option<Uri> {
 }
 
 /// Labels a request and its answer, and forbids caches to keep the answer.
-async fn labelled(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
+async fn label_request(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
     let call = Call::from_headers(&core, request.headers(), request.extensions().get());
     let label = HeaderValue::from_str(&call.origin.request).ok();
     request.extensions_mut().insert(call);
@@ -163,13 +163,13 @@ async fn no_route(State(core): State<Arc<Core>>, request: Request) -> Response {
         return tonic::Status::unimplemented("").into_http::<axum::body::Body>();
     }
     let refusal = Failure::no_route(request.uri().path());
-    body::let_pass(&core, request.into_body()).await;
+    body::discard(&core, request.into_body()).await;
     refusal.into_response()
 }
 
 async fn no_method(State(core): State<Arc<Core>>, request: Request) -> Response {
     let refusal = Failure::no_method(request.method());
-    body::let_pass(&core, request.into_body()).await;
+    body::discard(&core, request.into_body()).await;
     refusal.into_response()
 }
 

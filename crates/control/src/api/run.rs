@@ -12,7 +12,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     api::{
-        call::{Call, Sent},
+        call::{Call, IdempotentRequest},
         limits::take_place,
     },
     audit,
@@ -27,10 +27,8 @@ pub(crate) trait Change: Message {
     /// This is true if such a message carries a secret's value.
     const HOLDS_VALUE: bool;
 
-    /// This is true if the change needs the cluster's keys.
     const TAKES_KEYS: bool;
 
-    /// Returns the field of the request id.
     fn request_id(&mut self) -> &mut String;
 }
 
@@ -69,7 +67,7 @@ pub(crate) async fn run_read<M, R, F>(
 where
     F: Future<Output = Result<R, PublicError>> + Send,
 {
-    let (started, limit) = (core.clock.monotonic(), call.left(core));
+    let (started, limit) = (core.clock.monotonic(), call.time_left(core));
     let work: BoxFuture<'_, Result<R, PublicError>> = Box::pin(run(core.clone(), call.clone(), message));
     let late = || Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no answer within {limit:.1?}")));
     let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(late);
@@ -113,13 +111,13 @@ where
     record_outcome(core, operation, &received, started, result).inspect_err(|error| audit::note_refusal(core, &received, operation, error))
 }
 
-fn encode_request<M: Change>(id: RequestId, operation: &str, message: &M) -> Sent {
+fn encode_request<M: Change>(id: RequestId, operation: &str, message: &M) -> IdempotentRequest {
     let mut content = Zeroizing::new(Vec::with_capacity(operation.len() + 1 + message.encoded_len()));
     content.extend_from_slice(operation.as_bytes());
     content.push(0);
     // The buffer has room for the message. So this cannot fail, and no copy of a value is left behind.
     let _ = message.encode(&mut *content);
-    Sent { id, content, holds_value: M::HOLDS_VALUE }
+    IdempotentRequest { id, content, holds_value: M::HOLDS_VALUE }
 }
 
 /// Runs `work` in a tracked task and waits for its result. The work goes on if the caller hangs up.

@@ -16,7 +16,7 @@ pub(crate) struct Sight(Vec<GrantScope>);
 
 impl Sight {
     /// Takes the scopes of those grants that allow the caller to read the log.
-    pub(crate) fn of(caller: &Caller) -> Self {
+    pub(crate) fn for_caller(caller: &Caller) -> Self {
         let scopes = caller.grants().iter().map(|grant| grant.scope);
         Self(scopes.filter(|scope| caller.may(Operation::ReadAudit, *scope)).collect())
     }
@@ -42,7 +42,7 @@ impl Sight {
 }
 
 /// Returns the scope that an entry or a row is about.
-fn within(account: Option<AccountId>, store: Option<StoreId>) -> GrantScope {
+fn narrowest_scope(account: Option<AccountId>, store: Option<StoreId>) -> GrantScope {
     match (account, store) {
         (Some(account), Some(store)) => GrantScope::Store(account, store),
         (Some(account), None) => GrantScope::Account(account),
@@ -52,12 +52,12 @@ fn within(account: Option<AccountId>, store: Option<StoreId>) -> GrantScope {
 
 /// Returns the scope that an entry is about: its store, else its account, else the cluster.
 pub(crate) fn reach(entry: &AuditEntry) -> GrantScope {
-    within(account_of(entry), entry.target.store)
+    narrowest_scope(entry_account(entry), entry.target.store)
 }
 
 /// Returns the account that was acted on. Otherwise this is the home of the member, because before feature level 4 nothing else in an entry
 /// said where a member's token belongs. Otherwise it is the account of the role that was granted or revoked.
-fn account_of(entry: &AuditEntry) -> Option<AccountId> {
+fn entry_account(entry: &AuditEntry) -> Option<AccountId> {
     let detail = entry.detail.as_ref();
     let home = detail.and_then(|detail| detail.member.as_ref()).and_then(|member| member.account);
     let granted = detail.and_then(|detail| detail.grant).and_then(|grant| grant.scope.account());
@@ -92,7 +92,7 @@ impl Outcome {
         }
     }
 
-    fn fits(self, refused: Option<RefusalKind>) -> bool {
+    fn matches(self, refused: Option<RefusalKind>) -> bool {
         match self {
             Self::Done => refused.is_none(),
             Self::Refused => refused.is_some(),
@@ -103,7 +103,7 @@ impl Outcome {
 }
 
 /// A filter whose form is checked, and whose names are not looked up yet.
-pub(crate) struct Wanted {
+pub(crate) struct UnresolvedFilter {
     filter: Filter,
     account: Option<AccountTarget>,
     store: Option<IdOrName<StoreId, StoreName>>,
@@ -130,7 +130,7 @@ fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
-impl Wanted {
+impl UnresolvedFilter {
     pub(crate) fn read(sent: v1::AuditFilter) -> Result<Self, FieldError> {
         let time = |ms: u64| (ms > 0).then(|| UnixMillis::new(ms));
         let action = |name: &String| {
@@ -196,7 +196,7 @@ fn is_called(principal: &AuditPrincipal, name: &str) -> bool {
 }
 
 /// Converts the principal of a row to that of an entry.
-pub(crate) fn principal_of(row: &CallRow) -> AuditPrincipal {
+pub(crate) fn row_principal(row: &CallRow) -> AuditPrincipal {
     match &row.principal {
         NotedPrincipal::Operator { token, name } => AuditPrincipal::Operator { token: *token, name: name.clone() },
         NotedPrincipal::Node { node } => AuditPrincipal::Node { node: *node },
@@ -208,7 +208,7 @@ fn holds_token(principal: &AuditPrincipal, wanted: TokenId) -> bool {
 }
 
 /// Returns true if no value is wanted, or if the wanted one is there.
-fn is<T: PartialEq>(wanted: Option<T>, there: Option<T>) -> bool {
+fn matches_if_set<T: PartialEq>(wanted: Option<T>, there: Option<T>) -> bool {
     wanted.is_none() || wanted == there
 }
 
@@ -239,12 +239,12 @@ impl Filter {
         if let AuditOutcome::Noted { notes, .. } = &mut entry.outcome {
             let whole = self.is_whole_but_actions() && sight.is_whole();
             let rows = std::mem::take(&mut notes.rows).into_iter().enumerate();
-            let picked = rows.filter(|(_, row)| sight.covers(within(row.account, row.store)) && self.fits_row(row));
+            let picked = rows.filter(|(_, row)| sight.covers(narrowest_scope(row.account, row.store)) && self.matches_row(row));
             let (places, rows): (Vec<_>, Vec<_>) = picked.unzip();
             notes.rows = rows;
             return (whole || !places.is_empty()).then_some((entry, places));
         }
-        (sight.covers(reach(&entry)) && self.fits(&entry)).then_some((entry, Vec::new()))
+        (sight.covers(reach(&entry)) && self.matches(&entry)).then_some((entry, Vec::new()))
     }
 
     fn is_whole_but_actions(&self) -> bool {
@@ -252,7 +252,7 @@ impl Filter {
         Self { actions: Vec::new(), outcome: self.outcome.filter(|_| !only_noted), ..self.clone() }.is_whole()
     }
 
-    fn fits(&self, entry: &AuditEntry) -> bool {
+    fn matches(&self, entry: &AuditEntry) -> bool {
         let (target, detail) = (&entry.target, entry.detail.as_ref());
         let refused = match &entry.outcome {
             AuditOutcome::Refused { kind, .. } => Some(*kind),
@@ -264,28 +264,28 @@ impl Filter {
         let secret = |wanted: &SecretId| target.secrets.contains(wanted) || target.duplicated_from == Some(*wanted);
         self.principal.as_ref().is_none_or(|name| is_called(&entry.principal, name))
             && self.token.is_none_or(token)
-            && (is(self.account, account_of(entry)) || roles_in(entry).any(|scope| scope.account() == self.account))
-            && (is(self.store, target.store)
+            && (matches_if_set(self.account, entry_account(entry)) || roles_in(entry).any(|scope| scope.account() == self.account))
+            && (matches_if_set(self.store, target.store)
                 || roles_in(entry).any(|scope| matches!(scope, GrantScope::Store(_, id) if Some(id) == self.store)))
             && self.secret.as_ref().is_none_or(secret)
-            && self.outcome.is_none_or(|outcome| outcome.fits(refused))
-            && is(self.request, entry.request)
-            && self.fits_origin(&entry.origin.peer, &entry.origin.request)
+            && self.outcome.is_none_or(|outcome| outcome.matches(refused))
+            && matches_if_set(self.request, entry.request)
+            && self.matches_origin(&entry.origin.peer, &entry.origin.request)
     }
 
-    fn fits_row(&self, row: &CallRow) -> bool {
-        let principal = principal_of(row);
+    fn matches_row(&self, row: &CallRow) -> bool {
+        let principal = row_principal(row);
         self.principal.as_ref().is_none_or(|name| is_called(&principal, name))
             && self.token.is_none_or(|token| holds_token(&principal, token))
-            && is(self.account, row.account)
-            && is(self.store, row.store)
+            && matches_if_set(self.account, row.account)
+            && matches_if_set(self.store, row.store)
             && self.secret.is_none()
-            && self.outcome.is_none_or(|outcome| outcome == Outcome::Noted || outcome.fits(row.refused))
+            && self.outcome.is_none_or(|outcome| outcome == Outcome::Noted || outcome.matches(row.refused))
             && self.request.is_none()
-            && self.fits_origin(&row.peer, &row.request)
+            && self.matches_origin(&row.peer, &row.request)
     }
 
-    fn fits_origin(&self, peer: &str, label: &str) -> bool {
+    fn matches_origin(&self, peer: &str, label: &str) -> bool {
         self.origin.as_ref().is_none_or(|origin| peer.starts_with(origin.as_str()) || label == origin)
     }
 }

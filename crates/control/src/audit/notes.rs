@@ -1,4 +1,4 @@
-//! The audit log also says what known callers read, and what the door refused them. No command speaks of these calls. So this node counts
+//! The audit log also says what known callers read, and what the door refused them. These calls make no command. So this node counts
 //! them, and writes the counts to the audit log as notes.
 //!
 //! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call was refused, and
@@ -114,9 +114,6 @@ pub(crate) struct Spool {
 
 impl Spool {
     /// Opens the spool in the node's data folder, or creates it. Blocks.
-    ///
-    /// # Errors
-    /// [`LogError`] if the disk fails, or if the spool is damaged.
     pub(crate) fn open(disk: Arc<dyn Disk>, data: &Path) -> Result<Self, LogError> {
         let options = LogOptions { name: "notes", segment_bytes: SEGMENT_BYTES, cache_bytes_max: 0, ..LogOptions::new(data.join(FOLDER)) };
         let (writer, reader) = LogWriter::open(disk, options, Drive::Thread)?;
@@ -162,7 +159,7 @@ impl Spool {
     }
 }
 
-pub(crate) async fn keep(core: Arc<Core>, mut spool: Spool) {
+pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
     let cancelled = core.tasks.token().clone();
     let mut since_note = 0;
     while !cancelled.is_cancelled() {
@@ -182,7 +179,7 @@ pub(crate) async fn keep(core: Arc<Core>, mut spool: Spool) {
                 since_note = 0;
                 spool.add(rows, left_out).await?;
             }
-            hand_in(&core, &spool).await
+            propose_oldest(&core, &spool).await
         };
         if let Err(error) = turn.await {
             tracing::error!(
@@ -201,7 +198,7 @@ pub(crate) async fn keep(core: Arc<Core>, mut spool: Spool) {
 }
 
 /// Proposes the oldest note for the audit log. If the log cannot take it now, the note stays in the spool.
-async fn hand_in(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>> {
+async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>> {
     let Some((index, stored)) = spool.oldest()? else { return Ok(()) };
     let level = core.consensus.local().feature_level().ok().filter(|level| *level >= CommandKind::NoteCalls.level());
     let Some(level) = level else { return Ok(()) };

@@ -39,11 +39,11 @@ pub(crate) struct Page<T> {
     pub(crate) missing: Vec<(u64, u64)>,
 }
 
-/// Scans entries until `keep` has made enough items of them, or until enough bytes were read. Blocks.
+/// Scans entries until `select` has made enough items of them, or until enough bytes were read. Blocks.
 pub(crate) fn scan<T>(
     log: &AuditLog,
     span: &Span,
-    mut keep: impl FnMut(AuditEntry, &Bytes) -> Option<T>,
+    mut select: impl FnMut(AuditEntry, &Bytes) -> Option<T>,
 ) -> Result<Page<T>, Arc<LogError>> {
     log.settle().map_err(|error| LogError::Damaged { file: "audit".into(), offset: 0, detail: error.to_string() })?;
     let (first, end) = log.bounds();
@@ -88,7 +88,7 @@ pub(crate) fn scan<T>(
                 offset: 0,
                 detail: format!("entry {sequence}: {error}"),
             })?;
-            if let Some(item) = keep(entry, &stored) {
+            if let Some(item) = select(entry, &stored) {
                 kept_bytes += stored.len();
                 page.items.push(item);
             }

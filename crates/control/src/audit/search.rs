@@ -14,8 +14,9 @@ use state::AuditEntry;
 use wire::{ErrorKind, PublicError};
 
 use super::{
-    place, read_log, read_log_at,
+    read_log, read_log_at,
     scan::{Page, Span, scan},
+    take_reader_place,
 };
 use crate::{api::call::Call, core::Core};
 
@@ -23,27 +24,27 @@ use crate::{api::call::Call, core::Core};
 const WITHIN: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Found<T> {
+pub(crate) struct SearchResult<T> {
     pub(crate) items: Vec<T>,
     /// The next search takes this as its cursor. There is none at the end.
     pub(crate) next: Option<u64>,
 }
 
-/// Searches the span until there are `least` items, or no more entries. `keep` makes items of an entry, and the result has either all items
-/// of an entry or none.
+/// Searches the span until there are `least` items, or no more entries. `select` makes items of an entry, and the result has either all
+/// items of an entry or none.
 pub(crate) async fn search<T: Send + 'static>(
     core: &Arc<Core>,
     call: &Call,
     span: Span,
     least: usize,
-    keep: impl Fn(AuditEntry) -> Vec<T> + Clone + Send + 'static,
-) -> Result<Found<T>, PublicError> {
-    let within = WITHIN.min(call.left(core) / 4 * 3);
+    select: impl Fn(AuditEntry) -> Vec<T> + Clone + Send + 'static,
+) -> Result<SearchResult<T>, PublicError> {
+    let within = WITHIN.min(call.time_left(core) / 4 * 3);
     let mut search = Search { span, least, end: core.clock.monotonic().saturating_add(within), items: Vec::new() };
     let mut places = None;
     loop {
-        let (keep, span) = (keep.clone(), search.span.clone());
-        let work = move |log: &AuditLog| scan(log, &span, |entry, _| Some(keep(entry)).filter(|items| !items.is_empty()));
+        let (select, span) = (select.clone(), search.span.clone());
+        let work = move |log: &AuditLog| scan(log, &span, |entry, _| Some(select(entry)).filter(|items| !items.is_empty()));
         let page = match &places {
             None => read_log(core, work).await?,
             Some(places) => read_log_at(core, Arc::clone(places), work).await?,
@@ -52,7 +53,7 @@ pub(crate) async fn search<T: Send + 'static>(
             return Ok(found);
         }
         if places.is_none() {
-            places = Some(Arc::new((place(&core.audit.long)?, place(&core.audit.readers)?)));
+            places = Some(Arc::new((take_reader_place(&core.audit.long)?, take_reader_place(&core.audit.readers)?)));
         }
     }
 }
@@ -67,11 +68,11 @@ struct Search<T> {
 
 impl<T> Search<T> {
     /// Adds what one scan has found. Returns the result, or `None` if the search has to go on.
-    fn take(&mut self, page: Page<Vec<T>>, now: Duration) -> Result<Option<Found<T>>, PublicError> {
+    fn take(&mut self, page: Page<Vec<T>>, now: Duration) -> Result<Option<SearchResult<T>>, PublicError> {
         let before = self.items.len();
         self.items.extend(page.items.into_iter().flatten());
         let Some(next) = page.next.filter(|_| self.items.len() < self.least) else {
-            return Ok(Some(Found { items: std::mem::take(&mut self.items), next: page.next }));
+            return Ok(Some(SearchResult { items: std::mem::take(&mut self.items), next: page.next }));
         };
         if now >= self.end {
             return Err(PublicError::new(
@@ -108,13 +109,17 @@ mod tests {
         assert_eq!(one.take(page(&[], Some(90)), now).unwrap(), None);
         assert_eq!(one.span.cursor, Some(90), "it goes on where the last look ended");
         assert_eq!(one.take(page(&[], Some(80)), now).unwrap(), None);
-        assert_eq!(one.take(page(&[&[7, 8]], Some(70)), now).unwrap(), Some(Found { items: vec![7, 8], next: Some(70) }));
+        assert_eq!(one.take(page(&[&[7, 8]], Some(70)), now).unwrap(), Some(SearchResult { items: vec![7, 8], next: Some(70) }));
 
         let mut several = search(4, 4);
         assert_eq!(several.take(page(&[&[1], &[2]], Some(50)), now).unwrap(), None);
         assert_eq!(several.take(page(&[&[3]], Some(40)), now).unwrap(), None);
         assert_eq!((several.span.cursor, several.span.limit), (Some(40), 1), "no more than is missing still");
-        assert_eq!(several.take(page(&[], None), now).unwrap(), Some(Found { items: vec![1, 2, 3], next: None }), "the end is the end");
+        assert_eq!(
+            several.take(page(&[], None), now).unwrap(),
+            Some(SearchResult { items: vec![1, 2, 3], next: None }),
+            "the end is the end"
+        );
     }
 
     #[test]

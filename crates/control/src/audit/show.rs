@@ -8,16 +8,13 @@ use state::{
 use types::SecretId;
 use wire::v1;
 
-use super::filter::principal_of;
+use super::filter::row_principal;
 
 fn text<T: ToString>(value: Option<T>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
 }
 
 /// Converts stored bytes to an entry as an export shows it.
-///
-/// # Errors
-/// [`state::FormatError`] if the bytes do not decode.
 pub fn exported(stored: &Bytes) -> Result<v1::AuditEntry, state::FormatError> {
     AuditEntry::decode(stored).map(|decoded| entry(&decoded, stored, true))
 }
@@ -141,7 +138,7 @@ fn scope(scope: GrantScope) -> String {
 
 fn call(row: &CallRow) -> v1::AuditCall {
     v1::AuditCall {
-        principal: Some(principal(&principal_of(row))),
+        principal: Some(principal(&row_principal(row))),
         call: row.call.clone(),
         account_id: text(row.account),
         store_id: text(row.store),

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use types::{AccountId, StoreId, UnixMillis};
 
 /// Calls are alike if all of these are equal.
-pub(super) type Alike = (NotedPrincipal, &'static str, Option<AccountId>, Option<StoreId>, Option<RefusalKind>);
+pub(super) type RowKey = (NotedPrincipal, &'static str, Option<AccountId>, Option<StoreId>, Option<RefusalKind>);
 
 struct Count {
     count: u64,
@@ -21,7 +21,7 @@ struct Count {
 
 #[derive(Default)]
 struct Table {
-    rows: BTreeMap<Alike, Count>,
+    rows: BTreeMap<RowKey, Count>,
     left_out: u64,
     refused: bool,
 }
@@ -38,7 +38,7 @@ fn shorten(text: &str) -> String {
 
 impl Notes {
     /// Counts a call in the row of those that are alike, or begins that row.
-    pub(super) fn count(&self, alike: Alike, now: UnixMillis, origin: &Origin) {
+    pub(super) fn count(&self, alike: RowKey, now: UnixMillis, origin: &Origin) {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         table.refused |= alike.4.is_some();
         let full = table.rows.len() >= NOTE_ROWS_MAX;
@@ -69,7 +69,7 @@ impl Notes {
             return None;
         }
         let Table { rows, left_out, .. } = std::mem::take(&mut *table);
-        let row = |((principal, call, account, store, refused), count): (Alike, Count)| CallRow {
+        let row = |((principal, call, account, store, refused), count): (RowKey, Count)| CallRow {
             principal,
             call: call.to_owned(),
             account,

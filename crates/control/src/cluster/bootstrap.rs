@@ -4,7 +4,7 @@ use crate::{
     api::call::own_call,
     core::Core,
     error::damaged,
-    keys::{NewKek, in_keys},
+    keys::{NewKek, stored_recipient},
 };
 use std::{
     collections::BTreeMap,
@@ -26,7 +26,7 @@ use types::{ClusterId, KekEpoch, NameError, NodeId, PrincipalName, TokenId};
 use wire::PublicError;
 
 /// Lists the nodes that this node's configuration vouches for: first itself, then those under `[[register]]`.
-pub(crate) fn vouched_for(config: &ControlConfig, certificate: &PeerCertificate) -> Result<Vec<NewNode>, BootstrapError> {
+pub(crate) fn list_configured_nodes(config: &ControlConfig, certificate: &PeerCertificate) -> Result<Vec<NewNode>, BootstrapError> {
     let unreadable = |path: &Path, source: std::io::Error| BootstrapError::File { path: path.to_owned(), source };
     let key_pair = NodeKeyPair::from_file_bytes(&zeroize::Zeroizing::new(runtime::read_secret_file(&config.keys.node)?))
         .map_err(|source| BootstrapError::NodeKey { path: config.keys.node.clone(), source })?;
@@ -130,7 +130,7 @@ fn refused_to(what: &'static str) -> impl Fn(PublicError) -> BootstrapError {
 }
 
 /// Everything that founding a cluster needs, apart from the file that `cluster init` left.
-pub(crate) struct Ground<'a> {
+pub(crate) struct FoundingOptions<'a> {
     pub(crate) signing_key: [u8; 32],
     pub(crate) settings: SettingsRecord,
     pub(crate) root: Option<&'a dyn RootProvider>,
@@ -141,7 +141,7 @@ pub(crate) struct Ground<'a> {
 }
 
 /// Refuses to begin a new log, unless `cluster init` has left its file here.
-pub(crate) fn may_begin(data: &Path) -> Result<(), BootstrapError> {
+pub(crate) fn require_log_or_founding(data: &Path) -> Result<(), BootstrapError> {
     let begun = data.join(LOG_FOLDER).exists();
     if begun || data.join(Founding::FILE).exists() { Ok(()) } else { Err(BootstrapError::NotFounded { path: data.to_owned() }) }
 }
@@ -152,7 +152,7 @@ pub(crate) fn may_begin(data: &Path) -> Result<(), BootstrapError> {
 ///
 /// Without that file, an empty log never becomes a new cluster. The disk may be lost or not mounted, or the node should join an existing
 /// cluster. Otherwise two clusters with the same name could both accept writes.
-pub(crate) async fn found_cluster(core: &Core, ground: Ground<'_>) -> Result<(), BootstrapError> {
+pub(crate) async fn found_cluster(core: &Core, ground: FoundingOptions<'_>) -> Result<(), BootstrapError> {
     let founding = Founding::read(ground.data)?.ok_or_else(|| BootstrapError::NotFounded { path: ground.data.to_owned() })?;
     if founding.cluster != core.cluster {
         return Err(BootstrapError::OtherFounding {
@@ -180,7 +180,7 @@ pub(crate) async fn found_cluster(core: &Core, ground: Ground<'_>) -> Result<(),
         commitment: epoch.commitment,
         envelopes: epoch.envelopes,
         nodes: ground.nodes.to_vec(),
-        authority: authority(core, &founding, &recovery_key)?,
+        authority: build_authority_record(core, &founding, &recovery_key)?,
         recovery: Some(RecoveryRecord {
             signing_key: founding.recovery.signing,
             envelope_key: founding.recovery.envelope.clone(),
@@ -196,10 +196,10 @@ pub(crate) async fn found_cluster(core: &Core, ground: Ground<'_>) -> Result<(),
 }
 
 /// Builds the record of the certificate authority. Its key is sealed for this node and for the recovery key.
-fn authority(core: &Core, founding: &Founding, recovery: &NodePublicKey) -> Result<AuthorityRecord, BootstrapError> {
+fn build_authority_record(core: &Core, founding: &Founding, recovery: &NodePublicKey) -> Result<AuthorityRecord, BootstrapError> {
     let sealed = |recipient: seal::Recipient, key: &NodePublicKey| {
         let bytes = seal_authority(&*core.entropy, core.cluster, recipient, key, &founding.authority_key)?;
-        Ok::<_, SealError>((in_keys(recipient), EnvelopeRecord { bytes }))
+        Ok::<_, SealError>((stored_recipient(recipient), EnvelopeRecord { bytes }))
     };
     let own = sealed(core.node.into(), core.enrolment.envelope_key.public())?;
     let envelopes = vec![own, sealed(seal::Recipient::Recovery, recovery)?];

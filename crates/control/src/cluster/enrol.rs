@@ -1,7 +1,7 @@
 //! Enrolment: how nodes become members, and how they renew their certificates.
 //!
-//! The gRPC service `Enrol` answers three calls. A stranger with a join token calls `Join`. The holder of the recovery key calls `Recover`. A
-//! member calls `Renew`, even if its certificate has expired. `apply` decides in one command who becomes a member. The certificate is made
+//! The gRPC service `Enrol` answers three calls. A stranger with a join token calls `Join`. The holder of the recovery key calls `Recover`.
+//! A member calls `Renew`, even if its certificate has expired. `apply` decides in one command who becomes a member. The certificate is made
 //! afterwards, from the resulting state.
 //!
 //! **Invariants**

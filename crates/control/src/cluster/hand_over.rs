@@ -27,7 +27,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     api::call::{Call, Credential},
-    cluster::peers::failure,
+    cluster::peers::classify_failure,
     core::Core,
     node::timing::timeout,
 };
@@ -41,7 +41,7 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) const REMOVE: &str = "cluster.remove";
 
 /// The reason why a node, or every node, has not done the request.
-enum Undone {
+enum HandOverError {
     /// Unless the node is only locked, its reason holds at every node.
     Refused(PublicError),
     /// The answer of this node was lost, so the request may have been done there.
@@ -62,19 +62,19 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     // This is the first check of the caller. The node that seals the value makes the second one.
     core.find(&call, |_, _| Ok(())).await?;
     let again = call.sent.is_some();
-    match in_turn(&core, &call, token, operation, message, again).await {
+    match ask_in_turn(&core, &call, token, operation, message, again).await {
         Ok(reply) => {
             // Let the caller read its own write here, unless that takes too long. Reads ask the leader anyway.
-            timeout(&*core.clock, APPLIED_WITHIN.min(call.left(&core)), core.newest()).await;
+            timeout(&*core.clock, APPLIED_WITHIN.min(call.time_left(&core)), core.newest_state()).await;
             Ok(reply)
         }
-        Err(Undone::Refused(error)) => Err(error),
-        Err(Undone::Lost(node, reason)) => {
+        Err(HandOverError::Refused(error)) => Err(error),
+        Err(HandOverError::Lost(node, reason)) => {
             let then = if again { "ask again under the same id" } else { "it may have been done" };
             let message = format!("the request was passed on to node {node}, but no answer came back ({reason}): {then}");
             Err(PublicError::new(ErrorKind::DeadlineExceeded, message))
         }
-        Err(Undone::NotTaken) => Err(PublicError::new(
+        Err(HandOverError::NotTaken) => Err(PublicError::new(
             ErrorKind::Locked,
             "this node is locked, and it reaches no control node that has the keys. `cinnabar status` shows whether a node is unlocked. If none is, give one the root key, restart it, and try again",
         )),
@@ -83,20 +83,20 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
 
 /// Has another node remove this one from the cluster. A node that has left the log learns of nothing that comes later, so it could not
 /// finish its own removal.
-pub(crate) async fn remove_this(core: &Core, call: &Call, force: bool) -> Result<v1::ClusterChangeReply, PublicError> {
+pub(crate) async fn remove_this_node(core: &Core, call: &Call, force: bool) -> Result<v1::ClusterChangeReply, PublicError> {
     let Credential::Token(token) = call.credential else {
         return Err(PublicError::new(ErrorKind::Denied, "only an operator takes a node out of the cluster"));
     };
     let message = v1::ClusterRemoveRequest { node: core.node.to_string(), force };
-    in_turn(core, call, token, REMOVE, message, true).await.map_err(|undone| match undone {
-        Undone::Refused(error) => error,
-        Undone::Lost(node, reason) => {
+    ask_in_turn(core, call, token, REMOVE, message, true).await.map_err(|undone| match undone {
+        HandOverError::Refused(error) => error,
+        HandOverError::Lost(node, reason) => {
             let message = format!(
                 "node {node} was asked to remove this one, but no answer came back ({reason}): run the same command at another node"
             );
             PublicError::new(ErrorKind::DeadlineExceeded, message)
         }
-        Undone::NotTaken => {
+        HandOverError::NotTaken => {
             let message =
                 "a node cannot remove itself, and this one reaches no other control node: run the command at another control node";
             PublicError::new(ErrorKind::Unavailable, message)
@@ -106,21 +106,21 @@ pub(crate) async fn remove_this(core: &Core, call: &Call, force: bool) -> Result
 
 /// Asks one node after the other until one has done the request. If `again` is true, the next node is asked even if an answer was lost. Each
 /// node then gets only its share of the time that is left, so that a silent one does not use it up.
-async fn in_turn<M: Message, R: Message + Default>(
+async fn ask_in_turn<M: Message, R: Message + Default>(
     core: &Core,
     call: &Call,
     token: [u8; 32],
     operation: &'static str,
     message: M,
     again: bool,
-) -> Result<R, Undone> {
+) -> Result<R, HandOverError> {
     // The node that does the request also writes its audit entry.
     call.lock_trace().audited_elsewhere = true;
     let content = Bytes::from_owner(Zeroizing::new(message.encode_to_vec()));
     drop(message);
-    let mut undone = Undone::NotTaken;
-    let end = core.clock.monotonic().saturating_add(call.left(core));
-    let nodes = unlocked(core);
+    let mut undone = HandOverError::NotTaken;
+    let end = core.clock.monotonic().saturating_add(call.time_left(core));
+    let nodes = rank_members(core);
     for (to_ask, (node, address)) in (1..=nodes.len() as u32).rev().zip(nodes) {
         let left = end.saturating_sub(core.clock.monotonic());
         if left.is_zero() {
@@ -138,16 +138,16 @@ async fn in_turn<M: Message, R: Message + Default>(
             request: call.origin.request.clone(),
             within_ms: u32::try_from(within.as_millis()).unwrap_or(u32::MAX),
             // After a lost answer, the known one may belong to this very request.
-            first_try: call.first_try && !matches!(undone, Undone::Lost(..)),
+            first_try: call.first_try && !matches!(undone, HandOverError::Lost(..)),
         };
-        match ask(core, node, &address, request, within).await {
+        match ask_node(core, node, &address, request, within).await {
             Ok(reply) => {
                 metrics::counter!("cinnabar_control_handed_over_total").increment(1);
-                return R::decode(reply).map_err(|_| Undone::Refused(unreadable("answer")));
+                return R::decode(reply).map_err(|_| HandOverError::Refused(unreadable("answer")));
             }
-            Err(Undone::Refused(error)) if error.kind == ErrorKind::Locked => {}
-            Err(Undone::NotTaken) => {}
-            Err(lost @ Undone::Lost(..)) if again => undone = lost,
+            Err(HandOverError::Refused(error)) if error.kind == ErrorKind::Locked => {}
+            Err(HandOverError::NotTaken) => {}
+            Err(lost @ HandOverError::Lost(..)) if again => undone = lost,
             Err(last) => return Err(last),
         }
     }
@@ -156,10 +156,10 @@ async fn in_turn<M: Message, R: Message + Default>(
 
 /// Lists the other members in the order in which to ask them: first those that hold keys and are heard now, then silent ones that last held
 /// keys, then all others.
-fn unlocked(core: &Core) -> Vec<(NodeId, String)> {
+fn rank_members(core: &Core) -> Vec<(NodeId, String)> {
     let members = core.consensus.membership();
     let all = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != core.node);
-    let rank = |node: NodeId| match core.standings.control(node) {
+    let rank = |node: NodeId| match core.standings.last_report(node) {
         Some(known) if known.standing.unlocked && known.now => 0,
         Some(known) if known.standing.unlocked => 1,
         _ => 2,
@@ -169,22 +169,22 @@ fn unlocked(core: &Core) -> Vec<(NodeId, String)> {
     nodes
 }
 
-async fn ask(core: &Core, node: NodeId, address: &str, request: HandOverRequest, within: Duration) -> Result<Bytes, Undone> {
-    let channel = core.transport.channel(node, address).map_err(|_| Undone::NotTaken)?;
+async fn ask_node(core: &Core, node: NodeId, address: &str, request: HandOverRequest, within: Duration) -> Result<Bytes, HandOverError> {
+    let channel = core.transport.channel(node, address).map_err(|_| HandOverError::NotTaken)?;
     let mut client = PeersClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let late = || Undone::Lost(node, format!("no answer within {} ms", within.as_millis()));
+    let late = || HandOverError::Lost(node, format!("no answer within {} ms", within.as_millis()));
     let answer = timeout(&*core.clock, within, client.hand_over(request)).await.ok_or_else(late)?;
-    match answer.map(|reply| reply.into_inner().outcome).map_err(|status| failure(node, &status)) {
+    match answer.map(|reply| reply.into_inner().outcome).map_err(|status| classify_failure(node, &status)) {
         Ok(Some(Outcome::Reply(reply))) => Ok(reply),
         Ok(Some(Outcome::Error(detail))) => {
-            Err(Undone::Refused(v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail)))
+            Err(HandOverError::Refused(v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail)))
         }
-        Ok(None) => Err(Undone::Lost(node, "an empty answer".to_owned())),
+        Ok(None) => Err(HandOverError::Lost(node, "an empty answer".to_owned())),
         Err(PeerError::Unreachable { reason, .. }) => {
             tracing::debug!(%node, reason, "a request was not handed over");
-            Err(Undone::NotTaken)
+            Err(HandOverError::NotTaken)
         }
-        Err(error) => Err(Undone::Lost(node, error.to_string())),
+        Err(error) => Err(HandOverError::Lost(node, error.to_string())),
     }
 }
 

@@ -20,7 +20,7 @@ impl Core {
         loop {
             heard.look();
             if self.heard_elsewhere().is_empty() {
-                let live = self.publisher.acks().wait_live(position, |node| counts(&self.consensus.local(), node)).await;
+                let live = self.publisher.acks().wait_live(position, |node| counts_for_receipts(&self.consensus.local(), node)).await;
                 if self.heard_elsewhere().is_empty() {
                     return live;
                 }
@@ -35,13 +35,13 @@ impl Core {
         if elsewhere.is_empty() {
             return Vec::new();
         }
-        self.others().into_iter().filter(|node| elsewhere.contains(node)).collect()
+        self.other_members().into_iter().filter(|node| elsewhere.contains(node)).collect()
     }
 
     /// Counts the edges on which `position` is live now.
-    pub(crate) fn live(&self, position: Position) -> Liveness {
+    pub(crate) fn count_live(&self, position: Position) -> Liveness {
         let state = self.consensus.local();
-        self.publisher.acks().live(position, |node| counts(&state, node))
+        self.publisher.acks().live(position, |node| counts_for_receipts(&state, node))
     }
 
     /// Returns the position that every edge that counts holds. It is none if there is no such edge, if one of them has reported nothing
@@ -51,28 +51,29 @@ impl Core {
             return None;
         }
         let rows = self.publisher.acks().rows().into_iter();
-        let counted = rows.filter(|row| row.active && counts(state, row.node));
+        let counted = rows.filter(|row| row.active && counts_for_receipts(state, row.node));
         counted.map(|row| row.durable).min().flatten()
     }
 
     /// Does the same as [`Core::live_everywhere`], but returns none as soon as it finds an edge that lacks the change at `changed`. Right
     /// after a write, nearly every edge is behind. So the cost of a write does not grow with the number of edges.
     pub(crate) fn live_since(&self, state: &State, changed: Position) -> Option<Position> {
-        match self.publisher.acks().first_behind(changed, |node| counts(state, node)) {
+        match self.publisher.acks().first_behind(changed, |node| counts_for_receipts(state, node)) {
             Some(_) => None,
             None => self.live_everywhere(state),
         }
     }
 
     /// Names up to `most` edges that do not hold `position` yet.
-    pub(crate) fn behind(&self, position: Position, most: usize) -> Vec<String> {
+    pub(crate) fn name_edges_behind(&self, position: Position, most: usize) -> Vec<String> {
         let state = self.consensus.local();
         let rows = self.publisher.acks().rows().into_iter();
-        let behind = rows.filter(|row| row.active && counts(&state, row.node) && row.durable.is_none_or(|durable| durable < position));
-        self.names(behind.map(|row| row.node).take(most))
+        let behind =
+            rows.filter(|row| row.active && counts_for_receipts(&state, row.node) && row.durable.is_none_or(|durable| durable < position));
+        self.name_nodes(behind.map(|row| row.node).take(most))
     }
 
-    pub(crate) fn names(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
+    pub(crate) fn name_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
         let state = self.consensus.local();
         let name = |node: NodeId| state.node(node).ok().flatten().map_or_else(|| node.to_string(), |record| record.name.to_string());
         nodes.into_iter().map(name).collect()
@@ -81,6 +82,6 @@ impl Core {
 
 /// Returns true if a receipt waits for this node: it must be a registered edge that is not revoked. The acknowledgements say which edges
 /// were seen lately.
-pub(crate) fn counts(state: &State, node: NodeId) -> bool {
+pub(crate) fn counts_for_receipts(state: &State, node: NodeId) -> bool {
     state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_none() && record.role == NodeRole::Edge)
 }

@@ -49,8 +49,7 @@ impl Core {
         heard > members.voters.len() / 2
     }
 
-    /// Returns how long there has been no leader.
-    pub(crate) fn leaderless(&self) -> Duration {
+    pub(crate) fn time_without_leader(&self) -> Duration {
         Duration::from_millis(millis(self.clock.monotonic()).saturating_sub(self.leader_confirmed_ms.load(Ordering::Relaxed)))
     }
 
@@ -60,11 +59,11 @@ impl Core {
     /// As on an edge, the age is the time since the last tick that a majority accepted, by the wall clock. It is at least as long as there
     /// has been no leader. Otherwise a clock that was set back would make the state look young. If the clock is behind the last tick, for
     /// example after a restart with a wrong clock, the age is unknown, and the state is not used.
-    pub(crate) fn heard_lately(&self) -> Result<State, PublicError> {
+    pub(crate) fn state_within_lease(&self) -> Result<State, PublicError> {
         let state = self.consensus.local();
         let lease = state.settings().map_err(damaged)?.map_or(Duration::ZERO, |settings| Duration::from_millis(settings.lease_ms));
         let (wall, tick) = (self.clock.wall(), state.last_time());
-        let age = wall.since(tick).max(self.leaderless());
+        let age = wall.since(tick).max(self.time_without_leader());
         if age <= lease && tick <= wall.plus(SKEW) {
             return Ok(state);
         }
@@ -77,10 +76,10 @@ impl Core {
     }
 
     /// Names the other voters that this node does not hear.
-    fn unheard(&self) -> Vec<String> {
+    fn name_unheard_voters(&self) -> Vec<String> {
         let voters = self.consensus.membership().voters;
         let unheard = voters.into_iter().filter(|(node, _)| *node != self.node && !self.standings.is_heard(*node));
-        self.names(unheard.map(|(node, _)| node))
+        self.name_nodes(unheard.map(|(node, _)| node))
     }
 }
 
@@ -90,9 +89,9 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
         if core.leader().await.is_some() {
             metrics::gauge!("cinnabar_control_has_leader").set(1.0);
             check.ready();
-        } else if core.leaderless() >= TOLD_AFTER {
+        } else if core.time_without_leader() >= TOLD_AFTER {
             metrics::gauge!("cinnabar_control_has_leader").set(0.0);
-            check.not_ready(obstacle(&core));
+            check.not_ready(explain_no_leader(&core));
         }
         if !core.pause(LOOK_EVERY).await {
             return;
@@ -100,14 +99,14 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
     }
 }
 
-fn obstacle(core: &Core) -> String {
+fn explain_no_leader(core: &Core) -> String {
     if !core.consensus.membership().holds(core.node) {
         return "not a member of the cluster, so there is no leader here".to_owned();
     }
-    let unheard = core.unheard();
+    let unheard = core.name_unheard_voters();
     let unheard = if unheard.is_empty() { String::new() } else { format!("; not heard from here: {}", unheard.join(", ")) };
     format!(
         "no leader with a majority for {} s, so nothing can be written through this node: bring the other voters back, or the network to them. If their addresses have changed, set `voters.moved`{unheard}",
-        core.leaderless().as_secs()
+        core.time_without_leader().as_secs()
     )
 }

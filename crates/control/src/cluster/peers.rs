@@ -26,7 +26,7 @@ mod transport;
 
 pub(crate) use registry::{Registry, Standing};
 pub(crate) use service::RaftService;
-pub(crate) use transport::{Transport, failure};
+pub(crate) use transport::{Transport, classify_failure};
 
 /// The largest message. An append holds about 2 MiB of entries, or one entry of any size.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;

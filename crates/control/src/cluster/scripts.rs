@@ -31,10 +31,9 @@ const COMPARE_EVERY: Duration = Duration::from_secs(5);
 /// Files that no version names are kept for this long.
 const UNUSED_KEPT: Duration = Duration::from_secs(3600);
 
-/// A node's files of scripts.
 pub(crate) struct Scripts {
     files: ScriptFiles,
-    /// Since when no version names these files.
+    /// The time since which no version has named each file.
     unused: Mutex<HashMap<Hash, Duration>>,
 }
 
@@ -44,30 +43,29 @@ impl Scripts {
     }
 
     /// Returns the content of a script that this node has.
-    pub(crate) async fn local(&self, hash: Hash) -> Result<Bytes, PublicError> {
+    pub(crate) async fn read_local(&self, hash: Hash) -> Result<Bytes, PublicError> {
         let content = self.files.run(move |files| files.get(hash)).await.map_err(unusable)?;
         content
             .map(Bytes::from)
             .ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("this control node does not have the script {hash}")))
     }
 
-    /// Keeps a file at this node.
-    pub(crate) async fn keep(&self, content: Bytes) -> Result<Hash, PublicError> {
+    pub(crate) async fn store(&self, content: Bytes) -> Result<Hash, PublicError> {
         self.files.run(move |files| files.put(&content)).await.map_err(unusable)
     }
 }
 
 impl Core {
     /// Keeps the files of an upload at a majority of the voters.
-    pub(crate) async fn keep_scripts(&self, contents: Vec<Bytes>) -> Result<(), PublicError> {
+    pub(crate) async fn replicate_scripts(&self, contents: Vec<Bytes>) -> Result<(), PublicError> {
         for content in &contents {
-            self.scripts.keep(content.clone()).await?;
+            self.scripts.store(content.clone()).await?;
         }
         let voters = self.consensus.membership().voters;
         let is_voter = voters.iter().any(|(node, _)| *node == self.node);
         let mut needed = (voters.len() / 2 + 1).saturating_sub(usize::from(is_voter));
         let others = voters.into_iter().filter(|(node, _)| *node != self.node);
-        let mut keeping: FuturesUnordered<_> = others.map(|(node, address)| self.have_kept(node, address, contents.clone())).collect();
+        let mut keeping: FuturesUnordered<_> = others.map(|(node, address)| self.send_scripts(node, address, contents.clone())).collect();
         while needed > 0 {
             match keeping.next().await {
                 Some(Ok(())) => needed -= 1,
@@ -81,7 +79,7 @@ impl Core {
         Ok(())
     }
 
-    async fn have_kept(&self, node: NodeId, address: String, contents: Vec<Bytes>) -> Result<(), PublicError> {
+    async fn send_scripts(&self, node: NodeId, address: String, contents: Vec<Bytes>) -> Result<(), PublicError> {
         let mut client = self.scripts_client(node, &address)?;
         for content in contents {
             client.keep(ScriptFile { content }).await.map_err(|status| PublicError::from_status(&status))?;
@@ -97,7 +95,7 @@ impl Core {
 
     /// Returns the content of a script: from this node, or else from another one.
     pub(crate) async fn script(&self, hash: Hash) -> Result<Bytes, PublicError> {
-        match self.scripts.local(hash).await {
+        match self.scripts.read_local(hash).await {
             Err(error) if error.kind == ErrorKind::NotFound => {}
             found => return found,
         }
@@ -105,7 +103,7 @@ impl Core {
         for (node, address) in members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != self.node) {
             match self.fetch_script(node, &address, hash).await {
                 Ok(content) => {
-                    self.scripts.keep(content.clone()).await?;
+                    self.scripts.store(content.clone()).await?;
                     return Ok(content);
                 }
                 Err(error) => tracing::debug!(%node, %hash, reason = error.message, "a control node has not sent a script"),
@@ -150,11 +148,11 @@ impl Core {
     }
 }
 
-/// Keeps the folder as the state says, until the node stops.
+/// Keeps the folder of scripts in step with the state until the node stops.
 pub(crate) async fn follow_state(core: Arc<Core>) {
     let mut compared = None;
     loop {
-        // Most changes are not about workers, but to look is cheap.
+        // Most changes are not about workers, but comparing is cheap.
         let position = core.consensus.local().position();
         if compared != Some(position) {
             match core.compare_scripts().await {

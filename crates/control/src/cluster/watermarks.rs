@@ -1,7 +1,7 @@
 //! Makes the acknowledgements of all edges known at every control node.
 //!
 //! An edge follows one control node, and only that node receives its acknowledgements. A receipt must count all edges, whichever node is
-//! asked for it. So each control node reports its own subscribers to the others ([`Telling`]): first all rows, then changes, at most every
+//! asked for it. So each control node reports its own subscribers to the others ([`Reporter`]): first all rows, then changes, at most every
 //! 100 ms. It merges the reports of the others into [`feed::Acks`] ([`listen`]). Receipts, the status of a secret, `status` and `fleet` are
 //! computed from that table, so they are the same at every node, apart from these 100 ms and the time on the network.
 //!
@@ -44,7 +44,7 @@ pub(crate) use self::{
     recall::recall,
     service::PeersService,
     standings::{Standing, Standings},
-    tell::Telling,
+    tell::Reporter,
 };
 use crate::{core::Core, node::timing::millis};
 
@@ -60,13 +60,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(5);
 /// Calls to other control nodes.
 pub(crate) trait PeerCalls: Send + Sync + 'static {
     /// Lists the other control nodes that are members and not revoked. This is called every second, so it must be cheap.
-    fn others(&self) -> Vec<NodeId>;
+    fn other_members(&self) -> Vec<NodeId>;
 
     /// Opens the stream of reports about `node`'s subscribers.
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>>;
 
     /// Asks `node` when it last saw these edges, at most [`ROWS_MAX`] of them. The answer has one entry for each edge, in the same order.
-    fn seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>>;
+    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>>;
 }
 
 /// The data that both sides of the exchange use.
@@ -80,7 +80,7 @@ pub(crate) struct Exchange {
 }
 
 impl Exchange {
-    pub(crate) fn of(core: &Arc<Core>, tls: ServerTls) -> Arc<Self> {
+    pub(crate) fn new(core: &Arc<Core>, tls: ServerTls) -> Arc<Self> {
         let standing = core.clone();
         let own = move || Standing {
             applied: standing.consensus.local().position(),
@@ -100,7 +100,7 @@ impl Exchange {
 
     /// Builds a message from what this node's subscribers have reported after version `after`. Also returns the version up to which it
     /// goes.
-    fn reply(&self, after: u64) -> (internal::WatermarksReply, u64) {
+    fn build_report(&self, after: u64) -> (internal::WatermarksReply, u64) {
         let (reports, version) = self.acks.own_reports(after, ROWS_MAX);
         let own = (self.own)();
         let rows = reports.iter().map(|report| internal::Watermark {
@@ -122,32 +122,30 @@ impl Exchange {
         (internal::WatermarksReply { rows: rows.collect(), standing: Some(standing) }, version)
     }
 
-    /// Merges the report of `from`.
-    fn take(&self, from: NodeId, reply: internal::WatermarksReply) {
-        let reports: Vec<Report> = reply.rows.iter().map(report).collect();
+    fn merge_report(&self, from: NodeId, reply: internal::WatermarksReply) {
+        let reports: Vec<Report> = reply.rows.iter().map(parse_report).collect();
         for row in &reply.rows {
-            self.standings.certificate(NodeId::new(row.node), ends(row.certificate_ends_ms));
+            self.standings.record_certificate(NodeId::new(row.node), parse_expiry(row.certificate_ends_ms));
         }
         if let Some(told) = reply.standing {
             let standing = Standing {
                 applied: told.applied.map(Into::into).unwrap_or_default(),
                 level: FeatureLevel::new(told.feature_level),
                 unlocked: told.unlocked,
-                certificate_ends: ends(told.certificate_ends_ms),
+                certificate_ends: parse_expiry(told.certificate_ends_ms),
             };
-            self.standings.heard(from, standing, told.hears.into_iter().map(NodeId::new), self.clock.monotonic());
+            self.standings.record_report(from, standing, told.hears.into_iter().map(NodeId::new), self.clock.monotonic());
         }
         self.acks.merge(from, &reports);
     }
 
-    /// Records that `from` is silent.
-    fn lost(&self, from: NodeId) {
+    fn mark_silent(&self, from: NodeId) {
         self.acks.lost(from);
-        self.standings.lost(from, self.clock.monotonic());
+        self.standings.mark_silent(from, self.clock.monotonic());
     }
 }
 
-fn report(row: &internal::Watermark) -> Report {
+fn parse_report(row: &internal::Watermark) -> Report {
     Report {
         node: NodeId::new(row.node),
         durable: row.durable.map(Into::into),
@@ -158,6 +156,6 @@ fn report(row: &internal::Watermark) -> Report {
     }
 }
 
-fn ends(ms: u64) -> Option<UnixMillis> {
+fn parse_expiry(ms: u64) -> Option<UnixMillis> {
     (ms != 0).then(|| UnixMillis::new(ms))
 }

@@ -34,14 +34,14 @@ const ENVELOPES_AT_A_TIME: usize = 256;
 type Mark = (u32, Vec<(KeyDomain, KekEpoch, KekState)>);
 
 /// Runs until the node stops. `unlocked` reports whether this node holds the active epoch.
-pub(crate) async fn keep(core: Arc<Core>, unlocked: Check) {
+pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
     let (mut complete, mut rounds): (Option<Mark>, u32) = (None, 0);
     let mut was_unlocked = None;
     // These were found in the last round. Log each problem only once.
     let mut problems: Vec<String> = Vec::new();
     loop {
         let state = core.consensus.local();
-        let found = keys::refresh(&core, &state);
+        let found = keys::refresh_ring(&core, &state);
         for problem in found.iter().filter(|problem| !problems.contains(problem)) {
             tracing::error!(problem, "a key epoch that was sealed for this node does not open");
         }
@@ -53,7 +53,7 @@ pub(crate) async fn keep(core: Arc<Core>, unlocked: Check) {
         }
         rounds = rounds.saturating_add(1);
         let leads = core.is_leader();
-        let mark = mark(&state);
+        let mark = read_mark(&state);
         let due = mark != complete && (leads || rounds >= ROUNDS_IF_NOT_LEADING) || rounds >= ROUNDS_AT_MOST;
         if is_unlocked && due {
             rounds = 0;
@@ -79,7 +79,7 @@ pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
     state.active_kek_epoch(&core.domain).ok().flatten().is_some_and(|active| core.ring.holds(&core.domain, active.n))
 }
 
-fn mark(state: &State) -> Option<Mark> {
+fn read_mark(state: &State) -> Option<Mark> {
     let epochs = keys::all_epochs(state).ok()?.into_iter().map(|epoch| (epoch.domain, epoch.n, epoch.state)).collect();
     Some((state.totals().ok()?.nodes, epochs))
 }
@@ -94,23 +94,23 @@ async fn complete_envelopes(core: &Core, state: &State) -> Result<(), PublicErro
         }
         let mut missing = Vec::new();
         for (recipient, key) in &recipients {
-            if state.envelope(&domain, epoch, keys::in_keys(*recipient)).map_err(damaged)?.is_none() {
+            if state.envelope(&domain, epoch, keys::stored_recipient(*recipient)).map_err(damaged)?.is_none() {
                 missing.push((*recipient, key.clone()));
             }
         }
         for portion in missing.chunks(ENVELOPES_AT_A_TIME) {
-            let envelopes = sealed(core, &domain, epoch, portion.to_vec()).await?;
-            add(core, &domain, epoch, envelopes).await?;
+            let envelopes = seal_envelopes(core, &domain, epoch, portion.to_vec()).await?;
+            add_envelopes(core, &domain, epoch, envelopes).await?;
         }
         if let Some(envelope) = missing_for_root(core, state, &domain, epoch)? {
-            add(core, &domain, epoch, vec![envelope]).await?;
+            add_envelopes(core, &domain, epoch, vec![envelope]).await?;
         }
     }
     Ok(())
 }
 
 /// Seals an epoch for many recipients. Each takes a tenth of a millisecond, so this runs off the async threads.
-async fn sealed(
+async fn seal_envelopes(
     core: &Core,
     domain: &KeyDomain,
     epoch: KekEpoch,
@@ -120,7 +120,7 @@ async fn sealed(
     let work = tokio::task::spawn_blocking(move || {
         let one = |(recipient, key): (seal::Recipient, NodePublicKey)| {
             let bytes = ring.seal_envelope(&*entropy, &domain, epoch, recipient, &key)?;
-            Ok((keys::in_keys(recipient), EnvelopeRecord { bytes }))
+            Ok((keys::stored_recipient(recipient), EnvelopeRecord { bytes }))
         };
         recipients.into_iter().map(one).collect::<Result<Vec<_>, SealError>>()
     });
@@ -144,7 +144,12 @@ fn missing_for_root(
     Ok(Some((Recipient::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped.as_bytes().to_vec() })))
 }
 
-async fn add(core: &Core, domain: &KeyDomain, epoch: KekEpoch, envelopes: Vec<(Recipient, EnvelopeRecord)>) -> Result<(), PublicError> {
+async fn add_envelopes(
+    core: &Core,
+    domain: &KeyDomain,
+    epoch: KekEpoch,
+    envelopes: Vec<(Recipient, EnvelopeRecord)>,
+) -> Result<(), PublicError> {
     let count = envelopes.len();
     let body = CommandBody::KekEpoch { domain: domain.clone(), epoch, step: KekStep::AddEnvelopes { envelopes } };
     core.propose_own(body).await?;

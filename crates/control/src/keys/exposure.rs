@@ -30,8 +30,9 @@ pub(crate) fn list_exposed(
     let deleted_before = after.filter(|key| matches!(key.decode(), Ok(TypedKey::Deleted { .. })));
     let mut exposed = Vec::new();
     if deleted_before.is_none() {
-        let page =
-            state.all_secrets(after, limit, |secret, record| opened(state, record, until, |value| state.value(secret, value)).map(some));
+        let page = state.all_secrets(after, limit, |secret, record| {
+            list_exposed_versions(state, record, until, |value| state.value(secret, value)).map(some)
+        });
         let page = page.map_err(damaged)?;
         let last = page.items.last().map(|(secret, record, _)| TypedKey::Secret { store: record.store, secret: *secret });
         for (secret, record, versions) in page.items {
@@ -46,7 +47,7 @@ pub(crate) fn list_exposed(
         }
     }
     let page = state.all_deleted_secrets(deleted_before, limit - exposed.len(), |secret, record| {
-        opened(state, &record.secret, until, |value| state.deleted_value(secret, value)).map(some)
+        list_exposed_versions(state, &record.secret, until, |value| state.deleted_value(secret, value)).map(some)
     });
     let page = page.map_err(damaged)?;
     for (secret, record, versions) in page.items {
@@ -79,7 +80,7 @@ fn show_exposed(
 }
 
 /// Lists the versions that are sealed under a data key from `until` or before. `sealed` finds the value of a version.
-fn opened(
+fn list_exposed_versions(
     state: &State,
     record: &SecretRecord,
     until: UnixMillis,

@@ -34,13 +34,13 @@ const KEYS_AT_A_TIME: usize = 500;
 const AGAIN_AFTER: Duration = Duration::from_secs(60);
 
 /// Takes all steps that are due. Only the leader calls this, again and again. After a failure it does nothing until `pause`.
-pub(crate) async fn keep_up(core: &Core, pause: &mut Duration) {
+pub(crate) async fn retire_epochs(core: &Core, pause: &mut Duration) {
     if core.clock.monotonic() < *pause {
         return;
     }
     // Each step needs the state that the previous one left.
     while !core.tasks.token().is_cancelled() {
-        match step(core, &core.consensus.local()).await {
+        match propose_next_step(core, &core.consensus.local()).await {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => {
@@ -53,7 +53,7 @@ pub(crate) async fn keep_up(core: &Core, pause: &mut Duration) {
 }
 
 /// Proposes one command for the oldest epoch that is due. Returns false if there is nothing to do.
-async fn step(core: &Core, state: &State) -> Result<bool, PublicError> {
+async fn propose_next_step(core: &Core, state: &State) -> Result<bool, PublicError> {
     let Some((over, active)) = find_due(core, state)? else { return Ok(false) };
     let keys = state.deks_under(&over.domain, over.n, KEYS_AT_A_TIME).map_err(damaged)?;
     let body = if keys.is_empty() {
@@ -97,7 +97,7 @@ fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpo
         return Ok(None);
     }
     for (recipient, _) in keys::recipients(state)? {
-        if state.envelope(&active.domain, active.n, keys::in_keys(recipient)).map_err(damaged)?.is_none() {
+        if state.envelope(&active.domain, active.n, keys::stored_recipient(recipient)).map_err(damaged)?.is_none() {
             return Ok(None);
         }
     }

@@ -14,8 +14,8 @@ use types::NodeId;
 
 use crate::{
     cluster::{
-        bootstrap::{self, Ground},
-        live::counts,
+        bootstrap::{self, FoundingOptions},
+        live::counts_for_receipts,
         majority,
     },
     core::Core,
@@ -27,7 +27,7 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// Bringing a node up needs these parts beside [`Core`].
-pub(crate) struct Parts {
+pub(crate) struct Startup {
     pub(crate) config: ControlConfig,
     /// This is `None` on a node without a root key.
     pub(crate) root: Option<FileRoot>,
@@ -49,8 +49,8 @@ pub(crate) struct Checks {
 }
 
 /// Brings the node up. This takes as long as others need to answer. It returns an error only if waiting cannot help.
-pub(crate) async fn bring_up(core: &Arc<Core>, parts: Parts) -> Result<(), ControlError> {
-    let Parts { config, root, signing_key, register, checks } = parts;
+pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), ControlError> {
+    let Startup { config, root, signing_key, register, checks } = parts;
     let Checks { member, majority, clock, accepting, snapshot_file, replayed, unlocked, serving } = checks;
     core.spawn("watch the membership", watch_membership(core.clone(), member.clone()));
     core.spawn("watch the leader", majority::watch(core.clone(), majority.clone()));
@@ -85,7 +85,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Parts) -> Result<(), Contr
                 ..SettingsRecord::defaults(core.cluster)
             };
             let (root, data) = (root.as_ref().map(|root| root as &dyn RootProvider), &config.node.data_dir);
-            bootstrap::found_cluster(core, Ground { signing_key, settings, root, nodes: &register, data }).await?;
+            bootstrap::found_cluster(core, FoundingOptions { signing_key, settings, root, nodes: &register, data }).await?;
         }
     }
     // A node that can open no epoch still serves metadata and the feed, and says that it is locked.
@@ -108,13 +108,13 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Parts) -> Result<(), Contr
         serving.not_ready("the nodes in the configuration cannot be registered yet: this node's log says why");
         core.clock.sleep(LOOK_EVERY).await;
     }
-    housekeeping::report_own(core).await;
-    core.publisher.acks().expect(edges(&core.consensus.local())?);
+    housekeeping::report_address_and_level(core).await;
+    core.publisher.acks().expect(list_edges(&core.consensus.local())?);
     let file = config.node.data_dir.join("marks");
     marks::restore(&core.publisher, &file);
-    core.spawn("keep marks", marks::keep(core.clone(), file));
+    core.spawn("keep marks", marks::save_periodically(core.clone(), file));
     core.spawn("save snapshots", snapshots::run(core.clone(), config.snapshots.clone(), config.keys.node.clone()));
-    core.spawn("keep key epochs", epochs::keep(core.clone(), unlocked));
+    core.spawn("keep key epochs", epochs::maintain_epochs(core.clone(), unlocked));
     core.spawn("housekeeping", housekeeping::run(core.clone()));
 
     core.open();
@@ -175,7 +175,7 @@ async fn tell_address(core: &Core, known: &str) {
 }
 
 /// Lists the edges in the registry that are not revoked.
-fn edges(state: &State) -> Result<Vec<NodeId>, state::ReadError> {
+fn list_edges(state: &State) -> Result<Vec<NodeId>, state::ReadError> {
     let nodes: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
-    Ok(nodes.into_iter().map(|(node, _)| node).filter(|node| counts(state, *node)).collect())
+    Ok(nodes.into_iter().map(|(node, _)| node).filter(|node| counts_for_receipts(state, *node)).collect())
 }

@@ -24,7 +24,7 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
             ClockStanding::Differs { ahead_ms } => {
                 wrong += 1;
                 if wrong >= LOOKS {
-                    check.not_ready(obstacle(ahead_ms));
+                    check.not_ready(describe_skew(ahead_ms));
                 }
             }
             ClockStanding::Agrees | ClockStanding::Split => {
@@ -40,7 +40,7 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
     }
 }
 
-fn obstacle(ahead_ms: i64) -> String {
+fn describe_skew(ahead_ms: i64) -> String {
     let way = if ahead_ms < 0 { "behind" } else { "ahead of" };
     let seconds = ahead_ms.unsigned_abs() / 1000;
     format!("this node's clock is {seconds} s {way} the clocks of most control nodes: correct it")
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn obstacle_says_which_way_and_how_far() {
-        assert_eq!(obstacle(3_600_400), "this node's clock is 3600 s ahead of the clocks of most control nodes: correct it");
-        assert_eq!(obstacle(-1_500), "this node's clock is 1 s behind the clocks of most control nodes: correct it");
+        assert_eq!(describe_skew(3_600_400), "this node's clock is 3600 s ahead of the clocks of most control nodes: correct it");
+        assert_eq!(describe_skew(-1_500), "this node's clock is 1 s behind the clocks of most control nodes: correct it");
     }
 }

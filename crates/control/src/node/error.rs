@@ -7,7 +7,6 @@ use types::ClusterId;
 
 use crate::cluster::bootstrap::BootstrapError;
 
-/// Each variant names what stands in the way.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
     /// A file or port in the configuration cannot be used.

@@ -10,18 +10,18 @@ use types::{ClusterId, NodeId, UnixMillis};
 
 use crate::{
     keys::Envelopes,
-    node::{lookups::Lookups, options::Observer, recent::Recent},
+    node::{lookups::Lookups, options::Observer, recent::RecentChanges},
 };
 
-pub(crate) struct Glue {
+pub(crate) struct AppliedFanOut {
     pub(crate) publisher: Arc<Publisher>,
-    pub(crate) recent: Arc<Recent>,
+    pub(crate) recent: Arc<RecentChanges>,
     /// This is set if the node serves lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
     pub(crate) observer: Option<Arc<dyn Observer>>,
 }
 
-impl Applied for Glue {
+impl Applied for AppliedFanOut {
     fn replaced(&self, state: &State) {
         self.recent.start_at(state.position());
         self.publisher.replaced(state);
@@ -52,8 +52,7 @@ impl Applied for Glue {
     }
 }
 
-/// Makes the feed's publisher from the configuration.
-pub(crate) fn publisher(
+pub(crate) fn build_publisher(
     config: &ControlConfig,
     (cluster, node): (ClusterId, NodeId),
     signing: SigningKey,

@@ -18,14 +18,14 @@ pub(crate) async fn run(core: Arc<Core>) {
     let mut retire_after = Duration::ZERO;
     while core.pause(EVERY).await {
         count_overdue(&core);
-        report_own(&core).await;
-        replace::report(&core).await;
+        report_address_and_level(&core).await;
+        replace::note_own_certificate(&core).await;
         // Only the leader takes steps, because two nodes that take the same one would only fill the log.
         if !core.is_leader() {
             continue;
         }
-        replace::keep_up(&core).await;
-        retire::keep_up(&core, &mut retire_after).await;
+        replace::maintain_authorities(&core).await;
+        retire::retire_epochs(&core, &mut retire_after).await;
         while let Some(job) = core.consensus.local().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
             if let Err(error) = core.propose_own(CommandBody::Step { job }).await {
                 tracing::warn!(%job, kind = error.kind.name(), reason = error.message, "a background step was not taken; it is tried again");
@@ -45,7 +45,7 @@ fn count_overdue(core: &Core) {
 
 /// Reports this node's address and feature level if the registry has others, for example after an update. A node that is not registered
 /// reports nothing.
-pub(crate) async fn report_own(core: &Core) {
+pub(crate) async fn report_address_and_level(core: &Core) {
     let Some(record) = core.consensus.local().node(core.node).ok().flatten() else { return };
     let (node, address, feature_level) = (core.node, Some(core.advertised.clone()), core.level_max);
     if record.revoked.is_some() || record.address == address && record.feature_level == feature_level {

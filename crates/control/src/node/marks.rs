@@ -27,7 +27,7 @@ pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
 }
 
 /// Writes new marks until the node stops.
-pub(crate) async fn keep(core: Arc<Core>, file: PathBuf) {
+pub(crate) async fn save_periodically(core: Arc<Core>, file: PathBuf) {
     let mut written = None;
     while core.pause(EVERY).await {
         let marks = core.publisher.marks();

@@ -13,7 +13,7 @@ use types::{Position, SecretId};
 const SECRETS_MAX: usize = 65_536;
 
 #[derive(Default)]
-pub(crate) struct Recent(Mutex<Inner>);
+pub(crate) struct RecentChanges(Mutex<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -23,7 +23,7 @@ struct Inner {
     floor: Position,
 }
 
-impl Recent {
+impl RecentChanges {
     /// Starts at a state whose single changes are not known.
     pub(crate) fn start_at(&self, position: Position) {
         *self.lock() = Inner { floor: position, ..Inner::default() };

@@ -41,15 +41,15 @@ use crate::{
     },
     core::Core,
     node::{
-        bring_up::{Checks, Parts, bring_up},
+        bring_up::{Checks, Startup, bring_up},
         error::ControlError,
-        glue::{Glue, publisher},
+        glue::{AppliedFanOut, build_publisher},
         lookups::{self, Lookups},
         options::ControlOptions,
-        recent::Recent,
+        recent::RecentChanges,
         timing::millis,
     },
-    operations::{snapshots::SAVES_MAX, sorted::Sorted},
+    operations::{snapshots::SAVES_MAX, sorted::SortCache},
 };
 
 /// These are in heartbeats. A node that hears nothing waits for the longer one (the leader's lease), and then for a random time between the
@@ -92,8 +92,8 @@ impl Control {
 
         let tls = ServerTls::load(&config.tls, ClientCertificates::Optional)?;
         let (cluster, node) = own_identity(&config, &tls)?;
-        let register = bootstrap::vouched_for(&config, &tls.own())?;
-        let root = open_root(&*disk, &config.keys.root).map_err(key(&config.keys.root))?;
+        let register = bootstrap::list_configured_nodes(&config, &tls.own())?;
+        let root = open_root(&*disk, &config.keys.root).map_err(key_error(&config.keys.root))?;
         let enrolment = Enrolment {
             envelope_key: read_key(&config.keys.node, NodeKeyPair::from_file_bytes)?,
             root_file: config.keys.root.clone(),
@@ -109,8 +109,8 @@ impl Control {
         let signing_public = signing.public();
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
 
-        let recent = Arc::new(Recent::default());
-        let publisher = publisher(&config, (cluster, node), signing, &clock);
+        let recent = Arc::new(RecentChanges::default());
+        let publisher = build_publisher(&config, (cluster, node), signing, &clock);
         if let Some(observer) = observer.clone() {
             publisher.acks().on_acknowledged(move |node, position| observer.acknowledged(node, position));
         }
@@ -140,7 +140,7 @@ impl Control {
         // cluster.
         let founds = data.join(Founding::FILE).exists();
         if told.0.is_empty() {
-            bootstrap::may_begin(data)?;
+            bootstrap::require_log_or_founding(data)?;
         }
         // If the system chose the port, it is known only now.
         let advertised = config.listen.advertise.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
@@ -154,7 +154,7 @@ impl Control {
             drive: Drive::Thread,
             clock: clock.clone(),
             transport: Arc::new(transport.clone()),
-            applied: Arc::new(Glue { publisher: publisher.clone(), recent: recent.clone(), lookups: lookups.clone(), observer }),
+            applied: Arc::new(AppliedFanOut { publisher: publisher.clone(), recent: recent.clone(), lookups: lookups.clone(), observer }),
             audit: audit.clone(),
             bootstrap: founds.then(|| Bootstrap::alone(node, advertised.clone())),
             timing: Timing { heartbeat, election_min: heartbeat * ELECTION.0, election_max: heartbeat * ELECTION.1, ..Timing::default() },
@@ -192,7 +192,7 @@ impl Control {
             entropy,
             tasks: tasks.clone(),
             changes: Arc::new(Semaphore::new(config.limits.proposals_queued_max)),
-            sorted: Sorted::default(),
+            sorted: SortCache::default(),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
             level_max,
             request_timeout: config.connections.request_timeout,
@@ -204,7 +204,7 @@ impl Control {
             lookups::open(&core, serves, doors, &config, tls.clone(), &readiness).await;
         }
         core.spawn("keep scripts", scripts::follow_state(core.clone()));
-        let exchange = Exchange::of(&core, tls.clone());
+        let exchange = Exchange::new(&core, tls.clone());
         let listening = watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
         core.spawn("listen to control nodes", listening);
         let (remembering, recalling) = (core.clone(), watermarks::recall(exchange.clone(), core.clone()));
@@ -219,7 +219,7 @@ impl Control {
         });
         let renewal = crate::cluster::enrol::renewal(&core, &config, tls.clone(), told, readiness.clone());
         core.spawn("renew", renewal.run(core.tasks.token().child_token()));
-        core.spawn("note calls", audit::keep(core.clone(), spool));
+        core.spawn("note calls", audit::write_notes(core.clone(), spool));
         let limits = AcceptLimits::from(&config.connections);
         let entrance = limits.entrance.clone();
         let connections = accept_tls(listener, tls.with_http1(), limits, &core.tasks);
@@ -238,7 +238,7 @@ impl Control {
             serving,
         };
         let deadline = config.shutdown.deadline;
-        let parts = Parts { config, root, signing_key: signing_public, register, checks };
+        let parts = Startup { config, root, signing_key: signing_public, register, checks };
         let (failure, failed) = watch::channel(None);
         let voters = core.consensus.membership().voters;
         // The founding node is the only voter, even if its log does not say so yet.
@@ -356,7 +356,7 @@ fn own_identity(config: &ControlConfig, tls: &ServerTls) -> Result<(ClusterId, N
     Ok((cluster, node))
 }
 
-fn key<E: std::error::Error + Send + Sync + 'static>(path: &std::path::Path) -> impl FnOnce(E) -> ControlError {
+fn key_error<E: std::error::Error + Send + Sync + 'static>(path: &std::path::Path) -> impl FnOnce(E) -> ControlError {
     let path = path.to_owned();
     move |error| ControlError::Key { path, source: Box::new(error) }
 }
@@ -365,8 +365,8 @@ fn read_key<T, E: std::error::Error + Send + Sync + 'static>(
     path: &std::path::Path,
     parse: impl FnOnce(&[u8]) -> Result<T, E>,
 ) -> Result<T, ControlError> {
-    let bytes = zeroize::Zeroizing::new(runtime::read_secret_file(path).map_err(key(path))?);
-    parse(&bytes).map_err(key(path))
+    let bytes = zeroize::Zeroizing::new(runtime::read_secret_file(path).map_err(key_error(path))?);
+    parse(&bytes).map_err(key_error(path))
 }
 
 fn log_end(what: &str, result: Result<(), impl Into<Box<dyn std::error::Error + Send + Sync>>>) {

@@ -9,7 +9,7 @@ use crate::core::Core;
 pub(crate) use schedule::run;
 
 /// Prepares the archive of a state, signed by this node. Blocks.
-pub(crate) fn draft(core: &Core, state: State) -> Result<Draft, ArchiveError> {
+pub(crate) fn draft_archive(core: &Core, state: State) -> Result<Draft, ArchiveError> {
     let signer = state.clone();
     let identity = Identity { node: core.node, now: core.clock.wall() };
     Draft::of(state, identity, &*core.entropy, &|statement| core.publisher.sign(statement, &signer))

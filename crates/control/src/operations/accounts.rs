@@ -47,7 +47,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccou
     let given: Option<AccountId> = if message.id.is_empty() { None } else { Some(parse::id("id", &message.id)?) };
     let account = given.unwrap_or_else(|| AccountId::from_bytes(core.entropy.id()));
     let plan = |_: &State, _: &Caller| Ok(CommandBody::CreateAccount { account, name: name.clone() });
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::AccountCreated { account } = reply.body else { return Err(crate::error::unexpected()) };
     let account = Some(show_account(&core.consensus.local(), account)?);
     Ok(v1::CreateAccountReply { account, receipt: Some(reply.position.into()) })
@@ -57,7 +57,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccou
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsRequest) -> Result<v1::ListAccountsReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let found = state.accounts(after.as_ref(), size, |id| caller.sees(id)).map_err(damaged)?;
+    let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id)).map_err(damaged)?;
     let seen = found.items.iter().map(|(id, record)| show::account(*id, record)).collect();
     Ok(v1::ListAccountsReply { accounts: seen, next_page: page_token(found.next) })
 }
@@ -116,7 +116,7 @@ pub(crate) async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuota
         quota.value_bytes = value_bytes.unwrap_or(quota.value_bytes);
         Ok(CommandBody::SetQuota { account, quota: Some(quota) })
     };
-    let (body, _) = write::commit_plain(&core, &call, plan).await?;
+    let (body, _) = write::commit_command(&core, &call, plan).await?;
     let account = match body {
         Some(CommandBody::SetQuota { account, .. } | CommandBody::EditQuota { account, .. }) => account,
         Some(CommandBody::EditLimits { account: Some(account), .. }) => account,

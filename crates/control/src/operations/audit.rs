@@ -16,23 +16,23 @@ use crate::{
 pub(crate) use export::{Parts, export};
 
 /// A question about the log, with the names in it looked up on the newest state.
-pub(crate) struct Asked {
+pub(crate) struct AuditQuery {
     pub(crate) sight: Sight,
     pub(crate) filter: Filter,
     pub(crate) state: State,
 }
 
 /// Identifies the caller, and looks up the names in the filter.
-pub(crate) async fn resolve_question(core: &Core, call: &Call, filter: Option<v1::AuditFilter>) -> Result<Asked, PublicError> {
-    let wanted = filter::Wanted::read(filter.unwrap_or_default())?;
+pub(crate) async fn resolve_query(core: &Core, call: &Call, filter: Option<v1::AuditFilter>) -> Result<AuditQuery, PublicError> {
+    let wanted = filter::UnresolvedFilter::read(filter.unwrap_or_default())?;
     let (caller, state) = &core.identify_on_newest(call).await?;
-    let sight = may_read(caller)?;
-    Ok(Asked { sight, filter: wanted.resolve(state, caller)?, state: state.clone() })
+    let sight = require_sight(caller)?;
+    Ok(AuditQuery { sight, filter: wanted.resolve(state, caller)?, state: state.clone() })
 }
 
 /// Returns what the caller may read of the log, or refuses a caller who may read nothing.
-pub(crate) fn may_read(caller: &Caller) -> Result<Sight, PublicError> {
-    let sight = Sight::of(caller);
+pub(crate) fn require_sight(caller: &Caller) -> Result<Sight, PublicError> {
+    let sight = Sight::for_caller(caller);
     if sight.is_empty() {
         caller.require_somewhere(Operation::ReadAudit)?;
     }
@@ -49,7 +49,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequ
         0 => PAGE_USUAL,
         limit => limit.min(PAGE_MAX),
     };
-    let Asked { sight, filter, state } = resolve_question(&core, &call, message.filter).await?;
+    let AuditQuery { sight, filter, state } = resolve_query(&core, &call, message.filter).await?;
     let head = state.audit_head().map_err(damaged)?;
     let span = Span { since: filter.since, before: filter.before, cursor, newest_first: !message.oldest_first, limit };
     let Page { items, next, held_from, missing } = read_log(&core, move |log| {

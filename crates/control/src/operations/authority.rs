@@ -10,7 +10,7 @@ use crate::{
     api::{call::Call, caller::Caller},
     cluster::enrol::{
         authority::{self, Terms},
-        replace::{self, Behind, nodes_behind},
+        replace::{self, RenewalProgress, nodes_behind},
     },
     core::Core,
     error::{damaged, unexpected},
@@ -32,13 +32,13 @@ pub(crate) async fn rotate(
     message: v1::RotateAuthorityRequest,
 ) -> Result<v1::ShowAuthorityReply, PublicError> {
     if core.first_answer(&call).await?.is_some() {
-        return show_authorities(&core.newest().await?, true);
+        return show_authorities(&core.newest_state().await?, true);
     }
     let terms = Terms { keep_ms: message.keep_ms.unwrap_or(KEPT_USUALLY_MS), drop_after_ms: None };
     for _ in 0..replace::ATTEMPTS_MAX {
         let (caller, state) = core.require_everywhere(&call, Operation::ManageAuthority).await?;
-        if replace::replaced(&core, &call, caller.principal(), &state, terms).await? {
-            return show_authorities(&core.newest().await?, true);
+        if replace::try_rotate(&core, &call, caller.principal(), &state, terms).await? {
+            return show_authorities(&core.newest_state().await?, true);
         }
     }
     Err(PublicError::new(ErrorKind::Busy, "control nodes came and went meanwhile: try again"))
@@ -52,10 +52,10 @@ pub(crate) async fn finish(
 ) -> Result<v1::ShowAuthorityReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
         caller.require(Operation::ManageAuthority, GrantScope::Cluster)?;
-        Ok(CommandBody::FinishAuthority { number: authority::number(state)?, force: message.force })
+        Ok(CommandBody::FinishAuthority { number: authority::issuing_number(state)?, force: message.force })
     };
-    super::write::commit_plain(&core, &call, plan).await?;
-    show_authorities(&core.newest().await?, true)
+    super::write::commit_command(&core, &call, plan).await?;
+    show_authorities(&core.newest_state().await?, true)
 }
 
 /// Shows the CAs. If `administers` is true, the answer also names the nodes that still need a new certificate.
@@ -77,7 +77,7 @@ fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorit
             ..authority(former.number, &former.certificate)?
         });
     }
-    let mut behind = if administers { nodes_behind(state, trust.issuing)? } else { Behind { all: 0, names: Vec::new() } };
+    let mut behind = if administers { nodes_behind(state, trust.issuing)? } else { RenewalProgress { all: 0, names: Vec::new() } };
     behind.names.truncate(NAMED_MAX);
     Ok(v1::ShowAuthorityReply {
         version: trust.version,

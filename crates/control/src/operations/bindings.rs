@@ -53,7 +53,7 @@ pub(crate) async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) 
         };
         Ok(CommandBody::Bind { consumer, name: name.clone(), store, target, replace: message.replace })
     };
-    let (body, reply) = match write::commit_plain(&core, &call, plan).await {
+    let (body, reply) = match write::commit_command(&core, &call, plan).await {
         Err(error) if error.kind == ErrorKind::Denied => {
             return Err(missing_scope(&core, &call, &wanted, &target).await.unwrap_or(error));
         }
@@ -92,7 +92,7 @@ pub(crate) async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindReque
         caller.require(Operation::Bind, reach)?;
         Ok(CommandBody::Unbind { consumer, name: name.clone() })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::UnbindReply { receipt: Some(reply.position.into()) })
 }
 

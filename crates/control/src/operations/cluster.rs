@@ -35,7 +35,7 @@ fn not_changed(error: ChangeError) -> PublicError {
 }
 
 /// Finds a node by number or name. Revoked nodes count, too, because they may still have to be removed.
-fn find(state: &State, text: &str) -> Result<NodeId, PublicError> {
+fn find_node(state: &State, text: &str) -> Result<NodeId, PublicError> {
     if let Ok(node) = text.parse::<NodeId>() {
         return Ok(node);
     }
@@ -50,7 +50,7 @@ fn find(state: &State, text: &str) -> Result<NodeId, PublicError> {
     found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no node has this name or number: `cinnabar node list` shows them"))
 }
 
-fn row(state: &State, members: &Membership, leader: Option<NodeId>, node: NodeId) -> v1::Member {
+fn show_member(state: &State, members: &Membership, leader: Option<NodeId>, node: NodeId) -> v1::Member {
     let role = if members.votes(node) { v1::MemberRole::Voter } else { v1::MemberRole::Learner };
     v1::Member {
         node_id: node.get(),
@@ -62,9 +62,9 @@ fn row(state: &State, members: &Membership, leader: Option<NodeId>, node: NodeId
 }
 
 /// Shows a member after a change, as this node knows it now.
-fn changed(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
+fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
     let (state, members) = (core.consensus.local(), core.consensus.membership());
-    let mut member = row(&state, &members, core.consensus.status().leader, node);
+    let mut member = show_member(&state, &members, core.consensus.status().leader, node);
     if !members.holds(node) {
         member.role = v1::MemberRole::Unspecified.into();
     }
@@ -72,14 +72,14 @@ fn changed(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
 }
 
 /// Returns the state in which to look up names. Refuses callers who may not change the membership.
-async fn allowed(core: &Core, call: &Call) -> Result<State, PublicError> {
+async fn require_membership_admin(core: &Core, call: &Call) -> Result<State, PublicError> {
     core.require_everywhere(call, Operation::ManageMembership).await.map(|(_, state)| state)
 }
 
 /// Asks the leader how far each member is. Returns none if the leader does not answer, or if there has been none for longer than an
 /// election takes.
-async fn overview(core: &Core) -> Result<Option<Overview>, PublicError> {
-    if core.leader().await.is_none() && core.leaderless() >= ELECTED_WITHIN {
+async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
+    if core.leader().await.is_none() && core.time_without_leader() >= ELECTED_WITHIN {
         return Ok(None);
     }
     timeout(&*core.clock, ELECTED_WITHIN, core.consensus.overview()).await.transpose().map_err(not_read)
@@ -87,12 +87,12 @@ async fn overview(core: &Core) -> Result<Option<Overview>, PublicError> {
 
 /// Removes a node from the Raft cluster, and then from the signer set. If an earlier command stopped halfway, for example because the node
 /// that ran it died, this one finishes it.
-async fn take_out(core: &Core, call: &Call, node: NodeId, force: bool) -> Result<(), PublicError> {
+async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> Result<(), PublicError> {
     let refused = match core.consensus.remove(node, force).await {
         Ok(()) => None,
         Err(error @ ChangeError::Refused { .. }) => {
             // Wait for the newest state, because this node's log then has the newest membership, too.
-            core.newest().await?;
+            core.newest_state().await?;
             if core.consensus.membership().holds(node) {
                 return Err(not_changed(error));
             }
@@ -100,14 +100,14 @@ async fn take_out(core: &Core, call: &Call, node: NodeId, force: bool) -> Result
         }
         Err(error) => return Err(not_changed(error)),
     };
-    let signed = signers::leave(core, call, node).await?;
+    let signed = signers::remove_signer(core, call, node).await?;
     // A node hands its own removal over only while it still takes itself for a member. So if it is none any more, the answer to an earlier
     // attempt was lost.
     let done = signed || call.handed_over;
     refused.filter(|_| !done).map_or(Ok(()), |error| Err(not_changed(error)))
 }
 
-fn ids(members: &Membership) -> impl Iterator<Item = NodeId> {
+fn member_ids(members: &Membership) -> impl Iterator<Item = NodeId> {
     members.voters.iter().chain(&members.learners).map(|(node, _)| *node)
 }
 
@@ -116,14 +116,14 @@ pub(crate) async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRe
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(Operation::ReadCluster, GrantScope::Cluster)?;
     let (members, leader) = (core.consensus.membership(), core.leader().await);
-    let rows = ids(&members).map(|node| row(&state, &members, leader, node)).collect();
+    let rows = member_ids(&members).map(|node| show_member(&state, &members, leader, node)).collect();
     Ok(v1::ClusterMembersReply { members: rows, joint: members.joint })
 }
 
 pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Result<v1::ClusterStatusReply, PublicError> {
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(Operation::ReadCluster, GrantScope::Cluster)?;
-    let overview = overview(&core).await?;
+    let overview = fetch_overview(&core).await?;
     let (members, here, clocks) = (core.consensus.membership(), core.consensus.status(), core.consensus.clocks());
     let (leader, term, last_log, progress) = match overview {
         Some(overview) => (Some(overview.leader), overview.term, overview.last_log, overview.progress),
@@ -133,24 +133,24 @@ pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequ
     let status = |node: NodeId| {
         let progress = progress.iter().find(|row| row.node == node);
         v1::MemberStatus {
-            member: Some(row(&state, &members, leader, node)),
+            member: Some(show_member(&state, &members, leader, node)),
             progress: progress
                 .map(|row| v1::MemberProgress { matched_index: row.matched.map(LogIndex::get), contact_ms: row.contact.map(millis) }),
             clock_ahead_ms: clocks.ahead_ms(node),
         }
     };
     Ok(v1::ClusterStatusReply {
-        members: ids(&members).map(status).collect(),
+        members: member_ids(&members).map(status).collect(),
         joint: members.joint,
         term,
         last_index: last_log.map_or(0, LogIndex::get),
-        leaderless_ms: leader.is_none().then(|| millis(core.leaderless())),
+        leaderless_ms: leader.is_none().then(|| millis(core.time_without_leader())),
     })
 }
 
 pub(crate) async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Result<v1::ClusterChangeReply, PublicError> {
-    let state = allowed(&core, &call).await?;
-    let node = find(&state, &message.node)?;
+    let state = require_membership_admin(&core, &call).await?;
+    let node = find_node(&state, &message.node)?;
     let precondition = |text: String| PublicError::new(ErrorKind::Precondition, text);
     let record = state.node(node).map_err(damaged)?;
     let record = record.ok_or_else(|| precondition(format!("node {node} is not registered: it has to join first")))?;
@@ -166,11 +166,11 @@ pub(crate) async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequ
     let (adding, asked) = (core.clone(), call.clone());
     let work = async move {
         adding.consensus.add_learner(node, to).await.map_err(not_changed)?;
-        signers::come(&adding, &asked, node).await
+        signers::restore_signer(&adding, &asked, node).await
     };
     note_change(&core, &call, (Some(node), change), work).await?;
     tracing::info!(%node, %address, request = call.origin.request, "an operator added a member");
-    Ok(changed(&core, node))
+    Ok(show_changed_member(&core, node))
 }
 
 pub(crate) async fn promote(
@@ -178,24 +178,24 @@ pub(crate) async fn promote(
     call: Call,
     message: v1::ClusterPromoteRequest,
 ) -> Result<v1::ClusterChangeReply, PublicError> {
-    let node = find(&allowed(&core, &call).await?, &message.node)?;
+    let node = find_node(&require_membership_admin(&core, &call).await?, &message.node)?;
     let consensus = core.consensus.clone();
     let work = async move { consensus.promote(node).await.map_err(not_changed) };
     note_change(&core, &call, (Some(node), MemberChange::Promote), work).await?;
     tracing::info!(%node, request = call.origin.request, "an operator made a member a voter");
-    Ok(changed(&core, node))
+    Ok(show_changed_member(&core, node))
 }
 
 pub(crate) async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemoveRequest) -> Result<v1::ClusterChangeReply, PublicError> {
-    let (node, force) = (find(&allowed(&core, &call).await?, &message.node)?, message.force);
-    if node == core.node && ids(&core.consensus.membership()).any(|other| other != node) {
-        return hand_over::remove_this(&core, &call, force).await;
+    let (node, force) = (find_node(&require_membership_admin(&core, &call).await?, &message.node)?, message.force);
+    if node == core.node && member_ids(&core.consensus.membership()).any(|other| other != node) {
+        return hand_over::remove_this_node(&core, &call, force).await;
     }
     let (removing, asked) = (core.clone(), call.clone());
-    let work = async move { take_out(&removing, &asked, node, force).await };
+    let work = async move { remove_member(&removing, &asked, node, force).await };
     note_change(&core, &call, (Some(node), MemberChange::Remove { force }), work).await?;
     tracing::info!(%node, force, request = call.origin.request, "an operator removed a member");
-    Ok(changed(&core, node))
+    Ok(show_changed_member(&core, node))
 }
 
 pub(crate) async fn transfer(
@@ -203,11 +203,11 @@ pub(crate) async fn transfer(
     call: Call,
     message: v1::ClusterTransferRequest,
 ) -> Result<v1::ClusterChangeReply, PublicError> {
-    let state = allowed(&core, &call).await?;
-    let to = if message.node.is_empty() { None } else { Some(find(&state, &message.node)?) };
+    let state = require_membership_admin(&core, &call).await?;
+    let to = if message.node.is_empty() { None } else { Some(find_node(&state, &message.node)?) };
     let consensus = core.consensus.clone();
     let work = async move { consensus.transfer(to).await.map_err(not_changed) };
     let leader = note_change(&core, &call, (to, MemberChange::Transfer), work).await?;
     tracing::info!(%leader, request = call.origin.request, "an operator handed leadership over");
-    Ok(changed(&core, leader))
+    Ok(show_changed_member(&core, leader))
 }

@@ -40,7 +40,7 @@ pub(crate) async fn create(
         let consumer = find_managed(state, caller, &target)?;
         Ok(CommandBody::CreateConsumer { consumer })
     };
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let shown = match body {
         Some(CommandBody::CreateConsumer { consumer }) => Some(show::consumer(&consumer, &ConsumerRecord { created: reply.time })),
         _ => None,
@@ -69,7 +69,7 @@ pub(crate) async fn delete(
         let consumer = find_managed(state, caller, &target)?;
         Ok(CommandBody::DeleteConsumer { consumer })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::DeleteConsumerReply { receipt: Some(reply.position.into()) })
 }
 
@@ -86,7 +86,7 @@ pub(crate) async fn create_token(
         let expires = compute_end("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
         Ok(CommandBody::CreateConsumerToken { consumer, token: id, hash, expires })
     };
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     token_reply(&core, &token, id, body, &reply)
 }
 
@@ -105,7 +105,7 @@ pub(crate) async fn roll_token(
         let (expires, old_until) = (compute_end("lifetime_ms", now, message.lifetime_ms)?, compute_end("grace_ms", now, message.grace_ms)?);
         Ok(CommandBody::RollConsumerToken { consumer, replaces, token: id, hash, expires, old_until })
     };
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     token_reply(&core, &token, id, body, &reply)
 }
 
@@ -120,7 +120,7 @@ pub(crate) async fn revoke_token(
         let consumer = find_managed(state, caller, &target)?;
         Ok(CommandBody::RevokeConsumerToken { consumer, token })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::RevokeConsumerTokenReply { receipt: Some(reply.position.into()) })
 }
 

@@ -65,7 +65,7 @@ pub(crate) async fn undelete(
         let (store, secret) = resolve::deleted(state, caller, &target)?;
         Ok(CommandBody::Undelete { account: store.account, store: store.id, secret })
     };
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let back = match body {
         Some(CommandBody::Undelete { store, secret, .. }) => Some((store, secret)),
         // A repeated request no longer finds the secret among the deleted ones, so look among the others.
@@ -89,6 +89,6 @@ pub(crate) async fn destroy(core: Arc<Core>, call: Call, message: v1::DestroySec
         };
         Ok(CommandBody::Destroy { account: store.account, store: store.id, secret, version })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::DestroySecretReply { receipt: Some(reply.position.into()) })
 }

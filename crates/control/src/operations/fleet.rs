@@ -10,7 +10,7 @@ use state::{
 use types::{NodeId, Position, UnixMillis};
 use wire::{PublicError, v1};
 
-use super::{nodes::role, page_token, parse_page, status::last_seen_ms};
+use super::{nodes::show_role, page_token, parse_page, status::last_seen_ms};
 use crate::{api::call::Call, core::Core, error::damaged, node::timing::millis};
 
 /// The fleet shows this instead of a node's name for the control node that leads.
@@ -32,16 +32,16 @@ fn show_node(core: &Core, state: &State, leader: Option<NodeId>, node: NodeId, r
     let mut shown = v1::FleetNode {
         node_id: node.get(),
         node_name: record.name.to_string(),
-        role: role(record.role).into(),
+        role: show_role(record.role).into(),
         certificate_ends_ms: core.standings.certificate_ends(node).map_or(0, UnixMillis::get),
         ..Default::default()
     };
     let durable = match record.role {
         NodeRole::Control => {
             shown.connected_to = if leader == Some(node) { LEADER.to_owned() } else { String::new() };
-            control(core, state, node, &mut shown)
+            describe_control(core, state, node, &mut shown)
         }
-        NodeRole::Edge | NodeRole::Relay => subscriber(core, state, node, &mut shown)?,
+        NodeRole::Edge | NodeRole::Relay => describe_subscriber(core, state, node, &mut shown)?,
     };
     shown.durable = durable.map(Into::into);
     shown.lag_revisions = durable.and_then(|durable| lag(state.position(), durable));
@@ -55,14 +55,14 @@ pub(super) fn lag(head: Position, held: Position) -> Option<u64> {
 }
 
 /// Describes a control node. This node uses its own data, and for another node it uses that node's last report.
-fn control(core: &Core, state: &State, node: NodeId, shown: &mut v1::FleetNode) -> Option<Position> {
+fn describe_control(core: &Core, state: &State, node: NodeId, shown: &mut v1::FleetNode) -> Option<Position> {
     let now = core.clock.wall();
     if node == core.node {
         shown.seen_ms = now.get();
         shown.feature_level = core.level_max.get();
         return Some(state.position());
     }
-    let known = core.standings.control(node)?;
+    let known = core.standings.last_report(node)?;
     let silent = if known.now { std::time::Duration::ZERO } else { core.clock.monotonic().saturating_sub(known.at) };
     shown.seen_ms = now.get().saturating_sub(millis(silent)).max(1);
     shown.feature_level = known.standing.level.get();
@@ -70,7 +70,7 @@ fn control(core: &Core, state: &State, node: NodeId, shown: &mut v1::FleetNode) 
 }
 
 /// Describes an edge or relay by what it last reported to any control node.
-fn subscriber(core: &Core, state: &State, node: NodeId, shown: &mut v1::FleetNode) -> Result<Option<Position>, PublicError> {
+fn describe_subscriber(core: &Core, state: &State, node: NodeId, shown: &mut v1::FleetNode) -> Result<Option<Position>, PublicError> {
     let Some(row) = core.publisher.acks().row(node) else { return Ok(None) };
     shown.seen_ms = last_seen_ms(core, &row);
     shown.feature_level = row.level.get();

@@ -8,12 +8,12 @@ use wire::PublicError;
 
 use super::{
     accounts,
-    lists::{Listed, Window},
+    lists::{CountedPage, Window},
 };
 use crate::{
     api::{
         call::Call,
-        caller::{Caller, Who},
+        caller::{Caller, CallerIdentity},
     },
     core::Core,
     error::damaged,
@@ -30,46 +30,50 @@ pub(crate) struct Identity {
 
 pub(crate) async fn identity(core: Arc<Core>, call: Call, (): ()) -> Result<Identity, PublicError> {
     let (caller, _) = core.identify_on_newest(&call).await?;
-    Ok(match caller.who() {
-        Who::Operator { token, expires, .. } => Identity { id: token.to_string(), name: caller.name(), expires: *expires },
-        Who::Node(node) => Identity { id: node.to_string(), name: caller.name(), expires: None },
+    Ok(match caller.identity() {
+        CallerIdentity::Operator { token, expires, .. } => Identity { id: token.to_string(), name: caller.name(), expires: *expires },
+        CallerIdentity::Node(node) => Identity { id: node.to_string(), name: caller.name(), expires: None },
     })
 }
 
 /// An account that the caller sees, with the caller's roles there.
-pub(crate) struct Seat {
+pub(crate) struct VisibleAccount {
     pub(crate) account: wire::v1::Account,
     pub(crate) roles: Vec<String>,
     /// The account's quota and usage. This is none if the caller may not read them.
     pub(crate) quota: Option<wire::v1::Quota>,
 }
 
-pub(crate) struct Accounts {
+pub(crate) struct AccountsQuery {
     /// If this is set, only the account with this name is listed.
     pub(crate) name: Option<String>,
     pub(crate) window: Window,
 }
 
 /// Lists the accounts that the caller sees, sorted by name.
-pub(crate) async fn accounts(core: Arc<Core>, call: Call, Accounts { name, window }: Accounts) -> Result<Listed<Seat>, PublicError> {
+pub(crate) async fn accounts(
+    core: Arc<Core>,
+    call: Call,
+    AccountsQuery { name, window }: AccountsQuery,
+) -> Result<CountedPage<VisibleAccount>, PublicError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let mut all = visible_accounts(state, caller)?;
     all.retain(|(_, record)| name.as_ref().is_none_or(|name| record.name.as_str() == name));
     all.sort_by(|(left, one), (right, other)| one.name.cmp(&other.name).then(left.cmp(right)));
-    if window.falling {
+    if window.descending {
         all.reverse();
     }
-    window.select(all.into_iter().map(Ok), |(id, record)| seat(state, caller, id, &record))
+    window.select(all.into_iter().map(Ok), |(id, record)| show_account(state, caller, id, &record))
 }
 
-pub(crate) async fn account(core: Arc<Core>, call: Call, account: String) -> Result<Seat, PublicError> {
+pub(crate) async fn account(core: Arc<Core>, call: Call, account: String) -> Result<VisibleAccount, PublicError> {
     let target = wire::parse::AccountTarget::parse_optional("account", account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let id = resolve::account(state, caller, target.as_ref())?;
-    seat(state, caller, id, &resolve::account_record(state, id)?)
+    show_account(state, caller, id, &resolve::account_record(state, id)?)
 }
 
-fn seat(state: &State, caller: &Caller, id: AccountId, record: &AccountRecord) -> Result<Seat, PublicError> {
+fn show_account(state: &State, caller: &Caller, id: AccountId, record: &AccountRecord) -> Result<VisibleAccount, PublicError> {
     let mut roles: Vec<String> = caller
         .grants()
         .iter()
@@ -80,9 +84,9 @@ fn seat(state: &State, caller: &Caller, id: AccountId, record: &AccountRecord) -
     roles.dedup();
     let may = caller.may(Operation::ReadMetadata, GrantScope::Account(id));
     let quota = may.then(|| accounts::quota(state, id)).transpose()?;
-    Ok(Seat { account: show::account(id, record), roles, quota })
+    Ok(VisibleAccount { account: show::account(id, record), roles, quota })
 }
 
 fn visible_accounts(state: &State, caller: &Caller) -> Result<Vec<(AccountId, AccountRecord)>, PublicError> {
-    state::each(|after| state.accounts(after, PAGE_MAX, |id| caller.sees(id))).collect::<Result<_, _>>().map_err(damaged)
+    state::each(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id))).collect::<Result<_, _>>().map_err(damaged)
 }

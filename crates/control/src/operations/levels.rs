@@ -9,7 +9,7 @@ use state::{CommandBody, GrantScope, Operation, ReplyBody, State, record::NodeRo
 use types::{FeatureLevel, NodeId};
 use wire::{ErrorKind, PublicError, v1};
 
-use super::nodes::role;
+use super::nodes::show_role;
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
@@ -21,7 +21,7 @@ use crate::{
 const NAMED_MAX: usize = 8;
 
 /// Lists the level that each node supports. Revoked nodes are left out.
-fn nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, PublicError> {
+fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, PublicError> {
     let rows: BTreeMap<NodeId, feed::AckRow> = core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
     let mut known = Vec::new();
     for node in state.each_node() {
@@ -36,7 +36,7 @@ fn nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, Public
         known.push(v1::NodeFeatureLevel {
             node_id: node.get(),
             node_name: record.name.to_string(),
-            role: role(record.role).into(),
+            role: show_role(record.role).into(),
             feature_level: said.unwrap_or(record.feature_level).get(),
             counts: record.role == NodeRole::Control || row.is_some_and(|row| row.active),
         });
@@ -45,7 +45,7 @@ fn nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLevel>, Public
 }
 
 /// Lists the reasons why level `to` cannot be in force yet.
-fn blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) -> Vec<String> {
+fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) -> Vec<String> {
     let mut blockers = Vec::new();
     if to > core.level_max {
         let known = core.level_max;
@@ -62,14 +62,14 @@ fn blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) -> Ve
     blockers
 }
 
-fn next(level: FeatureLevel) -> FeatureLevel {
+fn next_level(level: FeatureLevel) -> FeatureLevel {
     level.next().unwrap_or(level)
 }
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, PublicError> {
     let (_, state) = &core.require_everywhere(&call, Operation::ReadMetadata).await?;
-    let (in_force, nodes) = (state.feature_level().map_err(damaged)?, nodes(&core, state)?);
-    let blockers = blockers(&core, &nodes, next(in_force));
+    let (in_force, nodes) = (state.feature_level().map_err(damaged)?, list_node_levels(&core, state)?);
+    let blockers = list_blockers(&core, &nodes, next_level(in_force));
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
 }
 
@@ -78,16 +78,16 @@ pub(crate) async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRe
         // Check the caller first, because the blockers contain names of nodes.
         caller.require(Operation::RaiseLevel, GrantScope::Cluster)?;
         let in_force = state.feature_level().map_err(damaged)?;
-        let to = message.to.map_or(next(in_force), FeatureLevel::new);
-        if to == next(in_force) {
-            let blockers = blockers(&core, &nodes(&core, state)?, to);
+        let to = message.to.map_or(next_level(in_force), FeatureLevel::new);
+        if to == next_level(in_force) {
+            let blockers = list_blockers(&core, &list_node_levels(&core, state)?, to);
             if !blockers.is_empty() {
                 return Err(PublicError::new(ErrorKind::Level, blockers.join("; ")));
             }
         }
         Ok(CommandBody::RaiseFeatureLevel { to })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::LevelRaised = reply.body else { return Err(unexpected()) };
     let in_force = core.consensus.local().feature_level().map_err(damaged)?;
     Ok(v1::RaiseLevelReply { in_force: in_force.get(), receipt: Some(reply.position.into()) })

@@ -3,7 +3,8 @@
 //! The state keeps secrets sorted by name. A page in that order costs only what is on it, because the state skips earlier entries leaf by
 //! leaf (`state::counted`). Any other order, a search or a filter has to read every secret of the store. Such lists run off the async
 //! threads, two at a time per process ([`SCANS_MAX`]), and show only their first [`DEPTH_MAX`] entries. From the second page on, the node
-//! remembers the order ([`Sorted`](crate::operations::sorted::Sorted)), so a client that reads all pages costs two or three scans and not one for each page.
+//! remembers the order ([`SortCache`](crate::operations::sorted::SortCache)), so a client that reads all pages costs two or three scans
+//! and not one for each page.
 
 use std::{
     cmp::Ordering,
@@ -33,7 +34,7 @@ use crate::{
     operations::{
         resolve::{self, parse_required},
         show,
-        sorted::{Filter, Ids, Order, Question},
+        sorted::{Filter, Order, SortQuery, SortedIds},
         write,
     },
 };
@@ -50,14 +51,11 @@ const FIRST_STORE: &str = "default_secrets_store";
 /// Selects a part of a list, and its order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Window {
-    /// Skip this many entries.
     pub(crate) skip: u64,
-    /// Show at most this many entries.
     pub(crate) take: u64,
     /// The field to sort by. If it is empty, the list is sorted by name.
     pub(crate) order: String,
-    /// If this is true, the list goes from the last entry to the first.
-    pub(crate) falling: bool,
+    pub(crate) descending: bool,
 }
 
 impl Window {
@@ -66,8 +64,8 @@ impl Window {
         &self,
         entries: impl Iterator<Item = Result<E, state::ReadError>>,
         show: impl Fn(E) -> Result<T, PublicError>,
-    ) -> Result<Listed<T>, PublicError> {
-        let mut list = Listed { items: Vec::new(), total: 0 };
+    ) -> Result<CountedPage<T>, PublicError> {
+        let mut list = CountedPage { items: Vec::new(), total: 0 };
         for entry in entries {
             let entry = entry.map_err(damaged)?;
             if (self.skip..self.skip.saturating_add(self.take)).contains(&list.total) {
@@ -79,19 +77,19 @@ impl Window {
     }
 }
 
-pub(crate) struct Listed<T> {
+pub(crate) struct CountedPage<T> {
     pub(crate) items: Vec<T>,
     /// The number of entries in the whole list.
     pub(crate) total: u64,
 }
 
-pub(crate) struct Stores {
+pub(crate) struct StoresQuery {
     pub(crate) account: String,
     pub(crate) window: Window,
 }
 
 /// Lists the stores that the caller may see.
-pub(crate) async fn stores(core: Arc<Core>, call: Call, wanted: Stores) -> Result<Listed<v1::Store>, PublicError> {
+pub(crate) async fn stores(core: Arc<Core>, call: Call, wanted: StoresQuery) -> Result<CountedPage<v1::Store>, PublicError> {
     let target = AccountTarget::parse_optional("account", wanted.account)?;
     let order: fn(&StoreRecord) -> types::UnixMillis = match wanted.window.order.as_str() {
         "" | "name" => |_| types::UnixMillis::default(),
@@ -99,10 +97,10 @@ pub(crate) async fn stores(core: Arc<Core>, call: Call, wanted: Stores) -> Resul
         "modified" => |record| record.modified,
         _ => return Err(FieldError::new("order", "must be name, created or modified").into()),
     };
-    let mut all = with_first(&core, &call, target.as_ref(), all_stores).await?;
+    let mut all = list_with_default_store(&core, &call, target.as_ref(), all_stores).await?;
     // The stores come sorted by name, and the sort is stable.
     all.sort_by_key(|(_, record)| order(record));
-    if wanted.window.falling {
+    if wanted.window.descending {
         all.reverse();
     }
     wanted.window.select(all.into_iter().map(Ok), |(id, record)| Ok(show::store(id, &record)))
@@ -115,7 +113,7 @@ fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<
 
 /// Reads a list of an account's stores. If the account has no store yet, the default store is created first, provided that the account's
 /// quota allows a store and the caller may create one. This is the same for every protocol.
-pub(crate) async fn with_first<T: Send>(
+pub(crate) async fn list_with_default_store<T: Send>(
     core: &Core,
     call: &Call,
     target: Option<&AccountTarget>,
@@ -129,14 +127,14 @@ pub(crate) async fn with_first<T: Send>(
     };
     match core.read(call, read).await? {
         (_, Some(account)) => {
-            make_first(core, call, account).await?;
+            create_default_store(core, call, account).await?;
             Ok(core.read(call, read).await?.0)
         }
         (listed, None) => Ok(listed),
     }
 }
 
-async fn make_first(core: &Core, call: &Call, account: AccountId) -> Result<(), PublicError> {
+async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> Result<(), PublicError> {
     // This write counts against the caller's rate limit, although the caller only asked for a list.
     call.count_change(core)?;
     let name: StoreName = FIRST_STORE.parse().map_err(|error| FieldError::new("name", error))?;
@@ -145,14 +143,14 @@ async fn make_first(core: &Core, call: &Call, account: AccountId) -> Result<(), 
         caller.require(Operation::ManageStores, GrantScope::Account(account))?;
         Ok(CommandBody::CreateStore { account, store, name: name.clone() })
     };
-    match write::commit_plain(core, call, plan).await {
+    match write::commit_command(core, call, plan).await {
         // Another list created it at the same moment, or another change used up the quota.
         Err(error) if matches!(error.kind, ErrorKind::AlreadyExists | ErrorKind::QuotaExceeded) => Ok(()),
         made => made.map(drop),
     }
 }
 
-pub(crate) struct Secrets {
+pub(crate) struct SecretsQuery {
     pub(crate) store: v1::StoreRef,
     pub(crate) window: Window,
     /// Show only secrets whose name or comment contains this text, in upper or lower case. An empty text matches everything.
@@ -161,7 +159,7 @@ pub(crate) struct Secrets {
     pub(crate) scopes: Vec<String>,
 }
 
-pub(crate) async fn secrets(core: Arc<Core>, call: Call, wanted: Secrets) -> Result<Listed<v1::Secret>, PublicError> {
+pub(crate) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
     let target: StoreTarget = parse_required("store", Some(wanted.store))?;
     let order = match wanted.window.order.as_str() {
         "" | "name" => Order::Name,
@@ -178,12 +176,17 @@ pub(crate) async fn secrets(core: Arc<Core>, call: Call, wanted: Secrets) -> Res
     let filter = Filter { search: wanted.search.to_lowercase(), scopes };
     let window = wanted.window;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
-    if order == Order::Name && filter.is_open() {
-        return by_name(&core, &state, store, &window);
+    if order == Order::Name && filter.matches_all() {
+        return select_by_name(&core, &state, store, &window);
     }
     run_aside(move || {
         let live = if order == Order::Status { core.live_everywhere(&state) } else { None };
-        scanned(&core, &state, &window, Question { at: state.position(), live, store, order, falling: window.falling, exact, filter })
+        select_by_scan(
+            &core,
+            &state,
+            &window,
+            SortQuery { at: state.position(), live, store, order, descending: window.descending, exact, filter },
+        )
     })
     .await
 }
@@ -203,14 +206,14 @@ async fn run_aside<T: Send + 'static>(list: impl FnOnce() -> Result<T, PublicErr
     tokio::task::spawn_blocking(list).await.map_err(|_| ended())?
 }
 
-pub(crate) struct Deleted {
+pub(crate) struct DeletedQuery {
     pub(crate) store: v1::StoreRef,
     /// The order is ignored: this list is always sorted by id.
     pub(crate) window: Window,
 }
 
 /// Lists the deleted secrets of a store that can be brought back. All of them are read to count them, but quotas keep their number small.
-pub(crate) async fn deleted(core: Arc<Core>, call: Call, wanted: Deleted) -> Result<Listed<v1::Secret>, PublicError> {
+pub(crate) async fn deleted(core: Arc<Core>, call: Call, wanted: DeletedQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
     let target: StoreTarget = parse_required("store", Some(wanted.store))?;
     let window = wanted.window;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
@@ -222,7 +225,7 @@ pub(crate) async fn deleted(core: Arc<Core>, call: Call, wanted: Deleted) -> Res
 }
 
 /// Selects the bindings of an account, or of one of its consumers.
-pub(crate) struct Bindings {
+pub(crate) struct BindingsQuery {
     pub(crate) account: String,
     pub(crate) consumer: Option<v1::ConsumerRef>,
     /// The order is ignored: this list is always sorted by consumer and name.
@@ -230,41 +233,41 @@ pub(crate) struct Bindings {
 }
 
 /// Lists bindings to stores that the caller may see. If it may not see all stores of the account, all bindings are read to count them.
-pub(crate) async fn bindings(core: Arc<Core>, call: Call, wanted: Bindings) -> Result<Listed<v1::Binding>, PublicError> {
+pub(crate) async fn bindings(core: Arc<Core>, call: Call, wanted: BindingsQuery) -> Result<CountedPage<v1::Binding>, PublicError> {
     let account = AccountTarget::parse_optional("account", wanted.account)?;
     let consumer = wanted.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
     let (caller, state) = core.identify_on_newest(&call).await?;
     let owner = BindingOwner::resolve(&state, &caller, account.as_ref(), consumer.as_ref())?;
-    let list = move || bindings_of(&state, &caller, &owner, &wanted.window);
+    let list = move || select_bindings(&state, &caller, &owner, &wanted.window);
     // A consumer has only a few bindings, so they are listed right here.
     if consumer.is_some() { list() } else { run_aside(list).await }
 }
 
-fn bindings_of(state: &State, caller: &Caller, owner: &BindingOwner, window: &Window) -> Result<Listed<v1::Binding>, PublicError> {
+fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window: &Window) -> Result<CountedPage<v1::Binding>, PublicError> {
     if let BindingOwner::Account(account) = owner
         && caller.may(Operation::ReadMetadata, GrantScope::Account(*account))
     {
         // The caller sees all of them, so those before the page need not be read.
-        let found = state.bindings_from(*account, size(window.skip), size(window.take)).map_err(damaged)?;
+        let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take)).map_err(damaged)?;
         let items = found.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record)).collect::<Result<_, _>>()?;
-        return Ok(Listed { items, total: state.bindings_number(*account) as u64 });
+        return Ok(CountedPage { items, total: state.bindings_number(*account) as u64 });
     }
     let all = state::each(|after| owner.read_page(state, caller, after, PAGE_MAX));
     window.select(all, |(consumer, name, record)| show::binding(state, &consumer, &name, &record))
 }
 
-fn by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<Listed<v1::Secret>, PublicError> {
+fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
     let total = state.secrets_number(store).map_err(damaged)?;
-    let (skip, take) = (size(window.skip).min(total), size(window.take));
-    let (skip, take) = match window.falling {
+    let (skip, take) = (to_usize(window.skip).min(total), to_usize(window.take));
+    let (skip, take) = match window.descending {
         false => (skip, take),
         true => ((total - skip).saturating_sub(take), take.min(total - skip)),
     };
     let mut found = if take == 0 { Vec::new() } else { state.secrets_from(store, skip, take).map_err(damaged)? };
-    if window.falling {
+    if window.descending {
         found.reverse();
     }
-    Ok(Listed { items: show_secrets(core, state, &found)?, total: total as u64 })
+    Ok(CountedPage { items: show_secrets(core, state, &found)?, total: total as u64 })
 }
 
 fn show_secrets(core: &Core, state: &State, found: &[(SecretId, SecretRecord)]) -> Result<Vec<v1::Secret>, PublicError> {
@@ -274,42 +277,42 @@ fn show_secrets(core: &Core, state: &State, found: &[(SecretId, SecretRecord)]) 
 
 /// The place of a secret in the list. Secrets with equal keys are sorted by name.
 #[derive(PartialEq, Eq)]
-struct Place {
-    key: Key,
+struct SortEntry {
+    key: SortKey,
     name: SecretName,
     id: SecretId,
-    falling: bool,
+    descending: bool,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Key {
+enum SortKey {
     Number(u64),
     Text(String),
 }
 
-impl Ord for Place {
+impl Ord for SortEntry {
     fn cmp(&self, other: &Self) -> Ordering {
         let order = self.key.cmp(&other.key).then_with(|| self.name.cmp(&other.name)).then_with(|| self.id.cmp(&other.id));
-        if self.falling { order.reverse() } else { order }
+        if self.descending { order.reverse() } else { order }
     }
 }
 
-impl PartialOrd for Place {
+impl PartialOrd for SortEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-fn scanned(core: &Core, state: &State, window: &Window, question: Question) -> Result<Listed<v1::Secret>, PublicError> {
+fn select_by_scan(core: &Core, state: &State, window: &Window, question: SortQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
     let store = question.store;
     let last = window.skip.saturating_add(window.take);
     let ids = match core.sorted.find(&question) {
         Some(ids) => ids,
         // Many clients look only at the first page, and sorting that alone is cheaper.
-        None if window.skip == 0 => Arc::new(sort(core, state, &question, size(last.min(DEPTH_MAX)))?),
+        None if window.skip == 0 => Arc::new(sort_secrets(core, state, &question, to_usize(last.min(DEPTH_MAX)))?),
         None => {
-            let ids = Arc::new(sort(core, state, &question, size(DEPTH_MAX))?);
-            core.sorted.keep(question, &ids);
+            let ids = Arc::new(sort_secrets(core, state, &question, to_usize(DEPTH_MAX))?);
+            core.sorted.insert(question, &ids);
             ids
         }
     };
@@ -320,19 +323,19 @@ fn scanned(core: &Core, state: &State, window: &Window, question: Question) -> R
         return Err(FieldError::new("page", message).into());
     }
     let mut found = Vec::new();
-    for id in ids.first.iter().skip(size(window.skip)).take(size(window.take)) {
+    for id in ids.first.iter().skip(to_usize(window.skip)).take(to_usize(window.take)) {
         if let Some(record) = state.secret(store, *id).map_err(damaged)? {
             found.push((*id, record));
         }
     }
-    Ok(Listed { items: show_secrets(core, state, &found)?, total: ids.total })
+    Ok(CountedPage { items: show_secrets(core, state, &found)?, total: ids.total })
 }
 
 /// Reads every secret of the store. Returns the first `most` that match, in their order, and counts all that match.
-fn sort(core: &Core, state: &State, question: &Question, most: usize) -> Result<Ids, PublicError> {
-    let Question { live, store, order, falling, exact, filter, .. } = question;
+fn sort_secrets(core: &Core, state: &State, question: &SortQuery, most: usize) -> Result<SortedIds, PublicError> {
+    let SortQuery { live, store, order, descending, exact, filter, .. } = question;
     // This heap keeps the first `most` entries. When one too many is in it, the greatest is dropped.
-    let mut first: BinaryHeap<Place> = BinaryHeap::new();
+    let mut first: BinaryHeap<SortEntry> = BinaryHeap::new();
     let mut total = 0_u64;
     for secret in state::each(|after| state.secrets(*store, after, PAGE_MAX)) {
         let (id, record) = secret.map_err(damaged)?;
@@ -342,21 +345,21 @@ fn sort(core: &Core, state: &State, question: &Question, most: usize) -> Result<
         total += 1;
         let key = match order {
             // The exact match comes first in both directions.
-            Order::Name => Key::Number(u64::from((exact.as_deref() == Some(record.name.as_str())) == *falling)),
-            Order::Comment => Key::Text(record.comment.as_str().to_owned()),
-            Order::Created => Key::Number(record.created.get()),
-            Order::Modified => Key::Number(record.modified.get()),
-            Order::Status => Key::Number(u64::from(!show::is_live(core, id, *live, Position::default()))),
+            Order::Name => SortKey::Number(u64::from((exact.as_deref() == Some(record.name.as_str())) == *descending)),
+            Order::Comment => SortKey::Text(record.comment.as_str().to_owned()),
+            Order::Created => SortKey::Number(record.created.get()),
+            Order::Modified => SortKey::Number(record.modified.get()),
+            Order::Status => SortKey::Number(u64::from(!show::is_live(core, id, *live, Position::default()))),
         };
-        first.push(Place { key, name: record.name, id, falling: *falling });
+        first.push(SortEntry { key, name: record.name, id, descending: *descending });
         if first.len() > most {
             first.pop();
         }
     }
-    Ok(Ids { first: first.into_sorted_vec().into_iter().map(|place| place.id).collect(), total })
+    Ok(SortedIds { first: first.into_sorted_vec().into_iter().map(|place| place.id).collect(), total })
 }
 
 /// Converts a number of entries to `usize`. A number that is too large becomes the maximum.
-fn size(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }

@@ -12,7 +12,7 @@ use wire::{
 
 use super::{
     page_token, parse_page,
-    tokens::{WantedGrant, shown_grant},
+    tokens::{GrantTarget, show_grant},
 };
 use crate::{
     api::{call::Call, caller::Caller},
@@ -22,12 +22,12 @@ use crate::{
 };
 
 /// A member as the request names it. The account has not been looked up yet.
-pub(super) struct Wanted {
+pub(super) struct MemberTarget {
     account: Option<AccountTarget>,
     name: PrincipalName,
 }
 
-impl Wanted {
+impl MemberTarget {
     pub(super) fn read(field: &str, member: v1::MemberRef) -> Result<Self, FieldError> {
         let account = AccountTarget::parse_optional(&format!("{field}.account"), member.account)?;
         Ok(Self { account, name: parse::name(&format!("{field}.name"), member.name)? })
@@ -50,11 +50,11 @@ impl Wanted {
     }
 }
 
-pub(super) fn shown_ref(member: &MemberRef) -> v1::MemberRef {
-    v1::MemberRef { account: home(member.account), name: member.name.to_string() }
+pub(super) fn show_ref(member: &MemberRef) -> v1::MemberRef {
+    v1::MemberRef { account: show_home(member.account), name: member.name.to_string() }
 }
 
-fn home(account: Option<AccountId>) -> String {
+fn show_home(account: Option<AccountId>) -> String {
     account.map(|account| account.to_string()).unwrap_or_default()
 }
 
@@ -62,9 +62,9 @@ fn home(account: Option<AccountId>) -> String {
 fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMember>, PublicError> {
     let Some(record) = state.member(member).map_err(damaged)? else { return Ok(None) };
     Ok(Some(v1::RoleMember {
-        account_id: home(member.account),
+        account_id: show_home(member.account),
         name: member.name.to_string(),
-        roles: record.grants.iter().map(shown_grant).collect(),
+        roles: record.grants.iter().map(show_grant).collect(),
         created_ms: record.created.get(),
         modified_ms: record.modified.get(),
         token_ids: state.member_tokens(member).iter().map(ToString::to_string).collect(),
@@ -72,17 +72,17 @@ fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMembe
 }
 
 /// Runs a command on a member, and shows the member afterwards.
-async fn changed(
+async fn change_member(
     core: &Core,
     call: &Call,
-    wanted: &Wanted,
+    wanted: &MemberTarget,
     command: impl Fn(&State, &Caller, MemberRef) -> Result<CommandBody, PublicError> + Sync,
 ) -> Result<v1::MemberReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
         let member = wanted.resolve(state, caller, Operation::ManageTokens)?;
         command(state, caller, member)
     };
-    let (body, _) = write::commit_plain(core, call, plan).await?;
+    let (body, _) = write::commit_command(core, call, plan).await?;
     let member = match body {
         Some(CommandBody::CreateMember { member, .. } | CommandBody::GrantRole { member, .. } | CommandBody::RevokeRole { member, .. }) => {
             show_member(&core.consensus.local(), &member)?
@@ -93,10 +93,10 @@ async fn changed(
 }
 
 pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -> Result<v1::MemberReply, PublicError> {
-    let wanted = Wanted::required("member", message.member)?;
+    let wanted = MemberTarget::required("member", message.member)?;
     parse::new_principal("member.name", wanted.name.to_string())?;
-    let roles = WantedGrant::read_all("roles", message.roles, true)?;
-    changed(&core, &call, &wanted, |state, caller, member| {
+    let roles = GrantTarget::read_all("roles", message.roles, true)?;
+    change_member(&core, &call, &wanted, |state, caller, member| {
         let grants = roles.iter().map(|role| role.resolve(state, caller, member.home())).collect::<Result<Vec<Grant>, _>>()?;
         Ok(CommandBody::CreateMember { member, grants })
     })
@@ -118,7 +118,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRe
 }
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Result<v1::RoleMember, PublicError> {
-    let wanted = Wanted::required("member", message.member)?;
+    let wanted = MemberTarget::required("member", message.member)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let member = wanted.resolve(state, caller, Operation::ReadTokens)?;
     let missing = || PublicError::new(ErrorKind::NotFound, format!("no member {}: `cinnabar role list` shows them", wanted.name));
@@ -126,9 +126,9 @@ pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberReq
 }
 
 pub(crate) async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Result<v1::MemberReply, PublicError> {
-    let wanted = Wanted::required("member", message.member)?;
-    let role = WantedGrant::read("role", parse::required("role", message.role)?, true)?;
-    changed(&core, &call, &wanted, |state, caller, member| {
+    let wanted = MemberTarget::required("member", message.member)?;
+    let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
+    change_member(&core, &call, &wanted, |state, caller, member| {
         let grant = role.resolve(state, caller, member.home())?;
         Ok(CommandBody::GrantRole { member, grant })
     })
@@ -136,9 +136,9 @@ pub(crate) async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleReq
 }
 
 pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleRequest) -> Result<v1::MemberReply, PublicError> {
-    let wanted = Wanted::required("member", message.member)?;
-    let role = WantedGrant::read("role", parse::required("role", message.role)?, true)?;
-    changed(&core, &call, &wanted, |state, caller, member| {
+    let wanted = MemberTarget::required("member", message.member)?;
+    let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
+    change_member(&core, &call, &wanted, |state, caller, member| {
         let grant = role.resolve(state, caller, member.home())?;
         Ok(CommandBody::RevokeRole { member, grant })
     })
@@ -147,12 +147,12 @@ pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleR
 
 /// Deletes a member. Its tokens stop working.
 pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -> Result<v1::DeleteMemberReply, PublicError> {
-    let wanted = Wanted::required("member", message.member)?;
+    let wanted = MemberTarget::required("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
         let member = wanted.resolve(state, caller, Operation::ManageTokens)?;
         Ok(CommandBody::DeleteMember { member })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let state::ReplyBody::MemberDeleted { tokens } = reply.body else { return Err(crate::error::unexpected()) };
     Ok(v1::DeleteMemberReply { tokens })
 }

@@ -39,7 +39,7 @@ const USUAL_LIFETIME_MS: u64 = 60 * 60 * 1000;
 const TRADES_WITHIN: Duration = Duration::from_secs(8);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-pub(super) const fn role(record: NodeRole) -> v1::NodeRole {
+pub(super) const fn show_role(record: NodeRole) -> v1::NodeRole {
     match record {
         NodeRole::Control => v1::NodeRole::Control,
         NodeRole::Edge => v1::NodeRole::Edge,
@@ -47,7 +47,7 @@ pub(super) const fn role(record: NodeRole) -> v1::NodeRole {
     }
 }
 
-fn role_wanted(number: i32) -> Result<NodeRole, PublicError> {
+fn parse_role(number: i32) -> Result<NodeRole, PublicError> {
     match v1::NodeRole::try_from(number) {
         Ok(v1::NodeRole::Control) => Ok(NodeRole::Control),
         Ok(v1::NodeRole::Edge) => Ok(NodeRole::Edge),
@@ -60,7 +60,7 @@ fn show_node(node: NodeId, record: NodeRecord) -> v1::Node {
     v1::Node {
         node_id: node.get(),
         name: record.name.to_string(),
-        role: role(record.role).into(),
+        role: show_role(record.role).into(),
         address: record.address.unwrap_or_default(),
         feature_level: record.feature_level.get(),
         labels: record.labels.into_iter().collect(),
@@ -69,7 +69,7 @@ fn show_node(node: NodeId, record: NodeRecord) -> v1::Node {
     }
 }
 
-fn shown_token(token: JoinTokenRecord, now: UnixMillis) -> v1::JoinToken {
+fn show_token(token: JoinTokenRecord, now: UnixMillis) -> v1::JoinToken {
     let state = if token.revoked.is_some() {
         v1::JoinTokenState::Revoked
     } else if token.uses_left == 0 {
@@ -81,7 +81,7 @@ fn shown_token(token: JoinTokenRecord, now: UnixMillis) -> v1::JoinToken {
     };
     v1::JoinToken {
         token_id: token.token_id.to_string(),
-        role: role(token.role).into(),
+        role: show_role(token.role).into(),
         name: token.name.map(|name| name.to_string()).unwrap_or_default(),
         labels: token.labels.into_iter().collect(),
         created_by: token.created_by.to_string(),
@@ -98,11 +98,11 @@ fn shown_token(token: JoinTokenRecord, now: UnixMillis) -> v1::JoinToken {
 /// A join token names that CA, and a joining node must find it at this control node. After a control node was revoked, this node needs some
 /// seconds to get a certificate from the new CA. If the CA is about to be replaced, for example after a restore, it is replaced first,
 /// because the replacement voids all join tokens.
-async fn with_authority_in_sight(core: &Core) -> Result<State, PublicError> {
-    replace::exposed(core).await?;
+async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError> {
+    replace::rotate_if_exposed(core).await?;
     let end = core.clock.monotonic() + TRADES_WITHIN;
     loop {
-        let state = core.newest().await?;
+        let state = core.newest_state().await?;
         let issuing = state.trust().map_err(damaged)?.map_or(0, |trust| trust.issuing);
         let shown = state.certified_by(core.node).map_err(damaged)?.max(core.enrolment.certified_by.load(Ordering::Relaxed));
         if shown >= issuing {
@@ -117,7 +117,7 @@ async fn with_authority_in_sight(core: &Core) -> Result<State, PublicError> {
 }
 
 /// Makes a join token. It names the cluster, its CA and its first signer set, so that the new node can verify whom it joins.
-fn token(core: &Core, state: &State) -> Result<JoinToken, PublicError> {
+fn generate_token(core: &Core, state: &State) -> Result<JoinToken, PublicError> {
     let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not set up yet");
     let authority = state.authority().map_err(damaged)?.ok_or_else(unavailable)?;
     let ca = runtime::tls::authority_fingerprint(&authority.certificate).ok_or_else(|| {
@@ -141,21 +141,21 @@ pub(crate) async fn create_join_token(
     call: Call,
     message: v1::CreateJoinTokenRequest,
 ) -> Result<v1::JoinTokenReply, PublicError> {
-    let role = role_wanted(message.role)?;
+    let role = parse_role(message.role)?;
     let name = Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
     let uses = if message.uses == 0 { 1 } else { message.uses };
     let lifetime = if message.expires_in_ms == 0 { USUAL_LIFETIME_MS } else { message.expires_in_ms };
     core.require_everywhere(&call, Operation::ManageJoinTokens).await?;
-    let (id, state) = (TokenId::from_bytes(core.entropy.id()), with_authority_in_sight(&core).await?);
-    let token = token(&core, &state)?;
+    let (id, state) = (TokenId::from_bytes(core.entropy.id()), wait_for_current_certificate(&core).await?);
+    let token = generate_token(&core, &state)?;
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
     let plan = |_: &State, caller: &Caller| {
         caller.require(Operation::ManageJoinTokens, GrantScope::Cluster)?;
         Ok(CommandBody::CreateJoinToken { token: new.clone(), hash: token.hash() })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::JoinTokenCreated { token: made } = reply.body else { return Err(unexpected()) };
     if made == id {
         return Ok(v1::JoinTokenReply { token_id: made.to_string(), token: token.text().expose().to_owned(), expires_ms: expires.get() });
@@ -176,7 +176,7 @@ pub(crate) async fn list_join_tokens(
     let (_, state) = &core.require_everywhere(&call, Operation::ReadCluster).await?;
     let found = state.join_tokens(after.as_ref(), size).map_err(damaged)?;
     let now = keys::now(&core, state);
-    let tokens = found.items.into_iter().map(|token| shown_token(token, now)).collect();
+    let tokens = found.items.into_iter().map(|token| show_token(token, now)).collect();
     Ok(v1::ListJoinTokensReply { tokens, next_page: page_token(found.next) })
 }
 
@@ -190,7 +190,7 @@ pub(crate) async fn revoke_join_token(
         caller.require(Operation::ManageJoinTokens, GrantScope::Cluster)?;
         Ok(CommandBody::RevokeJoinToken { token })
     };
-    write::commit_plain(&core, &call, plan).await?;
+    write::commit_command(&core, &call, plan).await?;
     Ok(v1::RevokeJoinTokenReply {})
 }
 
@@ -198,7 +198,7 @@ pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeR
     let (node, reply) = revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
     let state = core.consensus.local();
     let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
-    let void = revoke::joined_by(&state, node)?.into_iter().filter(|token| token.revoked.is_some());
+    let void = revoke::list_join_tokens(&state, node)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = void.map(|token| token.token_id.to_string()).collect();
     Ok(v1::RevokeNodeReply { node: Some(show_node(node, record)), receipt: Some(reply.position.into()), join_tokens })
 }
@@ -207,7 +207,7 @@ pub(crate) async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureR
     let target = IdOrName::parse("node", message.node)?;
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call, Operation::ReadCluster).await?;
-    let (_, record) = revoke::find(state, &target)?;
+    let (_, record) = revoke::find_node(state, &target)?;
     let (secrets, last) = exposure::list_exposed(state, &record, after.as_ref(), size)?;
     Ok(v1::ExposureReply { secrets, next_page: page_token(last) })
 }

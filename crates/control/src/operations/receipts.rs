@@ -31,16 +31,16 @@ pub(crate) async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLive
     let (live, unheard) = tokio::select! {
         biased;
         live = core.wait_live(position) => (live, Vec::new()),
-        () = core.clock.sleep(wait) => (core.live(position), core.heard_elsewhere()),
+        () = core.clock.sleep(wait) => (core.count_live(position), core.heard_elsewhere()),
         () = core.tasks.token().cancelled() => return Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: ask another")),
     };
-    let behind = if names { core.behind(position, NAMES_MAX) } else { Vec::new() };
+    let behind = if names { core.name_edges_behind(position, NAMES_MAX) } else { Vec::new() };
     Ok(v1::WaitLiveReply {
         position: Some(position.into()),
         edges_live: u32::try_from(live.live).unwrap_or(u32::MAX),
         edges_known: u32::try_from(live.of).unwrap_or(u32::MAX),
         behind,
         controls_unheard: u32::try_from(unheard.len()).unwrap_or(u32::MAX),
-        unheard: if names { core.names(unheard.into_iter().take(NAMES_MAX)) } else { Vec::new() },
+        unheard: if names { core.name_nodes(unheard.into_iter().take(NAMES_MAX)) } else { Vec::new() },
     })
 }

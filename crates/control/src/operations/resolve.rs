@@ -17,21 +17,21 @@ use wire::{
 
 use crate::{api::caller::Caller, error::damaged};
 
-pub(crate) struct FoundStore {
+pub(crate) struct ResolvedStore {
     pub(crate) account: AccountId,
     pub(crate) id: StoreId,
     pub(crate) record: StoreRecord,
 }
 
-impl FoundStore {
+impl ResolvedStore {
     /// Returns the scope that a grant must cover.
     pub(crate) fn reach(&self) -> GrantScope {
         GrantScope::Store(self.account, self.id)
     }
 }
 
-pub(crate) struct FoundSecret {
-    pub(crate) store: FoundStore,
+pub(crate) struct ResolvedSecret {
+    pub(crate) store: ResolvedStore,
     pub(crate) id: SecretId,
     pub(crate) record: SecretRecord,
 }
@@ -70,12 +70,12 @@ fn sees_all_stores(caller: &Caller, account: AccountId) -> bool {
 /// Finds the account that the request names. If it names none, this is the only account that the caller sees.
 pub(crate) fn account(state: &State, caller: &Caller, target: Option<&AccountTarget>) -> Result<AccountId, PublicError> {
     let Some(target) = target else { return only_account(state, caller) };
-    let by_id = |id: AccountId| state.account(id).transpose().filter(|_| caller.sees(id)).map(|found| found.map(|_| id));
+    let by_id = |id: AccountId| state.account(id).transpose().filter(|_| caller.sees_account(id)).map(|found| found.map(|_| id));
     let by_name = |name: &AccountName| account_by_name(state, caller, name).transpose();
     let found = target.resolve(by_id, by_name).transpose().map_err(damaged)?;
-    let missing = || not_found("account", format_args!("account {target}"), caller.seen_accounts().is_none());
-    let found = found.filter(|id| caller.sees(*id)).ok_or_else(missing)?;
-    caller.about(GrantScope::Account(found));
+    let missing = || not_found("account", format_args!("account {target}"), caller.visible_accounts().is_none());
+    let found = found.filter(|id| caller.sees_account(*id)).ok_or_else(missing)?;
+    caller.trace_reach(GrantScope::Account(found));
     Ok(found)
 }
 
@@ -84,7 +84,7 @@ pub(crate) fn account(state: &State, caller: &Caller, target: Option<&AccountTar
 /// If the caller's grants name accounts, exactly these are read. So the number of reads reveals nothing about other accounts. There is no
 /// index of accounts by name, so for a caller who sees all accounts, all are searched.
 fn account_by_name(state: &State, caller: &Caller, name: &AccountName) -> Result<Option<AccountId>, state::ReadError> {
-    let found = match caller.seen_accounts() {
+    let found = match caller.visible_accounts() {
         None => state.accounts_named(name)?,
         Some(seen) => {
             let mut found = Vec::new();
@@ -98,16 +98,16 @@ fn account_by_name(state: &State, caller: &Caller, name: &AccountName) -> Result
 }
 
 fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError> {
-    let seen: Vec<AccountId> = match caller.seen_accounts() {
+    let seen: Vec<AccountId> = match caller.visible_accounts() {
         Some(granted) => granted.into_iter().collect(),
         None => state.accounts(None, 2, |_| true).map_err(damaged)?.items.iter().map(|(id, _)| *id).collect(),
     };
     match seen.as_slice() {
         [account] => {
-            caller.about(GrantScope::Account(*account));
+            caller.trace_reach(GrantScope::Account(*account));
             Ok(*account)
         }
-        [] => Err(not_found("account", "account", caller.seen_accounts().is_none())),
+        [] => Err(not_found("account", "account", caller.visible_accounts().is_none())),
         _ => Err(PublicError::new(ErrorKind::InvalidArgument, "this token sees several accounts: say which one (`-a ACCOUNT`)")),
     }
 }
@@ -117,7 +117,7 @@ pub(crate) fn account_record(state: &State, id: AccountId) -> Result<AccountReco
 }
 
 /// Finds the store, if the caller may read its metadata.
-pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<FoundStore, PublicError> {
+pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
     let account = account(state, caller, target.account.as_ref())?;
     // Skip stores of other accounts here. Otherwise one could hide a store of this account whose name looks like the other one's id.
     let by_id = |id: StoreId| match state.store(id) {
@@ -129,18 +129,18 @@ pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Res
     let found = found.filter(|(id, record)| record.account == account && caller.sees_store(account, *id));
     let missing = || not_found("store", format_args!("store {}", target.store), sees_all_stores(caller, account));
     let (id, record) = found.ok_or_else(missing)?;
-    let found = FoundStore { account, id, record };
-    caller.about(found.reach());
+    let found = ResolvedStore { account, id, record };
+    caller.trace_reach(found.reach());
     Ok(found)
 }
 
 /// Finds the secret, if the caller may read its metadata.
-pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<FoundSecret, PublicError> {
+pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<ResolvedSecret, PublicError> {
     if let Some(named) = &target.store {
         let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
         let missing = || not_there("secret", format_args!("secret {} in store {named}", target.secret));
-        let (id, record) = in_store(state, store.id, &target.secret)?.ok_or_else(missing)?;
-        return Ok(FoundSecret { store, id, record });
+        let (id, record) = find_in_store(state, store.id, &target.secret)?.ok_or_else(missing)?;
+        return Ok(ResolvedSecret { store, id, record });
     }
     // The request has only an id, so the secret may be in any store of the account. Search by id alone: a secret that somebody named like
     // this id must not be taken for it.
@@ -149,15 +149,15 @@ pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> R
     let may = |id| caller.sees_store(account, id);
     for store in state::each(|after| state.stores(account, after, PAGE_MAX, may)) {
         let (id, record) = store.map_err(damaged)?;
-        let store = FoundStore { account, id, record };
-        if let Some((id, record)) = in_store(state, store.id, &by_id_alone)? {
-            return Ok(FoundSecret { store, id, record });
+        let store = ResolvedStore { account, id, record };
+        if let Some((id, record)) = find_in_store(state, store.id, &by_id_alone)? {
+            return Ok(ResolvedSecret { store, id, record });
         }
     }
     Err(not_found("secret", format_args!("secret {} in the account", target.secret), sees_all_stores(caller, account)))
 }
 
-fn in_store(
+fn find_in_store(
     state: &State,
     store: StoreId,
     secret: &IdOrName<SecretId, SecretName>,
@@ -169,7 +169,7 @@ fn in_store(
 
 /// Finds a deleted secret by its id, or by its name if only one deleted secret had that name. The caller must be allowed to read the
 /// store's metadata.
-pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> Result<(FoundStore, SecretId), PublicError> {
+pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> Result<(ResolvedStore, SecretId), PublicError> {
     let Some(named) = &target.store else {
         return Err(PublicError::new(ErrorKind::InvalidArgument, "name the store of the deleted secret, too, as STORE/NAME"));
     };
@@ -205,7 +205,7 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
         && may(id)
         && state.store_deleted(account, id).map_err(damaged)?.is_some()
     {
-        caller.about(GrantScope::Store(account, id));
+        caller.trace_reach(GrantScope::Store(account, id));
         return Ok((account, id));
     }
     let mut found = Vec::new();
@@ -217,7 +217,7 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
     }
     match found[..] {
         [id] => {
-            caller.about(GrantScope::Store(account, id));
+            caller.trace_reach(GrantScope::Store(account, id));
             Ok((account, id))
         }
         [] => Err(not_found("store", format_args!("deleted store {}", target.store), sees_all_stores(caller, account))),
@@ -229,8 +229,8 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
 }
 
 /// Finds the id of a secret in a store that is already known.
-pub(crate) fn id_in_store(state: &State, store: &FoundStore, secret: &IdOrName<SecretId, SecretName>) -> Result<SecretId, PublicError> {
-    let found = in_store(state, store.id, secret)?;
+pub(crate) fn id_in_store(state: &State, store: &ResolvedStore, secret: &IdOrName<SecretId, SecretName>) -> Result<SecretId, PublicError> {
+    let found = find_in_store(state, store.id, secret)?;
     found.map(|(id, _)| id).ok_or_else(|| not_there("secret", format_args!("secret {secret} in store {}", store.record.name)))
 }
 
@@ -242,7 +242,7 @@ pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) 
 
 /// Says that a kind of consumer may not read a secret, and how to allow it. The
 /// command in the advice names all scopes, because they replace the current ones.
-pub(crate) fn missing_scope(state: &State, secret: &FoundSecret, kind: ConsumerKind) -> Result<Option<PublicError>, PublicError> {
+pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: ConsumerKind) -> Result<Option<PublicError>, PublicError> {
     let (scopes, scope) = (state.scopes_of(&secret.record).map_err(damaged)?, Scope::of_kind(kind));
     if scopes.contains(scope) {
         return Ok(None);
@@ -283,7 +283,7 @@ mod tests {
         let (hash, token) = ([0x55; 32], TokenId::from_bytes([0x56; 16]));
         world.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
         let state = &world.state;
-        let call = Call::of_a_test(Credential::Token(hash));
+        let call = Call::for_test(Credential::Token(hash));
         let caller = Caller::identify(state, &call, UnixMillis::new(0)).unwrap();
 
         let mine = text(StoreId::from_bytes([3; 16]));
@@ -331,7 +331,7 @@ mod tests {
         world.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
         let own = world.state.account(MINE).unwrap().unwrap().name.to_string();
         let asked = |state: &State, name: &str| {
-            let call = Call::of_a_test(Credential::Token(hash));
+            let call = Call::for_test(Credential::Token(hash));
             let caller = Caller::identify(state, &call, UnixMillis::new(0)).unwrap();
             let target = IdOrName::parse("account", name.to_owned()).unwrap();
             let (found, reads) = reads_of(|| account(state, &caller, Some(&target)).ok());

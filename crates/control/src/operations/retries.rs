@@ -4,7 +4,7 @@
 //! operation, its target, the names in the request, and a number:
 //!
 //! - A first attempt takes the lowest number that is free.
-//! - A repetition takes the number of an equal request that was done within the last [`WINDOW`], if its effect still holds ([`Still`]).
+//! - A repetition takes the number of an equal request that was done within the last [`WINDOW`], if its effect still holds ([`Effect`]).
 //!   What was created must exist, and what was deleted must be gone.
 //!
 //! Two first attempts are two requests, however equal they are. The second one is judged on its own, and refused because the name is taken
@@ -50,19 +50,18 @@ const NUMBERS: u32 = 64;
 const WINDOW: Duration = Duration::from_secs(4 * 60);
 
 /// A request whose client counts its attempts.
-pub(crate) struct Counted {
+pub(crate) struct CountedRequest {
     /// The operation, its target and the names in the request.
     pub(crate) what: Vec<String>,
     /// True if the client has sent the request before.
     pub(crate) again: bool,
     /// The effect that must still hold for the first answer to be true.
-    pub(crate) still: Still,
+    pub(crate) effect: Effect,
 }
 
-/// The effect of a request.
-pub(crate) enum Still {
+pub(crate) enum Effect {
     /// The created store exists. For secrets, they exist in the named store.
-    Made(Option<v1::StoreRef>),
+    Created(Option<v1::StoreRef>),
     /// The store exists, and none of these secrets is in it. A secret that was created again under the same name does not count as deleted.
     Deleted(v1::StoreRef, Vec<String>),
     /// No store has this name.
@@ -70,22 +69,22 @@ pub(crate) enum Still {
     /// Nothing is bound to the consumer under this name.
     Unbound(v1::ConsumerRef, String),
     /// The secret has the same versions as right after the request.
-    Stands(v1::SecretRef),
+    Versions(v1::SecretRef),
     /// This version of the secret is gone. If it is 0, the deleted secret itself can no longer be brought back.
     Destroyed(v1::SecretRef, u64),
 }
 
-/// The part of the state that decides whether a [`Still`] is true.
-enum Seen {
+/// The part of the state that decides whether a [`Effect`] is true.
+enum Evidence {
     /// The created secrets must be in this store. It is none if the store is gone.
-    Made(Option<StoreId>),
+    Created(Option<StoreId>),
     /// True if everything is gone.
     Gone(bool),
     /// The current and the previous version of a secret. It is none if the secret is gone.
-    Stands(Option<(Version, Option<Version>)>),
+    Versions(Option<(Version, Option<Version>)>),
 }
 
-impl Counted {
+impl CountedRequest {
     /// Lists the ids of this request, one for each number. Its content may be long, so it is hashed only once.
     fn ids(&self) -> impl Iterator<Item = (u32, RequestId)> + use<> {
         let mut hash = Sha256::new_with_prefix(b"cinnabar counted request v1\0");
@@ -102,10 +101,10 @@ impl Counted {
 }
 
 /// Returns the id under which the request is remembered. It is none if the request is not remembered.
-pub(crate) async fn id(core: Arc<Core>, call: Call, counted: Counted) -> Result<Option<RequestId>, PublicError> {
+pub(crate) async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -> Result<Option<RequestId>, PublicError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
     // If the target does not exist, the operation itself refuses the request.
-    let Ok(seen) = counted.still.seen(state, caller) else { return Ok(None) };
+    let Ok(evidence) = counted.effect.read_evidence(state, caller) else { return Ok(None) };
     let (mut free, mut done, mut overtaken) = (None, None, false);
     for (number, id) in counted.ids() {
         match state.request(caller.owner(), id).map_err(damaged)? {
@@ -116,10 +115,10 @@ pub(crate) async fn id(core: Arc<Core>, call: Call, counted: Counted) -> Result<
                 if !again || state.last_time().since(since) > WINDOW {
                     continue;
                 }
-                if is_so(state, &seen, &record)? {
+                if effect_holds(state, &evidence, &record)? {
                     done = done.max(Some((since, number, id)));
                 } else {
-                    overtaken |= record.result.is_ok() && matches!(seen, Seen::Stands(_));
+                    overtaken |= record.result.is_ok() && matches!(evidence, Evidence::Versions(_));
                 }
             }
         }
@@ -132,47 +131,47 @@ pub(crate) async fn id(core: Arc<Core>, call: Call, counted: Counted) -> Result<
     Ok(done.map(|(.., id)| id).or(free))
 }
 
-impl Still {
-    fn seen(&self, state: &State, caller: &Caller) -> Result<Seen, PublicError> {
+impl Effect {
+    fn read_evidence(&self, state: &State, caller: &Caller) -> Result<Evidence, PublicError> {
         let store_of = |named: &v1::StoreRef| parse_required::<StoreTarget, _>("store", Some(named.clone()));
         Ok(match self {
-            Self::Made(None) => Seen::Made(None),
-            Self::Made(Some(named)) => Seen::Made(resolve::store(state, caller, &store_of(named)?).ok().map(|store| store.id)),
+            Self::Created(None) => Evidence::Created(None),
+            Self::Created(Some(named)) => Evidence::Created(resolve::store(state, caller, &store_of(named)?).ok().map(|store| store.id)),
             Self::Deleted(named, secrets) => {
                 // This is more than one command takes, so the operation refuses it.
                 if secrets.len() > ITEMS_MAX {
-                    return Ok(Seen::Gone(false));
+                    return Ok(Evidence::Gone(false));
                 }
-                let Ok(store) = resolve::store(state, caller, &store_of(named)?) else { return Ok(Seen::Gone(false)) };
+                let Ok(store) = resolve::store(state, caller, &store_of(named)?) else { return Ok(Evidence::Gone(false)) };
                 for text in secrets {
                     let secret = IdOrName::parse("secret", text.clone())?;
                     if !resolve::id_in_store(state, &store, &secret).is_err_and(|error| error.kind == ErrorKind::NotFound) {
-                        return Ok(Seen::Gone(false));
+                        return Ok(Evidence::Gone(false));
                     }
                 }
-                Seen::Gone(true)
+                Evidence::Gone(true)
             }
             Self::StoreDeleted(named) => {
                 let target = store_of(named)?;
                 let account = resolve::account(state, caller, target.account.as_ref());
                 let missing = |error: PublicError| error.kind == ErrorKind::NotFound;
-                Seen::Gone(account.is_ok() && resolve::store(state, caller, &target).is_err_and(missing))
+                Evidence::Gone(account.is_ok() && resolve::store(state, caller, &target).is_err_and(missing))
             }
             Self::Unbound(consumer, name) => {
                 let target: ConsumerTarget = parse_required("consumer", Some(consumer.clone()))?;
                 let name: BindingName = parse::name("name", name.clone())?;
-                let Ok(consumer) = resolve::consumer(state, caller, &target) else { return Ok(Seen::Gone(false)) };
-                Seen::Gone(state.binding(&consumer, &name).map_err(damaged)?.is_none())
+                let Ok(consumer) = resolve::consumer(state, caller, &target) else { return Ok(Evidence::Gone(false)) };
+                Evidence::Gone(state.binding(&consumer, &name).map_err(damaged)?.is_none())
             }
-            Self::Stands(named) => {
+            Self::Versions(named) => {
                 let target: SecretTarget = parse_required("secret", Some(named.clone()))?;
                 let found = resolve::secret(state, caller, &target).ok();
-                Seen::Stands(found.map(|secret| (secret.record.current, secret.record.previous)))
+                Evidence::Versions(found.map(|secret| (secret.record.current, secret.record.previous)))
             }
             Self::Destroyed(named, version) => {
                 let target: SecretTarget = parse_required("secret", Some(named.clone()))?;
                 let missing = |error: PublicError| error.kind == ErrorKind::NotFound;
-                Seen::Gone(match version {
+                Evidence::Gone(match version {
                     0 => resolve::deleted(state, caller, &target).is_err_and(missing),
                     version => match resolve::secret(state, caller, &target) {
                         Ok(secret) => secret.record.version(Version::new(*version)).is_none(),
@@ -189,21 +188,21 @@ fn recorded_at(record: &RequestRecord) -> UnixMillis {
 }
 
 /// Returns true if the effect of a remembered request still holds. A request that was refused is judged again.
-fn is_so(state: &State, seen: &Seen, record: &RequestRecord) -> Result<bool, PublicError> {
+fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> Result<bool, PublicError> {
     let Ok(reply) = &record.result else { return Ok(false) };
-    match (&reply.body, seen) {
-        (ReplyBody::StoreCreated { store }, Seen::Made(_)) => Ok(state.store(*store).map_err(damaged)?.is_some()),
-        (ReplyBody::SecretsCreated { secrets }, Seen::Made(Some(store))) => {
+    match (&reply.body, evidence) {
+        (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => Ok(state.store(*store).map_err(damaged)?.is_some()),
+        (ReplyBody::SecretsCreated { secrets }, Evidence::Created(Some(store))) => {
             let Some((first, _)) = secrets.first() else { return Ok(false) };
             Ok(state.secret(*store, *first).map_err(damaged)?.is_some())
         }
         (
             ReplyBody::SecretsDeleted { .. } | ReplyBody::StoreDeleted { .. } | ReplyBody::Unbound | ReplyBody::SecretDestroyed,
-            Seen::Gone(gone),
+            Evidence::Gone(gone),
         ) => Ok(*gone),
-        (ReplyBody::PointersMoved { current, previous, .. }, Seen::Stands(now)) => Ok(*now == Some((*current, *previous))),
-        (ReplyBody::ValueSet { version }, Seen::Stands(now)) => Ok(now.is_some_and(|(current, _)| current == *version)),
-        (ReplyBody::SecretUndeleted { .. }, Seen::Stands(now)) => Ok(now.is_some()),
+        (ReplyBody::PointersMoved { current, previous, .. }, Evidence::Versions(now)) => Ok(*now == Some((*current, *previous))),
+        (ReplyBody::ValueSet { version }, Evidence::Versions(now)) => Ok(now.is_some_and(|(current, _)| current == *version)),
+        (ReplyBody::SecretUndeleted { .. }, Evidence::Versions(now)) => Ok(now.is_some()),
         _ => Ok(false),
     }
 }

@@ -23,9 +23,9 @@ use crate::{
     error::{damaged, unexpected},
     keys::{self, SealingKey},
     operations::{
-        resolve::{self, FoundSecret, FoundStore, parse_required},
+        resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
         show, value_ids,
-        write::{commit, commit_plain},
+        write::{commit, commit_command},
     },
 };
 
@@ -38,14 +38,14 @@ struct NewItem {
 }
 
 /// Finds the store, if the caller may change secrets in it.
-fn changeable_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<FoundStore, PublicError> {
+fn changeable_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
     let store = resolve::store(state, caller, target)?;
     caller.require(Operation::ManageSecrets, store.reach())?;
     Ok(store)
 }
 
 /// Finds the secret, if the caller may change it.
-fn changeable_secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<FoundSecret, PublicError> {
+fn changeable_secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<ResolvedSecret, PublicError> {
     let secret = resolve::secret(state, caller, target)?;
     caller.require(Operation::ManageSecrets, secret.store.reach())?;
     Ok(secret)
@@ -53,7 +53,7 @@ fn changeable_secret(state: &State, caller: &Caller, target: &SecretTarget) -> R
 
 /// Converts scopes to those that the cluster's feature level can store. Older levels have no scopes of stores: a secret that would follow
 /// its store gets `workers` there, which every store has, and a secret without any scope is refused.
-fn known_scopes(state: &State, scopes: SecretScopes) -> Result<SecretScopes, PublicError> {
+fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, PublicError> {
     if state.feature_level().map_err(damaged)? >= CommandKind::EditStore.level() {
         return Ok(scopes);
     }
@@ -75,7 +75,7 @@ fn check_count(items: usize, when_empty: &str) -> Result<(), FieldError> {
     }
 }
 
-fn new_item((place, message): (usize, v1::NewSecret)) -> Result<NewItem, FieldError> {
+fn parse_new_item((place, message): (usize, v1::NewSecret)) -> Result<NewItem, FieldError> {
     let (parsed, value) = parse::new_secret(message).map_err(|error| error.under(format_args!("secrets[{place}]")))?;
     Ok(NewItem { name: parsed.name, scopes: parsed.scopes, comment: parsed.comment, value: Zeroizing::new(value) })
 }
@@ -109,16 +109,22 @@ async fn with_subject(core: &Core, call: &Call, target: &StoreTarget, names: &[S
 pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) -> Result<v1::CreateSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count(message.secrets.len(), "is empty: name at least one secret")?;
-    let items = message.secrets.into_iter().enumerate().map(new_item).collect::<Result<Vec<_>, _>>()?;
+    let items = message.secrets.into_iter().enumerate().map(parse_new_item).collect::<Result<Vec<_>, _>>()?;
     let names: Vec<SecretName> = items.iter().map(|item| item.name.clone()).collect();
     let reminder = deleted::reminder(message.reminder);
     let find = |state: &State, caller: &Caller| changeable_store(state, caller, &target);
-    let plan = |state: &State, writer: Principal, store: &FoundStore| {
+    let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
         let key = SealingKey::choose(&core, state, store.account, items.len())?;
         let seal = |item: &NewItem| {
             let id = SecretId::from_bytes(core.entropy.id());
-            let value = key.seal(&core, (store.id, id, &item.name), value_ids::by(&core, id, writer), &item.value)?;
-            Ok(NewSecret { id, name: item.name.clone(), scopes: known_scopes(state, item.scopes)?, comment: item.comment.clone(), value })
+            let value = key.seal(&core, (store.id, id, &item.name), value_ids::generate(&core, id, writer), &item.value)?;
+            Ok(NewSecret {
+                id,
+                name: item.name.clone(),
+                scopes: scopes_for_level(state, item.scopes)?,
+                comment: item.comment.clone(),
+                value,
+            })
         };
         let items = items.iter().map(seal).collect::<Result<Vec<_>, PublicError>>()?;
         let (account, store, new_dek) = (store.account, store.id, key.new_dek);
@@ -136,7 +142,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecre
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let store = store.map_or(StoreId::from_bytes([0; 16]), |store| store.id);
     let shown = |((id, _), item): ((SecretId, _), &NewItem)| {
-        let new = show::Created { id, name: &item.name, scopes: item.scopes, comment: &item.comment };
+        let new = show::RequestedSecret { id, name: &item.name, scopes: item.scopes, comment: &item.comment };
         show::created(&core, store, &new, reply.position)
     };
     let secrets = secrets.into_iter().zip(&items).map(shown).collect::<Result<_, _>>()?;
@@ -157,18 +163,18 @@ pub(crate) async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValue
     let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
     let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
     let held = match stage {
-        Stage::Current => version_that_holds(&core, &call, &target, expect, &value).await.unwrap_or_default(),
+        Stage::Current => find_equal_version(&core, &call, &target, expect, &value).await.unwrap_or_default(),
         Stage::Candidate => None,
     };
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
-    let plan = |state: &State, writer: Principal, found: &FoundSecret| {
+    let plan = |state: &State, writer: Principal, found: &ResolvedSecret| {
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
-        let scopes = scopes.map(|scopes| known_scopes(state, scopes)).transpose()?;
+        let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
         if held.is_some() {
             return Ok(CommandBody::EditSecret { account, store, secret, scopes, comment });
         }
         let key = SealingKey::choose(&core, state, account, 1)?;
-        let value = key.seal(&core, (store, secret, &found.record.name), value_ids::by(&core, secret, writer), &value)?;
+        let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, secret, writer), &value)?;
         Ok(CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek: key.new_dek })
     };
     let (secret, reply) = commit(&core, &call, find, plan).await?;
@@ -179,7 +185,7 @@ pub(crate) async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValue
         ReplyBody::SecretEdited => held.or(secret.as_ref().map(|secret| secret.record.current)).unwrap_or_default(),
         _ => return Err(unexpected()),
     };
-    let shown = |secret: FoundSecret| match stage {
+    let shown = |secret: ResolvedSecret| match stage {
         Stage::Current => show::secret_at_version(&core, secret.store.id, secret.id, reply.position, version),
         Stage::Candidate => show::secret_after(&core, secret.store.id, secret.id, reply.position),
     };
@@ -193,7 +199,7 @@ pub(crate) async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValue
 /// A caller who may write but not read could use this to guess a value. So values are compared only for callers who wrote the current one,
 /// or who could read it by binding it to a consumer of their own. If this check ends with an error, the value is written as usual, because
 /// the write recognises requests that were already answered.
-async fn version_that_holds(
+async fn find_equal_version(
     core: &Core,
     call: &Call,
     target: &SecretTarget,
@@ -210,10 +216,10 @@ async fn version_that_holds(
             let account = GrantScope::Account(secret.store.account);
             caller.may(Operation::Bind, secret.store.reach()) && caller.may(Operation::ManageConsumers, account)
         };
-        if !value_ids::is_by(current.value_id, secret.id, caller.principal()) && !may_read() {
+        if !value_ids::is_written_by(current.value_id, secret.id, caller.principal()) && !may_read() {
             return Ok(None);
         }
-        let is_same = keys::open(core, state, secret.id, &secret.record, current.value_id).is_ok_and(|held| held.expose() == value);
+        let is_same = keys::open_value(core, state, secret.id, &secret.record, current.value_id).is_ok_and(|held| held.expose() == value);
         Ok(is_same.then_some(current.version))
     };
     // Check again on the newest state: this write may have to replace a newer value.
@@ -230,9 +236,9 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretReq
     let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
     let reminder = deleted::reminder_edit(message.expires_ms, message.rotate_every_ms);
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
-    let plan = |state: &State, _: Principal, secret: &FoundSecret| {
+    let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let (account, store, secret, comment) = (secret.store.account, secret.store.id, secret.id, comment.clone());
-        let scopes = scopes.map(|scopes| known_scopes(state, scopes)).transpose()?;
+        let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
         Ok(if reminder == ReminderEdit::default() {
             CommandBody::EditSecret { account, store, secret, scopes, comment }
         } else {
@@ -292,7 +298,7 @@ pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteSecre
         let secrets = secrets.iter().map(|secret| resolve::id_in_store(state, &store, secret)).collect::<Result<_, _>>()?;
         Ok(CommandBody::DeleteSecrets { account: store.account, store: store.id, secrets, force: message.force })
     };
-    let (_, reply) = commit_plain(&core, &call, plan).await?;
+    let (_, reply) = commit_command(&core, &call, plan).await?;
     Ok(v1::DeleteSecretsReply { receipt: Some(reply.position.into()) })
 }
 
@@ -313,16 +319,16 @@ pub(crate) async fn duplicate(
     let comment: Comment = parse::name("comment", message.comment)?;
     let store = source.store.clone().map(|store| StoreTarget { account: source.account.clone(), store });
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &source);
-    let plan = |state: &State, _: Principal, secret: &FoundSecret| {
+    let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let (account, store) = (secret.store.account, secret.store.id);
         let key = SealingKey::choose(&core, state, account, 1)?;
         let current =
             secret.record.current_entry().ok_or_else(|| PublicError::new(ErrorKind::Precondition, "the source has no current value"))?;
-        let plaintext = keys::open(&core, state, secret.id, &secret.record, current.value_id)?;
+        let plaintext = keys::open_value(&core, state, secret.id, &secret.record, current.value_id)?;
         let id = SecretId::from_bytes(core.entropy.id());
         // This id does not mark the value as the caller's own, because the caller may not know it.
         let value = key.seal(&core, (store, id, &name), ValueId::from_bytes(core.entropy.id()), plaintext.expose())?;
-        let item = NewSecret { id, name: name.clone(), scopes: known_scopes(state, scopes)?, comment: comment.clone(), value };
+        let item = NewSecret { id, name: name.clone(), scopes: scopes_for_level(state, scopes)?, comment: comment.clone(), value };
         let (source, source_version) = (secret.id, current.version);
         Ok(CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek: key.new_dek })
     };
@@ -332,7 +338,7 @@ pub(crate) async fn duplicate(
     };
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let (copy, _) = *secrets.first().ok_or_else(unexpected)?;
-    let copy = show::Created { id: copy, name: &name, scopes, comment: &comment };
+    let copy = show::RequestedSecret { id: copy, name: &name, scopes, comment: &comment };
     let secret = source.map(|source| show::created(&core, source.store.id, &copy, reply.position)).transpose()?;
     Ok(v1::DuplicateSecretReply { secret, receipt: Some(reply.position.into()) })
 }
@@ -353,7 +359,7 @@ pub(crate) async fn move_pointer(
         Err(_) => return Err(FieldError::new("move", format_args!("no move has the number {}", message.r#move)).into()),
     };
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
-    let plan = |_: &State, _: Principal, secret: &FoundSecret| {
+    let plan = |_: &State, _: Principal, secret: &ResolvedSecret| {
         let (account, store) = (secret.store.account, secret.store.id);
         Ok(CommandBody::MovePointer { account, store, secret: secret.id, to, expect: None })
     };

@@ -16,14 +16,14 @@ pub(crate) fn account(id: AccountId, record: &AccountRecord) -> v1::Account {
     v1::Account { id: id.to_string(), name: record.name.to_string(), created_ms: record.created.get() }
 }
 
-fn names(scopes: ScopeSet) -> Vec<String> {
+fn scope_names(scopes: ScopeSet) -> Vec<String> {
     v1::ScopeList::from(SecretScopes::Own(scopes)).scopes
 }
 
 /// Shows an existing store with its scopes.
 pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, PublicError> {
     let scopes = state.store_scopes(id).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS);
-    Ok(v1::Store { scopes: names(scopes), ..store(id, record) })
+    Ok(v1::Store { scopes: scope_names(scopes), ..store(id, record) })
 }
 
 /// Shows a store without its scopes.
@@ -89,7 +89,7 @@ fn common_fields(
         id: id.to_string(),
         store_id: record.store.to_string(),
         name: record.name.to_string(),
-        scopes: names(state.scopes_of(record).map_err(damaged)?),
+        scopes: scope_names(state.scopes_of(record).map_err(damaged)?),
         scopes_of_store: record.scopes == SecretScopes::OfStore,
         comment: record.comment.as_str().to_owned(),
         created_ms: record.created.get(),
@@ -158,7 +158,7 @@ pub(crate) fn secret_at_version(
 
 /// Shows a secret that was just created. If this node has not applied that yet, the answer is made from the request. Otherwise clients that
 /// manage resources, such as Terraform, would take the empty fields for the secret's.
-pub(crate) fn created(core: &Core, store: StoreId, new: &Created<'_>, written: Position) -> Result<v1::Secret, PublicError> {
+pub(crate) fn created(core: &Core, store: StoreId, new: &RequestedSecret<'_>, written: Position) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local();
     if state.position() >= written {
         return secret_after(core, store, new.id, written);
@@ -168,20 +168,20 @@ pub(crate) fn created(core: &Core, store: StoreId, new: &Created<'_>, written: P
 }
 
 /// A secret as its request described it.
-pub(crate) struct Created<'a> {
+pub(crate) struct RequestedSecret<'a> {
     pub(crate) id: SecretId,
     pub(crate) name: &'a SecretName,
     pub(crate) scopes: SecretScopes,
     pub(crate) comment: &'a Comment,
 }
 
-impl Created<'_> {
+impl RequestedSecret<'_> {
     fn requested(&self, store: StoreId, of_store: ScopeSet, now: UnixMillis) -> v1::Secret {
         v1::Secret {
             id: self.id.to_string(),
             store_id: store.to_string(),
             name: self.name.to_string(),
-            scopes: names(self.scopes.within(of_store)),
+            scopes: scope_names(self.scopes.within(of_store)),
             scopes_of_store: self.scopes == SecretScopes::OfStore,
             comment: self.comment.as_str().to_owned(),
             created_ms: now.get(),
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn secret_that_is_not_applied_yet_is_shown_as_it_was_requested() {
         let (name, comment) = ("DB".parse().unwrap(), Comment::new("of the shop").unwrap());
-        let new = |scopes| Created { id: SecretId::from_bytes([1; 16]), name: &name, scopes, comment: &comment };
+        let new = |scopes| RequestedSecret { id: SecretId::from_bytes([1; 16]), name: &name, scopes, comment: &comment };
         let store = StoreId::from_bytes([2; 16]);
         let shown = new(SecretScopes::OfStore).requested(store, ScopeSet::WORKERS, UnixMillis::new(7));
         assert_eq!((shown.name.as_str(), shown.comment.as_str(), &shown.scopes[..]), ("DB", "of the shop", &["workers".to_owned()][..]));

@@ -13,7 +13,7 @@ use super::send_part;
 use crate::{
     api::{call::Call, caller::Caller, limits::take_place},
     core::Core,
-    node::snapshots::draft,
+    node::snapshots::draft_archive,
 };
 
 /// This many archives can be made at the same time. Each holds a whole state in memory, and keeps one core busy while it is sealed.
@@ -50,7 +50,7 @@ pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest
         };
         let made = (|| -> Result<u64, ArchiveError> {
             let first = state.first_signer_set()?.ok_or(ArchiveError::Empty)?.hash(core.cluster);
-            let draft = draft(&core, state)?;
+            let draft = draft_archive(&core, state)?;
             put(Ok(part(v1::save_snapshot_reply::Part::Begin(v1::SnapshotBegin {
                 cluster_id: draft.header().cluster.to_string(),
                 position: Some(draft.header().position.into()),

@@ -16,7 +16,7 @@ const SORTED_MAX: usize = 8;
 
 /// The lists that were sorted or searched last, for clients that read page after page.
 #[derive(Default)]
-pub(crate) struct Sorted(Mutex<VecDeque<(Question, Arc<Ids>)>>);
+pub(crate) struct SortCache(Mutex<VecDeque<(SortQuery, Arc<SortedIds>)>>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -29,32 +29,32 @@ pub(crate) enum Order {
 
 /// Everything on which the order of a list depends.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Question {
+pub(crate) struct SortQuery {
     /// Each change of a secret or a store moves the state to another position.
     pub(crate) at: Position,
     /// The position that all edges hold, if the list is sorted by status.
     pub(crate) live: Option<Position>,
     pub(crate) store: StoreId,
     pub(crate) order: Order,
-    pub(crate) falling: bool,
+    pub(crate) descending: bool,
     /// The name that comes first.
     pub(crate) exact: Option<String>,
     pub(crate) filter: Filter,
 }
 
 /// The first entries of a list, and the number of all.
-pub(crate) struct Ids {
+pub(crate) struct SortedIds {
     pub(crate) first: Vec<SecretId>,
     pub(crate) total: u64,
 }
 
-impl Sorted {
-    pub(crate) fn find(&self, question: &Question) -> Option<Arc<Ids>> {
+impl SortCache {
+    pub(crate) fn find(&self, question: &SortQuery) -> Option<Arc<SortedIds>> {
         let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         lists.iter().find(|(asked, _)| asked == question).map(|(_, ids)| ids.clone())
     }
 
-    pub(crate) fn keep(&self, question: Question, ids: &Arc<Ids>) {
+    pub(crate) fn insert(&self, question: SortQuery, ids: &Arc<SortedIds>) {
         let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if lists.len() >= SORTED_MAX {
             lists.pop_front();
@@ -72,7 +72,7 @@ pub(crate) struct Filter {
 }
 
 impl Filter {
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn matches_all(&self) -> bool {
         self.search.is_empty() && self.scopes.is_empty()
     }
 

@@ -12,7 +12,7 @@ use wire::{PublicError, v1};
 
 use super::{fleet::lag, tokens};
 use crate::{
-    api::{call::Call, caller::Who},
+    api::{call::Call, caller::CallerIdentity},
     core::Core,
     error::damaged,
     node::timing::millis,
@@ -21,7 +21,7 @@ use crate::{
 /// A status names at most this many edges and relays. `Fleet` lists all of them.
 const EDGES_SHOWN_MAX: usize = 10_000;
 
-fn edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
+fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
     let state = core.consensus.local();
     let head = state.position();
     let rows: BTreeMap<NodeId, feed::AckRow> = core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
@@ -57,7 +57,7 @@ pub(super) fn last_seen_ms(core: &Core, row: &feed::AckRow) -> u64 {
 pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
     // Use this node's own view, which works without a majority, too.
     let (caller, state) = core.identify_here(&call).await?;
-    let edges = if caller.may(Operation::ReadMetadata, GrantScope::Cluster) { edges(&core)? } else { Vec::new() };
+    let edges = if caller.may(Operation::ReadMetadata, GrantScope::Cluster) { list_edges(&core)? } else { Vec::new() };
     let raft = core.consensus.status();
     let leader = core.leader().await.and_then(|leader| state.node(leader).ok().flatten()).map(|record| record.name.to_string());
     Ok(v1::NodeStatus {
@@ -87,9 +87,9 @@ pub(crate) async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) 
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let accounts: Option<BTreeSet<AccountId>> = caller.grants().iter().map(|grant| grant.scope.account()).collect();
     let roles: BTreeSet<&str> = caller.grants().iter().map(|grant| grant.role.name()).collect();
-    let (kind, expires) = match caller.who() {
-        Who::Operator { expires, .. } => (v1::PrincipalKind::Operator, *expires),
-        Who::Node(_) => (v1::PrincipalKind::Node, None),
+    let (kind, expires) = match caller.identity() {
+        CallerIdentity::Operator { expires, .. } => (v1::PrincipalKind::Operator, *expires),
+        CallerIdentity::Node(_) => (v1::PrincipalKind::Node, None),
     };
     Ok(v1::WhoAmIReply {
         name: caller.name(),
@@ -105,7 +105,7 @@ pub(crate) async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) 
 
 /// Shows a role with the names of its account and store, which people know better than the ids.
 fn named_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, PublicError> {
-    let shown = tokens::shown_grant(grant);
+    let shown = tokens::show_grant(grant);
     let account = grant.scope.account().map(|id| state.account(id)).transpose().map_err(damaged)?.flatten();
     let store = match grant.scope {
         GrantScope::Store(_, id) => state.store(id).map_err(damaged)?,

@@ -29,11 +29,11 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateStore
         let account = resolve::account(state, caller, account.as_ref())?;
         Ok(CommandBody::CreateStore { account, store, name: name.clone() })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreCreated { store } = reply.body else { return Err(crate::error::unexpected()) };
     // A repeated request gets the first reply, even if the store has been deleted since.
     let gone = || v1::Store { id: store.to_string(), name: name.to_string(), ..Default::default() };
-    let made = changed(&core, store)?.unwrap_or_else(gone);
+    let made = show_changed_store(&core, store)?.unwrap_or_else(gone);
     Ok(v1::CreateStoreReply { store: Some(made), receipt: Some(reply.position.into()) })
 }
 
@@ -42,13 +42,12 @@ const CLEARED_LOOKS: u32 = 100;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Shows a store as it is after a change. Returns none if it is gone by now.
-fn changed(core: &Core, store: StoreId) -> Result<Option<v1::Store>, PublicError> {
+fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, PublicError> {
     let state = core.consensus.local();
     let record = state.store_even_deleting(store).map_err(damaged)?;
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
 
-/// Changes the scopes of a store.
 pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let SecretScopes::Own(scopes) = parse::scopes("scopes", &message.scopes)? else {
@@ -60,9 +59,9 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequ
         let store = resolve::store(state, caller, &target)?;
         Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes })
     };
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let store = match body {
-        Some(CommandBody::EditStore { store, .. }) => changed(&core, store)?,
+        Some(CommandBody::EditStore { store, .. }) => show_changed_store(&core, store)?,
         _ => None,
     };
     Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
@@ -72,7 +71,7 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequ
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
-    lists::with_first(&core, &call, account.as_ref(), |state, caller, account| {
+    lists::list_with_default_store(&core, &call, account.as_ref(), |state, caller, account| {
         let may = |id| caller.sees_store(account, id);
         let found = state.stores(account, after.as_ref(), size, may).map_err(damaged)?;
         let stores = found.items.iter().map(|(id, record)| show::present_store(state, *id, record)).collect::<Result<_, _>>()?;
@@ -96,7 +95,7 @@ pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStore
         let store = resolve::store(state, caller, &target)?;
         Ok(CommandBody::DeleteStore { account: store.account, store: store.id, force })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
     let kept = core.consensus.local().deleted_store(store).map_err(damaged)?;
     Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept: kept.map(|found| show::deleted_store(store, &found)) })
@@ -160,7 +159,7 @@ pub(crate) async fn undelete(
         Ok(CommandBody::UndeleteStore { account, store, name: name.clone() })
     };
     wait_until_cleared(&core, &call, &target).await;
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreUndeleted { store } = reply.body else { return Err(crate::error::unexpected()) };
-    Ok(v1::UndeleteStoreReply { store: changed(&core, store)?, receipt: Some(reply.position.into()) })
+    Ok(v1::UndeleteStoreReply { store: show_changed_store(&core, store)?, receipt: Some(reply.position.into()) })
 }

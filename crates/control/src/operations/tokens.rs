@@ -26,12 +26,12 @@ use crate::{
 const AMBIGUOUS_SHOWN: usize = 4;
 
 /// The reach of a grant or token, as the request names it. Nothing has been looked up yet.
-pub(super) struct WantedReach {
+pub(super) struct ReachTarget {
     account: Option<AccountTarget>,
     store: Option<IdOrName<StoreId, StoreName>>,
 }
 
-impl WantedReach {
+impl ReachTarget {
     fn read(field: &str, account: String, store: String, home: bool) -> Result<Self, FieldError> {
         let account = AccountTarget::parse_optional(&format!("{field}.account"), account)?;
         let store = IdOrName::parse_optional(&format!("{field}.store"), store)?;
@@ -59,17 +59,17 @@ impl WantedReach {
 }
 
 /// A grant as the request names it.
-pub(super) struct WantedGrant {
+pub(super) struct GrantTarget {
     role: Role,
-    reach: WantedReach,
+    reach: ReachTarget,
 }
 
-impl WantedGrant {
+impl GrantTarget {
     /// Reads a grant from a message. If `home` is true, the grant is for a member, and its account may be left out.
     pub(super) fn read(field: &str, grant: v1::TokenGrant, home: bool) -> Result<Self, FieldError> {
         let role = Role::from_name(&grant.role)
             .ok_or_else(|| FieldError::new(format!("{field}.role"), "must be super-administrator, admin, deployer or reporter"))?;
-        Ok(Self { role, reach: WantedReach::read(field, grant.account, grant.store, home)? })
+        Ok(Self { role, reach: ReachTarget::read(field, grant.account, grant.store, home)? })
     }
 
     pub(super) fn read_all(field: &str, grants: Vec<v1::TokenGrant>, home: bool) -> Result<Vec<Self>, FieldError> {
@@ -83,12 +83,12 @@ impl WantedGrant {
     }
 }
 
-pub(super) fn shown_grant(grant: &Grant) -> v1::TokenGrant {
-    let v1::TokenReach { account, store } = shown_reach(&grant.scope);
+pub(super) fn show_grant(grant: &Grant) -> v1::TokenGrant {
+    let v1::TokenReach { account, store } = show_reach(&grant.scope);
     v1::TokenGrant { role: grant.role.name().to_owned(), account, store }
 }
 
-fn shown_reach(scope: &GrantScope) -> v1::TokenReach {
+fn show_reach(scope: &GrantScope) -> v1::TokenReach {
     let (account, store) = match scope {
         GrantScope::Cluster => (String::new(), String::new()),
         GrantScope::Account(account) => (account.to_string(), String::new()),
@@ -102,12 +102,12 @@ fn show_token(operator: &Operator) -> v1::OperatorToken {
     v1::OperatorToken {
         token_id: token.token_id.to_string(),
         name: token.name.to_string(),
-        grants: rights.grants().iter().map(shown_grant).collect(),
+        grants: rights.grants().iter().map(show_grant).collect(),
         created_ms: token.created.get(),
         expires_ms: token.expires.map_or(0, UnixMillis::get),
-        member: operator.member().map(members::shown_ref),
+        member: operator.member().map(members::show_ref),
         permission: rights.permission().name().to_owned(),
-        reach: terms.iter().flat_map(|terms| &terms.reach).map(shown_reach).collect(),
+        reach: terms.iter().flat_map(|terms| &terms.reach).map(show_reach).collect(),
     }
 }
 
@@ -135,20 +135,20 @@ fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result
 }
 
 pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) -> Result<v1::TokenReply, PublicError> {
-    let member = message.member.map(|member| members::Wanted::read("member", member)).transpose()?;
+    let member = message.member.map(|member| members::MemberTarget::read("member", member)).transpose()?;
     if member.is_some() && !(message.name.is_empty() && message.grants.is_empty()) {
         return Err(
             FieldError::new("member", "cannot be combined with a name or grants: give either a member, or a name and grants").into()
         );
     }
     let name: Option<PrincipalName> = member.is_none().then(|| parse::new_principal("name", message.name)).transpose()?;
-    let wanted = WantedGrant::read_all("grants", message.grants, false)?;
+    let wanted = GrantTarget::read_all("grants", message.grants, false)?;
     let permission = match message.permission.as_str() {
         "" => Permission::Edit,
         name => Permission::from_name(name).ok_or_else(|| FieldError::new("permission", "must be read or edit"))?,
     };
     let reach = message.reach.into_iter().enumerate();
-    let reach = reach.map(|(place, reach)| WantedReach::read(&format!("reach.{place}"), reach.account, reach.store, member.is_some()));
+    let reach = reach.map(|(place, reach)| ReachTarget::read(&format!("reach.{place}"), reach.account, reach.store, member.is_some()));
     let reach = reach.collect::<Result<Vec<_>, _>>()?;
     let (id, token) = (TokenId::from_bytes(core.entropy.id()), OperatorToken::generate(&*core.entropy));
     let hash = token.hash();
@@ -177,13 +177,13 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateToken
             holder => CommandBody::CreateToken { token: id, hash, holder, permission, reach, expires },
         })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
-    made(&core, &token, id, &reply)
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    show_new_token(&core, &token, id, &reply)
 }
 
 /// Shows a new token. This happens only once: after a repeated request, the token made now is not the stored one, and nobody here knows the
 /// stored one.
-fn made(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply) -> Result<v1::TokenReply, PublicError> {
+fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply) -> Result<v1::TokenReply, PublicError> {
     let (made, first) = match reply.body {
         ReplyBody::OperatorTokenCreated { token: made } => (made, made == id),
         ReplyBody::OperatorTokenRolled { token: made, check } => {
@@ -211,7 +211,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensReq
 
 /// Finds the token that the request names. Returns none if the request was already answered, because its name may belong to no token by
 /// now.
-async fn meant(core: &Core, call: &Call, text: String) -> Result<Option<TokenId>, PublicError> {
+async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<TokenId>, PublicError> {
     let target: IdOrName<TokenId, PrincipalName> = IdOrName::parse("token_id", text)?;
     match (target.id, &target.name) {
         (Some(id), _) => Ok(Some(id)),
@@ -230,7 +230,7 @@ fn check_exists(state: &State, token: TokenId) -> Result<(), PublicError> {
 
 /// Replaces a token by a new one.
 pub(crate) async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Result<v1::TokenReply, PublicError> {
-    let meant = meant(&core, &call, message.token_id).await?;
+    let meant = find_token(&core, &call, message.token_id).await?;
     let token = OperatorToken::generate(&*core.entropy);
     let (fresh, hash) = (TokenId::from_bytes(core.entropy.id()), token.hash());
     let id = if message.keep_id { meant.unwrap_or(fresh) } else { fresh };
@@ -242,16 +242,16 @@ pub(crate) async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequ
         check_exists(state, replaces)?;
         Ok(CommandBody::RollOperatorToken { replaces, token: id, hash, expires, old_until })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
-    made(&core, &token, id, &reply)
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    show_new_token(&core, &token, id, &reply)
 }
 
 pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeTokenRequest) -> Result<v1::RevokeTokenReply, PublicError> {
-    let Some(token) = meant(&core, &call, message.token_id).await? else { return Ok(v1::RevokeTokenReply {}) };
+    let Some(token) = find_token(&core, &call, message.token_id).await? else { return Ok(v1::RevokeTokenReply {}) };
     let plan = |state: &State, _: &Caller| {
         check_exists(state, token)?;
         Ok(CommandBody::RevokeOperatorToken { token })
     };
-    write::commit_plain(&core, &call, plan).await?;
+    write::commit_command(&core, &call, plan).await?;
     Ok(v1::RevokeTokenReply {})
 }

@@ -19,21 +19,20 @@ use types::{SecretId, ValueId};
 use crate::core::Core;
 
 /// Makes an id for a value that `writer` sets.
-pub(crate) fn by(core: &Core, secret: SecretId, writer: Principal) -> ValueId {
+pub(crate) fn generate(core: &Core, secret: SecretId, writer: Principal) -> ValueId {
     let mut id = core.entropy.id();
-    if let Some(mark) = mark(id, secret, writer) {
+    if let Some(mark) = compute_mark(id, secret, writer) {
         id[8..].copy_from_slice(&mark);
     }
     ValueId::from_bytes(id)
 }
 
-/// Returns true if `writer` set the value with this id.
-pub(crate) fn is_by(id: ValueId, secret: SecretId, writer: Principal) -> bool {
-    mark(*id.as_bytes(), secret, writer).is_some_and(|mark| id.as_bytes()[8..] == mark)
+pub(crate) fn is_written_by(id: ValueId, secret: SecretId, writer: Principal) -> bool {
+    compute_mark(*id.as_bytes(), secret, writer).is_some_and(|mark| id.as_bytes()[8..] == mark)
 }
 
 /// Computes the second half of an id. Only operators can recognise their values, so this returns none for others.
-fn mark(id: [u8; 16], secret: SecretId, writer: Principal) -> Option<[u8; 8]> {
+fn compute_mark(id: [u8; 16], secret: SecretId, writer: Principal) -> Option<[u8; 8]> {
     let Principal::Operator { token } = writer else { return None };
     let hash = Sha256::new().chain_update(b"cinnabar writer v1").chain_update(&id[..8]).chain_update(secret.as_bytes()).chain_update(token);
     hash.finalize().first_chunk().copied()
@@ -48,10 +47,10 @@ mod tests {
         let (secret, other) = (SecretId::from_bytes([1; 16]), SecretId::from_bytes([2; 16]));
         let (writer, stranger) = (Principal::Operator { token: [3; 32] }, Principal::Operator { token: [4; 32] });
         let mut id = [9; 16];
-        let own = mark(id, secret, writer).unwrap();
+        let own = compute_mark(id, secret, writer).unwrap();
         id[8..].copy_from_slice(&own);
         let id = ValueId::from_bytes(id);
-        assert!(is_by(id, secret, writer));
-        assert!(!is_by(id, secret, stranger) && !is_by(id, other, writer) && !is_by(id, secret, Principal::System));
+        assert!(is_written_by(id, secret, writer));
+        assert!(!is_written_by(id, secret, stranger) && !is_written_by(id, other, writer) && !is_written_by(id, secret, Principal::System));
     }
 }

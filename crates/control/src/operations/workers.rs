@@ -37,8 +37,7 @@ use crate::{
 /// The store that holds the own secrets of all workers of an account.
 const OWN_SECRETS: &str = "worker-secrets";
 
-/// The worker that a request names.
-struct Wanted {
+struct NamedWorker {
     account: Option<AccountTarget>,
     name: WorkerName,
 }
@@ -48,9 +47,9 @@ fn own_secret_name(worker: &str, binding: &str) -> String {
     format!("{worker}--{}", binding.replace('$', "-"))
 }
 
-fn parse_worker(worker: Option<v1::WorkerRef>) -> Result<Wanted, PublicError> {
+fn parse_worker(worker: Option<v1::WorkerRef>) -> Result<NamedWorker, PublicError> {
     let v1::WorkerRef { account, name } = required("worker", worker)?;
-    Ok(Wanted { account: AccountTarget::parse_optional("worker.account", account)?, name: parse::name("worker.name", name)? })
+    Ok(NamedWorker { account: AccountTarget::parse_optional("worker.account", account)?, name: parse::name("worker.name", name)? })
 }
 
 fn not_found(name: &WorkerName) -> PublicError {
@@ -63,7 +62,12 @@ fn no_version(name: &WorkerName) -> PublicError {
 }
 
 /// Finds a worker, if the caller may do this with it.
-fn find(state: &State, caller: &Caller, target: &Wanted, operation: Operation) -> Result<(AccountId, WorkerRecord), PublicError> {
+fn find_worker(
+    state: &State,
+    caller: &Caller,
+    target: &NamedWorker,
+    operation: Operation,
+) -> Result<(AccountId, WorkerRecord), PublicError> {
     let account = resolve::account(state, caller, target.account.as_ref())?;
     caller.require(operation, GrantScope::Account(account))?;
     let record = state.worker(account, &target.name).map_err(damaged)?.ok_or_else(|| not_found(&target.name))?;
@@ -157,13 +161,13 @@ pub(crate) async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorke
             },
         };
         check_dates(&content)?;
-        let version = version_of(account, &target.name, &content);
+        let version = derive_version_id(account, &target.name, &content);
         Ok(CommandBody::UploadWorker { account, worker: target.name.clone(), version, content: Box::new(content) })
     };
     // Nothing is kept for a caller who may not upload.
-    core.find(&call, |state, caller| write::permitted(&core, state, caller, &plan(state, caller)?)).await?;
-    core.keep_scripts(contents).await?;
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    core.find(&call, |state, caller| write::authorize_command(&core, state, caller, &plan(state, caller)?)).await?;
+    core.replicate_scripts(contents).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::WorkerUploaded { .. } = reply.body else { return Err(unexpected()) };
     let uploaded = match body {
         Some(CommandBody::UploadWorker { account, worker, version, .. }) => {
@@ -188,7 +192,7 @@ fn check_dates(content: &WorkerContent) -> Result<(), PublicError> {
 }
 
 /// Returns the id of a version. It follows from the content, so an upload that is repeated adds nothing.
-fn version_of(account: AccountId, worker: &WorkerName, content: &WorkerContent) -> WorkerVersionId {
+fn derive_version_id(account: AccountId, worker: &WorkerName, content: &WorkerContent) -> WorkerVersionId {
     let hash = Sha256::new_with_prefix(b"cinnabar worker version v1\0")
         .chain_update(account.as_bytes())
         .chain_update((worker.as_str().len() as u64).to_be_bytes())
@@ -278,7 +282,7 @@ fn list_versions(
 pub(crate) async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -> Result<v1::DeployWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let shares = message.shares.iter().enumerate().map(|(place, share)| {
-        let version = version_id(&share.version_id).ok_or_else(|| {
+        let version = parse_version_id(&share.version_id).ok_or_else(|| {
             FieldError::new(format!("shares[{place}].version_id"), "is not the id of a version: `cinnabar worker versions NAME` lists them")
         })?;
         let basis_points = u16::try_from(share.basis_points)
@@ -288,13 +292,13 @@ pub(crate) async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorke
     let shares = shares.collect::<Result<Vec<_>, FieldError>>()?;
     let id = DeploymentId::from_bytes(core.entropy.id());
     let plan = |state: &State, caller: &Caller| {
-        let (account, record) = find(state, caller, &target, Operation::DeployWorkers)?;
+        let (account, record) = find_worker(state, caller, &target, Operation::DeployWorkers)?;
         // A request that is repeated finds its deployment in force.
         let same = record.deployments.first().filter(|newest| newest.shares == shares && newest.message == message.message);
         let new = NewDeployment { id: same.map_or(id, |newest| newest.id), message: message.message.clone(), shares: shares.clone() };
         Ok(CommandBody::DeployWorker { account, worker: target.name.clone(), deployment: new })
     };
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let shown = match body {
         Some(CommandBody::DeployWorker { account, worker, deployment }) => {
             let record = core.consensus.local().worker(account, &worker).map_err(damaged)?;
@@ -305,16 +309,16 @@ pub(crate) async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorke
     Ok(v1::DeployWorkerReply { deployment: shown, receipt: Some(reply.position.into()) })
 }
 
-/// Changes labels and routes. What is left out stays.
+/// Changes labels and routes. Omitted fields keep their values.
 pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Result<v1::EditWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let labels = |list: Option<v1::WorkerLabels>| list.map(|list| list.labels);
     let (tags, routes) = (labels(message.tags), labels(message.routes));
     let plan = |state: &State, caller: &Caller| {
-        let (account, _) = find(state, caller, &target, Operation::DeployWorkers)?;
+        let (account, _) = find_worker(state, caller, &target, Operation::DeployWorkers)?;
         Ok(CommandBody::EditWorker { account, worker: target.name.clone(), tags: tags.clone(), routes: routes.clone() })
     };
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let shown = match body {
         Some(CommandBody::EditWorker { account, worker, .. }) => {
             core.consensus.local().worker(account, &worker).map_err(damaged)?.map(|record| show_worker(account, &worker, &record))
@@ -328,14 +332,14 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerReq
 pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteWorkerRequest) -> Result<v1::DeleteWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let plan = |state: &State, caller: &Caller| {
-        let (account, _) = find(state, caller, &target, Operation::DeployWorkers)?;
+        let (account, _) = find_worker(state, caller, &target, Operation::DeployWorkers)?;
         Ok(CommandBody::DeleteWorker { account, worker: target.name.clone() })
     };
-    let (_, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
     Ok(v1::DeleteWorkerReply { receipt: Some(reply.position.into()) })
 }
 
-/// Changes how much an account may upload. What is left out stays.
+/// Changes how much an account may upload. Omitted fields keep their values.
 pub(crate) async fn edit_limits(
     core: Arc<Core>,
     call: Call,
@@ -346,7 +350,7 @@ pub(crate) async fn edit_limits(
     let plan = |state: &State, caller: &Caller| {
         Ok(CommandBody::EditWorkerLimits { account: resolve::account(state, caller, account.as_ref())?, edit })
     };
-    let (body, reply) = write::commit_plain(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let limits = match body {
         Some(CommandBody::EditWorkerLimits { account, .. }) => Some(show_limits(&core.consensus.local(), account)?),
         _ => None,
@@ -372,7 +376,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRe
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Result<v1::Worker, PublicError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let (account, record) = find(state, caller, &target, Operation::ReadMetadata)?;
+    let (account, record) = find_worker(state, caller, &target, Operation::ReadMetadata)?;
     Ok(show_worker(account, &target.name, &record))
 }
 
@@ -383,18 +387,22 @@ pub(crate) async fn versions(
 ) -> Result<v1::ListWorkerVersionsReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let (account, _) = find(state, caller, &target, Operation::ReadMetadata)?;
+    let (account, _) = find_worker(state, caller, &target, Operation::ReadMetadata)?;
     let versions = list_versions(state, account, &target.name)?;
     Ok(v1::ListWorkerVersionsReply { versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
 }
 
 /// Returns the script of a version with its modules' content. An empty id stands for the newest version.
-pub(crate) async fn script(core: Arc<Core>, call: Call, wanted: (Option<v1::WorkerRef>, String)) -> Result<v1::WorkerScript, PublicError> {
-    let (worker, wanted) = (parse_worker(wanted.0)?, wanted.1);
+pub(crate) async fn script(
+    core: Arc<Core>,
+    call: Call,
+    (worker, wanted): (Option<v1::WorkerRef>, String),
+) -> Result<v1::WorkerScript, PublicError> {
+    let worker = parse_worker(worker)?;
     let found = core.read(&call, |state, caller| {
-        let (account, _) = find(state, caller, &worker, Operation::DeployWorkers)?;
+        let (account, _) = find_worker(state, caller, &worker, Operation::DeployWorkers)?;
         let versions = list_versions(state, account, &worker.name)?;
-        let named = version_id(&wanted);
+        let named = parse_version_id(&wanted);
         let found = versions.into_iter().find(|(id, _)| wanted.is_empty() || Some(*id) == named);
         found.ok_or_else(|| no_version(&worker.name))
     });
@@ -407,7 +415,7 @@ pub(crate) async fn script(core: Arc<Core>, call: Call, wanted: (Option<v1::Work
 }
 
 /// Reads the id of a version: 32 hex digits, with or without the dashes of a UUID.
-fn version_id(text: &str) -> Option<WorkerVersionId> {
+fn parse_version_id(text: &str) -> Option<WorkerVersionId> {
     text.replace('-', "").parse().ok()
 }
 

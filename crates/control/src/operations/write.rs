@@ -20,7 +20,7 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{
     api::{
-        call::{Call, Sent, own_call},
+        call::{Call, IdempotentRequest, own_call},
         caller::Caller,
     },
     core::Core,
@@ -63,22 +63,22 @@ pub(crate) async fn commit<T: Send>(
     Err(PublicError::new(ErrorKind::Reseal, "the account's data key was replaced again and again while the value was sealed: try again"))
 }
 
-/// Makes a change that carries no value. The rules of `apply` say first whether the caller may make the planned command.
-pub(crate) async fn commit_plain(
+/// Makes a change that seals no value, so `find` and `plan` are one step. The command is authorized by the rules of `apply` first.
+pub(crate) async fn commit_command(
     core: &Core,
     call: &Call,
     plan: impl Fn(&State, &Caller) -> Result<CommandBody, PublicError> + Send + Sync,
 ) -> Result<Written<CommandBody>, PublicError> {
     let find = |state: &State, caller: &Caller| {
         let body = plan(state, caller)?;
-        permitted(core, state, caller, &body)?;
+        authorize_command(core, state, caller, &body)?;
         Ok(body)
     };
     commit(core, call, find, |_, _, body| Ok(body.clone())).await
 }
 
 /// Refuses a command that `apply` would refuse for lack of rights. So a caller without rights adds nothing to the log.
-pub(crate) fn permitted(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
+pub(crate) fn authorize_command(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
     let judged = state.authorize_body(caller.principal(), body, core.now()).map_err(|halt| {
         tracing::error!(%halt, "a command could not be judged");
         PublicError::new(ErrorKind::Internal, "this node's state is damaged; its log says more")
@@ -108,11 +108,11 @@ impl Core {
                 body,
             };
             drop(state);
-            let planned = first_made_by(&command.body);
+            let planned = first_planned_id(&command.body);
             // From here on, `apply` makes the audit entry.
             call.lock_trace().audited_elsewhere = true;
-            let reply = self.consensus.propose_within(command, call.left(self)).await.map_err(error::not_proposed)?;
-            if call.first_try && planned != first_made(&reply.body) {
+            let reply = self.consensus.propose_within(command, call.time_left(self)).await.map_err(error::not_proposed)?;
+            if call.first_try && planned != first_created_id(&reply.body) {
                 let message = "an equal request came at the same moment, and has made what this one asks for";
                 return Err(PublicError::new(ErrorKind::AlreadyExists, message));
             }
@@ -145,7 +145,7 @@ impl Core {
 
     /// Computes the fingerprint that tells requests with the same id apart. If the content holds a value, the fingerprint needs a key, so
     /// that nobody can guess the value from the log. Other content needs none, so that a node without keys can take the request too.
-    fn fingerprint(&self, state: &State, sent: &Sent) -> Result<[u8; 32], PublicError> {
+    fn fingerprint(&self, state: &State, sent: &IdempotentRequest) -> Result<[u8; 32], PublicError> {
         if !sent.holds_value {
             return Ok(seal::unkeyed_fingerprint(&[&sent.content]));
         }
@@ -155,7 +155,7 @@ impl Core {
 
     /// Computes the fingerprint under the key epoch of a recorded one, because the epoch may have changed between two attempts. Returns
     /// `None` if only one of the two requests holds a value.
-    fn fingerprint_like(&self, recorded: &[u8; 32], sent: &Sent) -> Result<Option<[u8; 32]>, PublicError> {
+    fn fingerprint_like(&self, recorded: &[u8; 32], sent: &IdempotentRequest) -> Result<Option<[u8; 32]>, PublicError> {
         let epoch = seal::fingerprint_epoch(recorded);
         match (epoch == seal::UNKEYED, sent.holds_value) {
             (true, false) => Ok(Some(seal::unkeyed_fingerprint(&[&sent.content]))),
@@ -166,7 +166,7 @@ impl Core {
 }
 
 /// Returns the id of the first thing that a command creates.
-fn first_made_by(body: &CommandBody) -> Option<[u8; 16]> {
+fn first_planned_id(body: &CommandBody) -> Option<[u8; 16]> {
     match body {
         CommandBody::CreateStore { store, .. } => Some(*store.as_bytes()),
         CommandBody::CreateSecrets { items, .. } | CommandBody::CreateWithReminders { items, .. } => {
@@ -177,8 +177,7 @@ fn first_made_by(body: &CommandBody) -> Option<[u8; 16]> {
     }
 }
 
-/// Returns the id of the first thing that was created.
-fn first_made(reply: &ReplyBody) -> Option<[u8; 16]> {
+fn first_created_id(reply: &ReplyBody) -> Option<[u8; 16]> {
     match reply {
         ReplyBody::StoreCreated { store } => Some(*store.as_bytes()),
         ReplyBody::SecretsCreated { secrets } => secrets.first().map(|(id, _)| *id.as_bytes()),

@@ -20,7 +20,7 @@ use super::{
     codes::{self, Said},
     query::Query,
 };
-use crate::operations::lists::Listed;
+use crate::operations::lists::CountedPage;
 
 /// This header names the position at which a change was made: see `docs/rest.md`.
 const RECEIPT_HEADER: &str = "cinnabar-receipt";
@@ -77,7 +77,7 @@ pub(super) struct Envelope<T> {
 }
 
 impl<T> Answer<T> {
-    pub(super) fn of(result: T) -> Self {
+    pub(super) fn new(result: T) -> Self {
         Self { status: StatusCode::OK, result, info: None, receipt: None }
     }
 
@@ -87,17 +87,17 @@ impl<T> Answer<T> {
     }
 
     /// Adds the receipt of a change. With its position a client can wait until the change has arrived.
-    pub(super) fn at(self, receipt: Option<v1::Receipt>) -> Self {
+    pub(super) fn with_receipt(self, receipt: Option<v1::Receipt>) -> Self {
         Self { receipt: receipt.and_then(|receipt| receipt.position).map(Position::from), ..self }
     }
 }
 
 impl<T> Answer<Vec<T>> {
     /// Shows the page of a list that `query` asked for.
-    pub(super) fn from_page<E>(query: &Query, Listed { items, total }: Listed<E>, show: impl Fn(E) -> T) -> Self {
+    pub(super) fn from_page<E>(query: &Query, CountedPage { items, total }: CountedPage<E>, show: impl Fn(E) -> T) -> Self {
         let Query { page, per_page, .. } = *query;
         let info = ResultInfo { page, per_page, count: items.len() as u64, total_count: total, total_pages: total.div_ceil(per_page) };
-        Self { info: Some(info), ..Answer::of(items.into_iter().map(show).collect()) }
+        Self { info: Some(info), ..Answer::new(items.into_iter().map(show).collect()) }
     }
 }
 
@@ -123,7 +123,7 @@ pub(super) struct Failure {
 
 impl Failure {
     /// Makes a failure from the row of the table that fits the error.
-    pub(super) fn new(error: PublicError, said: codes::Row) -> Self {
+    pub(super) fn new(error: PublicError, said: codes::RestCode) -> Self {
         let status = StatusCode::from_u16(said.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         let said = Said::new(said.code, said.message, &error.message);
         Self { error, said, status }
@@ -142,16 +142,16 @@ impl Failure {
     }
 
     /// Looks up how an error of `operation` is reported.
-    pub(super) fn of(operation: &str, error: impl Into<PublicError>) -> Self {
+    pub(super) fn for_operation(operation: &str, error: impl Into<PublicError>) -> Self {
         let error = error.into();
-        let row = codes::row(operation, &error);
+        let row = codes::classify_error(operation, &error);
         Self::new(error, row)
     }
 }
 
 impl From<PublicError> for Failure {
     fn from(error: PublicError) -> Self {
-        Self::of("", error)
+        Self::for_operation("", error)
     }
 }
 

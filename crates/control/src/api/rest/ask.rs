@@ -10,7 +10,7 @@ use crate::{
     core::Core,
     operations::{
         lists::Window,
-        retries::{self, Counted, Still},
+        retries::{self, CountedRequest, Effect},
     },
 };
 use std::{future::Future, sync::Arc};
@@ -21,7 +21,7 @@ use runtime::listen::Peer;
 use wire::{ErrorKind, PublicError, REQUEST_BYTES_MAX, v1};
 use zeroize::Zeroizing;
 
-use super::{answer::Failure, body, headers::Told, query::Query};
+use super::{answer::Failure, body, headers::RetryHeaders, query::Query};
 
 pub(super) struct Ask {
     pub(super) core: Arc<Core>,
@@ -29,7 +29,7 @@ pub(super) struct Ask {
     pub(super) query: Query,
     pub(super) body: Zeroizing<Vec<u8>>,
     /// These headers say whether the request was sent before.
-    pub(super) retry: Told,
+    pub(super) retry: RetryHeaders,
     params: RawPathParams,
     pub(super) content_type: String,
 }
@@ -58,25 +58,36 @@ impl Ask {
                     None => "; check whether it was done before you send it again",
                 });
             }
-            Failure::of(operation, error)
+            Failure::for_operation(operation, error)
         })
     }
 
     /// Some clients do not send a request id, but count how often they have sent a request. If the change must not be done twice, this
     /// finds an id under which a repetition is recognised: see `operations::retries`.
-    pub(super) async fn count(&mut self, operation: &'static str, target: &[&str], names: &[String], still: Still) -> Result<(), Failure> {
+    pub(super) async fn recognise_retry(
+        &mut self,
+        operation: &'static str,
+        target: &[&str],
+        names: &[String],
+        effect: Effect,
+    ) -> Result<(), Failure> {
         let Some(count) = self.retry.count.filter(|_| self.retry.id.is_none()) else { return Ok(()) };
         let what = [operation].into_iter().chain(target.iter().copied()).map(str::to_owned).chain(names.iter().cloned()).collect();
         let again = count > 0;
-        self.retry.id = self.read("requests.find", Counted { what, again, still }, retries::id).await?;
+        self.retry.id = self.read("requests.find", CountedRequest { what, again, effect }, retries::find_request_id).await?;
         self.call.first_try = !again && self.retry.id.is_some();
         Ok(())
     }
 
-    /// Does the same as [`Ask::count`], for a change of the secret in the path.
-    pub(super) async fn count_here(&mut self, operation: &'static str, names: &[String], still: Still) -> Result<(), Failure> {
+    /// Does the same as [`Ask::recognise_retry`], for a change of the secret in the path.
+    pub(super) async fn recognise_secret_retry(
+        &mut self,
+        operation: &'static str,
+        names: &[String],
+        effect: Effect,
+    ) -> Result<(), Failure> {
         let v1::SecretRef { account, store, secret } = self.secret();
-        self.count(operation, &[&account, &store, &secret], names, still).await
+        self.recognise_retry(operation, &[&account, &store, &secret], names, effect).await
     }
 
     pub(super) async fn read<M, R, F>(
@@ -88,15 +99,15 @@ impl Ask {
     where
         F: Future<Output = Result<R, PublicError>> + Send,
     {
-        run_read(&self.core, operation, self.call.clone(), asked, run).await.map_err(|error| Failure::of(operation, error))
+        run_read(&self.core, operation, self.call.clone(), asked, run).await.map_err(|error| Failure::for_operation(operation, error))
     }
 
     /// Returns the part of a list that the query asks for.
     pub(super) fn window(&self) -> Result<Window, PublicError> {
         let Query { page, per_page, .. } = self.query;
-        let falling = self.query.falls()?;
+        let descending = self.query.is_descending()?;
         let order = self.query.get("order").unwrap_or_default().to_owned();
-        Ok(Window { skip: (page - 1).saturating_mul(per_page), take: per_page, order, falling })
+        Ok(Window { skip: (page - 1).saturating_mul(per_page), take: per_page, order, descending })
     }
 
     /// Returns the store in the path.
@@ -124,7 +135,7 @@ impl FromRequest<Arc<Core>> for Ask {
         let call = parts.extensions.get::<Call>().cloned().ok_or_else(|| Failure::no_route(parts.uri.path()))?;
         let label = call.origin.request.clone();
         let operation = if parts.uri.path().ends_with("/user/tokens/verify") { "tokens.verify" } else { "" };
-        let labelled = |error: PublicError| Failure::of(operation, error.with_request_id(label.clone()));
+        let labelled = |error: PublicError| Failure::for_operation(operation, error.with_request_id(label.clone()));
         // Refuse strangers before anything of the request is read.
         door::check_caller(core, &call, &parts.extensions).map_err(labelled)?;
         if let Some(peer) = parts.extensions.get::<Peer>() {
@@ -133,8 +144,8 @@ impl FromRequest<Arc<Core>> for Ask {
         }
         let no_route = Failure::no_route(parts.uri.path());
         let params = RawPathParams::from_request_parts(&mut parts, core).await.map_err(|_| no_route)?;
-        let query = Query::of(parts.uri.query().unwrap_or_default()).map_err(labelled)?;
-        let retry = Told::of(&parts.headers).map_err(labelled)?;
+        let query = Query::from_text(parts.uri.query().unwrap_or_default()).map_err(labelled)?;
+        let retry = RetryHeaders::from_headers(&parts.headers).map_err(labelled)?;
         let content_type = parts.headers.get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_owned();
         // Only uploads of scripts come in parts.
         let most = if content_type.starts_with("multipart/") { scripts::MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };

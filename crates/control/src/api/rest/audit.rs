@@ -25,10 +25,10 @@ use crate::{
         call::Call,
         permissions::{Need, need_of_operation},
     },
-    audit::{self, Found, Page, Sight, Span},
+    audit::{self, Page, SearchResult, Sight, Span},
     core::Core,
     error::damaged,
-    operations::audit::{Asked, resolve_question},
+    operations::audit::{AuditQuery, resolve_query},
 };
 
 /// A page has this many events if the query does not say, and at most `LIMIT_MAX`.
@@ -39,7 +39,7 @@ const DEPTH_MAX: u64 = 10_000;
 const PRODUCT: &str = "secrets_store";
 
 /// Says which entries of an account are wanted.
-struct Wanted {
+struct EventQuery {
     account: String,
     span: Span,
     /// A page with fewer events is not shown, unless the log has no more. Libraries take an empty page for the end, and the older form
@@ -48,7 +48,7 @@ struct Wanted {
     form: Form,
     filters: Vec<Filter>,
     /// For a history, the event with this entry number and id names the resource.
-    of: Option<(u64, String)>,
+    history_of: Option<(u64, String)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ struct Filter {
 }
 
 impl Filter {
-    fn of(ask: &Ask, fields: &[(&str, &str)]) -> Vec<Self> {
+    fn from_query(ask: &Ask, fields: &[(&str, &str)]) -> Vec<Self> {
         let one = |(name, pointer): &(&str, &str)| {
             let filter = |key: String, not: bool| Self { pointer: (*pointer).to_owned(), values: ask.query.all(&key), not };
             [filter((*name).to_owned(), false), filter(format!("{name}.not"), true)]
@@ -73,7 +73,7 @@ impl Filter {
         fields.iter().flat_map(one).filter(|filter| !filter.values.is_empty()).collect()
     }
 
-    fn fits(&self, event: &Value) -> bool {
+    fn matches(&self, event: &Value) -> bool {
         let text = event.pointer(&self.pointer).map(|value| value.as_str().map_or_else(|| value.to_string(), str::to_owned));
         let there = text.is_some_and(|text| self.values.iter().any(|wanted| wanted.eq_ignore_ascii_case(&text)));
         there != self.not
@@ -110,15 +110,14 @@ const FIELDS_V2: [(&str, &str); 22] = [
 const FIELDS_V1: [(&str, &str); 4] =
     [("id", "/id"), ("action.type", "/action/type"), ("actor.email", "/actor/email"), ("actor.ip", "/actor/ip")];
 
-/// Searches the log for the wanted events.
-async fn browse(core: Arc<Core>, call: Call, wanted: Wanted) -> Result<Found<Value>, PublicError> {
+async fn search_events(core: Arc<Core>, call: Call, wanted: EventQuery) -> Result<SearchResult<Value>, PublicError> {
     let named = v1::AuditFilter { account: wanted.account.clone(), ..Default::default() };
-    let Asked { sight, filter, state } = resolve_question(&core, &call, Some(named)).await?;
+    let AuditQuery { sight, filter, state } = resolve_query(&core, &call, Some(named)).await?;
     let account = filter.account.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no account"))?;
-    let about = Arc::new(About { account, name: name_of(&state, account)? });
+    let about = Arc::new(AccountEvents { account, name: account_name(&state, account)? });
     drop(state);
-    let Wanted { mut span, form, mut filters, of, .. } = wanted;
-    if let Some((sequence, id)) = of {
+    let EventQuery { mut span, form, mut filters, history_of, .. } = wanted;
+    if let Some((sequence, id)) = history_of {
         let (about, sight, filter) = (about.clone(), sight.clone(), filter.clone());
         let one = Span { cursor: Some(sequence.saturating_add(1)), newest_first: true, limit: 1, since: None, before: None };
         let Page { items, .. } = audit::read_log(&core, move |log| {
@@ -137,7 +136,7 @@ async fn browse(core: Arc<Core>, call: Call, wanted: Wanted) -> Result<Found<Val
     let filters = Arc::new(filters);
     audit::search(&core, &call, span, wanted.least, move |entry| {
         let mut events = about.events(&filter, &sight, entry, form);
-        events.retain(|event| filters.iter().all(|filter| filter.fits(event)));
+        events.retain(|event| filters.iter().all(|filter| filter.matches(event)));
         events
     })
     .await
@@ -147,12 +146,12 @@ fn no_event(id: &str) -> PublicError {
     PublicError::new(ErrorKind::NotFound, format!("no audit log {id}"))
 }
 
-fn name_of(state: &State, account: AccountId) -> Result<String, PublicError> {
+fn account_name(state: &State, account: AccountId) -> Result<String, PublicError> {
     Ok(state.account(account).map_err(damaged)?.map(|record| record.name.to_string()).unwrap_or_default())
 }
 
 /// Events are shown for this account.
-struct About {
+struct AccountEvents {
     account: AccountId,
     name: String,
 }
@@ -172,7 +171,7 @@ struct Event<'a> {
 }
 
 /// Derives the kind of action from the beginning of the last part of a command's or change's name.
-fn kind(name: &str) -> &'static str {
+fn classify_action(name: &str) -> &'static str {
     let verb = name.rsplit('.').next().unwrap_or(name);
     let begins = |all: &[&str]| all.iter().any(|one| verb.starts_with(one));
     if begins(&["create", "duplicate", "bind", "enrol", "register", "init", "mint"]) {
@@ -187,13 +186,13 @@ fn kind(name: &str) -> &'static str {
 }
 
 /// Returns the kind of a call in a note. A change is there only if it was refused, because otherwise it has an entry of its own.
-fn kind_of_call(row: &CallRow) -> &'static str {
+fn classify_call(row: &CallRow) -> &'static str {
     let needed = need_of_operation(&row.call).and_then(Need::operation);
     let changes = row.refused.is_some() && needed.is_some_and(|needed| needed.permission() == Permission::Edit);
-    if changes { kind(&row.call) } else { "view" }
+    if changes { classify_action(&row.call) } else { "view" }
 }
 
-impl About {
+impl AccountEvents {
     /// Shows what the caller asked for of an entry, and may see. The id of a row has its place in the stored note, so that each event has
     /// the same id for every caller.
     fn events(&self, filter: &audit::Filter, sight: &Sight, entry: AuditEntry, form: Form) -> Vec<Value> {
@@ -205,17 +204,17 @@ impl About {
         match &entry.outcome {
             AuditOutcome::Noted { notes, .. } => {
                 let row = |(place, row): (&usize, &CallRow)| {
-                    let principal = audit::filter::principal_of(row);
-                    show(noted(entry.sequence, *place, row, &principal))
+                    let principal = audit::filter::row_principal(row);
+                    show(call_event(entry.sequence, *place, row, &principal))
                 };
                 places.iter().zip(&notes.rows).map(row).collect()
             }
-            AuditOutcome::Done { .. } | AuditOutcome::Refused { .. } => vec![show(command(&entry))],
+            AuditOutcome::Done { .. } | AuditOutcome::Refused { .. } => vec![show(command_event(&entry))],
         }
     }
 
     fn v2(&self, event: Event<'_>) -> Value {
-        let actor = Actor::of(&event);
+        let actor = Actor::from_event(&event);
         let account = json!({"id": self.account.to_string(), "name": self.name});
         json!({
             "id": event.id,
@@ -248,7 +247,7 @@ impl About {
     }
 
     fn v1(&self, event: Event<'_>) -> Value {
-        let actor = Actor::of(&event);
+        let actor = Actor::from_event(&event);
         json!({
             "id": event.id,
             "when": time(event.when.get()),
@@ -275,7 +274,7 @@ struct Actor {
 }
 
 impl Actor {
-    fn of(event: &Event<'_>) -> Self {
+    fn from_event(event: &Event<'_>) -> Self {
         let (id, name, token, kind, context) = match event.principal {
             AuditPrincipal::Operator { token, name } => (token.to_string(), name.to_string(), token.to_string(), "user", "api_token"),
             AuditPrincipal::Node { node } => (format!("node:{node}"), String::new(), String::new(), "system", "api"),
@@ -290,8 +289,7 @@ impl Actor {
     }
 }
 
-/// Makes the event of a command.
-fn command(entry: &AuditEntry) -> Event<'_> {
+fn command_event(entry: &AuditEntry) -> Event<'_> {
     let target = &entry.target;
     let mut details = Map::new();
     let mut say = |name: &str, value: Value| drop(details.insert(name.to_owned(), value));
@@ -335,7 +333,7 @@ fn command(entry: &AuditEntry) -> Event<'_> {
     Event {
         id: entry.sequence.to_string(),
         when: entry.time,
-        kind: kind(entry.action.name()),
+        kind: classify_action(entry.action.name()),
         description: entry.action.name().replace('-', " "),
         done,
         principal: &entry.principal,
@@ -347,7 +345,7 @@ fn command(entry: &AuditEntry) -> Event<'_> {
 }
 
 /// Makes the event of one row of a note.
-fn noted<'a>(sequence: u64, place: usize, row: &'a CallRow, principal: &'a AuditPrincipal) -> Event<'a> {
+fn call_event<'a>(sequence: u64, place: usize, row: &'a CallRow, principal: &'a AuditPrincipal) -> Event<'a> {
     let mut details = Map::new();
     details.insert("call".to_owned(), json!(row.call));
     details.insert("count".to_owned(), json!(row.count));
@@ -363,7 +361,7 @@ fn noted<'a>(sequence: u64, place: usize, row: &'a CallRow, principal: &'a Audit
     Event {
         id: format!("{sequence}.{place}"),
         when: row.times.1,
-        kind: kind_of_call(row),
+        kind: classify_call(row),
         description: row.call.replace(['.', '_'], " "),
         done: row.refused.is_none(),
         principal,
@@ -417,18 +415,18 @@ pub(super) struct LogPage {
 }
 
 impl<I: Serialize> Log<I> {
-    fn of(events: Vec<Value>, result_info: I) -> Response {
+    fn respond(events: Vec<Value>, result_info: I) -> Response {
         let result = events.into_iter().map(Logged).collect();
         respond(StatusCode::OK, &Self { success: true, errors: Vec::new(), messages: Vec::new(), result, result_info })
     }
 }
 
 /// Makes the envelope of a list with a cursor, in both of the forms that clients read.
-fn listed(Found { items: events, next }: Found<Value>) -> Response {
+fn respond_with_cursor(SearchResult { items: events, next }: SearchResult<Value>) -> Response {
     let cursor = next.map(|next| next.to_string()).unwrap_or_default();
     let cursors = Cursors { after: cursor.clone(), before: String::new() };
     let count = events.len();
-    Log::of(events, Further { count, cursor, cursors })
+    Log::respond(events, Further { count, cursor, cursors })
 }
 
 /// Lists what was done in an account, newest first.
@@ -447,23 +445,34 @@ fn listed(Found { items: events, next }: Found<Value>) -> Response {
 pub(super) async fn list(ask: Ask) -> Result<Response, Failure> {
     let need = |key: &str| -> Result<UnixMillis, FieldError> { instant(key, ask.query.get(key).ok_or_else(|| FieldError::missing(key))?) };
     let (since, before) = (need("since")?, need("before")?);
-    let span =
-        Span { since: Some(since), before: Some(before), cursor: cursor(&ask)?, newest_first: is_newest_first(&ask)?, limit: limit(&ask)? };
-    let wanted =
-        Wanted { account: ask.param("account_id"), span, least: 1, form: Form::V2, filters: Filter::of(&ask, &FIELDS_V2), of: None };
-    Ok(listed(ask.read("audit.list", wanted, browse).await?))
+    let span = Span {
+        since: Some(since),
+        before: Some(before),
+        cursor: parse_cursor(&ask)?,
+        newest_first: is_newest_first(&ask)?,
+        limit: parse_limit(&ask)?,
+    };
+    let wanted = EventQuery {
+        account: ask.param("account_id"),
+        span,
+        least: 1,
+        form: Form::V2,
+        filters: Filter::from_query(&ask, &FIELDS_V2),
+        history_of: None,
+    };
+    Ok(respond_with_cursor(ask.read("audit.list", wanted, search_events).await?))
 }
 
 fn is_newest_first(ask: &Ask) -> Result<bool, PublicError> {
-    Ok(ask.query.get("direction").is_none() || ask.query.falls()?)
+    Ok(ask.query.get("direction").is_none() || ask.query.is_descending()?)
 }
 
-fn cursor(ask: &Ask) -> Result<Option<u64>, FieldError> {
+fn parse_cursor(ask: &Ask) -> Result<Option<u64>, FieldError> {
     let parse = |text: &str| text.parse().map_err(|_| FieldError::new("cursor", "must be a cursor that came with an earlier page"));
     ask.query.get("cursor").map(parse).transpose()
 }
 
-fn limit(ask: &Ask) -> Result<usize, PublicError> {
+fn parse_limit(ask: &Ask) -> Result<usize, PublicError> {
     let limit = ask.query.number("limit")?.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     Ok(usize::try_from(limit).unwrap_or(1))
 }
@@ -481,9 +490,16 @@ fn limit(ask: &Ask) -> Result<usize, PublicError> {
 pub(super) async fn history(ask: Ask) -> Result<Response, Failure> {
     let id = ask.param("audit_log_id");
     let sequence = id.split('.').next().and_then(|id| id.parse().ok()).ok_or_else(|| no_event(&id))?;
-    let span = Span { since: None, before: None, cursor: cursor(&ask)?, newest_first: true, limit: limit(&ask)? };
-    let wanted = Wanted { account: ask.param("account_id"), span, least: 1, form: Form::V2, filters: Vec::new(), of: Some((sequence, id)) };
-    Ok(listed(ask.read("audit.list", wanted, browse).await?))
+    let span = Span { since: None, before: None, cursor: parse_cursor(&ask)?, newest_first: true, limit: parse_limit(&ask)? };
+    let wanted = EventQuery {
+        account: ask.param("account_id"),
+        span,
+        least: 1,
+        form: Form::V2,
+        filters: Vec::new(),
+        history_of: Some((sequence, id)),
+    };
+    Ok(respond_with_cursor(ask.read("audit.list", wanted, search_events).await?))
 }
 
 /// Lists the products that have events in the log.
@@ -493,8 +509,8 @@ pub(super) async fn history(ask: Ask) -> Result<Response, Failure> {
 )]
 pub(super) async fn product_categories(ask: Ask) -> Result<Answer<Vec<Logged>>, Failure> {
     let filter = v1::AuditFilter { account: ask.param("account_id"), ..Default::default() };
-    ask.read("audit.list", filter, async |core, call, filter| resolve_question(&core, &call, Some(filter)).await.map(drop)).await?;
-    Ok(Answer::of(vec![Logged(json!({"name": "Secrets Store", "products": [PRODUCT]}))]))
+    ask.read("audit.list", filter, async |core, call, filter| resolve_query(&core, &call, Some(filter)).await.map(drop)).await?;
+    Ok(Answer::new(vec![Logged(json!({"name": "Secrets Store", "products": [PRODUCT]}))]))
 }
 
 /// Lists what was done in an account, in the older form of Cloudflare's API.
@@ -515,14 +531,14 @@ pub(super) async fn list_v1(ask: Ask) -> Result<Response, Failure> {
     let (page, per_page) = (ask.query.page, ask.query.per_page);
     let reach = page.saturating_mul(per_page);
     let bound = |key: &str| ask.query.get(key).map(|text| instant(key, text)).transpose();
-    let mut filters = Filter::of(&ask, &FIELDS_V1);
+    let mut filters = Filter::from_query(&ask, &FIELDS_V1);
     if ask.query.flag("hide_user_logs")? {
         filters.push(Filter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], not: true });
     }
     let limit = usize::try_from(reach.min(DEPTH_MAX)).unwrap_or(usize::MAX);
     let span = Span { since: bound("since")?, before: bound("before")?, cursor: None, newest_first: is_newest_first(&ask)?, limit };
-    let wanted = Wanted { account: ask.param("account_id"), span, least: limit, form: Form::V1, filters, of: None };
-    let Found { items: events, next } = ask.read("audit.list", wanted, browse).await?;
+    let wanted = EventQuery { account: ask.param("account_id"), span, least: limit, form: Form::V1, filters, history_of: None };
+    let SearchResult { items: events, next } = ask.read("audit.list", wanted, search_events).await?;
     let wanted_from = usize::try_from(reach - per_page).unwrap_or(usize::MAX);
     // A page past the end of the log is empty. While the log goes on, an empty page would wrongly look like its end.
     if reach > DEPTH_MAX && next.is_some() {
@@ -531,5 +547,5 @@ pub(super) async fn list_v1(ask: Ask) -> Result<Response, Failure> {
     }
     let shown: Vec<Value> = events.into_iter().skip(wanted_from).take(usize::try_from(per_page).unwrap_or(1)).collect();
     let info = LogPage { page, per_page, count: shown.len() };
-    Ok(Log::of(shown, info))
+    Ok(Log::respond(shown, info))
 }

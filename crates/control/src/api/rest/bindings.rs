@@ -11,7 +11,7 @@ use super::{
     body,
     objects::time,
 };
-use crate::operations::{self, lists, retries::Still};
+use crate::operations::{self, lists, retries::Effect};
 
 /// A service that reads secrets.
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -96,14 +96,14 @@ impl From<v1::Binding> for Binding {
 )]
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Binding>>, Failure> {
     let account = ask.param("account_id");
-    let consumer = ask.query.get("consumer").map(|text| consumer_of(text, account.clone())).transpose()?;
-    let wanted = lists::Bindings { account, consumer, window: ask.window()? };
+    let consumer = ask.query.get("consumer").map(|text| parse_consumer(text, account.clone())).transpose()?;
+    let wanted = lists::BindingsQuery { account, consumer, window: ask.window()? };
     let found = ask.read("bindings.list", wanted, lists::bindings).await?;
     Ok(Answer::from_page(&ask.query, found, Binding::from))
 }
 
 /// Parses a consumer as a query names it, such as `worker/shop`.
-pub(super) fn consumer_of(text: &str, account: String) -> Result<v1::ConsumerRef, FieldError> {
+pub(super) fn parse_consumer(text: &str, account: String) -> Result<v1::ConsumerRef, FieldError> {
     let (kind, name) = text.split_once('/').ok_or_else(|| FieldError::new("consumer", "must be KIND/NAME"))?;
     Consumer { kind: kind.to_owned(), name: name.to_owned() }.parse(account)
 }
@@ -117,7 +117,7 @@ pub(super) fn consumer_of(text: &str, account: String) -> Result<v1::ConsumerRef
 pub(super) async fn create(mut ask: Ask) -> Result<Answer<Binding>, Failure> {
     let message = read_binding(ask.param("account_id"), &ask.body)?;
     let reply = ask.change("bindings.bind", message, operations::bindings::bind).await?;
-    Ok(Answer::of(reply.binding.unwrap_or_default().into()).at(reply.receipt))
+    Ok(Answer::new(reply.binding.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
 /// Reads the binding that a body asks for.
@@ -145,9 +145,9 @@ pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     let (account, kind, name) = (ask.param("account_id"), ask.param("kind"), ask.param("name"));
     let consumer = Consumer { kind, name: ask.param("consumer") };
     let said = [consumer.kind.clone(), consumer.name.clone(), name.clone()];
-    let consumer = consumer.parse(account.clone()).map_err(|error| Failure::of(OPERATION, error))?;
-    ask.count(OPERATION, &[&account], &said, Still::Unbound(consumer.clone(), name.clone())).await?;
+    let consumer = consumer.parse(account.clone()).map_err(|error| Failure::for_operation(OPERATION, error))?;
+    ask.recognise_retry(OPERATION, &[&account], &said, Effect::Unbound(consumer.clone(), name.clone())).await?;
     let message = v1::UnbindRequest { consumer: Some(consumer), name, ..Default::default() };
     let reply = ask.change(OPERATION, message, operations::bindings::unbind).await?;
-    Ok(Answer::of(Nothing).at(reply.receipt))
+    Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }

@@ -32,7 +32,7 @@ const DROPPED_WITHIN: Duration = Duration::from_secs(5);
 
 /// Reads a whole body, within the limits of time and size. The copy is wiped on drop.
 pub(super) async fn read(core: &Arc<Core>, mut body: Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
-    let Some(read) = timeout(&*core.clock, WITHIN, collected(&mut body, most)).await else {
+    let Some(read) = timeout(&*core.clock, WITHIN, collect_body(&mut body, most)).await else {
         let message = format!("the body did not arrive within {WITHIN:?}, so nothing was done: try again, or send less at once");
         return Err(PublicError::new(ErrorKind::DeadlineExceeded, message));
     };
@@ -42,8 +42,8 @@ pub(super) async fn read(core: &Arc<Core>, mut body: Body, most: usize) -> Resul
     read
 }
 
-/// Reads the body of a request that is refused without a look at it, and of whom nobody knows the sender. So little is read.
-pub(super) async fn let_pass(core: &Core, mut body: Body) {
+/// Discards the body of a request that has no handler. Its sender is unknown, so only a little is read.
+pub(super) async fn discard(core: &Core, mut body: Body) {
     timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, PASSED_MAX)).await;
 }
 
@@ -57,7 +57,7 @@ async fn drop_rest(body: &mut Body, most: usize) {
     }
 }
 
-async fn collected(body: &mut Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
+async fn collect_body(body: &mut Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
     let too_large = || PublicError::new(ErrorKind::TooLarge, format!("the body is larger than {most} bytes: send less at once"));
     let told = HttpBody::size_hint(&*body).lower();
     if told > most as u64 {
@@ -79,7 +79,6 @@ async fn collected(body: &mut Body, most: usize) -> Result<Zeroizing<Vec<u8>>, P
     Ok(bytes)
 }
 
-/// Parses a body as JSON.
 pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PublicError> {
     if is_empty(bytes) {
         return Err(malformed("it is empty"));
@@ -87,14 +86,14 @@ pub(super) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, PublicError> 
     let mut deserializer = serde_json::Deserializer::from_slice(bytes);
     let parsed = serde_path_to_error::deserialize(&mut deserializer).map_err(|error| {
         let path = error.path().to_string();
-        malformed(fault(&path, &error.into_inner()))
+        malformed(describe_fault(&path, &error.into_inner()))
     })?;
-    deserializer.end().map_err(|error| malformed(fault(".", &error)))?;
+    deserializer.end().map_err(|error| malformed(describe_fault(".", &error)))?;
     Ok(parsed)
 }
 
 /// Says where a body is wrong. The parser's own message may quote the body, so only names of fields are taken from it.
-fn fault(path: &str, error: &serde_json::Error) -> String {
+fn describe_fault(path: &str, error: &serde_json::Error) -> String {
     let place = format!("(line {}, column {})", error.line(), error.column());
     if error.classify() != serde_json::error::Category::Data {
         return format!("it is not valid JSON {place}");

@@ -36,53 +36,53 @@ impl Said {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Row {
+pub(super) struct RestCode {
     pub(super) status: u16,
     pub(super) code: u32,
     pub(super) message: String,
 }
 
-impl Row {
+impl RestCode {
     fn new(status: u16, code: u32, message: impl Into<String>) -> Self {
         Self { status, code, message: message.into() }
     }
 }
 
 /// No route has this path, or an id in it is malformed.
-pub(super) fn no_route(path: &str) -> Row {
+pub(super) fn no_route(path: &str) -> RestCode {
     let shown: String = path.chars().take(200).collect();
-    Row::new(404, 7003, format!("Could not route to {shown}, perhaps your object identifier is invalid?"))
+    RestCode::new(404, 7003, format!("Could not route to {shown}, perhaps your object identifier is invalid?"))
 }
 
-fn unknown_account() -> Row {
-    Row::new(404, 7003, "Could not route to this account, perhaps your object identifier is invalid?")
+fn unknown_account() -> RestCode {
+    RestCode::new(404, 7003, "Could not route to this account, perhaps your object identifier is invalid?")
 }
 
-fn not_found() -> Row {
-    Row::new(404, 1000, "not_found")
+fn not_found() -> RestCode {
+    RestCode::new(404, 1000, "not_found")
 }
 
 /// The token may not see the account, if there is one. After this code wrangler tells its user to check the account's id.
-fn hidden_account() -> Row {
-    Row::new(403, 10000, "Authentication error")
+fn hidden_account() -> RestCode {
+    RestCode::new(403, 10000, "Authentication error")
 }
 
-fn denied() -> Row {
-    Row::new(403, 9109, "Unauthorized to access requested resource")
+fn denied() -> RestCode {
+    RestCode::new(403, 9109, "Unauthorized to access requested resource")
 }
 
 /// Clients know only this code for a refused binding, whatever the reason. Our own message gives the reason.
-fn not_bound() -> Row {
-    Row::new(400, 10021, "secrets store binding authorization failed, check permissions and secret scopes")
+fn not_bound() -> RestCode {
+    RestCode::new(400, 10021, "secrets store binding authorization failed, check permissions and secret scopes")
 }
 
 /// A route has this path, but not for this method.
-pub(super) fn no_method() -> Row {
-    Row::new(405, 10405, "Method not allowed")
+pub(super) fn no_method() -> RestCode {
+    RestCode::new(405, 10405, "Method not allowed")
 }
 
 /// Looks up how an error of `operation` is reported.
-pub(super) fn row(operation: &str, error: &PublicError) -> Row {
+pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     use ErrorKind as K;
     let field = error.subject.rsplit('.').next().unwrap_or_default();
     let of_store = operation == "stores.create";
@@ -92,65 +92,65 @@ pub(super) fn row(operation: &str, error: &PublicError) -> Row {
     let empty = error.message.ends_with("is empty") || error.message.ends_with("is missing");
     match (error.kind, field) {
         // Wrangler knows these two codes. It prints the message of the second one as it is.
-        (K::NotFound, "worker") => Row::new(404, 10007, error.message.clone()),
+        (K::NotFound, "worker") => RestCode::new(404, 10007, error.message.clone()),
         (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed | K::InvalidArgument | K::QuotaExceeded | K::Unsupported, _)
             if operation.starts_with("workers.") && field != "account" =>
         {
-            Row::new(400, 10021, error.message.clone())
+            RestCode::new(400, 10021, error.message.clone())
         }
         // A missing account is reported as everywhere else, so it is no match here.
         (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed, _) if of_bind && field != "account" => not_bound(),
         (K::InvalidArgument, "store" | "secret") if of_bind => not_bound(),
-        (K::AlreadyExists, _) if of_bind => Row::new(409, 10021, error.message.clone()),
+        (K::AlreadyExists, _) if of_bind => RestCode::new(409, 10021, error.message.clone()),
         (K::InvalidArgument, "kind" | "name") if operation == "bindings.unbind" => not_found(),
-        (K::InvalidArgument, "name") if operation.starts_with("bindings.") => Row::new(400, 1001, error.message.clone()),
+        (K::InvalidArgument, "name") if operation.starts_with("bindings.") => RestCode::new(400, 1001, error.message.clone()),
         // Clients expect exactly this answer about an invalid token. From any other they conclude that it is a token of another kind.
-        (K::Unauthenticated | K::Revoked, _) if operation == "tokens.verify" => Row::new(401, 1000, "Invalid API Token"),
-        (K::InvalidArgument, "body") => Row::new(400, 1001, "invalid_json_body"),
-        (K::InvalidArgument, "name") if of_store && empty => Row::new(400, 1001, "store_name_empty"),
-        (K::InvalidArgument, "name") if of_store => Row::new(400, 1001, "store_name_invalid"),
-        (K::InvalidArgument, "name") if empty => Row::new(400, 1001, "secret_name_empty"),
-        (K::InvalidArgument, "name") => Row::new(400, 1001, "secret_name_invalid"),
-        (K::InvalidArgument, "scopes") => Row::new(400, 1001, "secret_scopes_empty"),
-        (K::InvalidArgument, field) if field.starts_with("scopes[") => Row::new(400, 1001, "secret_scope_invalid"),
+        (K::Unauthenticated | K::Revoked, _) if operation == "tokens.verify" => RestCode::new(401, 1000, "Invalid API Token"),
+        (K::InvalidArgument, "body") => RestCode::new(400, 1001, "invalid_json_body"),
+        (K::InvalidArgument, "name") if of_store && empty => RestCode::new(400, 1001, "store_name_empty"),
+        (K::InvalidArgument, "name") if of_store => RestCode::new(400, 1001, "store_name_invalid"),
+        (K::InvalidArgument, "name") if empty => RestCode::new(400, 1001, "secret_name_empty"),
+        (K::InvalidArgument, "name") => RestCode::new(400, 1001, "secret_name_invalid"),
+        (K::InvalidArgument, "scopes") => RestCode::new(400, 1001, "secret_scopes_empty"),
+        (K::InvalidArgument, field) if field.starts_with("scopes[") => RestCode::new(400, 1001, "secret_scope_invalid"),
         // Text in a path that cannot be an id or a name is reported as not found.
         (K::InvalidArgument, "account") => unknown_account(),
-        (K::InvalidArgument, "store") => Row::new(404, 1001, "store_not_found"),
-        (K::InvalidArgument, "secret") => Row::new(404, 1001, "secret_not_found"),
+        (K::InvalidArgument, "store") => RestCode::new(404, 1001, "store_not_found"),
+        (K::InvalidArgument, "secret") => RestCode::new(404, 1001, "secret_not_found"),
         (K::InvalidArgument, field) if operation == "secrets.delete" && field.starts_with("secrets[") => {
-            Row::new(404, 1001, "secret_not_found")
+            RestCode::new(404, 1001, "secret_not_found")
         }
         (K::InvalidArgument, "position") => not_found(),
-        (K::InvalidArgument, "comment") => Row::new(400, 1001, "secret_comment_invalid"),
-        (K::InvalidArgument | K::Level | K::Unsupported, _) => Row::new(400, 1001, error.message.clone()),
-        (K::TooLarge, "") if operation.starts_with("secrets.") => Row::new(400, 1001, "secret_value_too_long"),
-        (K::TooLarge, "value") => Row::new(400, 1001, "secret_value_too_long"),
-        (K::TooLarge, _) => Row::new(413, 1001, error.message.clone()),
-        (K::QuotaExceeded, _) if of_store => Row::new(400, 1003, "maximum_stores_exceeded"),
-        (K::QuotaExceeded, _) if of_secrets => Row::new(400, 1003, format!("maximum_secrets_exceeded: max {}", error.subject)),
-        (K::QuotaExceeded, _) => Row::new(400, 1003, error.message.clone()),
-        (K::AlreadyExists, _) if of_store => Row::new(409, 1003, "store_name_already_exists"),
-        (K::AlreadyExists, _) if of_secrets => Row::new(409, 1003, format!("secret_name_already_exists: {}", error.subject)),
-        (K::AlreadyExists, _) => Row::new(409, 1003, error.message.clone()),
+        (K::InvalidArgument, "comment") => RestCode::new(400, 1001, "secret_comment_invalid"),
+        (K::InvalidArgument | K::Level | K::Unsupported, _) => RestCode::new(400, 1001, error.message.clone()),
+        (K::TooLarge, "") if operation.starts_with("secrets.") => RestCode::new(400, 1001, "secret_value_too_long"),
+        (K::TooLarge, "value") => RestCode::new(400, 1001, "secret_value_too_long"),
+        (K::TooLarge, _) => RestCode::new(413, 1001, error.message.clone()),
+        (K::QuotaExceeded, _) if of_store => RestCode::new(400, 1003, "maximum_stores_exceeded"),
+        (K::QuotaExceeded, _) if of_secrets => RestCode::new(400, 1003, format!("maximum_secrets_exceeded: max {}", error.subject)),
+        (K::QuotaExceeded, _) => RestCode::new(400, 1003, error.message.clone()),
+        (K::AlreadyExists, _) if of_store => RestCode::new(409, 1003, "store_name_already_exists"),
+        (K::AlreadyExists, _) if of_secrets => RestCode::new(409, 1003, format!("secret_name_already_exists: {}", error.subject)),
+        (K::AlreadyExists, _) => RestCode::new(409, 1003, error.message.clone()),
         (K::Precondition, _) if operation == "stores.delete" && error.message.contains(" is bound by ") => {
-            Row::new(409, 1003, "store_in_use")
+            RestCode::new(409, 1003, "store_in_use")
         }
-        (K::Precondition, _) if operation == "stores.delete" => Row::new(409, 1003, "store_not_empty"),
-        (K::Precondition, _) if operation == "secrets.delete" => Row::new(409, 1003, "secret_in_use"),
-        (K::Precondition | K::RequestReused, _) => Row::new(409, 1003, error.message.clone()),
+        (K::Precondition, _) if operation == "stores.delete" => RestCode::new(409, 1003, "store_not_empty"),
+        (K::Precondition, _) if operation == "secrets.delete" => RestCode::new(409, 1003, "secret_in_use"),
+        (K::Precondition | K::RequestReused, _) => RestCode::new(409, 1003, error.message.clone()),
         (K::NotFound, "account") if may_be_hidden => hidden_account(),
         (K::NotFound, _) if may_be_hidden => denied(),
         (K::NotFound, "account") => unknown_account(),
-        (K::NotFound, "store") => Row::new(404, 1001, "store_not_found"),
-        (K::NotFound, "secret") => Row::new(404, 1001, "secret_not_found"),
+        (K::NotFound, "store") => RestCode::new(404, 1001, "store_not_found"),
+        (K::NotFound, "secret") => RestCode::new(404, 1001, "secret_not_found"),
         (K::NotFound | K::NotBound | K::Absent, _) => not_found(),
-        (K::Unauthenticated | K::Revoked, _) => Row::new(401, 10000, "Authentication error"),
+        (K::Unauthenticated | K::Revoked, _) => RestCode::new(401, 10000, "Authentication error"),
         (K::Denied | K::ScopeNotAllowed, _) => denied(),
-        (K::Busy, _) => Row::new(429, 971, "Please wait and consider throttling your request speed"),
+        (K::Busy, _) => RestCode::new(429, 971, "Please wait and consider throttling your request speed"),
         (K::Reseal | K::NotLeader | K::Unavailable | K::Locked | K::DeadlineExceeded | K::NotSynced | K::TooStale, _) => {
-            Row::new(503, 1105, "service_unavailable")
+            RestCode::new(503, 1105, "service_unavailable")
         }
-        (K::Internal, _) => Row::new(500, 1104, "internal_error"),
+        (K::Internal, _) => RestCode::new(500, 1104, "internal_error"),
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
     body,
     objects::Secret,
 };
-use crate::operations::{self, lists, retries::Still};
+use crate::operations::{self, lists, retries::Effect};
 
 /// Says what to destroy.
 #[derive(Debug, Default, Deserialize, ToSchema)]
@@ -30,7 +30,7 @@ pub(super) struct Destruction {
     responses((status = 200, body = Envelope<Vec<Secret>>)),
 )]
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
-    let wanted = lists::Deleted { store: ask.store(), window: ask.window()? };
+    let wanted = lists::DeletedQuery { store: ask.store(), window: ask.window()? };
     let found = ask.read("secrets.list_deleted", wanted, lists::deleted).await?;
     Ok(Answer::from_page(&ask.query, found, Secret::from))
 }
@@ -42,10 +42,10 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn undelete(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
-    ask.count_here("secrets.undelete", &[], Still::Stands(ask.secret())).await?;
+    ask.recognise_secret_retry("secrets.undelete", &[], Effect::Versions(ask.secret())).await?;
     let message = v1::UndeleteSecretRequest { secret: Some(ask.secret()), ..Default::default() };
     let reply = ask.change("secrets.undelete", message, operations::deleted::undelete).await?;
-    Ok(Answer::of(reply.secret.unwrap_or_default().into()).at(reply.receipt))
+    Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
 /// Destroys a deleted secret for good, or an older version of a secret.
@@ -60,8 +60,8 @@ pub(super) async fn destroy(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
         Destruction { version: Some(0) } => return Err(FieldError::new("version", "is counted from 1").into()),
         Destruction { version } => version.unwrap_or_default(),
     };
-    ask.count_here("secrets.destroy", &[version.to_string()], Still::Destroyed(ask.secret(), version)).await?;
+    ask.recognise_secret_retry("secrets.destroy", &[version.to_string()], Effect::Destroyed(ask.secret(), version)).await?;
     let message = v1::DestroySecretRequest { secret: Some(ask.secret()), version, ..Default::default() };
     let reply = ask.change("secrets.destroy", message, operations::deleted::destroy).await?;
-    Ok(Answer::of(Nothing).at(reply.receipt))
+    Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }

@@ -11,7 +11,7 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-use super::{bindings, body, headers::Told, instant::instant, joined, objects, query::Query, secrets, stores, versions};
+use super::{bindings, body, headers::RetryHeaders, instant::instant, normalize_slashes, objects, query::Query, secrets, stores, versions};
 use crate::{
     api::call::{Credential, read_token},
     operations::resolve::parse_required,
@@ -34,15 +34,15 @@ pub struct Read {
 }
 
 const FORMS: &[Form] = &[
-    Form { name: "a store to be made", read: |bytes| store(bytes).map_err(shown) },
-    Form { name: "secrets to be made", read: |bytes| new_secrets(bytes).map_err(shown) },
-    Form { name: "a change of a secret", read: |bytes| edits(bytes).map_err(shown) },
-    Form { name: "a copy of a secret", read: |bytes| copy(bytes).map_err(shown) },
-    Form { name: "secrets to be deleted", read: |bytes| ids(bytes).map_err(shown) },
-    Form { name: "a binding to be made", read: |bytes| binding(bytes).map_err(shown) },
-    Form { name: "a version to roll back to", read: |bytes| rollback(bytes).map_err(shown) },
-    Form { name: "a query", read: |bytes| query(bytes).map_err(shown) },
-    Form { name: "headers", read: |bytes| headers(bytes).map_err(shown) },
+    Form { name: "a store to be made", read: |bytes| store(bytes).map_err(into_message) },
+    Form { name: "secrets to be made", read: |bytes| new_secrets(bytes).map_err(into_message) },
+    Form { name: "a change of a secret", read: |bytes| edits(bytes).map_err(into_message) },
+    Form { name: "a copy of a secret", read: |bytes| copy(bytes).map_err(into_message) },
+    Form { name: "secrets to be deleted", read: |bytes| ids(bytes).map_err(into_message) },
+    Form { name: "a binding to be made", read: |bytes| binding(bytes).map_err(into_message) },
+    Form { name: "a version to roll back to", read: |bytes| rollback(bytes).map_err(into_message) },
+    Form { name: "a query", read: |bytes| query(bytes).map_err(into_message) },
+    Form { name: "headers", read: |bytes| headers(bytes).map_err(into_message) },
     Form { name: "an address", read: address },
 ];
 
@@ -50,11 +50,11 @@ pub const fn forms() -> &'static [Form] {
     FORMS
 }
 
-fn shown(error: PublicError) -> String {
+fn into_message(error: PublicError) -> String {
     error.message
 }
 
-fn json_of(answer: impl Serialize) -> Value {
+fn to_json(answer: impl Serialize) -> Value {
     serde_json::to_value(answer).unwrap_or_default()
 }
 
@@ -66,13 +66,13 @@ fn store(bytes: &[u8]) -> Result<Read, PublicError> {
     let (_, wanted) = stores::read_new_store(bytes)?;
     let name: StoreName = parse::name("name", wanted.name)?;
     let answer = objects::Store::from(v1::Store { name: name.to_string(), ..Default::default() });
-    Ok(read(name.to_string(), &json_of(answer)))
+    Ok(read(name.to_string(), &to_json(answer)))
 }
 
 fn secret(name: &SecretName, scopes: SecretScopes, comment: &Comment) -> (String, Value) {
     let secret = v1::Secret { name: name.to_string(), comment: comment.as_str().to_owned(), ..Default::default() };
     let said = format!("{:?} {scopes:?} {:?}", secret.name, secret.comment);
-    let mut answer = json_of(objects::Secret::from(secret));
+    let mut answer = to_json(objects::Secret::from(secret));
     answer["scopes"] = json_scopes(scopes);
     (said, answer)
 }
@@ -104,7 +104,8 @@ fn edits(bytes: &[u8]) -> Result<Read, PublicError> {
     let scopes = scopes.map(|names| parse::scopes("scopes", &names)).transpose()?;
     let comment: Option<Comment> = comment.map(|text| parse::name("comment", text)).transpose()?;
     let comment = comment.as_ref().map(Comment::as_str);
-    let expires = expires.as_deref().map(secrets::end_of).transpose()?.map(|end| if end == 0 { String::new() } else { objects::time(end) });
+    let expires =
+        expires.as_deref().map(secrets::parse_expiry).transpose()?.map(|end| if end == 0 { String::new() } else { objects::time(end) });
     let said = format!("{scopes:?} {comment:?} {expect_version:?} {expires:?} {rotate_every_ms:?}");
     let mut again = json!({ "expect_version": expect_version, "expires": expires, "rotate_every_ms": rotate_every_ms });
     // A `null` would change these, so leave them out.
@@ -143,7 +144,7 @@ fn binding(bytes: &[u8]) -> Result<Read, PublicError> {
         None => return Err(parse::FieldError::missing("target").into()),
     };
     let said = format!("{}/{} {name} {store_id} {secret_name:?}", consumer.kind, consumer.name);
-    let mut answer = json_of(bindings::Binding::from(v1::Binding {
+    let mut answer = to_json(bindings::Binding::from(v1::Binding {
         consumer_kind: v1::ConsumerKind::from(consumer.kind).into(),
         consumer_name: consumer.name.to_string(),
         name: name.to_string(),
@@ -161,13 +162,13 @@ fn rollback(bytes: &[u8]) -> Result<Read, PublicError> {
 
 /// Reads everything that any route asks of a query.
 fn query(bytes: &[u8]) -> Result<Read, PublicError> {
-    let query = Query::of(&String::from_utf8_lossy(bytes))?;
-    let (falls, force) = (query.falls()?, query.flag("force")?);
+    let query = Query::from_text(&String::from_utf8_lossy(bytes))?;
+    let (falls, force) = (query.is_descending()?, query.flag("force")?);
     let numbers = [query.number("limit")?, query.number("wait_seconds")?];
     let instants = [query.get("since"), query.get("before")].map(|text| text.map(|text| instant("since", text)).transpose());
     let [since, before] = instants;
     let times = [since?, before?].map(|time| time.map(|time| objects::time(time.get())));
-    let consumer = query.get("consumer").map(|text| bindings::consumer_of(text, String::new())).transpose()?;
+    let consumer = query.get("consumer").map(|text| bindings::parse_consumer(text, String::new())).transpose()?;
     let consumer = consumer.map(|named| parse_required::<ConsumerTarget, _>("consumer", Some(named))).transpose()?;
     let consumer = consumer.map(|named| format!("{}/{}", named.kind, named.name));
     let (order, search, scopes) = (query.get("order"), query.get("search"), query.all("scopes"));
@@ -198,7 +199,7 @@ fn headers(bytes: &[u8]) -> Result<Read, PublicError> {
             map.append(name, value);
         }
     }
-    let Told { id, count } = Told::of(&map)?;
+    let RetryHeaders { id, count } = RetryHeaders::from_headers(&map)?;
     let token = match read_token(&map) {
         None => "no token",
         Some(Credential::Token(_)) => "a token",
@@ -217,6 +218,6 @@ fn headers(bytes: &[u8]) -> Result<Read, PublicError> {
 /// Joins repeated slashes. Joining them again changes nothing.
 fn address(bytes: &[u8]) -> Result<Read, String> {
     let uri = Uri::try_from(bytes).map_err(|error| error.to_string())?;
-    let single = joined(&uri).unwrap_or(uri).to_string();
+    let single = normalize_slashes(&uri).unwrap_or(uri).to_string();
     Ok(Read { again: Some(single.clone().into_bytes()), said: single })
 }

@@ -9,22 +9,22 @@ use wire::{PublicError, parse::FieldError};
 pub(super) const KEY_BYTES_MAX: usize = 255;
 
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(super) struct RetryHeaders {
     /// The request is remembered under this id.
     pub(super) id: Option<RequestId>,
     /// The client has already sent the request so many times. Not every client counts that.
     pub(super) count: Option<u32>,
 }
 
-impl Told {
-    pub(super) fn of(headers: &HeaderMap) -> Result<Self, PublicError> {
+impl RetryHeaders {
+    pub(super) fn from_headers(headers: &HeaderMap) -> Result<Self, PublicError> {
         let key = headers.get("idempotency-key");
         let id = key.map(|key| {
             let bytes = key.as_bytes();
             if bytes.is_empty() || bytes.len() > KEY_BYTES_MAX {
                 return Err(FieldError::new("Idempotency-Key", format_args!("must have 1 to {KEY_BYTES_MAX} bytes")));
             }
-            Ok(key.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| id_of(&[b"key", bytes])))
+            Ok(key.to_str().ok().and_then(|text| text.parse().ok()).unwrap_or_else(|| derive_id(&[b"key", bytes])))
         });
         let count = headers.get("x-stainless-retry-count").and_then(|count| count.to_str().ok()?.parse().ok());
         Ok(Self { id: id.transpose()?, count })
@@ -32,7 +32,7 @@ impl Told {
 }
 
 /// Derives an id from `parts`. Each part is hashed with its length, so that the same bytes, divided differently, give another id.
-fn id_of(parts: &[&[u8]]) -> RequestId {
+fn derive_id(parts: &[&[u8]]) -> RequestId {
     let mut hash = Sha256::new_with_prefix(b"cinnabar rest request id\0");
     for part in parts {
         hash.update((part.len() as u64).to_be_bytes());

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::operations::{
     self,
-    identity::{self, Accounts, Identity, Seat},
+    identity::{self, AccountsQuery, Identity, VisibleAccount},
 };
 
 /// The caller.
@@ -111,7 +111,7 @@ impl Account {
 #[utoipa::path(get, path = "/user", tag = "identity", responses((status = 200, body = Envelope<User>)))]
 pub(super) async fn user(ask: Ask) -> Result<Answer<User>, Failure> {
     let Identity { id, name, .. } = ask.read("identity.user", (), identity::identity).await?;
-    Ok(Answer::of(User { id, email: name.clone(), username: name }))
+    Ok(Answer::new(User { id, email: name.clone(), username: name }))
 }
 
 /// Checks whether the token is valid.
@@ -121,7 +121,7 @@ pub(super) async fn user(ask: Ask) -> Result<Answer<User>, Failure> {
 )]
 pub(super) async fn verify(ask: Ask) -> Result<Answer<Verified>, Failure> {
     let Identity { id, expires, .. } = ask.read("tokens.verify", (), identity::identity).await?;
-    Ok(Answer::of(Verified { id, status: "active".to_owned(), expires_on: expires.map(|at| time(at.get())) }))
+    Ok(Answer::new(Verified { id, status: "active".to_owned(), expires_on: expires.map(|at| time(at.get())) }))
 }
 
 /// Lists the accounts that the caller sees.
@@ -136,7 +136,7 @@ pub(super) async fn verify(ask: Ask) -> Result<Answer<Verified>, Failure> {
     responses((status = 200, body = Envelope<Vec<Account>>)),
 )]
 pub(super) async fn accounts(ask: Ask) -> Result<Answer<Vec<Account>>, Failure> {
-    let wanted = Accounts { name: ask.query.get("name").map(str::to_owned), window: ask.window()? };
+    let wanted = AccountsQuery { name: ask.query.get("name").map(str::to_owned), window: ask.window()? };
     let found = ask.read("accounts.list", wanted, identity::accounts).await?;
     Ok(Answer::from_page(&ask.query, found, |seat| Account::new(seat.account, seat.quota)))
 }
@@ -148,7 +148,7 @@ pub(super) async fn accounts(ask: Ask) -> Result<Answer<Vec<Account>>, Failure> 
 )]
 pub(super) async fn account(ask: Ask) -> Result<Answer<Account>, Failure> {
     let seat = ask.read("accounts.show", ask.param("account_id"), identity::account).await?;
-    Ok(Answer::of(Account::new(seat.account, seat.quota)))
+    Ok(Answer::new(Account::new(seat.account, seat.quota)))
 }
 
 /// Lists the caller's memberships in the accounts that it sees.
@@ -162,9 +162,9 @@ pub(super) async fn account(ask: Ask) -> Result<Answer<Account>, Failure> {
     responses((status = 200, body = Envelope<Vec<Membership>>)),
 )]
 pub(super) async fn memberships(ask: Ask) -> Result<Answer<Vec<Membership>>, Failure> {
-    let wanted = Accounts { name: None, window: ask.window()? };
+    let wanted = AccountsQuery { name: None, window: ask.window()? };
     let found = ask.read("accounts.list", wanted, identity::accounts).await?;
-    let membership = |Seat { account, roles, .. }: Seat| Membership {
+    let membership = |VisibleAccount { account, roles, .. }: VisibleAccount| Membership {
         id: account.id.clone(),
         status: "accepted".to_owned(),
         account: Account::new(account, None),
@@ -180,5 +180,5 @@ pub(super) async fn memberships(ask: Ask) -> Result<Answer<Vec<Membership>>, Fai
 )]
 pub(super) async fn quota(ask: Ask) -> Result<Answer<Quota>, Failure> {
     let wanted = v1::ShowQuotaRequest { account: ask.param("account_id") };
-    Ok(Answer::of(ask.read("accounts.show_quota", wanted, operations::accounts::show_quota).await?.into()))
+    Ok(Answer::new(ask.read("accounts.show_quota", wanted, operations::accounts::show_quota).await?.into()))
 }

@@ -14,33 +14,33 @@ const DAY_MS: i64 = 86_400_000;
 
 /// Reads an instant. One before 1970 counts as the beginning of 1970, because nothing here is older.
 pub(super) fn instant(key: &str, text: &str) -> Result<UnixMillis, FieldError> {
-    let ms = parsed(text.as_bytes()).and_then(|ms| u64::try_from(ms.max(0)).ok());
+    let ms = parse_millis(text.as_bytes()).and_then(|ms| u64::try_from(ms.max(0)).ok());
     ms.map(UnixMillis::new).ok_or_else(|| FieldError::new(key, "must be a date such as 2026-11-22, or 2026-11-22T09:30:00Z"))
 }
 
 /// Returns milliseconds since 1970.
-fn parsed(text: &[u8]) -> Option<i64> {
+fn parse_millis(text: &[u8]) -> Option<i64> {
     let (date, rest) = text.split_at_checked(10)?;
     let [y1, y2, y3, y4, b'-', m1, m2, b'-', d1, d2] = *date else { return None };
-    let (year, month, day) = (number(&[y1, y2, y3, y4])?, number(&[m1, m2])?, number(&[d1, d2])?);
-    if !(1..=12).contains(&month) || day == 0 || day > days_of(year, month) {
+    let (year, month, day) = (parse_digits(&[y1, y2, y3, y4])?, parse_digits(&[m1, m2])?, parse_digits(&[d1, d2])?);
+    if !(1..=12).contains(&month) || day == 0 || day > days_in_month(year, month) {
         return None;
     }
     let midnight = days_since_1970(year, month, day) * DAY_MS;
     let [b'T' | b't' | b' ', h1, h2, b':', m1, m2, b':', s1, s2, rest @ ..] = rest else {
         return rest.is_empty().then_some(midnight);
     };
-    let (hour, minute, second) = (number(&[*h1, *h2])?, number(&[*m1, *m2])?, number(&[*s1, *s2])?);
+    let (hour, minute, second) = (parse_digits(&[*h1, *h2])?, parse_digits(&[*m1, *m2])?, parse_digits(&[*s1, *s2])?);
     // Second 60 is a leap second, and counts as the first second of the next minute.
     if hour > 23 || minute > 59 || second > 60 {
         return None;
     }
-    let (thousandths, offset) = fraction(rest)?;
-    Some(midnight + hour * 3_600_000 + minute * 60_000 + second * 1000 + thousandths - minutes_of(offset)? * 60_000)
+    let (thousandths, offset) = split_fraction(rest)?;
+    Some(midnight + hour * 3_600_000 + minute * 60_000 + second * 1000 + thousandths - parse_offset(offset)? * 60_000)
 }
 
 /// Reads the fraction of a second, if there is one, and returns what follows it. Digits after the third are dropped.
-fn fraction(text: &[u8]) -> Option<(i64, &[u8])> {
+fn split_fraction(text: &[u8]) -> Option<(i64, &[u8])> {
     let [b'.', digits @ ..] = text else { return Some((0, text)) };
     let end = digits.iter().position(|byte| !byte.is_ascii_digit()).unwrap_or(digits.len());
     let (digits, rest) = digits.split_at(end);
@@ -52,11 +52,11 @@ fn fraction(text: &[u8]) -> Option<(i64, &[u8])> {
 }
 
 /// Returns how many minutes an offset is ahead of UTC.
-fn minutes_of(offset: &[u8]) -> Option<i64> {
+fn parse_offset(offset: &[u8]) -> Option<i64> {
     match *offset {
         [] | [b'Z' | b'z'] => Some(0),
         [sign @ (b'+' | b'-'), h1, h2, b':', m1, m2] => {
-            let (hours, minutes) = (number(&[h1, h2])?, number(&[m1, m2])?);
+            let (hours, minutes) = (parse_digits(&[h1, h2])?, parse_digits(&[m1, m2])?);
             let ahead = (hours < 24 && minutes < 60).then_some(hours * 60 + minutes)?;
             Some(if sign == b'-' { -ahead } else { ahead })
         }
@@ -64,11 +64,11 @@ fn minutes_of(offset: &[u8]) -> Option<i64> {
     }
 }
 
-fn number(digits: &[u8]) -> Option<i64> {
+fn parse_digits(digits: &[u8]) -> Option<i64> {
     digits.iter().try_fold(0, |number, digit| digit.is_ascii_digit().then(|| number * 10 + i64::from(digit - b'0')))
 }
 
-fn days_of(year: i64, month: i64) -> i64 {
+fn days_in_month(year: i64, month: i64) -> i64 {
     let leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     match month {
         2 => 28 + i64::from(leap),

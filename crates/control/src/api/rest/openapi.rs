@@ -23,7 +23,7 @@ use super::{ROOT, headers::KEY_BYTES_MAX, instant::Instant};
 use crate::core::Core;
 
 /// Describes what all routes have in common.
-pub(super) fn head() -> OpenApi {
+pub(super) fn describe_api() -> OpenApi {
     let mut info = Info::new("Cinnabar", env!("CARGO_PKG_VERSION"));
     info.description = Some("The Secrets Store as Cloudflare's clients know it, and some more: see docs/rest.md.".to_owned());
     let mut license = License::new("Apache-2.0");
@@ -137,7 +137,7 @@ fn idempotency_key() -> Parameter {
 }
 
 /// Adds the refusals, and whatever else is the same for several operations.
-pub(super) fn completed(mut api: OpenApi) -> OpenApi {
+pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
     bound_lists(&mut api);
     let mut names = REFUSED.to_vec();
     names.push(CHANGE_REFUSED);

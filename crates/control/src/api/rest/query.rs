@@ -16,7 +16,7 @@ pub(super) struct Query {
 }
 
 impl Query {
-    pub(super) fn of(text: &str) -> Result<Self, PublicError> {
+    pub(super) fn from_text(text: &str) -> Result<Self, PublicError> {
         let pairs: Vec<(String, String)> = form_urlencoded::parse(text.as_bytes()).into_owned().collect();
         let mut query = Self { pairs, page: 1, per_page: PER_PAGE };
         query.page = query.number("page")?.unwrap_or(1).max(1);
@@ -54,8 +54,7 @@ impl Query {
         self.get(key).map(parse).transpose()
     }
 
-    /// Returns true if the query asks for descending order.
-    pub(super) fn falls(&self) -> Result<bool, PublicError> {
+    pub(super) fn is_descending(&self) -> Result<bool, PublicError> {
         match self.get("direction") {
             None | Some("asc") => Ok(false),
             Some("desc") => Ok(true),

@@ -18,18 +18,18 @@ use super::{
     objects::{ScopeName, Secret},
     stores::InKind,
 };
-use crate::operations::{self, lists, retries::Still};
+use crate::operations::{self, lists, retries::Effect};
 
 /// A secret's value, as text. It is wiped on drop, and nothing can show it.
-struct Plain(Zeroizing<String>);
+struct PlaintextValue(Zeroizing<String>);
 
-impl Plain {
+impl PlaintextValue {
     fn into_bytes(mut self) -> Vec<u8> {
         std::mem::take(&mut *self.0).into_bytes()
     }
 }
 
-impl<'de> Deserialize<'de> for Plain {
+impl<'de> Deserialize<'de> for PlaintextValue {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer).map(|text| Self(Zeroizing::new(text)))
     }
@@ -44,7 +44,7 @@ pub(super) struct NewSecret {
     name: String,
     /// At most 65,536 bytes.
     #[schema(value_type = String, format = Password, max_length = 65536)]
-    value: Option<Plain>,
+    value: Option<PlaintextValue>,
     /// The services that may use the secret. With an empty list none may. If left out or null, the store's scopes apply.
     #[schema(value_type = Option<Vec<ScopeName>>)]
     scopes: Option<Vec<String>>,
@@ -58,7 +58,7 @@ pub(super) struct NewSecret {
 pub(super) struct Edits {
     /// A new value, which becomes the current version.
     #[schema(value_type = Option<String>, format = Password, max_length = 65536)]
-    value: Option<Plain>,
+    value: Option<PlaintextValue>,
     /// Sets the value only if this version is current. Otherwise the answer is 409, and nothing changes. Not in Cloudflare's API.
     pub(super) expect_version: Option<u64>,
     /// A reminder of when the value expires: a date, or RFC 3339. Empty removes it. Not together with a value. Not in Cloudflare's API.
@@ -128,7 +128,7 @@ pub(super) struct Copy {
     responses((status = 200, body = Envelope<Vec<Secret>>)),
 )]
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
-    let wanted = lists::Secrets {
+    let wanted = lists::SecretsQuery {
         store: ask.store(),
         window: ask.window()?,
         search: ask.query.get("search").unwrap_or_default().to_owned(),
@@ -148,7 +148,7 @@ pub(super) async fn create(mut ask: Ask) -> Result<Answer<InKind<Secret>>, Failu
     let (many, wanted) = read_new_secrets(&ask.body)?;
     let names: Vec<String> = wanted.iter().map(|secret| secret.name.clone()).collect();
     let (account, store) = (ask.param("account_id"), ask.param("store_id"));
-    ask.count("secrets.create", &[&account, &store], &names, Still::Made(Some(ask.store()))).await?;
+    ask.recognise_retry("secrets.create", &[&account, &store], &names, Effect::Created(Some(ask.store()))).await?;
     let message = v1::CreateSecretsRequest { store: Some(ask.store()), secrets: new_secrets(wanted)?, ..Default::default() };
     let reply = ask.change("secrets.create", message, operations::secrets::create).await?;
     let mut made = reply.secrets.into_iter().map(Secret::from);
@@ -156,7 +156,7 @@ pub(super) async fn create(mut ask: Ask) -> Result<Answer<InKind<Secret>>, Failu
         true => InKind::Many(made.collect()),
         false => InKind::One(made.next().unwrap_or_else(|| v1::Secret::default().into())),
     };
-    Ok(Answer::of(made).at(reply.receipt))
+    Ok(Answer::new(made).with_receipt(reply.receipt))
 }
 
 /// Reads the secrets that a body asks for. The flag says whether the body is a list.
@@ -165,7 +165,6 @@ pub(super) fn read_new_secrets(body: &[u8]) -> Result<(bool, Vec<NewSecret>), Pu
     Ok((many, if many { body::list(body)? } else { vec![body::json(body)?] }))
 }
 
-/// Converts the secrets to messages.
 pub(super) fn new_secrets(wanted: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>, FieldError> {
     let one = |(place, secret): (usize, NewSecret)| -> Result<v1::NewSecret, FieldError> {
         let value = secret.value.ok_or_else(|| FieldError::missing(format!("secrets[{place}].value")))?;
@@ -184,18 +183,18 @@ pub(super) fn new_secrets(wanted: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>, 
 )]
 pub(super) async fn delete_many(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     let body::Ids { ids } = body::ids(&ask.body)?;
-    let receipt = gone(&mut ask, ids).await?;
-    Ok(Answer::of(Nothing).with_status(StatusCode::ACCEPTED).at(receipt))
+    let receipt = delete_secrets(&mut ask, ids).await?;
+    Ok(Answer::new(Nothing).with_status(StatusCode::ACCEPTED).with_receipt(receipt))
 }
 
 /// Deletes secrets, and returns the receipt.
-async fn gone(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
+async fn delete_secrets(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
     let (store, force) = (ask.store(), ask.query.flag("force")?);
-    ask.count(
+    ask.recognise_retry(
         "secrets.delete",
         &[&store.account, &store.store, &force.to_string()],
         &secrets,
-        Still::Deleted(store.clone(), secrets.clone()),
+        Effect::Deleted(store.clone(), secrets.clone()),
     )
     .await?;
     let message = v1::DeleteSecretsRequest { store: Some(store), secrets, force, ..Default::default() };
@@ -209,7 +208,7 @@ async fn gone(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1::Receipt>
 )]
 pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
     let wanted = v1::ShowSecretRequest { secret: Some(ask.secret()) };
-    Ok(Answer::of(ask.read("secrets.show", wanted, operations::secrets::show).await?.into()))
+    Ok(Answer::new(ask.read("secrets.show", wanted, operations::secrets::show).await?.into()))
 }
 
 /// Changes a secret.
@@ -221,7 +220,7 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
 pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     let Edits { value, expect_version, expires, rotate_every_ms, scopes, comment, name, store_id } = body::json(&ask.body)?;
     refuse_moves(&ask, name, store_id).await?;
-    let expires_ms = expires.as_deref().map(end_of).transpose()?;
+    let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
     let (secret, scopes) = (Some(ask.secret()), scopes.map(|scopes| v1::ScopeList { scopes }));
     let (changed, receipt) = match value {
         // This would take two commands, and one of them could fail alone.
@@ -231,7 +230,7 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
         }
         Some(value) => {
             if let Some(version) = expect_version {
-                ask.count_here("secrets.set_value", &[version.to_string()], Still::Stands(ask.secret())).await?;
+                ask.recognise_secret_retry("secrets.set_value", &[version.to_string()], Effect::Versions(ask.secret())).await?;
             }
             let value = value.into_bytes();
             let message = v1::SetValueRequest { secret, value, expect_version, scopes, comment, ..Default::default() };
@@ -245,7 +244,7 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
             (reply.secret, reply.receipt)
         }
     };
-    Ok(Answer::of(changed.unwrap_or_default().into()).at(receipt))
+    Ok(Answer::new(changed.unwrap_or_default().into()).with_receipt(receipt))
 }
 
 /// Refuses a request that would give a secret another name or store. Some
@@ -267,7 +266,7 @@ async fn refuse_moves(ask: &Ask, name: Option<String>, store_id: Option<String>)
 
 /// Reads when a value ends. An empty text gives 0, which removes the reminder. The beginning of 1970 gives 1, because it must not remove
 /// it.
-pub(super) fn end_of(text: &str) -> Result<u64, FieldError> {
+pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
     if text.is_empty() { Ok(0) } else { instant("expires", text).map(|end| end.get().max(1)) }
 }
 
@@ -279,7 +278,7 @@ pub(super) fn end_of(text: &str) -> Result<u64, FieldError> {
 )]
 pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     let secrets = vec![ask.param("secret_id")];
-    Ok(Answer::of(Nothing).at(gone(&mut ask, secrets).await?))
+    Ok(Answer::new(Nothing).with_receipt(delete_secrets(&mut ask, secrets).await?))
 }
 
 /// Copies a secret, with its value, under a new name in the same store.
@@ -292,9 +291,9 @@ pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
 pub(super) async fn duplicate(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     let Copy { name, scopes, comment } = body::json(&ask.body)?;
     let (scopes, comment) = (scope_names(scopes), comment.unwrap_or_default());
-    let still = Still::Made(Some(ask.store()));
-    ask.count_here("secrets.duplicate", std::slice::from_ref(&name), still).await?;
+    let effect = Effect::Created(Some(ask.store()));
+    ask.recognise_secret_retry("secrets.duplicate", std::slice::from_ref(&name), effect).await?;
     let message = v1::DuplicateSecretRequest { source: Some(ask.secret()), name, scopes, comment, ..Default::default() };
     let reply = ask.change("secrets.duplicate", message, operations::secrets::duplicate).await?;
-    Ok(Answer::of(reply.secret.unwrap_or_default().into()).at(reply.receipt))
+    Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }

@@ -10,7 +10,7 @@ use super::{
     body,
     objects::Store,
 };
-use crate::operations::{self, lists, retries::Still};
+use crate::operations::{self, lists, retries::Effect};
 
 /// A new store.
 #[derive(Deserialize, ToSchema)]
@@ -43,7 +43,7 @@ pub(super) enum InKind<T> {
     responses((status = 200, body = Envelope<Vec<Store>>)),
 )]
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Store>>, Failure> {
-    let wanted = lists::Stores { account: ask.param("account_id"), window: ask.window()? };
+    let wanted = lists::StoresQuery { account: ask.param("account_id"), window: ask.window()? };
     let found = ask.read("stores.list", wanted, lists::stores).await?;
     Ok(Answer::from_page(&ask.query, found, Store::from))
 }
@@ -57,11 +57,11 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Store>>, Failure> {
 pub(super) async fn create(mut ask: Ask) -> Result<Answer<InKind<Store>>, Failure> {
     let (many, NewStore { name }) = read_new_store(&ask.body)?;
     let account = ask.param("account_id");
-    ask.count("stores.create", &[&account], std::slice::from_ref(&name), Still::Made(None)).await?;
+    ask.recognise_retry("stores.create", &[&account], std::slice::from_ref(&name), Effect::Created(None)).await?;
     let message = v1::CreateStoreRequest { account, name, ..Default::default() };
     let reply = ask.change("stores.create", message, operations::stores::create).await?;
     let made = Store::from(reply.store.unwrap_or_default());
-    Ok(Answer::of(if many { InKind::Many(vec![made]) } else { InKind::One(made) }).at(reply.receipt))
+    Ok(Answer::new(if many { InKind::Many(vec![made]) } else { InKind::One(made) }).with_receipt(reply.receipt))
 }
 
 /// Reads the store that a body asks for. The flag says whether the body is a list.
@@ -82,7 +82,7 @@ pub(super) fn read_new_store(body: &[u8]) -> Result<(bool, NewStore), PublicErro
 )]
 pub(super) async fn show(ask: Ask) -> Result<Answer<Store>, Failure> {
     let wanted = v1::ShowStoreRequest { store: Some(ask.store()) };
-    Ok(Answer::of(ask.read("stores.show", wanted, operations::stores::show).await?.into()))
+    Ok(Answer::new(ask.read("stores.show", wanted, operations::stores::show).await?.into()))
 }
 
 /// Deletes an empty store. With `force`, deletes a store and everything in it.
@@ -93,8 +93,9 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Store>, Failure> {
 )]
 pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     let (store, force) = (ask.store(), ask.query.flag("force")?);
-    ask.count("stores.delete", &[&store.account, &store.store, &force.to_string()], &[], Still::StoreDeleted(store.clone())).await?;
+    ask.recognise_retry("stores.delete", &[&store.account, &store.store, &force.to_string()], &[], Effect::StoreDeleted(store.clone()))
+        .await?;
     let message = v1::DeleteStoreRequest { store: Some(store), force, ..Default::default() };
     let reply = ask.change("stores.delete", message, operations::stores::delete).await?;
-    Ok(Answer::of(Nothing).at(reply.receipt))
+    Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }

@@ -5,8 +5,8 @@ use crate::api::rest::{answer::Failure, query::Query};
 
 #[test]
 fn description_in_the_docs_is_the_one_that_is_served() {
-    let (_, api) = described().split_for_parts();
-    let text = openapi::text(&openapi::completed(api));
+    let (_, api) = build_routes().split_for_parts();
+    let text = openapi::text(&openapi::complete_description(api));
     let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
         std::fs::write(&file, &text).unwrap();
@@ -47,24 +47,24 @@ fn slashes_are_joined_and_nothing_else_is() {
         ("/client/v4/../v4/user", None),
     ];
     for (sent, expected) in cases {
-        assert_eq!(joined(&sent.parse().unwrap()).map(|uri| uri.to_string()).as_deref(), expected, "{sent}");
+        assert_eq!(normalize_slashes(&sent.parse().unwrap()).map(|uri| uri.to_string()).as_deref(), expected, "{sent}");
     }
 }
 
 #[test]
 fn query_takes_both_forms_of_a_list_and_bounds_a_page() {
-    let query = Query::of("scopes=workers&scopes=ai_gateway,dex&scopes[]=access&page=0&per_page=100000&search=a+b%20c").unwrap();
+    let query = Query::from_text("scopes=workers&scopes=ai_gateway,dex&scopes[]=access&page=0&per_page=100000&search=a+b%20c").unwrap();
     assert_eq!(query.all("scopes"), ["workers", "ai_gateway", "dex", "access"]);
     assert_eq!((query.page, query.per_page, query.get("search")), (1, 100, Some("a b c")));
-    let query = Query::of("").unwrap();
+    let query = Query::from_text("").unwrap();
     assert_eq!((query.page, query.per_page, query.get("search")), (1, 20, None));
-    let query = Query::of("page=18446744073709551616&per_page=99999999999999999999999").unwrap();
+    let query = Query::from_text("page=18446744073709551616&per_page=99999999999999999999999").unwrap();
     assert_eq!((query.page, query.per_page), (u64::MAX, 100), "as great as a number can be");
     for wrong in ["page=x", "per_page=-1", "page=1e3", "page=%2B1"] {
-        assert!(Query::of(wrong).is_err(), "{wrong}");
+        assert!(Query::from_text(wrong).is_err(), "{wrong}");
     }
-    assert!(Query::of("direction=up").unwrap().falls().is_err());
-    assert!(Query::of("force=yes").unwrap().flag("force").is_err());
+    assert!(Query::from_text("direction=up").unwrap().is_descending().is_err());
+    assert!(Query::from_text("force=yes").unwrap().flag("force").is_err());
 }
 
 #[test]

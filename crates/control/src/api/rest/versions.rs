@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     node::timing::millis,
-    operations::{self, retries::Still},
+    operations::{self, retries::Effect},
 };
 
 /// A version of a secret's value.
@@ -67,7 +67,7 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Version>>, Failure> {
         let v1::SecretVersion { version, created_ms, current, previous, candidate, tag } = one;
         Version { version, tag: format!("{tag:016x}"), created: time(created_ms), current, previous, candidate }
     };
-    Ok(Answer::of(reply.versions.into_iter().map(shown).collect()))
+    Ok(Answer::new(reply.versions.into_iter().map(shown).collect()))
 }
 
 /// Makes an older version current again.
@@ -80,12 +80,12 @@ pub(super) async fn rollback(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     let Rollback { version } = body::json_if_any(&ask.body)?;
     if version.is_none() {
         // Current and previous version change places. If that is done twice, nothing has changed.
-        ask.count_here("secrets.move_pointer", &[], Still::Stands(ask.secret())).await?;
+        ask.recognise_secret_retry("secrets.move_pointer", &[], Effect::Versions(ask.secret())).await?;
     }
     let (way, version) = version.map_or((v1::PointerMove::Revert, 0), |version| (v1::PointerMove::Rollback, version));
     let message = v1::MovePointerRequest { secret: Some(ask.secret()), r#move: way.into(), version, ..Default::default() };
     let reply = ask.change("secrets.move_pointer", message, operations::secrets::move_pointer).await?;
-    Ok(Answer::of(reply.secret.unwrap_or_default().into()).at(reply.receipt))
+    Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
 /// Says how many edges have a change. It can wait until all have it.
@@ -104,5 +104,5 @@ pub(super) async fn receipt(ask: Ask) -> Result<Answer<Arrival>, Failure> {
     let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms };
     let reply = ask.read("receipts.wait_live", wanted, operations::receipts::wait_live).await?;
     let (live, v1::WaitLiveReply { edges_live, edges_known, .. }) = (reply.is_everywhere(), reply);
-    Ok(Answer::of(Arrival { position: position.to_string(), live, edges_live, edges_known }))
+    Ok(Answer::new(Arrival { position: position.to_string(), live, edges_live, edges_known }))
 }

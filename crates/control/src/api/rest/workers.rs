@@ -40,8 +40,7 @@ impl PartialSchema for Free {
 
 impl ToSchema for Free {}
 
-/// Lists the routes.
-pub(super) fn described() -> OpenApiRouter<Arc<Core>> {
+pub(super) fn build_routes() -> OpenApiRouter<Arc<Core>> {
     OpenApiRouter::new()
         .routes(routes!(show_service, delete))
         .routes(routes!(triggers::show_worker))
@@ -70,23 +69,22 @@ pub(super) fn described() -> OpenApiRouter<Arc<Core>> {
         .routes(routes!(triggers::buckets))
 }
 
-type Answered = Result<Answer<Free>, Failure>;
+type JsonResult = Result<Answer<Free>, Failure>;
 
 fn answer(value: Value) -> Answer<Free> {
-    Answer::of(Free(value))
+    Answer::new(Free(value))
 }
 
-/// The worker of the path.
-fn worker_of(ask: &Ask) -> v1::WorkerRef {
+fn worker_in_path(ask: &Ask) -> v1::WorkerRef {
     v1::WorkerRef { account: ask.param("account_id"), name: ask.param("worker") }
 }
 
 async fn read_worker(ask: &Ask) -> Result<v1::Worker, Failure> {
-    ask.read("workers.show", v1::ShowWorkerRequest { worker: Some(worker_of(ask)) }, workers::show).await
+    ask.read("workers.show", v1::ShowWorkerRequest { worker: Some(worker_in_path(ask)) }, workers::show).await
 }
 
 async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
-    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_of(ask)) };
+    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(ask)) };
     Ok(ask.read("workers.versions", wanted, workers::versions).await?.versions)
 }
 
@@ -95,7 +93,7 @@ async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
     get, path = "/accounts/{account_id}/workers/services/{worker}", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn show_service(ask: Ask) -> Answered {
+async fn show_service(ask: Ask) -> JsonResult {
     let worker = read_worker(&ask).await?;
     let script = json!({ "tag": worker.name, "tags": worker.tags, "last_deployed_from": "wrangler" });
     Ok(answer(json!({ "default_environment": { "environment": "production", "script": script } })))
@@ -107,9 +105,9 @@ async fn show_service(ask: Ask) -> Answered {
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    let message = v1::DeleteWorkerRequest { worker: Some(worker_of(&ask)), ..Default::default() };
+    let message = v1::DeleteWorkerRequest { worker: Some(worker_in_path(&ask)), ..Default::default() };
     let reply = ask.change("workers.delete", message, workers::delete).await?;
-    Ok(Answer::of(Nothing).at(reply.receipt))
+    Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }
 
 /// Shows the bindings of the newest version.
@@ -117,11 +115,11 @@ async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/settings", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn settings(ask: Ask) -> Answered {
+async fn settings(ask: Ask) -> JsonResult {
     let (worker, versions) = (read_worker(&ask).await?, read_versions(&ask).await?);
     let script = versions.into_iter().next().and_then(|version| version.script).unwrap_or_default();
     Ok(answer(json!({
-        "bindings": bindings(&script),
+        "bindings": render_bindings(&script),
         "compatibility_date": script.compatibility_date,
         "compatibility_flags": script.compatibility_flags,
         "tags": worker.tags,
@@ -133,7 +131,7 @@ async fn settings(ask: Ask) -> Answered {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/script-settings", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn script_settings(ask: Ask) -> Answered {
+async fn script_settings(ask: Ask) -> JsonResult {
     Ok(answer(json!({ "logpush": false, "tags": read_worker(&ask).await?.tags, "tail_consumers": null })))
 }
 
@@ -149,12 +147,13 @@ pub(super) struct ScriptSettings {
     request_body = ScriptSettings,
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn edit_settings(mut ask: Ask) -> Answered {
+async fn edit_settings(mut ask: Ask) -> JsonResult {
     let ScriptSettings { tags } = body::json_if_any(&ask.body)?;
     let Some(labels) = tags else { return Ok(answer(json!({}))) };
-    let message = v1::EditWorkerRequest { worker: Some(worker_of(&ask)), tags: Some(v1::WorkerLabels { labels }), ..Default::default() };
+    let message =
+        v1::EditWorkerRequest { worker: Some(worker_in_path(&ask)), tags: Some(v1::WorkerLabels { labels }), ..Default::default() };
     let reply = ask.change("workers.edit", message, workers::edit).await?;
-    Ok(answer(json!({ "tags": reply.worker.unwrap_or_default().tags })).at(reply.receipt))
+    Ok(answer(json!({ "tags": reply.worker.unwrap_or_default().tags })).with_receipt(reply.receipt))
 }
 
 /// Lists the versions of a worker.
@@ -162,9 +161,9 @@ async fn edit_settings(mut ask: Ask) -> Answered {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/versions", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn list_versions(ask: Ask) -> Answered {
+async fn list_versions(ask: Ask) -> JsonResult {
     let versions = read_versions(&ask).await?;
-    Ok(answer(json!({ "items": versions.iter().map(version).collect::<Vec<_>>() })))
+    Ok(answer(json!({ "items": versions.iter().map(render_version).collect::<Vec<_>>() })))
 }
 
 /// Shows a version.
@@ -173,19 +172,19 @@ async fn list_versions(ask: Ask) -> Answered {
     params(("version" = String, Path, description = "The id of the version")),
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn show_version(ask: Ask) -> Answered {
+async fn show_version(ask: Ask) -> JsonResult {
     let wanted = ask.param("version").replace('-', "");
     let found = read_versions(&ask).await?.into_iter().find(|version| version.id == wanted);
     let found = found.ok_or_else(|| {
         let error =
             PublicError::new(ErrorKind::NotFound, "this worker has no such version: `wrangler versions list` shows those that are kept");
-        Failure::of("workers.versions", error.about("worker"))
+        Failure::for_operation("workers.versions", error.about("worker"))
     })?;
-    Ok(answer(version(&found)))
+    Ok(answer(render_version(&found)))
 }
 
 /// A version, as wrangler reads it.
-fn version(version: &v1::WorkerVersion) -> Value {
+fn render_version(version: &v1::WorkerVersion) -> Value {
     let script = version.script.clone().unwrap_or_default();
     json!({
         "id": uuid_of(&version.id),
@@ -201,14 +200,14 @@ fn version(version: &v1::WorkerVersion) -> Value {
         "annotations": script.annotations,
         "resources": {
             "script": { "etag": version.id, "handlers": ["fetch"], "last_deployed_from": "wrangler" },
-            "bindings": bindings(&script),
+            "bindings": render_bindings(&script),
             "script_runtime": { "compatibility_date": script.compatibility_date, "compatibility_flags": script.compatibility_flags, "usage_model": "standard" },
         },
     })
 }
 
-/// Lists what stands in `env`, as wrangler shows it. This never includes values of secrets.
-fn bindings(script: &v1::WorkerScript) -> Vec<Value> {
+/// Lists the bindings in `env`, as wrangler shows them. This never includes values of secrets.
+fn render_bindings(script: &v1::WorkerScript) -> Vec<Value> {
     use v1::worker_binding::Target;
     let shown = |binding: &v1::WorkerBinding| {
         let name = &binding.name;
@@ -234,12 +233,12 @@ fn bindings(script: &v1::WorkerScript) -> Vec<Value> {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/deployments", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn list_deployments(ask: Ask) -> Answered {
+async fn list_deployments(ask: Ask) -> JsonResult {
     let worker = read_worker(&ask).await?;
-    Ok(answer(json!({ "deployments": worker.deployments.iter().map(deployment).collect::<Vec<_>>() })))
+    Ok(answer(json!({ "deployments": worker.deployments.iter().map(render_deployment).collect::<Vec<_>>() })))
 }
 
-fn deployment(deployment: &v1::WorkerDeployment) -> Value {
+fn render_deployment(deployment: &v1::WorkerDeployment) -> Value {
     let share =
         |share: &v1::WorkerShare| json!({ "version_id": uuid_of(&share.version_id), "percentage": f64::from(share.basis_points) / 100.0 });
     let annotations = if deployment.message.is_empty() { json!({}) } else { json!({ "workers/message": deployment.message }) };
@@ -280,7 +279,7 @@ pub(super) struct NewShare {
     request_body = NewDeployment,
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn deploy(mut ask: Ask) -> Answered {
+async fn deploy(mut ask: Ask) -> JsonResult {
     let NewDeployment { versions, annotations } = body::json(&ask.body)?;
     let share = |share: NewShare| {
         let hundredths = (share.percentage * 100.0).round();
@@ -294,7 +293,7 @@ async fn deploy(mut ask: Ask) -> Answered {
     let shares = versions.into_iter().map(share).collect::<Result<Vec<_>, FieldError>>()?;
     let message = annotations.get("workers/message").cloned().flatten().unwrap_or_default();
     let deployed = deploy_shares(&mut ask, shares, message).await?;
-    Ok(answer(deployment(&deployed.deployment.unwrap_or_default())).at(deployed.receipt))
+    Ok(answer(render_deployment(&deployed.deployment.unwrap_or_default())).with_receipt(deployed.receipt))
 }
 
 async fn upload_version(ask: &mut Ask, message: v1::UploadWorkerRequest) -> Result<v1::WorkerVersion, Failure> {
@@ -307,7 +306,7 @@ async fn upload_version(ask: &mut Ask, message: v1::UploadWorkerRequest) -> Resu
 }
 
 async fn deploy_shares(ask: &mut Ask, shares: Vec<v1::WorkerShare>, message: String) -> Result<v1::DeployWorkerReply, Failure> {
-    let message = v1::DeployWorkerRequest { worker: Some(worker_of(ask)), shares, message, ..Default::default() };
+    let message = v1::DeployWorkerRequest { worker: Some(worker_in_path(ask)), shares, message, ..Default::default() };
     ask.change("workers.deploy", message, workers::deploy).await
 }
 

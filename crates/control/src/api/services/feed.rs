@@ -34,17 +34,17 @@ impl Feed for Services {
         let core = self.0.clone();
         let peer = request.extensions().get::<Peer>().cloned();
         let (node, ends) = identify_subscriber(&core, peer.as_ref()).await?;
-        core.standings.certificate(node, Some(ends));
+        core.standings.record_certificate(node, Some(ends));
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
         let peer = peer.map_or_else(String::new, |peer| peer.to_string());
-        let link = Link { sender: Box::new(Down(sender)), receiver: Box::new(Up(request.into_inner())), peer };
+        let link = Link { sender: Box::new(FrameSender(sender)), receiver: Box::new(FrameReceiver(request.into_inner())), peer };
         let session = feed::Session { node, hello_within: HELLO_WITHIN, send_within: SEND_WITHIN };
         self.0.spawn("feed subscriber", async move {
             tokio::select! {
                 biased;
                 () = core.tasks.token().cancelled() => {}
                 // A subscriber that has renewed its certificate goes on with a new stream.
-                () = ended(&*core.clock, || core.now(), ends) => tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed"),
+                () = sleep_until(&*core.clock, || core.now(), ends) => tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed"),
                 end = feed::serve_subscriber(link, core.publisher.clone(), session) => tracing::info!(%node, ?end, "a subscriber's stream ended"),
             }
         });
@@ -63,7 +63,7 @@ async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Result<(NodeId
     // The key in the registry identifies the node. The certificate is only a lease on that.
     let record = match core.consensus.local().node(node).map_err(damaged)? {
         // The node may have joined at another control node a moment ago.
-        None => core.newest().await?.node(node).map_err(damaged)?,
+        None => core.newest_state().await?.node(node).map_err(damaged)?,
         known => known,
     };
     let reason = match record {
@@ -76,27 +76,27 @@ async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Result<(NodeId
     Err(PublicError::new(ErrorKind::Denied, reason))
 }
 
-/// The wall clock may be set while a stream is open, so [`ended`] looks at it this often.
+/// The wall clock may be set while a stream is open, so [`sleep_until`] looks at it this often.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 /// Completes when this node's clock has reached `at`.
-async fn ended(clock: &dyn Clock, now: impl Fn() -> UnixMillis, at: UnixMillis) {
+async fn sleep_until(clock: &dyn Clock, now: impl Fn() -> UnixMillis, at: UnixMillis) {
     while now() < at {
         clock.sleep(at.since(now()).min(LOOK_EVERY)).await;
     }
 }
 
-struct Down(mpsc::Sender<Result<SubscribeDown, Status>>);
+struct FrameSender(mpsc::Sender<Result<SubscribeDown, Status>>);
 
-impl SendHalf<SubscribeDown> for Down {
+impl SendHalf<SubscribeDown> for FrameSender {
     fn send(&mut self, message: SubscribeDown) -> BoxFuture<'_, Result<(), LinkClosed>> {
         Box::pin(async { self.0.send(Ok(message)).await.map_err(|_| LinkClosed { reason: "the edge went away".into() }) })
     }
 }
 
-struct Up(Streaming<SubscribeUp>);
+struct FrameReceiver(Streaming<SubscribeUp>);
 
-impl RecvHalf<SubscribeUp> for Up {
+impl RecvHalf<SubscribeUp> for FrameReceiver {
     fn recv(&mut self) -> BoxFuture<'_, Result<SubscribeUp, LinkClosed>> {
         Box::pin(async {
             match self.0.message().await {
@@ -119,7 +119,7 @@ mod tests {
     fn stream_ends_with_its_certificate_also_when_the_clock_is_set_meanwhile() {
         let clock = ManualClock::at(UnixMillis::new(0));
         let day = UnixMillis::new(24 * 3600 * 1000);
-        let mut end = Box::pin(ended(&clock, || clock.wall(), day));
+        let mut end = Box::pin(sleep_until(&clock, || clock.wall(), day));
         assert!(end.as_mut().now_or_never().is_none());
         clock.advance(LOOK_EVERY);
         assert!(end.as_mut().now_or_never().is_none(), "most of the day is left");

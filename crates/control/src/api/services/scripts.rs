@@ -18,7 +18,7 @@ impl Scripts for Services {
         let hash = <[u8; 32]>::try_from(&request.get_ref().hash[..]).map(Hash::from_bytes);
         let hash = hash.map_err(|_| PublicError::new(ErrorKind::InvalidArgument, "a hash has 32 bytes"))?;
         // A control node asks each of the others itself, so nobody asks in circles.
-        let content = if is_control { self.0.scripts.local(hash).await? } else { self.0.script(hash).await? };
+        let content = if is_control { self.0.scripts.read_local(hash).await? } else { self.0.script(hash).await? };
         Ok(Response::new(ScriptFile { content }))
     }
 
@@ -26,7 +26,7 @@ impl Scripts for Services {
         if CallingNode::from_request(&request)?.role != NodeRole::Control {
             return Err(PublicError::new(ErrorKind::Denied, "only control nodes hand scripts on").into());
         }
-        self.0.scripts.keep(request.into_inner().content).await?;
+        self.0.scripts.store(request.into_inner().content).await?;
         Ok(Response::new(ScriptKept {}))
     }
 }

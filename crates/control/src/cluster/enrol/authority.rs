@@ -33,36 +33,35 @@ fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), Publ
 }
 
 /// Opens the CA for one certificate. Drop the result afterwards, so that the key does not stay in memory.
-fn issuer(core: &Core, state: &State) -> Result<Issuer, PublicError> {
+fn open_issuer(core: &Core, state: &State) -> Result<Issuer, PublicError> {
     let (record, pkcs8) = open(core, state)?;
-    Issuer::open(&record.certificate, pkcs8.expose()).map_err(failed)
+    Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)
 }
 
-/// Returns the number of the CA that issues now.
-pub(crate) fn number(state: &State) -> Result<u32, PublicError> {
+pub(crate) fn issuing_number(state: &State) -> Result<u32, PublicError> {
     Ok(state.trust().map_err(damaged)?.map_or(1, |trust| trust.issuing))
 }
 
 /// Seals the CA's key for another control node.
-pub(super) fn shared(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> Result<AuthorityShare, PublicError> {
+pub(super) fn share_key(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> Result<AuthorityShare, PublicError> {
     let (_, pkcs8) = open(core, state)?;
-    let bytes = seal_authority(&*core.entropy, core.cluster, node, key, pkcs8.expose()).map_err(failed)?;
-    Ok(AuthorityShare { number: number(state)?, envelope: EnvelopeRecord { bytes } })
+    let bytes = seal_authority(&*core.entropy, core.cluster, node, key, pkcs8.expose()).map_err(not_issued)?;
+    Ok(AuthorityShare { number: issuing_number(state)?, envelope: EnvelopeRecord { bytes } })
 }
 
 /// Makes a new CA that takes over from the current one. It fits this state only.
-pub(super) fn successor(core: &Core, state: &State, terms: Terms) -> Result<RotateAuthority, PublicError> {
+pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result<RotateAuthority, PublicError> {
     let (record, pkcs8) = open(core, state)?;
-    let before = Issuer::open(&record.certificate, pkcs8.expose()).map_err(failed)?;
+    let before = Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)?;
     if before.name().starts_with(DEVELOPMENT) {
         let message = "this is a development cluster: its certificate authority lies in files beside it, and cannot be replaced";
         return Err(PublicError::new(ErrorKind::Precondition, message));
     }
-    let number = number(state)?.checked_add(1).ok_or_else(unexpected)?;
+    let number = issuing_number(state)?.checked_add(1).ok_or_else(unexpected)?;
     let validity = Validity::lease(core.now(), AUTHORITY_LIFETIME);
-    let made = Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(failed)?;
+    let made = Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(not_issued)?;
     let (next, pkcs8) = (made.0, Plaintext::from_vec(made.1));
-    let crossed = before.cross(&next, validity).map_err(failed)?;
+    let crossed = before.cross(&next, validity).map_err(not_issued)?;
     let mut envelopes = Vec::new();
     for (recipient, key) in keys::recipients(state)? {
         let meant = match recipient {
@@ -70,20 +69,20 @@ pub(super) fn successor(core: &Core, state: &State, terms: Terms) -> Result<Rota
             seal::Recipient::Recovery => record.envelope(Recipient::Recovery).is_some(),
         };
         if meant {
-            let bytes = seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(failed)?;
-            envelopes.push((keys::in_keys(recipient), EnvelopeRecord { bytes }));
+            let bytes = seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(not_issued)?;
+            envelopes.push((keys::stored_recipient(recipient), EnvelopeRecord { bytes }));
         }
     }
     let authority = AuthorityRecord { certificate: next.certificate().to_vec(), envelopes };
     Ok(RotateAuthority { number, authority, crossed, keep_ms: terms.keep_ms, drop_after_ms: terms.drop_after_ms })
 }
 
-/// The time for which the previous CA is still believed.
+/// The time for which the previous CA is still trusted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Terms {
     /// The shortest time, in log time.
     pub(crate) keep_ms: u64,
-    /// The longest time. If it is none, the CA is believed as long as a node needs it.
+    /// The longest time. If it is none, the CA is trusted as long as a node needs it.
     pub(crate) drop_after_ms: Option<u64>,
 }
 
@@ -96,10 +95,11 @@ pub(super) fn certify(
     public_key: &[u8],
     names: &[String],
 ) -> Result<Vec<bytes::Bytes>, PublicError> {
-    let issuer = issuer(core, state)?;
+    let issuer = open_issuer(core, state)?;
     let identity = PeerIdentity::Node { cluster: core.cluster, node };
     let validity = Validity::lease(core.now(), core.enrolment.lifetime);
-    let leaf = issuer.issue(&Leaf { identity: &identity, role: Some(certified(role)), public_key, names, validity }).map_err(failed)?;
+    let leaf =
+        issuer.issue(&Leaf { identity: &identity, role: Some(certified_role(role)), public_key, names, validity }).map_err(not_issued)?;
     tracing::info!(%node, not_after = validity.not_after.get(), "issued a certificate");
     metrics::counter!("cinnabar_control_certificates_issued_total").increment(1);
     let trust = state.trust().map_err(damaged)?;
@@ -108,8 +108,7 @@ pub(super) fn certify(
     Ok(std::iter::once(leaf.into()).chain(crossed).chain([own]).collect())
 }
 
-/// Converts a role from the registry to the role in a certificate.
-const fn certified(role: NodeRole) -> CertifiedRole {
+const fn certified_role(role: NodeRole) -> CertifiedRole {
     match role {
         NodeRole::Control => CertifiedRole::Control,
         NodeRole::Edge => CertifiedRole::Edge,
@@ -117,7 +116,7 @@ const fn certified(role: NodeRole) -> CertifiedRole {
     }
 }
 
-fn failed(error: impl std::error::Error + 'static) -> PublicError {
+fn not_issued(error: impl std::error::Error + 'static) -> PublicError {
     tracing::error!(error = &error as &dyn std::error::Error, "no certificate could be made");
     PublicError::new(ErrorKind::Internal, "no certificate could be made; the log of this node says why")
 }

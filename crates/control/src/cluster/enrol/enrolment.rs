@@ -27,9 +27,7 @@ pub(crate) struct Enrolment {
     /// The number of the certificate authority that issued this node's certificate, if the registry does not know it yet. Otherwise it is
     /// 0.
     pub(crate) certified_by: AtomicU32,
-    /// Limits the requests of strangers.
     pub(crate) visitors: Visitors,
-    /// Limits how often a node may renew its certificate.
     pub(crate) renewals: Renewals,
 }
 

@@ -52,16 +52,16 @@ struct Visitor {
 pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Result<JoinReply, PublicError> {
     let visitor = Visitor::read(message)?;
     for _ in 0..ATTEMPTS_MAX {
-        let state = core.newest().await?;
+        let state = core.newest_state().await?;
         let token = state.join_token(visitor.token).map_err(damaged)?.ok_or_else(no_token)?;
         if let Some(node) = enrolled_before(&state, &token, &visitor)? {
-            return reply(core, &state, node, &visitor);
+            return build_reply(core, &state, node, &visitor);
         }
         if !token.is_usable(keys::now(core, &state)) {
             return Err(no_token());
         }
-        check_token(&token, &visitor)?;
-        let enrol = enrolment(core, &state, &token, &visitor)?;
+        check_role(&token, &visitor)?;
+        let enrol = plan_enrolment(core, &state, &token, &visitor)?;
         let (node, role) = (enrol.node.id, enrol.node.role);
         let name = enrol.node.name.clone();
         match core.propose(call, Principal::Node { node: core.node }, CommandBody::EnrolNode(Box::new(enrol))).await {
@@ -81,7 +81,7 @@ pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Resu
                 if enrolled == node {
                     tracing::info!(%node, %name, ?role, software = visitor.software, peer = call.origin.peer, "a node joined");
                 }
-                return reply(core, &core.newest().await?, enrolled, &visitor);
+                return build_reply(core, &core.newest_state().await?, enrolled, &visitor);
             }
         }
     }
@@ -133,7 +133,7 @@ fn no_token() -> PublicError {
 }
 
 /// Refuses a token for another role than this server has. Otherwise the token would be used up for a node that cannot start.
-fn check_token(token: &JoinTokenRecord, visitor: &Visitor) -> Result<(), PublicError> {
+fn check_role(token: &JoinTokenRecord, visitor: &Visitor) -> Result<(), PublicError> {
     match visitor.role {
         Some(role) if role != token.role => Err(PublicError::new(
             ErrorKind::InvalidArgument,
@@ -160,7 +160,7 @@ fn enrolled_before(state: &State, token: &JoinTokenRecord, visitor: &Visitor) ->
 
 /// Makes everything that the node needs as a member: its row in the registry and its envelopes. A control node also gets the certificate
 /// authority's key and a place in the signer set.
-fn enrolment(core: &Core, state: &State, token: &JoinTokenRecord, visitor: &Visitor) -> Result<EnrolNode, PublicError> {
+fn plan_enrolment(core: &Core, state: &State, token: &JoinTokenRecord, visitor: &Visitor) -> Result<EnrolNode, PublicError> {
     let in_force = state.settings().map_err(damaged)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
     if visitor.feature_level < in_force {
         let message =
@@ -173,13 +173,13 @@ fn enrolment(core: &Core, state: &State, token: &JoinTokenRecord, visitor: &Visi
         NodeRole::Relay => None,
         _ => Some(visitor.envelope_key.as_ref().ok_or_else(|| missing("envelope_key", "a node that holds keys needs one"))?),
     };
-    let envelopes = envelope_key.map(|key| envelopes(core, state, id, key)).transpose()?.unwrap_or_default();
+    let envelopes = envelope_key.map(|key| seal_envelopes(core, state, id, key)).transpose()?.unwrap_or_default();
     let (authority, signer_set, address) = match (token.role, envelope_key) {
         (NodeRole::Control, Some(key)) => {
             let signing = visitor.signing_key.ok_or_else(|| missing("signing_key", "a control node signs the feed"))?;
             let address = visitor.address.as_ref().ok_or_else(|| missing("address", "others must reach a control node"))?;
-            let set = signers::next(core, state, |keys| keys.push(MemberKey { node: id, key: signing }))?;
-            (Some(authority::shared(core, state, id, key)?), Some(set), Some(address.to_string()))
+            let set = signers::sign_next_set(core, state, |keys| keys.push(MemberKey { node: id, key: signing }))?;
+            (Some(authority::share_key(core, state, id, key)?), Some(set), Some(address.to_string()))
         }
         _ => (None, None, None),
     };
@@ -210,8 +210,8 @@ fn role_name(role: NodeRole) -> &'static str {
 
 /// Seals every epoch that this node holds for the new node. This node must hold the active epoch. Another node adds the others later
 /// ([`epochs`](crate::keys::epochs)).
-fn envelopes(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> Result<Vec<NodeEnvelope>, PublicError> {
-    keys::refresh(core, state);
+fn seal_envelopes(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> Result<Vec<NodeEnvelope>, PublicError> {
+    keys::refresh_ring(core, state);
     let mut made = Vec::new();
     for epoch in keys::all_epochs(state).map_err(damaged)?.into_iter().filter(|epoch| epoch.state != KekState::Destroyed) {
         if !core.ring.holds(&epoch.domain, epoch.n) {
@@ -229,11 +229,11 @@ fn envelopes(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> R
     Ok(made)
 }
 
-fn reply(core: &Core, state: &State, node: NodeId, visitor: &Visitor) -> Result<JoinReply, PublicError> {
+fn build_reply(core: &Core, state: &State, node: NodeId, visitor: &Visitor) -> Result<JoinReply, PublicError> {
     let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
     let first = state.first_signer_set().map_err(damaged)?.ok_or_else(unexpected)?;
     let own = visitor.address.as_ref().filter(|_| record.role == NodeRole::Control).map(|address| address.host().to_owned());
-    let names: Vec<String> = own.into_iter().chain(names::allowed(core, state, record.role, &visitor.names)?).collect();
+    let names: Vec<String> = own.into_iter().chain(names::select_allowed(core, state, record.role, &visitor.names)?).collect();
     let role = match record.role {
         NodeRole::Control => EnrolledRole::Control,
         NodeRole::Edge => EnrolledRole::Edge,

@@ -22,8 +22,8 @@ const WINDOW: Duration = Duration::from_secs(10);
 /// Remember at most this many addresses. If the table is full, strangers from new addresses wait until the oldest window is over.
 const ADDRESSES_MAX: usize = 4096;
 
-/// One node may ask this control node for so many renewals within [`RENEWALS_WINDOW`]. Even a node whose certificates last only a minute needs far
-/// fewer.
+/// One node may ask this control node for so many renewals within [`RENEWALS_WINDOW`]. Even a node whose certificates last only a minute
+/// needs far fewer.
 const RENEWALS_MAX: u32 = 20;
 const RENEWALS_WINDOW: Duration = Duration::from_secs(60);
 /// Remember at most this many nodes, as many as can be registered. If the table is full, others wait until the oldest window is over.

@@ -11,7 +11,7 @@ use crate::core::Core;
 
 /// Returns the names that a node gets. A control node gets all that it asks for, because it can issue certificates itself. Other nodes must
 /// not get a name of a control node. Otherwise clients that check only the name would take them for one, and send them their tokens.
-pub(super) fn allowed(core: &Core, state: &State, role: NodeRole, asked: &[String]) -> Result<Vec<String>, PublicError> {
+pub(super) fn select_allowed(core: &Core, state: &State, role: NodeRole, asked: &[String]) -> Result<Vec<String>, PublicError> {
     if role == NodeRole::Control {
         return Ok(asked.to_vec());
     }
@@ -19,7 +19,7 @@ pub(super) fn allowed(core: &Core, state: &State, role: NodeRole, asked: &[Strin
     let hosts = addresses.map(|address| address.host().to_owned());
     // Further names of control nodes are only in their own configurations. Usually they all have the same ones, so use those of this node.
     let reserved: Vec<String> = hosts.chain(core.enrolment.names.iter().cloned()).collect();
-    let (given, left_out) = divided(&reserved, asked);
+    let (given, left_out) = partition_names(&reserved, asked);
     if !left_out.is_empty() {
         tracing::warn!(
             ?left_out,
@@ -31,13 +31,12 @@ pub(super) fn allowed(core: &Core, state: &State, role: NodeRole, asked: &[Strin
 
 /// Separates the names that a node may have from those that it may not. Refused are reserved names in any spelling, and wildcards, because
 /// they would match other names, too.
-fn divided(reserved: &[String], asked: &[String]) -> (Vec<String>, Vec<String>) {
-    let reserved: BTreeSet<String> = reserved.iter().map(|name| spelt(name)).collect();
-    asked.iter().cloned().partition(|name| !name.contains('*') && !reserved.contains(&spelt(name)))
+fn partition_names(reserved: &[String], asked: &[String]) -> (Vec<String>, Vec<String>) {
+    let reserved: BTreeSet<String> = reserved.iter().map(|name| normalize_name(name)).collect();
+    asked.iter().cloned().partition(|name| !name.contains('*') && !reserved.contains(&normalize_name(name)))
 }
 
-/// Returns the normal spelling of a name or address.
-fn spelt(name: &str) -> String {
+fn normalize_name(name: &str) -> String {
     match name.parse::<IpAddr>() {
         Ok(address) => address.to_canonical().to_string(),
         Err(_) => name.trim_end_matches('.').to_ascii_lowercase(),
@@ -53,10 +52,10 @@ mod tests {
         let strings = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
         let reserved = strings(&["control-1.example", "10.0.0.1", "fd00:0:0:0:0:0:0:1", "Cinnabar.Example."]);
         let good = strings(&["edge-1.example", "10.0.0.2", "fd00::2", "1.control-1.example"]);
-        assert_eq!(divided(&reserved, &good), (good, Vec::new()));
+        assert_eq!(partition_names(&reserved, &good), (good, Vec::new()));
         let bad = ["Control-1.EXAMPLE", "control-1.example.", "*.example", "10.0.0.1", "::ffff:10.0.0.1", "fd00::1", "cinnabar.example"];
         for name in bad {
-            assert_eq!(divided(&reserved, &strings(&[name])), (Vec::new(), strings(&[name])), "{name}");
+            assert_eq!(partition_names(&reserved, &strings(&[name])), (Vec::new(), strings(&[name])), "{name}");
         }
     }
 }

@@ -50,16 +50,16 @@ pub(crate) fn renewal(core: &Arc<Core>, config: &ControlConfig, door: ServerTls,
         readiness,
         clock: core.clock.clone(),
         entropy: core.entropy.clone(),
-        source: Arc::new(OwnOrOthers { core: core.clone(), others }),
+        source: Arc::new(CertificateSource { core: core.clone(), others }),
         users,
-        trust: Some(Box::new(believed(core.clone(), config.tls.cert.clone()))),
+        trust: Some(Box::new(trust_reader(core.clone(), config.tls.cert.clone()))),
         doubted: Arc::default(),
     }
 }
 
 /// Returns the certificate authorities (CAs) that this node's state names. If this node's certificate comes from the CA that issues now,
 /// and the registry does not know it yet, this also remembers to report it.
-fn believed(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Trust> {
+fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Trust> {
     move || {
         let state = core.consensus.local();
         let record = state.trust().ok().flatten()?;
@@ -72,15 +72,15 @@ fn believed(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Trust>
     }
 }
 
-struct OwnOrOthers {
+struct CertificateSource {
     core: Arc<Core>,
     others: Remote,
 }
 
-impl OwnOrOthers {
+impl CertificateSource {
     /// Issues the certificate here, if this node can open the CA's key. So a cluster that was off until every certificate had expired can
     /// start again.
-    fn own(&self, request: &[u8]) -> Result<Vec<Vec<u8>>, PublicError> {
+    fn issue_locally(&self, request: &[u8]) -> Result<Vec<Vec<u8>>, PublicError> {
         let core = &*self.core;
         let request = certificate_request(request)?;
         let state = core.consensus.local();
@@ -89,10 +89,10 @@ impl OwnOrOthers {
     }
 }
 
-impl Source for OwnOrOthers {
+impl Source for CertificateSource {
     fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
         Box::pin(async move {
-            match self.own(&request) {
+            match self.issue_locally(&request) {
                 Ok(certificates) => Ok(Renewed { certificates, peers: None, trust: None }),
                 Err(error) => {
                     tracing::info!(reason = error.message, "this node cannot renew its own certificate, and asks the other control nodes");

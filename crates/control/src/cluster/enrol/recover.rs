@@ -26,7 +26,7 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         expires: UnixMillis::new(message.expires_ms),
         signed: UnixMillis::new(message.signed_ms),
     };
-    let state = core.newest().await?;
+    let state = core.newest_state().await?;
     let refuse = |kind, message: &str| Err(PublicError::new(kind, message));
     let Some(recovery) = state.recovery().map_err(damaged)? else {
         return refuse(ErrorKind::Precondition, "this cluster was founded without a recovery key");

@@ -32,7 +32,7 @@ pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message
         return Err(PublicError::new(ErrorKind::Denied, message));
     }
     // Use the newest state. A node that was revoked a moment ago must not get a certificate from a control node that is behind.
-    let state = core.newest().await?;
+    let state = core.newest_state().await?;
     let record = match state.node(node).map_err(damaged)? {
         None => return Err(PublicError::new(ErrorKind::Denied, "this node is not registered: let it join with a join token")),
         Some(record) if record.revoked.is_some() => return Err(PublicError::new(ErrorKind::Revoked, "this node was revoked")),
@@ -50,9 +50,9 @@ pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message
         }
     }
     let own = record.address.as_ref().and_then(|address| address.parse::<HostPort>().ok()).map(|address| address.host().to_owned());
-    let names: Vec<String> = own.into_iter().chain(names::allowed(core, &state, record.role, &request.names)?).collect();
+    let names: Vec<String> = own.into_iter().chain(names::select_allowed(core, &state, record.role, &request.names)?).collect();
     // Record this before the certificate is made. If the node does not receive the certificate, it will ask again.
-    replace::note(core, call, &state, node).await?;
+    replace::note_certificate(core, call, &state, node).await?;
     let certificates = authority::certify(core, &state, (node, record.role), public_key, &names)?;
     let trust = state.trust().map_err(damaged)?;
     let authorities = trust.iter().flat_map(TrustRecord::certificates).map(bytes::Bytes::copy_from_slice).collect();

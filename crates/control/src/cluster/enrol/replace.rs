@@ -2,7 +2,7 @@
 //! key.
 //!
 //! One command lets the new CA issue certificates. Each node sees this in its state and gets a new certificate. A second
-//! command drops the former CAs, when their time is over ([`keep_up`]) or when an operator wants it. All progress is in the
+//! command drops the former CAs, when their time is over ([`maintain_authorities`]) or when an operator wants it. All progress is in the
 //! state, so the next leader continues whatever was interrupted.
 
 use std::sync::atomic::Ordering;
@@ -21,16 +21,16 @@ use crate::{
 
 /// If the registry changes meanwhile, a new CA must be made again. Try this many times.
 pub(crate) const ATTEMPTS_MAX: u32 = 4;
-/// The CA of a revoked node is believed for at most this long. During this time, a thief of its key can pass for any node or consumer.
+/// The CA of a revoked node is trusted for at most this long. During this time, a thief of its key can pass for any node or consumer.
 const EXPOSED_FOR_MS: u64 = 10 * 60 * 1000;
 
 /// Replaces the CA if a revoked node has had its key.
-pub(crate) async fn exposed(core: &Core) -> Result<(), PublicError> {
+pub(crate) async fn rotate_if_exposed(core: &Core) -> Result<(), PublicError> {
     let terms = Terms { keep_ms: 0, drop_after_ms: Some(EXPOSED_FOR_MS) };
     for _ in 0..ATTEMPTS_MAX {
-        let state = core.newest().await?;
+        let state = core.newest_state().await?;
         let is_exposed = state.trust().map_err(damaged)?.is_some_and(|trust| trust.exposed.is_some());
-        if !is_exposed || replaced(core, &own_call(core), Principal::Node { node: core.node }, &state, terms).await? {
+        if !is_exposed || try_rotate(core, &own_call(core), Principal::Node { node: core.node }, &state, terms).await? {
             return Ok(());
         }
     }
@@ -38,8 +38,8 @@ pub(crate) async fn exposed(core: &Core) -> Result<(), PublicError> {
 }
 
 /// Makes one attempt. Returns false if the state has changed meanwhile, so that another attempt may succeed.
-pub(crate) async fn replaced(core: &Core, call: &Call, principal: Principal, state: &State, terms: Terms) -> Result<bool, PublicError> {
-    let new = authority::successor(core, state, terms)?;
+pub(crate) async fn try_rotate(core: &Core, call: &Call, principal: Principal, state: &State, terms: Terms) -> Result<bool, PublicError> {
+    let new = authority::make_successor(core, state, terms)?;
     let number = new.number;
     match core.propose(call, principal, CommandBody::RotateAuthority(Box::new(new))).await {
         Ok(_) => {
@@ -52,11 +52,11 @@ pub(crate) async fn replaced(core: &Core, call: &Call, principal: Principal, sta
 }
 
 /// Runs only on the leader. Replaces the CA if its key was exposed, and drops former CAs whose time is over.
-pub(crate) async fn keep_up(core: &Core) {
+pub(crate) async fn maintain_authorities(core: &Core) {
     let state = core.consensus.local();
     let Ok(Some(trust)) = state.trust() else { return };
     if trust.exposed.is_some()
-        && let Err(error) = exposed(core).await
+        && let Err(error) = rotate_if_exposed(core).await
     {
         tracing::warn!(reason = error.message, "the certificate authority was not replaced; it is tried again");
         return;
@@ -76,7 +76,7 @@ pub(crate) async fn keep_up(core: &Core) {
 }
 
 /// Records in the state that this node's own certificate comes from the CA that issues now, unless the state says so already.
-pub(crate) async fn report(core: &Core) {
+pub(crate) async fn note_own_certificate(core: &Core) {
     let authority = core.enrolment.certified_by.load(Ordering::Relaxed);
     let noted = core.consensus.local().certified_by(core.node).unwrap_or(authority);
     if authority <= noted {
@@ -89,8 +89,8 @@ pub(crate) async fn report(core: &Core) {
 }
 
 /// Records in the state that a node gets a certificate from the CA that issues now.
-pub(super) async fn note(core: &Core, call: &Call, state: &State, node: NodeId) -> Result<(), PublicError> {
-    let authority = authority::number(state)?;
+pub(super) async fn note_certificate(core: &Core, call: &Call, state: &State, node: NodeId) -> Result<(), PublicError> {
+    let authority = authority::issuing_number(state)?;
     if state.certified_by(node).map_err(damaged)? >= authority {
         return Ok(());
     }
@@ -98,14 +98,14 @@ pub(super) async fn note(core: &Core, call: &Call, state: &State, node: NodeId) 
 }
 
 /// The nodes that are not revoked.
-pub(crate) struct Behind {
+pub(crate) struct RenewalProgress {
     pub(crate) all: u32,
     /// The names of those without a certificate from the CA that issues now.
     pub(crate) names: Vec<String>,
 }
 
-pub(crate) fn nodes_behind(state: &State, issuing: u32) -> Result<Behind, PublicError> {
-    let mut found = Behind { all: 0, names: Vec::new() };
+pub(crate) fn nodes_behind(state: &State, issuing: u32) -> Result<RenewalProgress, PublicError> {
+    let mut found = RenewalProgress { all: 0, names: Vec::new() };
     for node in state.each_node() {
         let (node, record) = node.map_err(damaged)?;
         if record.revoked.is_some() {

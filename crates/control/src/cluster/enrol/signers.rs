@@ -13,7 +13,7 @@ use crate::{api::call::Call, core::Core, error::damaged};
 const ATTEMPTS_MAX: u32 = 4;
 
 /// Makes the next signer set and signs it. One signature is enough for the signer sets of today.
-pub(crate) fn next(core: &Core, state: &State, change: impl FnOnce(&mut Vec<MemberKey>)) -> Result<NewSignerSet, PublicError> {
+pub(crate) fn sign_next_set(core: &Core, state: &State, change: impl FnOnce(&mut Vec<MemberKey>)) -> Result<NewSignerSet, PublicError> {
     let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
     let set = state.signer_set().map_err(damaged)?.ok_or_else(|| unavailable("the cluster has no signer set yet"))?;
     if set.threshold != 1 || set.key_of(core.node).is_none() {
@@ -29,14 +29,16 @@ pub(crate) fn next(core: &Core, state: &State, change: impl FnOnce(&mut Vec<Memb
 }
 
 /// Adopts a signer set without a node that was removed. Returns true if the node was a signer until then.
-pub(crate) async fn leave(core: &Core, call: &Call, node: NodeId) -> Result<bool, PublicError> {
+pub(crate) async fn remove_signer(core: &Core, call: &Call, node: NodeId) -> Result<bool, PublicError> {
     let without = |set: &SignerSetRecord| set.key_of(node).map(|key| MemberKey { node, key: *key });
-    let left = adopt(core, call, |_, set| Ok(without(set)), |keys, gone| keys.retain(|member| *member != gone)).await;
-    left.map_err(|error| halfway(&error, &format!("node {node} was removed from the cluster, but edges still accept its signatures")))
+    let left = adopt_set(core, call, |_, set| Ok(without(set)), |keys, gone| keys.retain(|member| *member != gone)).await;
+    left.map_err(|error| {
+        half_done_error(&error, &format!("node {node} was removed from the cluster, but edges still accept its signatures"))
+    })
 }
 
 /// Adopts a signer set with a node that had signed before and was removed. A node that has just joined is a signer already.
-pub(crate) async fn come(core: &Core, call: &Call, node: NodeId) -> Result<(), PublicError> {
+pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Result<(), PublicError> {
     let lacking = |state: &State, set: &SignerSetRecord| {
         if set.key_of(node).is_some() {
             return Ok(None);
@@ -49,29 +51,29 @@ pub(crate) async fn come(core: &Core, call: &Call, node: NodeId) -> Result<(), P
         }
         Ok(None)
     };
-    let come = adopt(core, call, lacking, Vec::push).await;
+    let come = adopt_set(core, call, lacking, Vec::push).await;
     come.map(drop).map_err(|error| {
-        halfway(&error, &format!("node {node} was added to the cluster, but it cannot serve edges yet, because it may not sign"))
+        half_done_error(&error, &format!("node {node} was added to the cluster, but it cannot serve edges yet, because it may not sign"))
     })
 }
 
 /// Reports that the membership has changed but the signer set has not. The caller must not take this for a success.
-fn halfway(error: &PublicError, stands: &str) -> PublicError {
+fn half_done_error(error: &PublicError, stands: &str) -> PublicError {
     PublicError::new(error.kind, format!("{stands} ({}): run the same command again to finish this", error.message))
 }
 
 /// Proposes the next signer set, if `wanted` finds a member to remove or to add. Returns true if there was one.
-async fn adopt(
+async fn adopt_set(
     core: &Core,
     call: &Call,
     wanted: impl Fn(&State, &SignerSetRecord) -> Result<Option<MemberKey>, PublicError>,
     change: impl Fn(&mut Vec<MemberKey>, MemberKey),
 ) -> Result<bool, PublicError> {
     for _ in 0..ATTEMPTS_MAX {
-        let state = core.newest().await?;
+        let state = core.newest_state().await?;
         let Some(set) = state.signer_set().map_err(damaged)? else { return Ok(false) };
         let Some(member) = wanted(&state, &set)? else { return Ok(false) };
-        let set = next(core, &state, |keys| change(keys, member))?;
+        let set = sign_next_set(core, &state, |keys| change(keys, member))?;
         match core.propose(call, Principal::Node { node: core.node }, CommandBody::SetSignerSet { set }).await {
             Err(error) if error.kind == ErrorKind::Precondition => continue,
             result => return result.map(|_| true),

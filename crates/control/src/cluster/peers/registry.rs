@@ -66,7 +66,7 @@ impl Registry {
     /// Checks whether to accept a node that is not in the registry, only because the CA certified it. Someone who has stolen the CA's key
     /// could certify any node, so the certificate alone is not enough. The node's number must be higher than all in the registry, because
     /// numbers rise and are never reused. And this node must be unable to catch up without it.
-    fn vouched(&self, node: NodeId, certificate: &PeerCertificate) -> Result<(), String> {
+    fn check_vouched(&self, node: NodeId, certificate: &PeerCertificate) -> Result<(), String> {
         let unknown = |why: &str| Err(format!("this node does not know node {node} yet, {why}"));
         let Some(core) = self.core.get().and_then(Weak::upgrade) else { return unknown("and has just begun to look") };
         if certificate.role != Some(CertifiedRole::Control) {
@@ -85,7 +85,7 @@ impl Registry {
         }
         let led_by_unknown =
             core.consensus.status().leader.is_some_and(|leader| leader != core.node && matches!(state.node(leader), Ok(None)));
-        if core.leaderless() < STRANDED_AFTER && !led_by_unknown {
+        if core.time_without_leader() < STRANDED_AFTER && !led_by_unknown {
             return unknown("and expects the current leader to tell it about that node");
         }
         Ok(())
@@ -109,7 +109,7 @@ impl Registry {
             (Some(record), _) if record.public_key == certificate.public_key => Ok((node, Standing::Known)),
             (None, Some(told)) if told.public_key == certificate.public_key => Ok((node, Standing::Known)),
             (Some(_), _) | (None, Some(_)) => Err(format!("node {node} is registered with another key")),
-            (None, None) => self.vouched(node, certificate).map(|()| (node, Standing::Vouched)),
+            (None, None) => self.check_vouched(node, certificate).map(|()| (node, Standing::Vouched)),
         }
     }
 

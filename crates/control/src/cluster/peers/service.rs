@@ -60,7 +60,7 @@ impl RaftService {
 
     fn check(&self, certificate: &PeerCertificate, rpc: Option<PeerRpc>) -> Result<(), Status> {
         let checked = self.registry.may_call(certificate).and_then(|(node, standing)| match standing {
-            Standing::Vouched if rpc.is_some_and(|rpc| !teaches(rpc)) => {
+            Standing::Vouched if rpc.is_some_and(|rpc| !helps_catching_up(rpc)) => {
                 Err(format!("this node does not know node {node} yet, so it accepts only entries, votes and snapshots from it"))
             }
             Standing::Known | Standing::Vouched => Ok(()),
@@ -75,7 +75,7 @@ impl RaftService {
         })
     }
 
-    fn meant_for_me(&self, request: &RaftRequest) -> Result<(), Status> {
+    fn check_addressee(&self, request: &RaftRequest) -> Result<(), Status> {
         if request.cluster == self.core.cluster.as_bytes()[..] && request.to == self.core.node.get() {
             return Ok(());
         }
@@ -87,14 +87,14 @@ impl RaftService {
 }
 
 /// Returns true if a call only brings this node up to date, or helps to find a leader that will.
-const fn teaches(rpc: PeerRpc) -> bool {
+const fn helps_catching_up(rpc: PeerRpc) -> bool {
     match rpc {
         PeerRpc::Append | PeerRpc::Heartbeat | PeerRpc::Vote | PeerRpc::PreVote | PeerRpc::Snapshot => true,
         PeerRpc::Transfer | PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress | PeerRpc::Clock => false,
     }
 }
 
-fn rpc(call: RaftCall) -> Result<PeerRpc, Status> {
+fn parse_rpc(call: RaftCall) -> Result<PeerRpc, Status> {
     Ok(match call {
         RaftCall::Unspecified => return Err(Status::invalid_argument("an unknown kind of call: update this node")),
         RaftCall::Append => PeerRpc::Append,
@@ -111,7 +111,7 @@ fn rpc(call: RaftCall) -> Result<PeerRpc, Status> {
     })
 }
 
-fn status(error: PeerError) -> Status {
+fn to_status(error: PeerError) -> Status {
     match error {
         PeerError::Malformed { .. } => Status::invalid_argument(error.to_string()),
         PeerError::Stopped | PeerError::Unreachable { .. } | PeerError::Failed { .. } => Status::unavailable(error.to_string()),
@@ -132,21 +132,21 @@ impl Raft for RaftService {
             async move {
                 let request = incoming.message().await.ok().flatten()?;
                 service.check(&certificate, Some(PeerRpc::Append)).ok()?;
-                service.meant_for_me(&request).ok()?;
+                service.check_addressee(&request).ok()?;
                 Some((request.body, incoming))
             }
         });
         let requests: BoxStream<'static, Bytes> = requests.boxed();
-        let answers = self.core.consensus.handle_appends(requests).map(|answer| answer.map(|body| RaftReply { body }).map_err(status));
+        let answers = self.core.consensus.handle_appends(requests).map(|answer| answer.map(|body| RaftReply { body }).map_err(to_status));
         Ok(Response::new(answers.take_until(self.core.tasks.token().clone().cancelled_owned()).boxed()))
     }
 
     async fn call(&self, request: Request<RaftRequest>) -> Result<Response<RaftReply>, Status> {
-        let rpc = rpc(request.get_ref().call())?;
+        let rpc = parse_rpc(request.get_ref().call())?;
         self.admit(&request, Some(rpc))?;
         let request = request.into_inner();
-        self.meant_for_me(&request)?;
-        let body = self.core.consensus.handle(rpc, request.body).await.map_err(status)?;
+        self.check_addressee(&request)?;
+        let body = self.core.consensus.handle(rpc, request.body).await.map_err(to_status)?;
         Ok(Response::new(RaftReply { body }))
     }
 }

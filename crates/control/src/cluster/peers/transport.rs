@@ -38,7 +38,7 @@ enum Lane {
     Files,
 }
 
-const fn lane(rpc: PeerRpc) -> Lane {
+const fn choose_lane(rpc: PeerRpc) -> Lane {
     match rpc {
         PeerRpc::Append => Lane::Entries,
         PeerRpc::Heartbeat | PeerRpc::Vote | PeerRpc::PreVote | PeerRpc::Transfer | PeerRpc::Clock => Lane::Pulse,
@@ -47,7 +47,7 @@ const fn lane(rpc: PeerRpc) -> Lane {
     }
 }
 
-const fn number(rpc: PeerRpc) -> RaftCall {
+const fn to_raft_call(rpc: PeerRpc) -> RaftCall {
     match rpc {
         PeerRpc::Append => RaftCall::Append,
         PeerRpc::Heartbeat => RaftCall::Heartbeat,
@@ -81,12 +81,12 @@ struct Peer {
 }
 
 /// Accepts only the node that is meant.
-struct Exactly {
+struct ExpectedNode {
     node: NodeId,
     registry: Arc<Registry>,
 }
 
-impl Judge for Exactly {
+impl Judge for ExpectedNode {
     fn judge(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         match self.registry.may_call(server)? {
             (node, Standing::Vouched) if expired => Err(format!("node {node} is not known yet, and its certificate counts no more")),
@@ -132,7 +132,7 @@ impl Transport {
         let peer = match peers.entry(to) {
             std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::hash_map::Entry::Vacant(entry) => {
-                let judge = Arc::new(Exactly { node: to, registry: self.0.registry.clone() });
+                let judge = Arc::new(ExpectedNode { node: to, registry: self.0.registry.clone() });
                 let tls = ClientTls::load(&self.0.files, Expect::Judge(judge)).map_err(|error| unusable(&error))?;
                 entry.insert(Peer { tls, links: HashMap::new() })
             }
@@ -147,12 +147,12 @@ impl Transport {
     }
 
     fn client(&self, to: NodeId, address: &str, rpc: PeerRpc) -> Result<RaftClient<Channel>, PeerError> {
-        let client = RaftClient::new(self.link(to, address, lane(rpc))?);
+        let client = RaftClient::new(self.link(to, address, choose_lane(rpc))?);
         Ok(client.max_decoding_message_size(MESSAGE_BYTES_MAX).max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
     fn request(&self, to: NodeId, rpc: PeerRpc, body: Bytes) -> RaftRequest {
-        RaftRequest { cluster: Bytes::copy_from_slice(self.0.cluster.as_bytes()), to: to.get(), call: number(rpc).into(), body }
+        RaftRequest { cluster: Bytes::copy_from_slice(self.0.cluster.as_bytes()), to: to.get(), call: to_raft_call(rpc).into(), body }
     }
 }
 
@@ -170,7 +170,7 @@ impl PeerTransport for Transport {
             let mut client = client?;
             let late = || PeerError::Failed { to, reason: format!("no answer within {deadline:?}") };
             let answer = timeout(&*clock, deadline, client.call(request)).await.ok_or_else(late)?;
-            answer.map(|reply| reply.into_inner().body).map_err(|status| failure(to, &status))
+            answer.map(|reply| reply.into_inner().body).map_err(|status| classify_failure(to, &status))
         })
     }
 
@@ -193,8 +193,11 @@ impl PeerTransport for Transport {
         let requests = requests.map(move |body| transport.request(to, PeerRpc::Append, body)).boxed();
         let open: Opening = Box::new(move |sent| {
             async move {
-                let answers = client.append(sent).await.map_err(|status| failure(to, &status))?;
-                Ok(answers.into_inner().map(move |answer| answer.map(|reply| reply.body).map_err(|status| failure(to, &status))).boxed())
+                let answers = client.append(sent).await.map_err(|status| classify_failure(to, &status))?;
+                Ok(answers
+                    .into_inner()
+                    .map(move |answer| answer.map(|reply| reply.body).map_err(|status| classify_failure(to, &status)))
+                    .boxed())
             }
             .boxed()
         });
@@ -204,7 +207,7 @@ impl PeerTransport for Transport {
 
 /// Decides whether a failed call may have arrived. Nothing was done for certain in two cases only: there was no connection, or the peer
 /// refused the caller.
-pub(crate) fn failure(to: NodeId, status: &Status) -> PeerError {
+pub(crate) fn classify_failure(to: NodeId, status: &Status) -> PeerError {
     let mut cause = status.source();
     while let Some(error) = cause {
         if error.downcast_ref::<ConnectError>().is_some() {

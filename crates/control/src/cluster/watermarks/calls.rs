@@ -13,7 +13,7 @@ use super::PeerCalls;
 use crate::core::Core;
 
 impl PeerCalls for Core {
-    fn others(&self) -> Vec<NodeId> {
+    fn other_members(&self) -> Vec<NodeId> {
         let (membership, state) = (self.consensus.membership(), self.consensus.local());
         let members = membership.voters.iter().chain(&membership.learners).map(|(node, _)| *node);
         let revoked = |node: NodeId| state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_some());
@@ -24,11 +24,11 @@ impl PeerCalls for Core {
         Box::pin(async move {
             let request = WatermarksRequest { cluster: self.cluster.as_bytes().to_vec().into(), from: self.node.get(), to: node.get() };
             let stream = self.peers_client(node)?.watermarks(request).await.map_err(|status| failed(node, status.message()))?;
-            Ok(Box::new(Told(stream.into_inner())) as Box<dyn RecvHalf<_>>)
+            Ok(Box::new(ReportStream(stream.into_inner())) as Box<dyn RecvHalf<_>>)
         })
     }
 
-    fn seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>> {
+    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>> {
         Box::pin(async move {
             let (cluster, asked) = (self.cluster.as_bytes().to_vec().into(), edges.len());
             let nodes = edges.into_iter().map(NodeId::get).collect();
@@ -55,9 +55,9 @@ fn failed(node: NodeId, source: impl Into<Box<dyn Error + Send + Sync>>) -> Dial
     DialError { peer: node.to_string(), source: source.into() }
 }
 
-struct Told(Streaming<WatermarksReply>);
+struct ReportStream(Streaming<WatermarksReply>);
 
-impl RecvHalf<WatermarksReply> for Told {
+impl RecvHalf<WatermarksReply> for ReportStream {
     fn recv(&mut self) -> BoxFuture<'_, Result<WatermarksReply, LinkClosed>> {
         Box::pin(async {
             match self.0.message().await {

@@ -24,13 +24,13 @@ pub(crate) async fn listen(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>, e
     let mut streams: FuturesUnordered<BoxFuture<'static, NodeId>> = FuturesUnordered::new();
     loop {
         // This node's own certificate is renewed while it runs, too.
-        exchange.standings.certificate(exchange.node, (exchange.own)().certificate_ends);
-        let others = calls.others();
+        exchange.standings.record_certificate(exchange.node, (exchange.own)().certificate_ends);
+        let others = calls.other_members();
         for node in others.iter().filter(|node| **node != exchange.node) {
             listening.entry(*node).or_insert_with(|| {
                 let end = stop.child_token();
-                let ear = Ear { exchange: exchange.clone(), calls: calls.clone(), entropy: entropy.clone(), node: *node };
-                streams.push(Box::pin(ear.listen(end.clone())));
+                let listener = PeerListener { exchange: exchange.clone(), calls: calls.clone(), entropy: entropy.clone(), node: *node };
+                streams.push(Box::pin(listener.listen(end.clone())));
                 end
             });
         }
@@ -53,14 +53,14 @@ pub(crate) async fn listen(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>, e
 }
 
 /// Listens to one other control node.
-struct Ear {
+struct PeerListener {
     exchange: Arc<Exchange>,
     calls: Arc<dyn PeerCalls>,
     entropy: Arc<dyn Entropy>,
     node: NodeId,
 }
 
-impl Ear {
+impl PeerListener {
     /// Listens until `stop` is cancelled, and starts again after each failure.
     async fn listen(self, stop: CancellationToken) -> NodeId {
         let mut pause = RETRY_FIRST;
@@ -68,9 +68,9 @@ impl Ear {
             let heard = tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                heard = self.hear() => heard,
+                heard = self.read_stream() => heard,
             };
-            self.exchange.lost(self.node);
+            self.exchange.mark_silent(self.node);
             if heard.any {
                 tracing::warn!(node = %self.node, reason = heard.end, "a control node has fallen silent: the positions of its edges are shown as last reported");
                 pause = RETRY_FIRST;
@@ -84,24 +84,24 @@ impl Ear {
             }
             pause = (pause * 2).min(RETRY_MAX);
         }
-        self.exchange.lost(self.node);
+        self.exchange.mark_silent(self.node);
         self.node
     }
 
     /// Reads one stream from its start to its end.
-    async fn hear(&self) -> Heard {
+    async fn read_stream(&self) -> StreamEnd {
         let clock = &self.exchange.clock;
         let mut any = false;
         let mut stream = match timeout(&**clock, OPEN_WITHIN, self.calls.watermarks(self.node)).await {
             Some(Ok(stream)) => stream,
-            Some(Err(error)) => return Heard { any, end: format!("{error}: {}", error.source) },
-            None => return Heard { any, end: "no answer".to_owned() },
+            Some(Err(error)) => return StreamEnd { any, end: format!("{error}: {}", error.source) },
+            None => return StreamEnd { any, end: "no answer".to_owned() },
         };
         loop {
             match timeout(&**clock, SILENCE_MAX, stream.recv()).await {
-                Some(Ok(reply)) => self.exchange.take(self.node, reply),
-                Some(Err(closed)) => return Heard { any, end: closed.to_string() },
-                None => return Heard { any, end: "it fell silent".to_owned() },
+                Some(Ok(reply)) => self.exchange.merge_report(self.node, reply),
+                Some(Err(closed)) => return StreamEnd { any, end: closed.to_string() },
+                None => return StreamEnd { any, end: "it fell silent".to_owned() },
             }
             if !any {
                 tracing::info!(node = %self.node, "another control node tells of its subscribers");
@@ -117,8 +117,7 @@ impl Ear {
     }
 }
 
-/// The end of one stream.
-struct Heard {
+struct StreamEnd {
     /// True if at least one message arrived.
     any: bool,
     /// The reason for the end, for the log.

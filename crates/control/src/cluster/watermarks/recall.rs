@@ -36,7 +36,7 @@ pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
         // A node that is silent here but heard elsewhere may have seen any of these edges, so wait until it can be asked.
         if exchange.standings.heard_elsewhere(exchange.node).is_empty() {
             for nodes in expected.chunks(ROWS_MAX) {
-                ask(&exchange, &*calls, nodes).await;
+                ask_about_edges(&exchange, &*calls, nodes).await;
             }
         }
         exchange.clock.sleep(EVERY).await;
@@ -44,16 +44,16 @@ pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
 }
 
 /// Asks all running control nodes about these edges.
-async fn ask(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[NodeId]) {
+async fn ask_about_edges(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[NodeId]) {
     let mut known = vec![Sight { ago: None, unsure: true }; nodes.len()];
-    for other in calls.others().into_iter().filter(|other| exchange.standings.is_heard(*other)) {
+    for other in calls.other_members().into_iter().filter(|other| exchange.standings.is_heard(*other)) {
         let told = tokio::select! {
             biased;
-            told = calls.seen(other, nodes.to_vec()) => told.map_err(|error| format!("{error}: {}", error.source)),
+            told = calls.ask_last_seen(other, nodes.to_vec()) => told.map_err(|error| format!("{error}: {}", error.source)),
             () = exchange.clock.sleep(ANSWER_WITHIN) => Err("no answer".to_owned()),
         };
         match told {
-            Ok(sights) => known.iter_mut().zip(sights).for_each(|(known, told)| *known = later(*known, told)),
+            Ok(sights) => known.iter_mut().zip(sights).for_each(|(known, told)| *known = latest_sight(*known, told)),
             Err(reason) => {
                 tracing::debug!(node = %other, reason, "a control node does not say when edges were last seen; it is asked again");
                 return;
@@ -66,7 +66,7 @@ async fn ask(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[NodeId]) {
 }
 
 /// Combines the answers of two nodes: the latest sighting counts.
-fn later(one: Sight, other: Sight) -> Sight {
+fn latest_sight(one: Sight, other: Sight) -> Sight {
     let ago = one.ago.into_iter().chain(other.ago).min();
     Sight { ago, unsure: one.unsure && other.unsure }
 }

@@ -17,7 +17,7 @@ use wire::{
     },
 };
 
-use super::{Exchange, ROWS_MAX, Telling};
+use super::{Exchange, ROWS_MAX, Reporter};
 use crate::{api::handed_over, cluster::hand_over, core::Core, node::timing::millis};
 
 #[derive(Clone)]
@@ -31,30 +31,30 @@ impl Peers for PeersService {
     type WatermarksStream = BoxStream<'static, Result<WatermarksReply, Status>>;
 
     async fn watermarks(&self, request: Request<WatermarksRequest>) -> Result<Response<Self::WatermarksStream>, Status> {
-        let (node, key) = self.caller(&request)?;
+        let (node, key) = self.identify_caller(&request)?;
         let message = request.get_ref();
-        self.meant_for_me(&message.cluster, message.from, message.to, node)?;
-        let telling = Telling::new(self.exchange.clone());
-        let begin = (self.clone(), telling, node, key);
+        self.check_addressee(&message.cluster, message.from, message.to, node)?;
+        let reporter = Reporter::new(self.exchange.clone());
+        let begin = (self.clone(), reporter, node, key);
         Ok(Response::new(Box::pin(stream::unfold(Some(begin), |on| async move {
-            let (service, mut telling, node, key) = on?;
+            let (service, mut reporter, node, key) = on?;
             let reply = tokio::select! {
                 biased;
                 () = service.core.tasks.token().cancelled() => return None,
-                reply = telling.next() => reply,
+                reply = reporter.next() => reply,
             };
             // Check this for every message, at least once a second, so that a revocation ends the stream.
             match service.admit(node, &key) {
-                Ok(()) => Some((Ok(reply), Some((service, telling, node, key)))),
+                Ok(()) => Some((Ok(reply), Some((service, reporter, node, key)))),
                 Err(refusal) => Some((Err(refusal.into()), None)),
             }
         }))))
     }
 
     async fn hand_over(&self, request: Request<HandOverRequest>) -> Result<Response<HandOverReply>, Status> {
-        let (node, _) = self.caller(&request)?;
+        let (node, _) = self.identify_caller(&request)?;
         let message = request.into_inner();
-        self.meant_for_me(&message.cluster, message.from, message.to, node)?;
+        self.check_addressee(&message.cluster, message.from, message.to, node)?;
         if !self.core.is_open() {
             return Err(PublicError::new(ErrorKind::Denied, "this control node is not ready yet").into());
         }
@@ -62,9 +62,9 @@ impl Peers for PeersService {
     }
 
     async fn seen(&self, request: Request<SeenRequest>) -> Result<Response<SeenReply>, Status> {
-        let (node, _) = self.caller(&request)?;
+        let (node, _) = self.identify_caller(&request)?;
         let message = request.into_inner();
-        self.meant_for_me(&message.cluster, message.from, message.to, node)?;
+        self.check_addressee(&message.cluster, message.from, message.to, node)?;
         if message.nodes.len() > ROWS_MAX {
             return Err(PublicError::new(ErrorKind::InvalidArgument, format!("at most {ROWS_MAX} nodes may be asked for at once")).into());
         }
@@ -82,11 +82,11 @@ impl PeersService {
     /// Refuses callers that are no control nodes before the body of a call is read, because the body may be long. The service checks again.
     pub(crate) fn into_server(self) -> InterceptedService<PeersServer<Self>, impl Interceptor + Clone> {
         let server = PeersServer::new(self.clone()).max_decoding_message_size(hand_over::MESSAGE_BYTES_MAX);
-        InterceptedService::new(server, move |request: Request<()>| self.caller(&request).map(|_| request).map_err(Status::from))
+        InterceptedService::new(server, move |request: Request<()>| self.identify_caller(&request).map(|_| request).map_err(Status::from))
     }
 
     /// Checks that a message is for this node, and that the certificate of the connection belongs to its sender.
-    fn meant_for_me(&self, cluster: &[u8], from: u64, to: u64, caller: NodeId) -> Result<(), PublicError> {
+    fn check_addressee(&self, cluster: &[u8], from: u64, to: u64, caller: NodeId) -> Result<(), PublicError> {
         if cluster == &self.core.cluster.as_bytes()[..] && to == self.core.node.get() && from == caller.get() {
             return Ok(());
         }
@@ -95,7 +95,7 @@ impl PeersService {
     }
 
     /// Returns the control node that calls, and its public key.
-    fn caller<M>(&self, request: &Request<M>) -> Result<(NodeId, Vec<u8>), PublicError> {
+    fn identify_caller<M>(&self, request: &Request<M>) -> Result<(NodeId, Vec<u8>), PublicError> {
         let Some((node, certificate)) = self.core.certified_node(request.extensions().get()) else {
             return Err(PublicError::new(ErrorKind::Unauthenticated, "this is for control nodes: connect with a node's certificate"));
         };

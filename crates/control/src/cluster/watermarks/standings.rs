@@ -38,7 +38,7 @@ pub(crate) struct Standings {
 
 #[derive(Default)]
 struct Inner {
-    controls: BTreeMap<NodeId, Known>,
+    controls: BTreeMap<NodeId, LastReport>,
     /// For each control node that is heard here, the nodes that it hears.
     hears: BTreeMap<NodeId, BTreeSet<NodeId>>,
     certificates: BTreeMap<NodeId, UnixMillis>,
@@ -46,7 +46,7 @@ struct Inner {
 
 /// The last report of another control node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Known {
+pub(crate) struct LastReport {
     pub(crate) standing: Standing,
     /// The time of the report on the monotonic clock. For a silent node, it is the time at which its silence was noticed.
     pub(crate) at: Duration,
@@ -62,32 +62,31 @@ impl Default for Standings {
 
 impl Standings {
     /// Records a control node's report about itself, and the nodes that it hears.
-    pub(crate) fn heard(&self, node: NodeId, standing: Standing, hears: impl Iterator<Item = NodeId>, at: Duration) {
+    pub(crate) fn record_report(&self, node: NodeId, standing: Standing, hears: impl Iterator<Item = NodeId>, at: Duration) {
         let hears: BTreeSet<NodeId> = hears.take(CONTROLS_MAX).collect();
         let mut inner = self.lock();
         if inner.controls.len() >= CONTROLS_MAX && !inner.controls.contains_key(&node) {
             return;
         }
-        let before = inner.controls.insert(node, Known { standing, at, now: true });
+        let before = inner.controls.insert(node, LastReport { standing, at, now: true });
         let others = inner.hears.get(&node) != Some(&hears);
         if others {
             inner.hears.insert(node, hears);
         }
         drop(inner);
         if others || before.is_none_or(|before| !before.now) {
-            self.moved();
+            self.notify_change();
         }
     }
 
-    /// Records that a control node is silent.
-    pub(crate) fn lost(&self, node: NodeId, at: Duration) {
+    pub(crate) fn mark_silent(&self, node: NodeId, at: Duration) {
         let mut inner = self.lock();
         let Some(known) = inner.controls.get_mut(&node).filter(|known| known.now) else { return };
-        *known = Known { at, now: false, ..*known };
+        *known = LastReport { at, now: false, ..*known };
         // Forget which nodes it hears, because it may be the one that is cut off.
         inner.hears.remove(&node);
         drop(inner);
-        self.moved();
+        self.notify_change();
     }
 
     /// Lists the control nodes that are heard now.
@@ -107,21 +106,20 @@ impl Standings {
         self.changed.changes()
     }
 
-    fn moved(&self) {
+    fn notify_change(&self) {
         self.changed.change(|version| *version = version.wrapping_add(1));
     }
 
     pub(crate) fn is_heard(&self, node: NodeId) -> bool {
-        self.control(node).is_some_and(|known| known.now)
+        self.last_report(node).is_some_and(|known| known.now)
     }
 
-    /// Returns the last report of a control node.
-    pub(crate) fn control(&self, node: NodeId) -> Option<Known> {
+    pub(crate) fn last_report(&self, node: NodeId) -> Option<LastReport> {
         self.lock().controls.get(&node).copied()
     }
 
     /// Records when a node's certificate expires. The latest time counts, because a renewal only ever extends it.
-    pub(crate) fn certificate(&self, node: NodeId, ends: Option<UnixMillis>) {
+    pub(crate) fn record_certificate(&self, node: NodeId, ends: Option<UnixMillis>) {
         let Some(ends) = ends else { return };
         let mut inner = self.lock();
         if inner.certificates.len() < CERTIFICATES_MAX || inner.certificates.contains_key(&node) {

@@ -8,23 +8,30 @@ use wire::internal::WatermarksReply;
 use super::{EVERY, Exchange, HEARTBEAT, ROWS_MAX};
 
 /// The reports for one listener: first all rows, then those that have changed.
-pub(crate) struct Telling {
+pub(crate) struct Reporter {
     exchange: Arc<Exchange>,
     changes: Changes<u64>,
     /// The listener learns which nodes this node hears as quickly as it learns about its subscribers.
     hears: Changes<u64>,
     /// The listener has the changes up to this version.
-    told: u64,
+    sent_version: u64,
     /// The time of the last message.
     last: Option<Duration>,
     /// True if the last message was full, so that more rows are waiting.
     more: bool,
 }
 
-impl Telling {
+impl Reporter {
     /// Starts with all rows.
     pub(crate) fn new(exchange: Arc<Exchange>) -> Self {
-        Self { changes: exchange.acks.subscribe_own(), hears: exchange.standings.subscribe(), exchange, told: 0, last: None, more: false }
+        Self {
+            changes: exchange.acks.subscribe_own(),
+            hears: exchange.standings.subscribe(),
+            exchange,
+            sent_version: 0,
+            last: None,
+            more: false,
+        }
     }
 
     /// Returns the next message. The first one comes at once, and so does one that follows a full message. Any other waits for a change. It
@@ -46,9 +53,9 @@ impl Telling {
         // Mark the changes as seen before reading the rows. A change in between then comes with the next message.
         self.changes.look();
         self.hears.look();
-        let (reply, told) = self.exchange.reply(self.told);
+        let (reply, sent_version) = self.exchange.build_report(self.sent_version);
         self.more = reply.rows.len() >= ROWS_MAX;
-        self.told = told;
+        self.sent_version = sent_version;
         self.last = Some(clock.monotonic());
         reply
     }

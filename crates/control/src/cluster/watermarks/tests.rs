@@ -41,7 +41,7 @@ struct Calls {
 }
 
 impl PeerCalls for Calls {
-    fn others(&self) -> Vec<NodeId> {
+    fn other_members(&self) -> Vec<NodeId> {
         let plane = self.plane.get().unwrap();
         let gone = plane.gone.lock().unwrap();
         plane.exchanges.keys().copied().filter(|node| *node != self.own && !gone.contains(node)).collect()
@@ -50,11 +50,11 @@ impl PeerCalls for Calls {
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>> {
         let plane = self.plane.get().unwrap().clone();
         *plane.opened.lock().unwrap() += 1;
-        let (telling, listener) = (Telling::new(plane.exchanges[&node].clone()), self.own);
-        Box::pin(async move { Ok(Box::new(Stream { plane, node, listener, telling }) as Box<dyn RecvHalf<_>>) })
+        let (reporter, listener) = (Reporter::new(plane.exchanges[&node].clone()), self.own);
+        Box::pin(async move { Ok(Box::new(Stream { plane, node, listener, reporter }) as Box<dyn RecvHalf<_>>) })
     }
 
-    fn seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>> {
+    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>> {
         Box::pin(async move { Ok(self.plane.get().unwrap().acks(node).sights(edges)) })
     }
 }
@@ -63,13 +63,13 @@ struct Stream {
     plane: Arc<Plane>,
     node: NodeId,
     listener: NodeId,
-    telling: Telling,
+    reporter: Reporter,
 }
 
 impl RecvHalf<internal::WatermarksReply> for Stream {
     fn recv(&mut self) -> BoxFuture<'_, Result<internal::WatermarksReply, LinkClosed>> {
         Box::pin(async move {
-            let reply = self.telling.next().await;
+            let reply = self.reporter.next().await;
             let cut = self.plane.cut.lock().unwrap().contains(&(self.listener, self.node));
             if cut || self.plane.silent.lock().unwrap().contains(&self.node) {
                 std::future::pending::<()>().await;
@@ -149,7 +149,7 @@ async fn watermarks_of_one_node_are_known_to_all_within_a_tenth_of_a_second() {
     let took = plane.until("the edge counts everywhere", Duration::from_secs(2), all).await;
     assert!(took <= EVERY, "{took:?}");
     assert_eq!(plane.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
-    assert_eq!(plane.exchanges[&C].standings.control(B).map(|known| known.standing.applied), Some(at(2)));
+    assert_eq!(plane.exchanges[&C].standings.last_report(B).map(|known| known.standing.applied), Some(at(2)));
     stop.cancel();
 }
 
@@ -242,17 +242,17 @@ async fn telling_comes_in_portions_at_once_then_with_changes_and_heartbeats() {
     let (plane, stop) = Plane::start();
     stop.cancel();
     (0..2500).for_each(|number| plane.acknowledge(A, NodeId::new(1000 + number), 1));
-    let mut telling = Telling::new(plane.exchanges[&A].clone());
+    let mut reporter = Reporter::new(plane.exchanges[&A].clone());
     let mut portions = Vec::new();
     for _ in 0..3 {
-        portions.push(telling.next().await.rows.len());
+        portions.push(reporter.next().await.rows.len());
     }
     assert_eq!(portions, [1000, 1000, 500], "no time has passed");
     let clock = plane.clock.clone();
     let next = tokio::spawn(async move {
         let mut rows = Vec::new();
         for _ in 0..2 {
-            let reply = telling.next().await;
+            let reply = reporter.next().await;
             rows.push((clock.monotonic(), reply.rows.len()));
         }
         rows

@@ -15,7 +15,7 @@ use seams::Disk;
 use state::State;
 use types::{Position, UnixMillis};
 
-use super::draft;
+use super::draft_archive;
 use crate::core::Core;
 
 /// The node checks this often whether an archive is due.
@@ -23,7 +23,6 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits for this long, or for the interval of the schedule if that is shorter.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
-/// A scheduled archive may fail for one of these reasons.
 #[derive(Debug, thiserror::Error)]
 enum ScheduleError {
     #[error("cannot write or verify the snapshot")]
@@ -64,7 +63,7 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig, node_key: Path
         }
         led = true;
         let now = core.clock.wall();
-        let newest = archives(&config.folder).ok().and_then(|mut all| all.pop()).map(|(saved, ..)| saved);
+        let newest = list_archives(&config.folder).ok().and_then(|mut all| all.pop()).map(|(saved, ..)| saved);
         last = newest.or(last);
         if let Some(saved) = last {
             metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(now.since(saved).as_secs_f64());
@@ -90,7 +89,7 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig, node_key: Path
 }
 
 /// Lists the archives in a folder by the time in their names, oldest first.
-fn archives(folder: &Path) -> io::Result<Vec<(UnixMillis, Position, String)>> {
+fn list_archives(folder: &Path) -> io::Result<Vec<(UnixMillis, Position, String)>> {
     let names = RealDisk.list(folder)?.into_iter();
     let mut found: Vec<_> = names.filter_map(|name| parse(&name).map(|(saved, position)| (saved, position, name))).collect();
     found.sort_unstable();
@@ -106,13 +105,13 @@ fn save_file(core: &Core, config: &SnapshotsConfig, node_key: &Path, state: Stat
     };
     let key = runtime::read_secret_file(node_key).map_err(|error| ScheduleError::Key(Box::new(error)))?;
     let key = NodeKeyPair::from_file_bytes(&zeroize::Zeroizing::new(key)).map_err(|error| ScheduleError::Key(Box::new(error)))?;
-    let draft = draft(core, state)?;
+    let draft = draft_archive(core, state)?;
     let position = draft.header().position;
     disk.create_dir_all(&config.folder).map_err(failed("create", &config.folder))?;
     for left in disk.list(&config.folder).map_err(failed("list", &config.folder))?.iter().filter(|name| is_left_over(name)) {
         remove_old(&*disk, &config.folder.join(left));
     }
-    let path = config.folder.join(name(draft.header().created, position));
+    let path = config.folder.join(file_name(draft.header().created, position));
     let mut file = PendingFile::create_on(disk.clone(), &path).map_err(failed("create", &path))?;
     draft.write(&mut |bytes| file.write(&bytes).map_err(ArchiveError::io("write")))?;
     file.finish().map_err(failed("finish", &path))?;
@@ -127,7 +126,7 @@ fn save_file(core: &Core, config: &SnapshotsConfig, node_key: &Path, state: Stat
         let _ = disk.remove_file(&path);
         return Err(error);
     }
-    let all = archives(&config.folder).map_err(failed("list", &config.folder))?;
+    let all = list_archives(&config.folder).map_err(failed("list", &config.folder))?;
     for (.., old) in all.iter().take(all.len().saturating_sub(config.keep as usize)) {
         remove_old(&*disk, &config.folder.join(old));
     }
@@ -160,7 +159,7 @@ const PREFIX: &str = "cinnabar-";
 const SUFFIX: &str = ".cbsnap";
 
 /// Makes the name of an archive from the time in UTC and the position, such as `cinnabar-20261122T154500Z-1.42.cbsnap`.
-fn name(saved: UnixMillis, position: Position) -> String {
+fn file_name(saved: UnixMillis, position: Position) -> String {
     let time = runtime::date(saved.get()).replace(['-', ':'], "");
     format!("{PREFIX}{time}-{position}{SUFFIX}")
 }
@@ -188,7 +187,7 @@ mod tests {
     #[test]
     fn name_says_when_and_what_and_reads_back() {
         let (saved, position) = (UnixMillis::new(1_763_826_300_999), Position::new(Generation::new(2), Revision::new(42)));
-        let text = name(saved, position);
+        let text = file_name(saved, position);
         assert_eq!(text, "cinnabar-20251122T154500Z-2.42.cbsnap");
         assert_eq!(parse(&text), Some((UnixMillis::new(1_763_826_300_000), position)));
         assert!(is_left_over(".cinnabar-20251122T154500Z-2.42.cbsnap.part"));

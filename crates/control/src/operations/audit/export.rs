@@ -11,10 +11,10 @@ use tonic::Status;
 use types::Hash;
 use wire::{ErrorKind, PublicError, v1};
 
-use super::{Asked, may_read, resolve_question};
+use super::{AuditQuery, require_sight, resolve_query};
 use crate::{
     api::{call::Call, caller::Caller},
-    audit::{filter::reach, place, show, unread},
+    audit::{filter::reach, show, take_reader_place, unread},
     core::Core,
     error::damaged,
     operations::{send_part, to_hex},
@@ -27,20 +27,19 @@ const STEP_BYTES: usize = 256 << 10;
 
 pub(crate) type Parts = ReceiverStream<Result<v1::ExportAuditReply, Status>>;
 
-/// An export may end early for one of these reasons.
-enum End {
+enum ExportError {
     /// The receiver has gone, or the node stops.
     Gone,
     Refused(PublicError),
 }
 
-impl From<PublicError> for End {
+impl From<PublicError> for ExportError {
     fn from(error: PublicError) -> Self {
         Self::Refused(error)
     }
 }
 
-fn cut(cut: AuditCut) -> v1::AuditCut {
+fn show_cut(cut: AuditCut) -> v1::AuditCut {
     v1::AuditCut {
         sequence: cut.sequence,
         hash: cut.hash.to_string(),
@@ -54,8 +53,8 @@ fn cut(cut: AuditCut) -> v1::AuditCut {
 /// Begins an export, and returns its stream. If the receiver goes away, the work ends with the next part. If the caller's token is revoked
 /// or expires, or loses a right to read the log, it ends with the next read of the log.
 pub(crate) async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, PublicError> {
-    let asked = resolve_question(&core, &call, message.filter).await?;
-    let places = (place(&core.audit.long)?, place(&core.audit.readers)?);
+    let asked = resolve_query(&core, &call, message.filter).await?;
+    let places = (take_reader_place(&core.audit.long)?, take_reader_place(&core.audit.readers)?);
     tracing::info!(request = call.origin.request, peer = call.origin.peer, "exports the audit log");
     let (send, receive) = mpsc::channel(PARTS_WAITING);
     tokio::task::spawn_blocking(move || {
@@ -63,11 +62,11 @@ pub(crate) async fn export(core: Arc<Core>, call: Call, message: v1::ExportAudit
         let label = call.origin.request.clone();
         let put = |part: Result<v1::export_audit_reply::Part, Status>| {
             let part = part.map(|part| v1::ExportAuditReply { part: Some(part) });
-            if send_part(&core, &send, part) { Ok(()) } else { Err(End::Gone) }
+            if send_part(&core, &send, part) { Ok(()) } else { Err(ExportError::Gone) }
         };
         match send_all(&core, &call, &asked, |part| put(Ok(part))) {
-            Ok(()) | Err(End::Gone) => {}
-            Err(End::Refused(error)) => {
+            Ok(()) | Err(ExportError::Gone) => {}
+            Err(ExportError::Refused(error)) => {
                 let _ = put(Err(error.with_request_id(label).into()));
             }
         }
@@ -85,15 +84,20 @@ fn missing(from: u64, end: u64) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, message)
 }
 
-fn send_all(core: &Core, call: &Call, asked: &Asked, put: impl Fn(v1::export_audit_reply::Part) -> Result<(), End>) -> Result<(), End> {
+fn send_all(
+    core: &Core,
+    call: &Call,
+    asked: &AuditQuery,
+    put: impl Fn(v1::export_audit_reply::Part) -> Result<(), ExportError>,
+) -> Result<(), ExportError> {
     use v1::export_audit_reply::Part;
-    let Asked { sight, filter, state } = asked;
+    let AuditQuery { sight, filter, state } = asked;
     let (audit, log) = (&core.audit, &core.audit.log);
     log.settle().map_err(|error| {
         tracing::error!(%error, "the audit log of this node cannot be written");
         PublicError::new(ErrorKind::Unavailable, "this node cannot write its copy of the audit log any more: use another control node")
     })?;
-    let unread = |error: Arc<store::LogError>| End::Refused(unread(&error));
+    let unread = |error: Arc<store::LogError>| ExportError::Refused(unread(&error));
     let end = state.audit_head().map_err(damaged)?.sequence + 1;
     let whole = sight.is_whole() && filter.is_whole();
     let cut_at_first = log.cut();
@@ -106,7 +110,7 @@ fn send_all(core: &Core, call: &Call, asked: &Asked, put: impl Fn(v1::export_aud
         node_name: core.name.to_string(),
         held_from: if held_from < next && filter.since.is_none() { held_from } else { 0 },
         whole,
-        cut: cut_at_first.map(cut),
+        cut: cut_at_first.map(show_cut),
         signers: signers.iter().map(|key| v1::AuditSigner { node_id: key.node.get(), public_key: to_hex(&key.key) }).collect(),
     }))?;
     let mut at = filter.since.map_or(Ok(held_from), |since| log.seek(since)).map_err(unread)?.max(held_from).max(1);
@@ -118,7 +122,7 @@ fn send_all(core: &Core, call: &Call, asked: &Asked, put: impl Fn(v1::export_aud
             return Err(PublicError::new(ErrorKind::Unavailable, message).into());
         }
         let caller = Caller::identify(&core.consensus.local(), call, core.now())?;
-        if !may_read(&caller)?.includes(sight) {
+        if !require_sight(&caller)?.includes(sight) {
             let message = "this token may read less of the audit log than when the export began: start the export again";
             return Err(PublicError::new(ErrorKind::Denied, message).into());
         }

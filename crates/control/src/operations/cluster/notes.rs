@@ -34,16 +34,16 @@ pub(super) async fn note_change<T: Send + 'static>(
 ) -> Result<T, PublicError> {
     let note = MemberNote { node, change, phase: ChangePhase::Asked };
     let (running, call) = (core.clone(), call.clone());
-    run_detached(core, "change of the membership", Box::pin(async move { between(&running, &call, note, work).await })).await
+    run_detached(core, "change of the membership", Box::pin(async move { run_between_notes(&running, &call, note, work).await })).await
 }
 
-async fn between<T>(
+async fn run_between_notes<T>(
     core: &Core,
     call: &Call,
     asked: MemberNote,
     work: impl Future<Output = Result<T, PublicError>>,
 ) -> Result<T, PublicError> {
-    note(core, call, asked.clone()).await?;
+    propose_note(core, call, asked.clone()).await?;
     let done = work.await;
     let phase = match &done {
         Ok(_) => ChangePhase::Done,
@@ -55,7 +55,7 @@ async fn between<T>(
     // The change may have taken all the time that the caller has, and the note must be written all the same. But do not wait for long: a node
     // that has just removed itself hears from no majority any more.
     let unhurried = Call { deadline: None, ..call.clone() };
-    match timeout(&*core.clock, NOTED_WITHIN, note(core, &unhurried, MemberNote { phase, ..asked })).await {
+    match timeout(&*core.clock, NOTED_WITHIN, propose_note(core, &unhurried, MemberNote { phase, ..asked })).await {
         Some(Ok(())) => {}
         Some(Err(error)) => tracing::warn!(
             kind = error.kind.name(),
@@ -67,7 +67,7 @@ async fn between<T>(
     done
 }
 
-async fn note(core: &Core, call: &Call, note: MemberNote) -> Result<(), PublicError> {
+async fn propose_note(core: &Core, call: &Call, note: MemberNote) -> Result<(), PublicError> {
     // Identify the caller again, because its token may have been revoked by now. `apply` checks its grants.
     let caller = core.read(call, |_, caller| Ok(caller.principal())).await?;
     core.propose(call, caller, CommandBody::NoteMembership(Box::new(note))).await.map(drop)

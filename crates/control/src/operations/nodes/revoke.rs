@@ -22,7 +22,7 @@ const ATTEMPTS_MAX: u32 = 4;
 const ENVELOPES_AT_ONCE: usize = 3000;
 
 /// A new epoch, with its key until that is in the key ring.
-struct Fresh {
+struct PendingKek {
     domain: KeyDomain,
     epoch: KekEpoch,
     commitment: [u8; 32],
@@ -38,13 +38,13 @@ pub(crate) async fn revoke(
     keep_authority: bool,
 ) -> Result<(NodeId, state::Reply), PublicError> {
     if let Some(reply) = core.first_answer(call).await? {
-        let (node, _) = core.read(call, |state, _| find(state, target)).await?;
+        let (node, _) = core.read(call, |state, _| find_node(state, target)).await?;
         return Ok((node, reply));
     }
     for _ in 0..ATTEMPTS_MAX {
         let (caller, state) = core.require_everywhere(call, Operation::RevokeNode).await?;
-        let (node, record) = find(&state, target)?;
-        revocable(core, node, &record)?;
+        let (node, record) = find_node(&state, target)?;
+        check_revocable(core, node, &record)?;
         if keep_authority && record.role != NodeRole::Control {
             let message = format!(
                 "{} is not a control node, so it never had the certificate authority's key: revoke it without `--keep-authority`",
@@ -53,22 +53,24 @@ pub(crate) async fn revoke(
             return Err(PublicError::new(ErrorKind::InvalidArgument, message));
         }
         // Revoke the node's join tokens first. Otherwise it could join again right after its revocation.
-        for token in joined_by(&state, node)?.into_iter().filter(|token| token.is_usable(keys::now(core, &state))) {
+        for token in list_join_tokens(&state, node)?.into_iter().filter(|token| token.is_usable(keys::now(core, &state))) {
             // Propose this without the request id, which belongs to the revocation.
             let call = Call { sent: None, ..call.clone() };
             core.propose(&call, caller.principal(), CommandBody::RevokeJoinToken { token: token.token_id }).await?;
         }
-        let (epochs, fresh) = epochs(core, &state, node, &record).await?;
-        let signer_set = without(core, &state, node)?;
+        let (epochs, fresh) = make_epochs(core, &state, node, &record).await?;
+        let signer_set = signer_set_without(core, &state, node)?;
         let body = match keep_authority {
             false => CommandBody::RevokeNode { node, epochs, signer_set },
             true => CommandBody::RevokeLostNode { node, epochs, signer_set },
         };
         match core.propose(call, caller.principal(), body).await {
-            Err(error) if error.kind == ErrorKind::Precondition && moved_on(&core.newest().await?, &state, node)? => continue,
+            Err(error) if error.kind == ErrorKind::Precondition && has_state_moved_on(&core.newest_state().await?, &state, node)? => {
+                continue;
+            }
             Err(error) => return Err(error),
             Ok(reply) => {
-                for Fresh { domain, epoch, commitment, kek } in fresh {
+                for PendingKek { domain, epoch, commitment, kek } in fresh {
                     // The node is revoked in any case. If the key cannot be installed now, this node takes it from its envelope later.
                     if let Err(error) = core.ring.install_kek(&domain, epoch, &Hash::from_bytes(commitment), kek) {
                         tracing::error!(%domain, %epoch, %error, "a new key epoch cannot be used here yet; it is tried again");
@@ -76,7 +78,7 @@ pub(crate) async fn revoke(
                 }
                 // Anyone who had the CA's key still has it, so replace the CA. If this fails, housekeeping does it later. If the CA is
                 // kept, this does nothing.
-                if let Err(error) = replace::exposed(core).await {
+                if let Err(error) = replace::rotate_if_exposed(core).await {
                     tracing::warn!(reason = error.message, "the certificate authority was not replaced yet; it is tried again");
                 }
                 tracing::warn!(%node, name = %record.name, "a node was revoked: it is shut out, and all data keys are replaced");
@@ -88,14 +90,14 @@ pub(crate) async fn revoke(
 }
 
 /// Lists the join tokens with which a node has joined. Whoever has its disk may have these tokens, too.
-pub(crate) fn joined_by(state: &State, node: NodeId) -> Result<Vec<JoinTokenRecord>, PublicError> {
+pub(crate) fn list_join_tokens(state: &State, node: NodeId) -> Result<Vec<JoinTokenRecord>, PublicError> {
     let tokens = state::each(|after| state.join_tokens(after, state::limits::PAGE_MAX));
     let tokens: Vec<_> = tokens.collect::<Result<_, _>>().map_err(damaged)?;
     Ok(tokens.into_iter().filter(|token| token.enrolled.contains(&node)).collect())
 }
 
 /// Finds a node by number or name. If several nodes have the name, this returns the one in good standing, or else the newest.
-pub(crate) fn find(state: &State, target: &IdOrName<NodeId, types::NodeName>) -> Result<(NodeId, NodeRecord), PublicError> {
+pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, types::NodeName>) -> Result<(NodeId, NodeRecord), PublicError> {
     let mut found: Option<(NodeId, NodeRecord)> = None;
     for node in state.each_node() {
         let (node, record) = node.map_err(damaged)?;
@@ -111,7 +113,7 @@ pub(crate) fn find(state: &State, target: &IdOrName<NodeId, types::NodeName>) ->
 }
 
 /// Refuses to revoke a control node that is still a member. If it votes, it would still count for majorities, but never answer.
-fn revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
+fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
     if record.role == NodeRole::Control && core.consensus.membership().holds(node) {
         let name = &record.name;
         let message = format!("{name} is a member of the consensus: run `cinnabar cluster remove {name}` first, then revoke it");
@@ -121,7 +123,12 @@ fn revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), Publi
 }
 
 /// Makes a new epoch for each domain whose active epoch the node may hold.
-async fn epochs(core: &Core, state: &State, node: NodeId, record: &NodeRecord) -> Result<(Vec<NewEpoch>, Vec<Fresh>), PublicError> {
+async fn make_epochs(
+    core: &Core,
+    state: &State,
+    node: NodeId,
+    record: &NodeRecord,
+) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), PublicError> {
     if record.role == NodeRole::Relay || record.revoked.is_some() {
         return Ok((Vec::new(), Vec::new()));
     }
@@ -148,22 +155,22 @@ async fn epochs(core: &Core, state: &State, node: NodeId, record: &NodeRecord) -
         let stopping = |_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down");
         let NewKek { kek, commitment, envelopes } = work.await.map_err(stopping)?.map_err(not_sealed)?;
         made.push(NewEpoch { domain: active.domain.clone(), epoch, commitment, envelopes });
-        fresh.push(Fresh { domain: active.domain.clone(), epoch, commitment, kek });
+        fresh.push(PendingKek { domain: active.domain.clone(), epoch, commitment, kek });
     }
     Ok((made, fresh))
 }
 
 /// Makes a signer set without the node. Returns none if the node is no signer.
-fn without(core: &Core, state: &State, node: NodeId) -> Result<Option<NewSignerSet>, PublicError> {
+fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option<NewSignerSet>, PublicError> {
     let signs = state.signer_set().map_err(damaged)?.is_some_and(|set| set.key_of(node).is_some());
     if !signs {
         return Ok(None);
     }
-    signers::next(core, state, |keys| keys.retain(|member| member.node != node)).map(Some)
+    signers::sign_next_set(core, state, |keys| keys.retain(|member| member.node != node)).map(Some)
 }
 
 /// Returns true if the refusal may be due to a change in the meantime, so that another attempt may succeed.
-fn moved_on(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
+fn has_state_moved_on(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
     let epochs = |state: &State| keys::all_epochs(state).map_err(damaged).map(|epochs| epochs.len());
     let signers = |state: &State| state.settings().map_err(damaged).map(|settings| settings.map(|settings| settings.signer_set));
     let stands = now.node(node).map_err(damaged)?.is_some_and(|record| record.revoked.is_none());

@@ -8,12 +8,11 @@ use multer::Multipart;
 
 use crate::api::rest::{answer::Failure, ask::Ask, body};
 
-/// Separates the parts of an answer. It is no line of a script, as far as anybody knows.
+/// Separates the parts of an answer. A script is very unlikely to contain it.
 const BOUNDARY: &str = "cinnabar-5f1d0e7bb5c44a2f9c8e2f1f6f0a7d35";
 /// Names the part of an answer that is the main module.
 const ENTRYPOINT: HeaderName = HeaderName::from_static("cf-entrypoint");
 
-/// One part.
 pub(super) struct Part {
     pub(super) name: String,
     pub(super) content_type: String,
@@ -39,7 +38,7 @@ pub(super) async fn read(ask: &Ask) -> Result<Vec<Part>, Failure> {
 pub(super) fn answer(main: &str, parts: &[Part]) -> Response<Body> {
     let mut body = Vec::new();
     for Part { name, content_type, content } in parts {
-        // As browsers write names into this header.
+        // Escape the name as browsers do.
         let name = name.replace('"', "%22").replace('\r', "%0D").replace('\n', "%0A");
         body.extend_from_slice(
             format!(

@@ -11,7 +11,7 @@ use types::uuid_of;
 use utoipa::ToSchema;
 use wire::v1::{self, worker_binding::Target};
 
-use super::{Answered, answer, bindings, deploy_alone, parts, read_versions, read_worker, upload_version, worker_of};
+use super::{JsonResult, answer, deploy_alone, parts, read_versions, read_worker, render_bindings, upload_version, worker_in_path};
 use crate::{
     api::rest::{
         answer::{Envelope, Failure},
@@ -64,9 +64,9 @@ struct KnownBinding {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/secrets", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn list_secrets(ask: Ask) -> Answered {
+pub(super) async fn list_secrets(ask: Ask) -> JsonResult {
     let newest = read_versions(&ask).await?.into_iter().next().and_then(|version| version.script).unwrap_or_default();
-    let own = bindings(&newest).into_iter().filter(|binding| binding["type"] == "secret_text");
+    let own = render_bindings(&newest).into_iter().filter(|binding| binding["type"] == "secret_text");
     Ok(answer(own.collect::<Vec<_>>().into()))
 }
 
@@ -76,7 +76,7 @@ pub(super) async fn list_secrets(ask: Ask) -> Answered {
     request_body = OwnSecret,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn put_secret(mut ask: Ask) -> Answered {
+pub(super) async fn put_secret(mut ask: Ask) -> JsonResult {
     let secret: OwnSecret = body::json(&ask.body)?;
     let shown = json!({ "name": secret.name, "type": "secret_text" });
     let changes = Changes { secrets: [(secret.name.clone(), Some(secret))].into(), annotations: BTreeMap::new() };
@@ -90,7 +90,7 @@ pub(super) async fn put_secret(mut ask: Ask) -> Answered {
     params(("name" = String, Path, description = "The name of the secret in `env`")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn delete_secret(mut ask: Ask) -> Answered {
+pub(super) async fn delete_secret(mut ask: Ask) -> JsonResult {
     let changes = Changes { secrets: [(ask.param("name"), None)].into(), annotations: BTreeMap::new() };
     change_and_deploy(&mut ask, changes).await?;
     Ok(answer(serde_json::Value::Null))
@@ -102,7 +102,7 @@ pub(super) async fn delete_secret(mut ask: Ask) -> Answered {
     request_body = Changes,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn change_secrets(mut ask: Ask) -> Answered {
+pub(super) async fn change_secrets(mut ask: Ask) -> JsonResult {
     let changes = body::json(&ask.body)?;
     change_and_deploy(&mut ask, changes).await?;
     Ok(answer(json!({})))
@@ -114,9 +114,9 @@ pub(super) async fn change_secrets(mut ask: Ask) -> Answered {
     request_body = Changes,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn patch_latest(mut ask: Ask) -> Answered {
+pub(super) async fn patch_latest(mut ask: Ask) -> JsonResult {
     let changes = body::json(&ask.body)?;
-    let changed = change(&mut ask, changes).await?;
+    let changed = upload_changed_secrets(&mut ask, changes).await?;
     Ok(answer(json!({ "id": uuid_of(&changed.id), "number": changed.number })))
 }
 
@@ -127,7 +127,7 @@ pub(super) async fn patch_latest(mut ask: Ask) -> Answered {
     request_body(content_type = "multipart/form-data", description = "The part `settings` is JSON with the list `bindings`"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn edit_bindings(mut ask: Ask) -> Answered {
+pub(super) async fn edit_bindings(mut ask: Ask) -> JsonResult {
     let parts = parts::read(&ask).await?;
     let settings = parts.iter().find(|part| part.name == "settings");
     let Settings { bindings: wanted } = body::json(settings.map(|part| &part.content[..]).unwrap_or_default())?;
@@ -143,13 +143,13 @@ pub(super) async fn edit_bindings(mut ask: Ask) -> Answered {
 
 async fn change_and_deploy(ask: &mut Ask, changes: Changes) -> Result<(), Failure> {
     let (worker, versions) = (read_worker(ask).await?, read_versions(ask).await?);
-    workers::check_newest_deployed(&worker, &versions).map_err(|error| Failure::of("workers.secret", error))?;
-    let changed = change(ask, changes).await?;
+    workers::check_newest_deployed(&worker, &versions).map_err(|error| Failure::for_operation("workers.secret", error))?;
+    let changed = upload_changed_secrets(ask, changes).await?;
     deploy_alone(ask, &changed).await.map(drop)
 }
 
 /// Adds a version of the worker with other secrets.
-async fn change(ask: &mut Ask, Changes { secrets, annotations }: Changes) -> Result<v1::WorkerVersion, Failure> {
+async fn upload_changed_secrets(ask: &mut Ask, Changes { secrets, annotations }: Changes) -> Result<v1::WorkerVersion, Failure> {
     let (mut bindings, mut removed_bindings) = (Vec::new(), Vec::new());
     for (name, secret) in secrets {
         match secret {
@@ -162,12 +162,19 @@ async fn change(ask: &mut Ask, Changes { secrets, annotations }: Changes) -> Res
     }
     let annotations = annotations.into_iter().filter_map(|(name, note)| Some((name, note?))).collect();
     let script = v1::WorkerScript { annotations, bindings, ..Default::default() };
-    let message =
-        v1::UploadWorkerRequest { worker: Some(worker_of(ask)), script: Some(script), patch: true, removed_bindings, ..Default::default() };
+    let message = v1::UploadWorkerRequest {
+        worker: Some(worker_in_path(ask)),
+        script: Some(script),
+        patch: true,
+        removed_bindings,
+        ..Default::default()
+    };
     upload_version(ask, message).await
 }
 
 /// Stores the value of a worker's own secret, and returns its version.
 pub(super) async fn store_value(ask: &Ask, binding: &str, text: String) -> Result<u64, Failure> {
-    workers::set_own_secret(&ask.core, &ask.call, worker_of(ask), binding, text).await.map_err(|error| Failure::of("workers.secret", error))
+    workers::set_own_secret(&ask.core, &ask.call, worker_in_path(ask), binding, text)
+        .await
+        .map_err(|error| Failure::for_operation("workers.secret", error))
 }

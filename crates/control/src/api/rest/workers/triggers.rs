@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError, v1};
 
-use super::{Answered, answer, read_worker, worker_of};
+use super::{JsonResult, answer, read_worker, worker_in_path};
 use crate::{
     api::rest::{
         answer::{Envelope, Failure},
@@ -40,7 +40,7 @@ pub(super) struct Domains {
 }
 
 /// Gives an answer that is the same for all accounts, if the caller may see this one.
-async fn of_account(ask: &Ask, value: Value) -> Answered {
+async fn answer_if_account_visible(ask: &Ask, value: Value) -> JsonResult {
     let account = v1::ShowAccountRequest { account: ask.param("account_id") };
     ask.read("accounts.show", account, accounts::show).await?;
     Ok(answer(value))
@@ -51,8 +51,8 @@ async fn of_account(ask: &Ask, value: Value) -> Answered {
     get, path = "/accounts/{account_id}/workers/subdomain", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn account_subdomain(ask: Ask) -> Answered {
-    of_account(&ask, json!({ "subdomain": SUBDOMAIN })).await
+pub(super) async fn account_subdomain(ask: Ask) -> JsonResult {
+    answer_if_account_visible(&ask, json!({ "subdomain": SUBDOMAIN })).await
 }
 
 /// Shows where a worker is reached. Each edge answers for it under every host that begins with its name.
@@ -60,7 +60,7 @@ pub(super) async fn account_subdomain(ask: Ask) -> Answered {
     get, path = "/accounts/{account_id}/workers/workers/{worker}", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn show_worker(ask: Ask) -> Answered {
+pub(super) async fn show_worker(ask: Ask) -> JsonResult {
     let worker = read_worker(&ask).await?;
     Ok(answer(json!({ "id": worker.name, "name": worker.name, "subdomain": { "enabled": true, "previews_enabled": false } })))
 }
@@ -70,7 +70,7 @@ pub(super) async fn show_worker(ask: Ask) -> Answered {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn show_subdomain(ask: Ask) -> Answered {
+pub(super) async fn show_subdomain(ask: Ask) -> JsonResult {
     read_worker(&ask).await?;
     Ok(answer(json!({ "enabled": true, "previews_enabled": false })))
 }
@@ -80,7 +80,7 @@ pub(super) async fn show_subdomain(ask: Ask) -> Answered {
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn enable_subdomain(ask: Ask) -> Answered {
+pub(super) async fn enable_subdomain(ask: Ask) -> JsonResult {
     read_worker(&ask).await?;
     let wanted: Value = body::json_if_any(&ask.body)?;
     Ok(answer(json!({ "enabled": wanted.get("enabled").cloned().unwrap_or(true.into()), "previews_enabled": false })))
@@ -92,7 +92,7 @@ pub(super) async fn enable_subdomain(ask: Ask) -> Answered {
     request_body = Vec<Route>,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn routes(mut ask: Ask) -> Answered {
+pub(super) async fn routes(mut ask: Ask) -> JsonResult {
     let wanted: Vec<Route> = body::list(&ask.body)?;
     // A pattern without a slash is a domain to us.
     let pattern = |route: Route| if without_scheme(&route.pattern).contains('/') { route.pattern } else { format!("{}/", route.pattern) };
@@ -108,8 +108,8 @@ pub(super) async fn routes(mut ask: Ask) -> Answered {
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/domains/changeset", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn domains(ask: Ask) -> Answered {
-    of_account(&ask, json!({ "added": [], "removed": [], "updated": [], "conflicting": [] })).await
+pub(super) async fn domains(ask: Ask) -> JsonResult {
+    answer_if_account_visible(&ask, json!({ "added": [], "removed": [], "updated": [], "conflicting": [] })).await
 }
 
 /// Sets the domains of a worker. Its routes stay.
@@ -118,7 +118,7 @@ pub(super) async fn domains(ask: Ask) -> Answered {
     request_body = Domains,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn domain_records(mut ask: Ask) -> Answered {
+pub(super) async fn domain_records(mut ask: Ask) -> JsonResult {
     let Domains { origins } = body::json(&ask.body)?;
     let wanted = origins.into_iter().map(|domain| domain.hostname).collect();
     replace_routes(&mut ask, wanted, |known| !without_scheme(known).contains('/')).await?;
@@ -133,7 +133,8 @@ fn without_scheme(pattern: &str) -> &str {
 async fn replace_routes(ask: &mut Ask, mut labels: Vec<String>, replaced: impl Fn(&String) -> bool) -> Result<Vec<String>, Failure> {
     let known = read_worker(ask).await?.routes;
     labels.extend(known.into_iter().filter(|route| !replaced(route)));
-    let message = v1::EditWorkerRequest { worker: Some(worker_of(ask)), routes: Some(v1::WorkerLabels { labels }), ..Default::default() };
+    let message =
+        v1::EditWorkerRequest { worker: Some(worker_in_path(ask)), routes: Some(v1::WorkerLabels { labels }), ..Default::default() };
     Ok(ask.change("workers.edit", message, workers::edit).await?.worker.unwrap_or_default().routes)
 }
 
@@ -143,7 +144,7 @@ async fn replace_routes(ask: &mut Ask, mut labels: Vec<String>, replaced: impl F
     params(("name" = Option<String>, Query, description = "The domain"), ("account.id" = Option<String>, Query, description = "The account")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn zones(ask: Ask) -> Answered {
+pub(super) async fn zones(ask: Ask) -> JsonResult {
     let (name, account) = (ask.query.get("name").unwrap_or_default(), ask.query.get("account.id").unwrap_or_default());
     Ok(answer(json!([{ "id": account, "name": name, "status": "active", "account": { "id": account } }])))
 }
@@ -154,7 +155,7 @@ pub(super) async fn zones(ask: Ask) -> Answered {
     params(("account_id" = String, Path, description = "The account, which is the zone of all its domains")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn zone_routes(ask: Ask) -> Answered {
+pub(super) async fn zone_routes(ask: Ask) -> JsonResult {
     let wanted = v1::ListWorkersRequest { account: ask.param("account_id") };
     let workers = ask.read("workers.list", wanted, workers::list).await?.workers;
     let all = workers.iter().flat_map(|worker| worker.routes.iter().map(move |route| (route, &worker.name)));
@@ -166,8 +167,8 @@ pub(super) async fn zone_routes(ask: Ask) -> Answered {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/references", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn references(ask: Ask) -> Answered {
-    of_account(&ask, json!({})).await
+pub(super) async fn references(ask: Ask) -> JsonResult {
+    answer_if_account_visible(&ask, json!({})).await
 }
 
 /// Lists the workers that hear the log of another one. There are none.
@@ -175,8 +176,8 @@ pub(super) async fn references(ask: Ask) -> Answered {
     get, path = "/accounts/{account_id}/workers/tails/by-consumer/{worker}", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn tails(ask: Ask) -> Answered {
-    of_account(&ask, json!([])).await
+pub(super) async fn tails(ask: Ask) -> JsonResult {
+    answer_if_account_visible(&ask, json!([])).await
 }
 
 /// Refuses to send the log of a worker.
@@ -184,10 +185,10 @@ pub(super) async fn tails(ask: Ask) -> Answered {
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/tails", tag = "workers",
     responses((status = 400, body = Envelope<super::Free>)),
 )]
-pub(super) async fn tail(ask: Ask) -> Answered {
-    of_account(&ask, Value::Null).await?;
+pub(super) async fn tail(ask: Ask) -> JsonResult {
+    answer_if_account_visible(&ask, Value::Null).await?;
     let message = "`wrangler tail` does not work with Cinnabar: the log of `cinnabar worker run` at each edge has what workers write";
-    Err(Failure::of("workers.tail", PublicError::new(ErrorKind::Unsupported, message)))
+    Err(Failure::for_operation("workers.tail", PublicError::new(ErrorKind::Unsupported, message)))
 }
 
 /// Lists namespaces of Durable Objects. There are none.
@@ -195,8 +196,8 @@ pub(super) async fn tail(ask: Ask) -> Answered {
     get, path = "/accounts/{account_id}/workers/durable_objects/namespaces", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn namespaces(ask: Ask) -> Answered {
-    of_account(&ask, json!([])).await
+pub(super) async fn namespaces(ask: Ask) -> JsonResult {
+    answer_if_account_visible(&ask, json!([])).await
 }
 
 /// Lists namespaces of Workers KV. There are none.
@@ -204,6 +205,6 @@ pub(super) async fn namespaces(ask: Ask) -> Answered {
     get, path = "/accounts/{account_id}/storage/kv/namespaces", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn buckets(ask: Ask) -> Answered {
-    of_account(&ask, json!([])).await
+pub(super) async fn buckets(ask: Ask) -> JsonResult {
+    answer_if_account_visible(&ask, json!([])).await
 }

@@ -12,10 +12,11 @@ use wire::{
 };
 
 use super::{
-    Answered, answer, deploy_alone,
+    JsonResult, answer, deploy_alone,
     parts::{self, Part},
+    render_version,
     secrets::store_value,
-    upload_version, version, worker_of,
+    upload_version, worker_in_path,
 };
 use crate::{
     api::rest::{
@@ -29,7 +30,7 @@ use crate::{
 /// Cinnabar does not have these. A script that asks for one is refused, because it would fail later.
 const MISSING: [&str; 5] = ["assets", "migrations", "containers", "tail_consumers", "streaming_tail_consumers"];
 
-/// The part `metadata`. What is not named here has no meaning at an edge of one's own.
+/// The part `metadata`. Other fields have no meaning at a Cinnabar edge.
 #[derive(Deserialize)]
 struct Metadata {
     main_module: Option<String>,
@@ -69,11 +70,11 @@ impl Binding {
     request_body(content_type = "multipart/form-data", description = "The part `metadata` is JSON; each other part is a module"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn upload(mut ask: Ask) -> Answered {
+pub(super) async fn upload(mut ask: Ask) -> JsonResult {
     let uploaded = add_version(&mut ask).await?;
     let deployed = deploy_alone(&mut ask, &uploaded).await?;
-    let shown = json!({ "id": worker_of(&ask).name, "etag": uploaded.id, "tag": uploaded.id, "deployment_id": uploaded.id });
-    Ok(answer(shown).at(deployed.receipt))
+    let shown = json!({ "id": worker_in_path(&ask).name, "etag": uploaded.id, "tag": uploaded.id, "deployment_id": uploaded.id });
+    Ok(answer(shown).with_receipt(deployed.receipt))
 }
 
 /// Uploads a version that answers no requests before it is deployed.
@@ -82,25 +83,25 @@ pub(super) async fn upload(mut ask: Ask) -> Answered {
     request_body(content_type = "multipart/form-data", description = "The part `metadata` is JSON; each other part is a module"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn create_version(mut ask: Ask) -> Answered {
+pub(super) async fn create_version(mut ask: Ask) -> JsonResult {
     let uploaded = add_version(&mut ask).await?;
-    Ok(answer(version(&uploaded)))
+    Ok(answer(render_version(&uploaded)))
 }
 
-fn refused(message: String) -> Failure {
-    Failure::of("workers.upload", PublicError::new(ErrorKind::Unsupported, message))
+fn unsupported(message: String) -> Failure {
+    Failure::for_operation("workers.upload", PublicError::new(ErrorKind::Unsupported, message))
 }
 
 async fn add_version(ask: &mut Ask) -> Result<v1::WorkerVersion, Failure> {
     let (metadata, modules) = read_parts(ask).await?;
-    if let Some(missing) = MISSING.into_iter().find(|name| metadata.others.get(*name).is_some_and(is_something)) {
-        return Err(refused(format!(
+    if let Some(missing) = MISSING.into_iter().find(|name| metadata.others.get(*name).is_some_and(is_requested)) {
+        return Err(unsupported(format!(
             "Cinnabar does not support `{missing}`: take it out of the configuration, or deploy this worker elsewhere"
         )));
     }
     let Some(main_module) = metadata.main_module else {
         let message = "this script has the old form with `addEventListener`: export a default object with `fetch` instead";
-        return Err(refused(message.to_owned()));
+        return Err(unsupported(message.to_owned()));
     };
     let mut bindings = Vec::new();
     for binding in metadata.bindings {
@@ -116,7 +117,7 @@ async fn add_version(ask: &mut Ask) -> Result<v1::WorkerVersion, Failure> {
             "version_metadata" => Target::VersionMetadata(true),
             "inherit" => Target::Inherited(true),
             other => {
-                return Err(refused(format!("the binding {} is of the type {other}, which Cinnabar does not have", binding.name)));
+                return Err(unsupported(format!("the binding {} is of the type {other}, which Cinnabar does not have", binding.name)));
             }
         };
         bindings.push(v1::WorkerBinding { name: binding.name, target: Some(target) });
@@ -130,12 +131,13 @@ async fn add_version(ask: &mut Ask) -> Result<v1::WorkerVersion, Failure> {
         bindings,
     };
     let keep_own_secrets = metadata.keep_bindings.iter().any(|kind| kind == "secret_text");
-    let message = v1::UploadWorkerRequest { worker: Some(worker_of(ask)), script: Some(script), keep_own_secrets, ..Default::default() };
+    let message =
+        v1::UploadWorkerRequest { worker: Some(worker_in_path(ask)), script: Some(script), keep_own_secrets, ..Default::default() };
     upload_version(ask, message).await
 }
 
 /// Says if a field of the metadata asks for anything.
-fn is_something(value: &Value) -> bool {
+fn is_requested(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => false,
         Value::Array(list) => !list.is_empty(),
@@ -171,7 +173,7 @@ const MODULES: [(&str, &str); 6] = [
 fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> {
     let plain = content_type.split(';').next().unwrap_or_default().trim();
     let known = MODULES.into_iter().find(|(_, known)| *known == plain);
-    known.map(|(kind, _)| kind).ok_or_else(|| refused(format!("the module {name} is of the type {plain}, which Cinnabar does not run")))
+    known.map(|(kind, _)| kind).ok_or_else(|| unsupported(format!("the module {name} is of the type {plain}, which Cinnabar does not run")))
 }
 
 /// Returns the modules of a version. Wrangler 4.86 uploads them again with other secrets.
@@ -181,7 +183,7 @@ fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> 
     responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the header `cf-entrypoint` names the main one")),
 )]
 pub(super) async fn content(ask: Ask) -> Result<Response<Body>, Failure> {
-    let wanted = (Some(worker_of(&ask)), ask.query.get("version").unwrap_or_default().to_owned());
+    let wanted = (Some(worker_in_path(&ask)), ask.query.get("version").unwrap_or_default().to_owned());
     let script = ask.read("workers.content", wanted, workers::script).await?;
     let part = |module: v1::WorkerModule| {
         let content_type =
