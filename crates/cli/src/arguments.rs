@@ -11,7 +11,7 @@ use clap::{
     error::{ContextKind, ContextValue, Error, ErrorKind},
 };
 
-use crate::{Cli, Failure, overview::grouped};
+use crate::{Cli, Failure, overview::group_commands};
 
 /// This advice follows when somebody typed a value as an argument.
 const TYPED: &str =
@@ -50,9 +50,10 @@ impl Cli {
     }
 
     fn parse_from_arguments(arguments: &[OsString]) -> Result<Self, Error> {
-        let matches = without_empty_variables(grouped(Self::command())).try_get_matches_from(arguments);
+        let matches = ignore_empty_variables(group_commands(Self::command())).try_get_matches_from(arguments);
         let parsed = matches.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
-        parsed.map_err(|error| if asks_for_one_version(&error, arguments) { about_versions() } else { without_values(error, arguments) })
+        parsed
+            .map_err(|error| if asks_for_one_version(&error, arguments) { explain_version_option() } else { hide_values(error, arguments) })
     }
 }
 
@@ -62,22 +63,22 @@ fn asks_for_one_version(error: &Error, arguments: &[OsString]) -> bool {
     error.kind() == ErrorKind::DisplayVersion && arguments.windows(2).any(|pair| pair[0] == "--version" && is_number(&pair[1]))
 }
 
-fn about_versions() -> Error {
+fn explain_version_option() -> Error {
     let message = "--version shows the version of cinnabar, so nothing was done. For a version of a secret: `cinnabar secret rollback \
                    STORE/NAME VERSION`, `cinnabar secret destroy STORE/NAME --exact VERSION`, `cinnabar get KIND/NAME VAR --exact VERSION`";
     Cli::command().error(ErrorKind::ArgumentConflict, message)
 }
 
 /// Lets no option take its value from an environment variable that is empty. clap would take the empty text as a choice.
-fn without_empty_variables(command: Command) -> Command {
+fn ignore_empty_variables(command: Command) -> Command {
     let is_empty = |option: &Arg| option.get_env().is_some_and(|name| name.to_str().is_some_and(|name| runtime::variable(name).is_none()));
     command
         .mut_args(|option| if is_empty(&option) { option.env(None::<&'static str>) } else { option })
-        .mut_subcommands(without_empty_variables)
+        .mut_subcommands(ignore_empty_variables)
 }
 
 /// Removes any text that may be a secret's value from an error. `arguments` begin with the program's name.
-fn without_values(mut error: Error, arguments: &[OsString]) -> Error {
+fn hide_values(mut error: Error, arguments: &[OsString]) -> Error {
     let place = match error.kind() {
         ErrorKind::UnknownArgument => ContextKind::InvalidArg,
         ErrorKind::InvalidSubcommand => ContextKind::InvalidSubcommand,
@@ -88,16 +89,16 @@ fn without_values(mut error: Error, arguments: &[OsString]) -> Error {
     let suggested = [ContextKind::SuggestedArg, ContextKind::SuggestedSubcommand, ContextKind::SuggestedValue];
     let has_similar = suggested.into_iter().any(|kind| error.get(kind).is_some());
     let is_word = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-');
-    let meant = if place == ContextKind::InvalidSubcommand { synonym(&command_of(&error), &text) } else { None };
+    let meant = if place == ContextKind::InvalidSubcommand { find_synonym(&find_command_words(&error), &text) } else { None };
     // clap gives an empty text when a value is missing.
     let is_harmless = text.is_empty() || meant.is_some() || (has_similar && is_word && place != ContextKind::InvalidArg);
-    let option = if place == ContextKind::InvalidArg { option_name(&text) } else { None };
+    let option = if place == ContextKind::InvalidArg { parse_option_name(&text) } else { None };
     // `--value x` and `--password=x` came with a value. Other unknown options are only misspelt.
     let brings_value = option.is_none() || text.contains('=') || option.is_some_and(|name| FOR_VALUES.contains(&name));
     let shown = if is_harmless { text.clone() } else { option.unwrap_or(HIDDEN).to_owned() };
     // clap suggests passing the text as a value, and repeats it.
     error.remove(ContextKind::Suggested);
-    let command = command_of(&error);
+    let command = find_command_words(&error);
     let mut advice = None;
     if !is_harmless && place != ContextKind::InvalidValue {
         // The place tells which argument is meant, where its text must not.
@@ -122,7 +123,7 @@ fn without_values(mut error: Error, arguments: &[OsString]) -> Error {
         error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![StyledStr::from(advice)]));
     }
     error.insert(place, ContextValue::String(shown));
-    match (wanted_number(&error), error.get(ContextKind::InvalidArg)) {
+    match (describe_number_range(&error), error.get(ContextKind::InvalidArg)) {
         (Some(wanted), Some(option)) => {
             let message = format!("invalid value '{HIDDEN}' for '{option}': {wanted}\n");
             Error::raw(error.kind(), message).with_cmd(&Cli::command())
@@ -132,7 +133,7 @@ fn without_values(mut error: Error, arguments: &[OsString]) -> Error {
 }
 
 /// Says which numbers an option takes, if the error is about a number. clap passes on the words of the standard library.
-fn wanted_number(error: &Error) -> Option<String> {
+fn describe_number_range(error: &Error) -> Option<String> {
     let reason = error.source()?;
     if reason.is::<ParseIntError>() {
         return Some("write a whole number".to_owned());
@@ -144,7 +145,7 @@ fn wanted_number(error: &Error) -> Option<String> {
 }
 
 /// Returns the words of the command that an error is about, such as `secret create`. For a wrong command of `secret` this is `secret`.
-fn command_of(error: &Error) -> String {
+fn find_command_words(error: &Error) -> String {
     let usage = error.get(ContextKind::Usage).map(ToString::to_string).unwrap_or_default();
     let words = usage.split_whitespace().skip_while(|word| *word != "cinnabar").skip(1);
     words
@@ -154,7 +155,7 @@ fn command_of(error: &Error) -> String {
 }
 
 /// Returns the verb of this command that somebody may mean by another word for it.
-fn synonym(command: &str, verb: &str) -> Option<&'static str> {
+fn find_synonym(command: &str, verb: &str) -> Option<&'static str> {
     let mut found = Cli::command();
     for word in command.split_whitespace() {
         found = found.find_subcommand(word)?.clone();
@@ -164,7 +165,7 @@ fn synonym(command: &str, verb: &str) -> Option<&'static str> {
 }
 
 /// Returns the option's name from `--name` or `--name=value`, or `None` if the text has another form.
-fn option_name(text: &str) -> Option<&str> {
+fn parse_option_name(text: &str) -> Option<&str> {
     let name = text.split('=').next()?;
     let letters = name.strip_prefix("--").or_else(|| name.strip_prefix('-').filter(|letter| letter.len() == 1))?;
     let is_name =

@@ -75,7 +75,6 @@ pub struct AuditEnd {
     pub entries: u64,
 }
 
-/// An entry of the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditEntryLine {
     pub sequence: u64,

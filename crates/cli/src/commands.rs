@@ -33,7 +33,6 @@ mod template;
 mod tokens;
 mod usage;
 mod variables;
-
 mod workers;
 
 use futures::future::LocalBoxFuture;
@@ -48,9 +47,6 @@ use crate::{AuditCommand, Command, Failure, Global, SnapshotCommand};
 pub use tokens::recover as recover_access;
 
 /// Runs an operator command. The binary runs servers, `dev`, `bench`, `config` and `completion` itself.
-///
-/// # Errors
-/// [`Failure`] with the exit code and the text to print.
 pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), Failure>> {
     // Box the future, so that the commands are compiled in this crate. Every crate that awaits an `async fn` compiles it again.
     Box::pin(async move {
@@ -58,14 +54,14 @@ pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), F
             trace_calls()?;
         }
         let session = Session::new(global);
-        carry_out(&session, command).await?;
+        dispatch_command(&session, command).await?;
         authority::refresh(&session).await;
-        session.tell_cluster();
+        session.say_changed_cluster();
         Ok(())
     })
 }
 
-async fn carry_out(session: &Session, command: Command) -> Result<(), Failure> {
+async fn dispatch_command(session: &Session, command: Command) -> Result<(), Failure> {
     match command {
         Command::Context(command) => contexts::run(session, command).await,
         Command::Login { token_stdin } => login::run(session, token_stdin).await,
@@ -73,13 +69,13 @@ async fn carry_out(session: &Session, command: Command) -> Result<(), Failure> {
         Command::Status => status::status(session).await,
         Command::Fleet => fleet::run(session).await,
         Command::Account(command) => accounts::run(session, command).await,
-        Command::Quota(command) => accounts::quota(session, command).await,
+        Command::Quota(command) => accounts::run_quota(session, command).await,
         Command::Audit(AuditCommand::List(arguments)) => audit::list(session, arguments).await,
         Command::Audit(AuditCommand::Export(arguments)) => audit::export(session, arguments).await,
         Command::Store(command) => stores::run(session, command).await,
         Command::Secret(command) => secrets::run(session, command).await,
         Command::Bind { consumer, binding, store, replace, wait } => {
-            let target = bindings::target(session, binding, store)?;
+            let target = bindings::parse_target(session, binding, store)?;
             bindings::bind(session, &consumer, target, replace, wait).await
         }
         Command::Unbind { consumer, binding, store, wait } => bindings::unbind(session, &consumer, binding.or(store), wait).await,

@@ -17,31 +17,25 @@ use crate::replace::replace_file;
 /// The context file could not be read or written, or no context could be chosen.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
-    /// No environment variable gives a place for the file.
     #[error("no place for the context file: set HOME, XDG_CONFIG_HOME or CINNABAR_CONFIG")]
     NoPlace,
     /// The file cannot be read, or others can read it.
     #[error(transparent)]
     File(#[from] SecretFileError),
-    /// The file is not a valid context file.
     #[error("{} is not a context file: {reason}", path.display())]
     Invalid {
-        /// The file.
         path: PathBuf,
         /// The text of the line is left out, because it could hold a token.
         reason: String,
     },
     #[error("cannot write {}", path.display())]
     Disk {
-        /// The file.
         path: PathBuf,
         #[source]
         source: io::Error,
     },
-    /// There is no context of this name.
     #[error("no context {name:?}{origin}; known are: {known}. Add one with `cinnabar context add`, or start `cinnabar dev`")]
     Unknown {
-        /// The name that was asked for.
         name: String,
         /// Says which variable has the name, if one has.
         origin: &'static str,
@@ -53,10 +47,7 @@ pub enum ContextError {
         "there is no file {}, which the variable CINNABAR_CONFIG names: `cinnabar dev` and `cinnabar context add` make it",
         path.display()
     )]
-    NoFile {
-        /// The value of the variable.
-        path: PathBuf,
-    },
+    NoFile { path: PathBuf },
     /// No context was named, and none is current.
     #[error(
         "no context is selected: choose one with `cinnabar context use NAME`, start `cinnabar dev`, or add one with `cinnabar context add`"
@@ -119,9 +110,6 @@ pub struct Contexts {
 impl Contexts {
     /// Returns the path of the context file. It is `$CINNABAR_CONFIG`, or else `cinnabar/contexts.toml` below `$XDG_CONFIG_HOME` or
     /// `$HOME/.config`.
-    ///
-    /// # Errors
-    /// [`ContextError::NoPlace`].
     pub fn path() -> Result<PathBuf, ContextError> {
         if let Some(file) = runtime::variable("CINNABAR_CONFIG") {
             return Ok(file.into());
@@ -148,9 +136,6 @@ impl Contexts {
     }
 
     /// Parses the text of a context file. `path` appears only in the error.
-    ///
-    /// # Errors
-    /// [`ContextError::Invalid`].
     pub fn parse(path: &Path, text: &str) -> Result<Self, ContextError> {
         let invalid = |reason: &str| ContextError::Invalid { path: path.into(), reason: reason.to_owned() };
         let contexts: Self = toml::from_str(text).map_err(|error| invalid(error.message()))?;
@@ -159,9 +144,6 @@ impl Contexts {
     }
 
     /// Reads the file, lets `change` edit the contexts, and writes what has changed. If `change` fails, the file stays as it was.
-    ///
-    /// # Errors
-    /// Returns the error of `change`, or [`ContextError`] when the file cannot be read or written.
     pub fn change<T, E: From<ContextError>>(path: &Path, change: impl FnOnce(&mut Self) -> Result<T, E>) -> Result<T, E> {
         let mut contexts = Self::load(path)?;
         let changed = change(&mut contexts)?;
@@ -172,13 +154,10 @@ impl Contexts {
     /// Writes what has changed since these contexts were read. Comments stay, and so does what
     /// other commands have written meanwhile. The file is replaced in one step, so that a crash
     /// leaves either the old or the new one. If the path is a link, the file behind it is replaced.
-    ///
-    /// # Errors
-    /// [`ContextError::Disk`] and [`ContextError::Invalid`].
     pub fn save(&self, path: &Path) -> Result<(), ContextError> {
         let disk = |source| ContextError::Disk { path: path.into(), source };
         let invalid = |error: TomlError| ContextError::Invalid { path: path.into(), reason: error.message().to_owned() };
-        let file = behind_links(path);
+        let file = follow_links(path);
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::create_dir_all(folder).map_err(disk)?;
         // Two commands at once must not undo each other's change. Some network disks have no locks, and there this is left to chance.
@@ -201,9 +180,6 @@ impl Contexts {
     }
 
     /// Returns the context called `name`, or the current one.
-    ///
-    /// # Errors
-    /// [`ContextError::Unknown`] or [`ContextError::None`].
     pub fn choose(&self, name: Option<&str>) -> Result<(&str, &Context), ContextError> {
         let none = || match runtime::variable("CINNABAR_CONFIG").map(PathBuf::from) {
             Some(path) if !path.exists() => ContextError::NoFile { path },
@@ -221,9 +197,6 @@ impl Contexts {
     }
 
     /// Returns the context called `name`, or the current one, to change it.
-    ///
-    /// # Errors
-    /// [`ContextError::Unknown`] or [`ContextError::None`].
     pub(crate) fn choose_mut(&mut self, name: Option<&str>) -> Result<&mut Context, ContextError> {
         let name = self.choose(name)?.0.to_owned();
         self.contexts.get_mut(&name).ok_or(ContextError::None)
@@ -260,7 +233,7 @@ fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
 }
 
 /// Returns the file that a link leads to. People who keep their settings elsewhere put a link in the usual place.
-fn behind_links(path: &Path) -> PathBuf {
+fn follow_links(path: &Path) -> PathBuf {
     let mut file = path.to_owned();
     // A chain of more links than this is a circle, and the file system refuses it.
     for _ in 0..40 {

@@ -28,7 +28,7 @@ pub use level::{LevelArgs, LevelCommand};
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs};
-pub use secrets_store::{AliasSecretCommand, AliasStoreCommand, PageArgs, Place, SecretsStoreCommand, ValueArgs, Which};
+pub use secrets_store::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs};
 pub use snapshot::{SnapshotCommand, SnapshotRestore, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRun};
 

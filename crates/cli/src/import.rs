@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use zeroize::Zeroizing;
 
-use crate::{Failure, FileForm, output::one_line, value};
+use crate::{Failure, FileForm, output::escape_invisible, value};
 
 /// A secret as a file describes it.
 pub(crate) struct Entry {
@@ -33,30 +33,30 @@ pub(crate) struct Entry {
 
 /// A fault in a file, and its line, which is 0 if the fault concerns the whole file.
 #[derive(Debug)]
-struct Doubt {
+struct Fault {
     line: usize,
     what: String,
 }
 
-impl Doubt {
-    fn at(line: usize, what: impl Into<String>) -> Self {
+impl Fault {
+    fn new(line: usize, what: impl Into<String>) -> Self {
         Self { line, what: what.into() }
     }
 }
 
 /// The secrets that a parser could read, and all that it could not.
 #[derive(Default)]
-struct Parsed {
+struct ParsedFile {
     entries: Vec<Entry>,
-    doubts: Vec<Doubt>,
+    faults: Vec<Fault>,
 }
 
 /// A refusal shows at most this many faults.
-const DOUBTS_SHOWN: usize = 40;
+const FAULTS_SHOWN: usize = 40;
 
 /// Says how to read a file of secrets.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Reading {
+pub(crate) struct ReadOptions {
     pub(crate) form: Option<FileForm>,
     /// Leave out names without a value.
     pub(crate) skip_empty: bool,
@@ -66,27 +66,27 @@ pub(crate) struct Reading {
 ///
 /// # Errors
 /// [`Failure`] with exit code 2. It names all faults with their lines, but never repeats a value.
-pub(crate) fn read(path: &Path, reading: Reading, timeout: Duration) -> Result<Vec<Entry>, Failure> {
+pub(crate) fn read(path: &Path, reading: ReadOptions, timeout: Duration) -> Result<Vec<Entry>, Failure> {
     let bytes = value::read_file(path, timeout)?;
     let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
-    parse(&bytes, reading).map_err(|doubts| refusal(&shown, &doubts))
+    parse(&bytes, reading).map_err(|faults| refuse_file(&shown, &faults))
 }
 
-fn refusal(file: &str, doubts: &[Doubt]) -> Failure {
-    let place = |doubt: &Doubt| match doubt.line {
-        0 => format!("{file}: {}", doubt.what),
-        line => format!("{file}:{line}: {}", doubt.what),
+fn refuse_file(file: &str, faults: &[Fault]) -> Failure {
+    let place = |fault: &Fault| match fault.line {
+        0 => format!("{file}: {}", fault.what),
+        line => format!("{file}:{line}: {}", fault.what),
     };
-    if let [only] = doubts {
+    if let [only] = faults {
         return Failure::usage(format!("{}; nothing was done", place(only)));
     }
-    let mut text = format!("nothing was done, because {file} has {} faults:", doubts.len());
-    for doubt in doubts.iter().take(DOUBTS_SHOWN) {
+    let mut text = format!("nothing was done, because {file} has {} faults:", faults.len());
+    for fault in faults.iter().take(FAULTS_SHOWN) {
         text.push_str("\n  ");
-        text.push_str(&place(doubt));
+        text.push_str(&place(fault));
     }
-    if doubts.len() > DOUBTS_SHOWN {
-        text.push_str(&format!("\n  and {} more", doubts.len() - DOUBTS_SHOWN));
+    if faults.len() > FAULTS_SHOWN {
+        text.push_str(&format!("\n  and {} more", faults.len() - FAULTS_SHOWN));
     }
     Failure::usage(text)
 }
@@ -96,17 +96,17 @@ fn refusal(file: &str, doubts: &[Doubt]) -> Failure {
 /// # Errors
 /// Returns the faults with their lines, which are 0 if they are unknown, but never the text of a line.
 pub fn imported(bytes: &[u8], form: Option<FileForm>) -> Result<Vec<(String, usize)>, String> {
-    match parse(bytes, Reading { form, skip_empty: false }) {
+    match parse(bytes, ReadOptions { form, skip_empty: false }) {
         Ok(entries) => Ok(entries.into_iter().map(|entry| (entry.name, entry.value.len())).collect()),
-        Err(doubts) => Err(doubts.into_iter().map(|doubt| format!("line {}: {}", doubt.line, doubt.what)).collect::<Vec<_>>().join("; ")),
+        Err(faults) => Err(faults.into_iter().map(|fault| format!("line {}: {}", fault.line, fault.what)).collect::<Vec<_>>().join("; ")),
     }
 }
 
-fn parse(bytes: &[u8], reading: Reading) -> Result<Vec<Entry>, Vec<Doubt>> {
+fn parse(bytes: &[u8], reading: ReadOptions) -> Result<Vec<Entry>, Vec<Fault>> {
     let text = runtime::decode_text(bytes).map(Zeroizing::new).map_err(|error| {
-        vec![Doubt::at(error.line, format!("{error}. A binary value is stored on its own, with `cinnabar secret create --file`"))]
+        vec![Fault::new(error.line, format!("{error}. A binary value is stored on its own, with `cinnabar secret create --file`"))]
     })?;
-    let Parsed { mut entries, mut doubts } = match reading.form {
+    let ParsedFile { mut entries, mut faults } = match reading.form {
         None if begins_like_json(&text) => json::parse(&text),
         None => env::parse(&text, FileForm::Env),
         Some(FileForm::Json) => json::parse(&text),
@@ -115,12 +115,12 @@ fn parse(bytes: &[u8], reading: Reading) -> Result<Vec<Entry>, Vec<Doubt>> {
     if reading.skip_empty {
         entries.retain(|entry| !entry.value.is_empty());
     }
-    check(&entries, &mut doubts);
-    if entries.is_empty() && doubts.is_empty() {
-        doubts.push(Doubt::at(0, "there is no secret in it"));
+    check_entries(&entries, &mut faults);
+    if entries.is_empty() && faults.is_empty() {
+        faults.push(Fault::new(0, "there is no secret in it"));
     }
-    doubts.sort_by_key(|doubt| doubt.line);
-    if doubts.is_empty() { Ok(entries) } else { Err(doubts) }
+    faults.sort_by_key(|fault| fault.line);
+    if faults.is_empty() { Ok(entries) } else { Err(faults) }
 }
 
 /// Tells JSON from lines. A file with comments before its first brace is still meant as JSON. `[default]` alone in the first line is not:
@@ -136,33 +136,33 @@ fn begins_like_json(text: &str) -> bool {
 }
 
 /// Checks what the cluster would refuse, so that a dry run finds it too.
-fn check(entries: &[Entry], doubts: &mut Vec<Doubt>) {
+fn check_entries(entries: &[Entry], faults: &mut Vec<Fault>) {
     let mut seen = BTreeMap::new();
     let mut without = Vec::new();
     for Entry { name, value, line, scopes, comment } in entries {
-        let mut doubt = |what| doubts.push(Doubt::at(*line, what));
+        let mut fault = |what| faults.push(Fault::new(*line, what));
         if value.is_empty() {
             without.push((*line, name.as_str()));
         }
         if value.len() > types::VALUE_BYTES_MAX {
-            doubt(format!("the value of {name} is longer than {} bytes", types::VALUE_BYTES_MAX));
+            fault(format!("the value of {name} is longer than {} bytes", types::VALUE_BYTES_MAX));
         }
         if let Some(error) = scopes.as_deref().and_then(|scopes| wire::parse::scopes("scopes", scopes).err()) {
-            doubt(format!("{name}: {}; all are in small letters", error.reason));
+            fault(format!("{name}: {}; all are in small letters", error.reason));
         }
         if let Some(error) = comment.as_deref().and_then(|comment| types::Comment::new(comment).err()) {
-            doubt(format!("{name}: {error}"));
+            fault(format!("{name}: {error}"));
         }
         if let Some(before) = seen.insert(name, *line) {
-            doubt(format!("{name} stands in line {before} already"));
+            fault(format!("{name} stands in line {before} already"));
         }
     }
     match without.as_slice() {
         [] => {}
-        [(line, name)] => doubts.push(Doubt::at(*line, format!("{name} has no value. {SKIP}"))),
+        [(line, name)] => faults.push(Fault::new(*line, format!("{name} has no value. {SKIP}"))),
         [(first, _), ..] => {
             let names: Vec<_> = without.iter().map(|(line, name)| format!("{name} (line {line})")).collect();
-            doubts.push(Doubt::at(*first, format!("no value for {}. {SKIP}", names.join(", "))));
+            faults.push(Fault::new(*first, format!("no value for {}. {SKIP}", names.join(", "))));
         }
     }
 }
@@ -176,22 +176,22 @@ fn is_surely_name(text: &str) -> bool {
 }
 
 /// Returns what is wrong with a name, and a name that would do. If it may be a part of a value (`is_sure` is false), it is not shown.
-fn name_doubt(line: usize, name: &str, is_sure: bool) -> Option<Doubt> {
+fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
     let error = types::SecretName::new(name).err()?;
     if let Some(odd) = name.chars().find(|c| !c.is_ascii_alphanumeric() && !"_-".contains(*c))
         && !is_sure
     {
-        return Some(Doubt::at(line, format!("a name has only letters, digits, `-` and `_`, not `{odd}`")));
+        return Some(Fault::new(line, format!("a name has only letters, digits, `-` and `_`, not `{odd}`")));
     }
     let close: String = name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }).collect();
     let what = match types::SecretName::new(close.as_str()) {
         // A name of another script leaves nothing to suggest.
         Ok(close) if close.as_str().matches('_').count() * 2 <= name.chars().count() => {
-            format!("{}: names have only letters, digits, `-` and `_`. {close} would do", one_line(name))
+            format!("{}: names have only letters, digits, `-` and `_`. {close} would do", escape_invisible(name))
         }
         _ => error.to_string(),
     };
-    Some(Doubt::at(line, what))
+    Some(Fault::new(line, what))
 }
 
 /// Returns whether the secrets look like the parts of one file, which a service reads as a whole. Such are the keys of a service account.
@@ -207,8 +207,8 @@ mod tests {
 
     use super::*;
 
-    fn parse_as(text: &[u8], form: Option<FileForm>) -> Result<Vec<Entry>, Vec<Doubt>> {
-        parse(text, Reading { form, skip_empty: false })
+    fn parse_as(text: &[u8], form: Option<FileForm>) -> Result<Vec<Entry>, Vec<Fault>> {
+        parse(text, ReadOptions { form, skip_empty: false })
     }
 
     fn shown(entries: &[Entry]) -> Vec<String> {
@@ -224,7 +224,7 @@ mod tests {
             ("[{\"name\": \"A\", \"value\": \"1\"}]", None, "A=1"),
             ("{\"A\": \"1\"}", Some(FileForm::Json), "A=1"),
         ] {
-            let entries = parse_as(text.as_bytes(), form).unwrap_or_else(|doubts| panic!("{text}: {doubts:?}"));
+            let entries = parse_as(text.as_bytes(), form).unwrap_or_else(|faults| panic!("{text}: {faults:?}"));
             assert_eq!(shown(&entries), [wanted]);
         }
         assert!(parse_as(b"{\"A\": \"1\"}", Some(FileForm::Env)).is_err());
@@ -245,10 +245,10 @@ mod tests {
             ("{\"A\": {\"value\": \"s3cret\", \"scopes\": [\"Workers\"]}}", &[(1, "A: unknown scope: use one of workers")]),
             ("{\"A\": {\"value\": \"s3cret\", \"comment\": \"\\u0000\"}}", &[(1, "A: a comment")]),
         ] {
-            let doubts = parse_as(text.as_bytes(), None).err().unwrap_or_else(|| panic!("{text} is accepted"));
-            assert_eq!(doubts.iter().map(|doubt| doubt.line).collect::<Vec<_>>(), wanted.iter().map(|(line, _)| *line).collect::<Vec<_>>());
-            for (doubt, (_, words)) in doubts.iter().zip(wanted) {
-                assert!(doubt.what.contains(words) && !doubt.what.contains("s3") && !doubt.what.contains("#cret"), "{text}: {doubt:?}");
+            let faults = parse_as(text.as_bytes(), None).err().unwrap_or_else(|| panic!("{text} is accepted"));
+            assert_eq!(faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), wanted.iter().map(|(line, _)| *line).collect::<Vec<_>>());
+            for (fault, (_, words)) in faults.iter().zip(wanted) {
+                assert!(fault.what.contains(words) && !fault.what.contains("s3") && !fault.what.contains("#cret"), "{text}: {fault:?}");
             }
         }
         assert_eq!(parse_as(b"A=1\nB=\xff", None).err().unwrap()[0].line, 2);
@@ -259,15 +259,15 @@ mod tests {
     #[test]
     fn names_without_a_value_are_left_out_on_request() {
         let text = b"API_KEY=abc\nSENTRY_DSN=\nDEBUG_TOKEN= # only on staging\nPROXY=\"\"\n";
-        assert_eq!(shown(&parse(text, Reading { form: None, skip_empty: true }).unwrap()), ["API_KEY=abc"]);
-        assert!(parse(b"A=", Reading { form: None, skip_empty: true }).err().unwrap()[0].what.contains("no secret"));
+        assert_eq!(shown(&parse(text, ReadOptions { form: None, skip_empty: true }).unwrap()), ["API_KEY=abc"]);
+        assert!(parse(b"A=", ReadOptions { form: None, skip_empty: true }).err().unwrap()[0].what.contains("no secret"));
     }
 
     #[test]
     fn refusal_shows_each_fault_on_its_line() {
-        let doubts: Vec<_> = (1..=50).map(|line| Doubt::at(line, "odd")).collect();
-        assert_eq!(refusal("f", &doubts[..1]).to_string(), "f:1: odd; nothing was done");
-        let text = refusal("f", &doubts).to_string();
+        let faults: Vec<_> = (1..=50).map(|line| Fault::new(line, "odd")).collect();
+        assert_eq!(refuse_file("f", &faults[..1]).to_string(), "f:1: odd; nothing was done");
+        let text = refuse_file("f", &faults).to_string();
         assert!(text.contains("f has 50 faults:\n  f:1: odd\n") && text.ends_with("\n  f:40: odd\n  and 10 more"), "{text}");
     }
 
@@ -291,7 +291,7 @@ mod tests {
         #[test]
         fn value_in_quotes_arrives_as_it_is(value in r"([^'\\\p{Cc}]|\n|\t){1,60}") {
             let entries = parse_as(format!("BEFORE=1\nA='{value}' # why\nAFTER=2").as_bytes(), None);
-            let entries = entries.map_err(|doubts| TestCaseError::fail(format!("{doubts:?}")))?;
+            let entries = entries.map_err(|faults| TestCaseError::fail(format!("{faults:?}")))?;
             prop_assert_eq!(entries.len(), 3);
             prop_assert_eq!(&entries[1].value[..], value.as_bytes());
         }

@@ -34,9 +34,9 @@ pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
     BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand, ClusterInit, Command,
     ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, DevArgs, ExecArgs, FileForm, Format, Global, ImportArgs,
-    JoinTokenCommand, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, Place, QuotaCommand,
-    RenderArgs, RoleCommand, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotVerify, SourceArgs,
-    StoreCommand, TokenCommand, ValueArgs, Which, WorkerCommand, WorkerRun,
+    JoinTokenCommand, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand, RemoteArgs,
+    RenderArgs, RoleCommand, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotVerify,
+    SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRun,
 };
 pub use import::imported;
 pub use keyboard::Keyboard;

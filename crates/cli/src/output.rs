@@ -30,9 +30,6 @@ impl Output {
     }
 
     /// Prints rows as a table with headers, or as JSON. A cell is one line.
-    ///
-    /// # Errors
-    /// [`Failure`] when stdout cannot be written.
     pub fn rows<T: Serialize>(self, headers: &[&str], rows: &[T], cells: impl Fn(&T) -> Vec<String>) -> Result<(), Failure> {
         if self.is_json() {
             return self.json(&rows);
@@ -47,7 +44,7 @@ impl Output {
             .set_content_arrangement(ContentArrangement::Disabled)
             .set_header(headers.iter().map(|h| h.to_uppercase()));
         for row in rows {
-            table.add_row(cells(row).iter().map(|cell| one_line(cell)));
+            table.add_row(cells(row).iter().map(|cell| escape_invisible(cell)));
         }
         if let Some(first) = table.column_mut(0) {
             first.set_padding((0, 1));
@@ -56,24 +53,18 @@ impl Output {
     }
 
     /// Prints one result as lines of name and value, or as a JSON object.
-    ///
-    /// # Errors
-    /// [`Failure`] when stdout cannot be written.
     pub fn record<T: Serialize>(self, value: &T, fields: &[(&str, String)]) -> Result<(), Failure> {
         if self.is_json() {
             return self.json(value);
         }
         let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
         for (name, text) in fields {
-            self.line(&format!("{name:width$}  {}", one_line(text)))?;
+            self.line(&format!("{name:width$}  {}", escape_invisible(text)))?;
         }
         Ok(())
     }
 
     /// Prints a value as JSON, whatever format was asked for.
-    ///
-    /// # Errors
-    /// [`Failure`] when stdout cannot be written.
     pub fn json<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Failure> {
         let text =
             serde_json::to_string_pretty(value).map_err(|error| Failure::failed(format!("cannot print the result as JSON: {error}")))?;
@@ -81,17 +72,11 @@ impl Output {
     }
 
     /// Prints a line of the result.
-    ///
-    /// # Errors
-    /// [`Failure`] when stdout cannot be written.
     pub fn line(self, text: &str) -> Result<(), Failure> {
         self.bytes(text.as_bytes(), true)
     }
 
     /// Prints bytes unchanged, followed by a line break if `line_break` is set.
-    ///
-    /// # Errors
-    /// [`Failure`] when stdout cannot be written.
     pub fn bytes(self, bytes: &[u8], line_break: bool) -> Result<(), Failure> {
         let mut stdout = io::stdout().lock();
         let written =
@@ -122,7 +107,7 @@ impl Output {
 
 /// Makes a text fit for a table, where it must not look like another row. Line breaks, control characters and characters that nobody sees
 /// are shown as escapes, such as `\n` and `\u{200b}`.
-pub(crate) fn one_line(text: &str) -> Cow<'_, str> {
+pub(crate) fn escape_invisible(text: &str) -> Cow<'_, str> {
     if text.chars().all(is_visible) {
         return text.into();
     }
@@ -141,7 +126,7 @@ mod tests {
             ("\u{1b}[31mred", "\\u{1b}[31mred"),
             ("a\u{200b}b\u{202e}c\u{a0}d\u{2028}e\u{feff}", "a\\u{200b}b\\u{202e}c\\u{a0}d\\u{2028}e\\u{feff}"),
         ] {
-            assert_eq!(one_line(text), shown);
+            assert_eq!(escape_invisible(text), shown);
         }
     }
 }

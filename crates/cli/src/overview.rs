@@ -14,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
 ];
 
 /// Gives the command a help text that shows its subcommands in groups.
-pub(crate) fn grouped(command: Command) -> Command {
+pub(crate) fn group_commands(command: Command) -> Command {
     // clap adds the command `help` only when it builds the whole command.
     let mut built = command.clone();
     built.build();
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn help_shows_each_command_once_and_fits_the_terminal() {
-        let mut command = grouped(Cli::command());
+        let mut command = group_commands(Cli::command());
         let help = command.render_help().to_string();
         for name in command.get_subcommands().map(|one| one.get_name().to_owned()) {
             let lines =

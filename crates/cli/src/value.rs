@@ -22,22 +22,19 @@ const READ_BYTES_MAX: usize = types::VALUE_BYTES_MAX + 3;
 const GENERATED: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
 /// Reads or generates the value of a secret, as the arguments ask. `say` receives messages for the person.
-///
-/// # Errors
-/// Returns the errors of [`read_secret`].
-pub(crate) fn of_secret(
+pub(crate) fn read_or_generate(
     arguments: &SourceArgs,
     prompt: &str,
     timeout: Duration,
     say: impl Fn(&str),
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
     match arguments.generate {
-        Some(length) => Ok(generated(length.into())),
+        Some(length) => Ok(generate_value(length.into())),
         None => read_secret(arguments.file.as_deref(), arguments.raw, prompt, timeout, say),
     }
 }
 
-fn generated(length: usize) -> Zeroizing<Vec<u8>> {
+fn generate_value(length: usize) -> Zeroizing<Vec<u8>> {
     let mut value = Zeroizing::new(Vec::with_capacity(length));
     while value.len() < length {
         let [byte] = OsEntropy::bytes();
@@ -60,7 +57,7 @@ pub(crate) fn read_secret(
     timeout: Duration,
     say: impl Fn(&str),
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let mut value = take(file, prompt, timeout)?;
+    let mut value = read_or_prompt(file, prompt, timeout)?;
     let is_file = file.is_some_and(|file| file != Path::new("-"));
     if !is_file && !raw && is_text(&value) && strip_line_break(&mut value) {
         say("left out the line break at the end; --raw keeps it");
@@ -69,14 +66,14 @@ pub(crate) fn read_secret(
         // but say so.
         say("the value ends with a line break, as the file does. To leave it out, pass the file on stdin: `cinnabar … < FILE`");
     }
-    if let Some(warning) = hidden_part(&value) {
+    if let Some(warning) = find_hidden_part(&value) {
         say(&format!("{warning}. It is stored as it is"));
     }
-    checked(value, &empty(file))
+    check_length(value, &describe_empty(file))
 }
 
 /// Says that no value came, and from where.
-fn empty(file: Option<&Path>) -> String {
+fn describe_empty(file: Option<&Path>) -> String {
     match file {
         Some(file) if file != Path::new("-") => format!("{} is empty", file.display()),
         _ => "the value is empty: pipe it in, as in `printf %s \"$VALUE\" | cinnabar …`, or name a file with --file".to_owned(),
@@ -89,16 +86,13 @@ fn empty(file: Option<&Path>) -> String {
 /// [`Failure`] with exit code 2 when there is nothing to read, or more than any limit allows, and 7 when the time is over.
 pub fn read(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let missing = match file {
-        Some(file) if file != Path::new("-") => empty(Some(file)),
+        Some(file) if file != Path::new("-") => describe_empty(Some(file)),
         _ => format!("no {prompt} came: pipe it in, or name its file"),
     };
-    checked(take(file, prompt, timeout)?, &missing)
+    check_length(read_or_prompt(file, prompt, timeout)?, &missing)
 }
 
 /// Reads a text, such as a certificate or a token, from a file.
-///
-/// # Errors
-/// The same as for [`read`].
 pub(crate) fn read_text(what: &str, file: &Path, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
     let bytes = read_within(timeout, file, FILE_BYTES_MAX, what)?;
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage(format!("the {what} is not text")))?;
@@ -109,7 +103,7 @@ pub(crate) fn read_text(what: &str, file: &Path, timeout: Duration) -> Result<Ze
 /// terminal.
 pub(crate) fn read_token(from_stdin: bool, prompt: &str, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
     let source = from_stdin.then_some(Path::new("-"));
-    let bytes = checked(take(source, prompt, timeout)?, "no token came: pipe it in, as in `cinnabar … < FILE`")?;
+    let bytes = check_length(read_or_prompt(source, prompt, timeout)?, "no token came: pipe it in, as in `cinnabar … < FILE`")?;
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage("the token is not text"))?;
     let text = Zeroizing::new(text.trim().to_owned());
     // Anything else must not be stored, nor sent to a server.
@@ -129,7 +123,7 @@ const OTHER_KEYS: [(&str, &str); 3] = [
     (prefixes::JOIN_TOKEN, "a node's join token"),
 ];
 
-fn take(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
+fn read_or_prompt(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if file.is_none() && io::stdin().is_terminal() {
         let typed = rpassword::prompt_password(format!("{prompt}: "));
         return typed
@@ -147,7 +141,7 @@ const SILENT: Duration = Duration::from_secs(1);
 fn read_within(timeout: Duration, path: &Path, bytes_max: usize, what: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let (source, shown) = (path.to_owned(), if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() });
     let (sender, receiver) = sync_channel(1);
-    std::thread::spawn(move || sender.send(open(&source).and_then(|opened| bounded(opened, bytes_max))));
+    std::thread::spawn(move || sender.send(open(&source).and_then(|opened| read_at_most(opened, bytes_max))));
     let silent = SILENT.min(timeout);
     let mut read = receiver.recv_timeout(silent);
     if matches!(read, Err(RecvTimeoutError::Timeout)) && timeout > silent {
@@ -169,7 +163,7 @@ fn open(path: &Path) -> io::Result<Box<dyn Read>> {
 
 /// Describes a part of a value that hardly anybody wants, such as a byte-order mark. Nobody sees it, but services would answer
 /// "unauthorized" to a token that looks right. Returns none for binary values.
-pub(crate) fn hidden_part(value: &[u8]) -> Option<String> {
+pub(crate) fn find_hidden_part(value: &[u8]) -> Option<String> {
     if looks_like_utf16(value) {
         return Some("the value looks like text in UTF-16, which most services cannot read. Save the file as UTF-8".to_owned());
     }
@@ -185,7 +179,7 @@ pub(crate) fn hidden_part(value: &[u8]) -> Option<String> {
         return None;
     }
     if let Some((at, character)) = text.chars().enumerate().find(hidden) {
-        return Some(invisible(at, character));
+        return Some(describe_invisible(at, character));
     }
     if text.contains("-----BEGIN ") && text.contains('\r') {
         return Some("the key has Windows line breaks, which some programs refuse. Save the file with Unix ones".to_owned());
@@ -206,7 +200,7 @@ pub(crate) fn hidden_part(value: &[u8]) -> Option<String> {
 pub(crate) const CURLY: [char; 7] = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{201a}', '\u{201f}'];
 
 /// Names a character of a value that nobody sees. `at` is counted from 0.
-pub(crate) fn invisible(at: usize, character: char) -> String {
+pub(crate) fn describe_invisible(at: usize, character: char) -> String {
     format!("character {} of the value is invisible: {}", at + 1, character.escape_unicode())
 }
 
@@ -221,7 +215,7 @@ fn looks_like_utf16(value: &[u8]) -> bool {
 }
 
 /// Checks the length of a value. `empty` is the message for a value without any bytes.
-fn checked(value: Zeroizing<Vec<u8>>, empty: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+fn check_length(value: Zeroizing<Vec<u8>>, empty: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if value.is_empty() {
         return Err(Failure::usage(empty));
     }
@@ -248,7 +242,7 @@ pub(crate) fn read_file(path: &Path, timeout: Duration) -> Result<Zeroizing<Vec<
 
 /// Reads at most `bytes_max` bytes. The buffer has its final size from the start, because a growing buffer would leave copies of the value
 /// in memory.
-fn bounded(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+fn read_at_most(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut buffer = Zeroizing::new(vec![0; bytes_max]);
     let mut filled = 0;
     while filled < buffer.len() {
@@ -309,10 +303,10 @@ mod tests {
             (b"-----BEGIN KEY-----\r\nabc\r\n-----END KEY-----\r\n", "Windows line breaks"),
             ("\u{201c}tok\u{201d}".as_bytes(), "typographic quotes"),
         ] {
-            assert!(hidden_part(value).unwrap().contains(part), "{:?}", hidden_part(value));
+            assert!(find_hidden_part(value).unwrap().contains(part), "{:?}", find_hidden_part(value));
         }
         for value in ["tok-123".as_bytes(), b"a\tb\r\n", "\u{e4} \u{20ac}".as_bytes(), b"\x01\x02\xff", b"\xff\xfe\x01"] {
-            assert_eq!(hidden_part(value), None, "{value:?}");
+            assert_eq!(find_hidden_part(value), None, "{value:?}");
         }
     }
 

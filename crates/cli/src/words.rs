@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use wire::{parse::SCOPES_NONE, v1};
 
 /// Formats a time for people, in UTC.
-pub(crate) fn time(millis: u64) -> String {
+pub(crate) fn format_time(millis: u64) -> String {
     if millis == 0 {
         return "-".into();
     }
@@ -14,11 +14,11 @@ pub(crate) fn time(millis: u64) -> String {
 
 /// Formats a time for programs. 0 means that there is none.
 pub(crate) fn time_or_none(millis: u64) -> Option<String> {
-    (millis != 0).then(|| time(millis))
+    (millis != 0).then(|| format_time(millis))
 }
 
 /// Formats a duration for people, such as `30d`.
-pub(crate) fn duration(millis: u64) -> String {
+pub(crate) fn format_duration(millis: u64) -> String {
     const DAY: u64 = 86_400_000;
     // The library would write 90 days as months and a remainder.
     if millis > 0 && millis.is_multiple_of(DAY) {
@@ -28,7 +28,7 @@ pub(crate) fn duration(millis: u64) -> String {
 }
 
 /// Formats scopes for people, and says if a secret takes them from its store.
-pub(crate) fn shown_scopes(scopes: &[String], of_store: bool) -> String {
+pub(crate) fn format_scopes(scopes: &[String], of_store: bool) -> String {
     let names = if scopes.is_empty() { SCOPES_NONE.to_owned() } else { scopes.join(", ") };
     if of_store { format!("{names} (of its store)") } else { names }
 }
@@ -39,7 +39,6 @@ pub(crate) fn format_consumer(kind: i32, name: &str) -> String {
     format!("{kind}/{name}")
 }
 
-/// Returns the text, or a dash if it is empty.
 pub(crate) fn or_dash(text: &str) -> String {
     if text.is_empty() { "-".into() } else { text.into() }
 }

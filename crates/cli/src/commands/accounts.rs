@@ -6,23 +6,23 @@ use wire::v1;
 use super::{Session, deletion, fetch};
 use crate::{
     AccountCommand, Failure, QuotaCommand,
-    words::{duration, time, to_millis},
+    words::{format_duration, format_time, to_millis},
 };
 
 #[derive(Serialize)]
-struct Row {
+struct AccountRow {
     id: String,
     name: String,
     created: String,
 }
 
-impl From<v1::Account> for Row {
+impl From<v1::Account> for AccountRow {
     fn from(account: v1::Account) -> Self {
-        Self { id: account.id, name: account.name, created: time(account.created_ms) }
+        Self { id: account.id, name: account.name, created: format_time(account.created_ms) }
     }
 }
 
-impl Row {
+impl AccountRow {
     fn print(&self, session: &Session) -> Result<(), Failure> {
         session.out.record(self, &[("id", self.id.clone()), ("name", self.name.clone()), ("created", self.created.clone())])
     }
@@ -33,19 +33,19 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
     match command {
         AccountCommand::Create { name } => {
             let reply = client.create_account(v1::CreateAccountRequest { name, ..Default::default() }).await?;
-            Row::from(reply.account.unwrap_or_default()).print(session)
+            AccountRow::from(reply.account.unwrap_or_default()).print(session)
         }
         AccountCommand::List => {
             let accounts = fetch::all_pages(|page| async {
                 let reply = client.list_accounts(v1::ListAccountsRequest { page: Some(page) }).await?;
                 Ok((reply.accounts, reply.next_page))
             });
-            let rows: Vec<Row> = accounts.await?.into_iter().map(Row::from).collect();
+            let rows: Vec<AccountRow> = accounts.await?.into_iter().map(AccountRow::from).collect();
             session.out.rows(&["id", "name", "created"], &rows, |row| vec![row.id.clone(), row.name.clone(), row.created.clone()])
         }
         AccountCommand::Show { account } => {
             let account = account.map_or_else(|| session.account(), Ok)?;
-            Row::from(client.show_account(v1::ShowAccountRequest { account }).await?).print(session)
+            AccountRow::from(client.show_account(v1::ShowAccountRequest { account }).await?).print(session)
         }
     }
 }
@@ -66,7 +66,7 @@ struct QuotaRow {
     undelete_bytes_max: u64,
 }
 
-pub(super) async fn quota(session: &Session, command: QuotaCommand) -> Result<(), Failure> {
+pub(super) async fn run_quota(session: &Session, command: QuotaCommand) -> Result<(), Failure> {
     let client = session.control()?;
     let quota = match command {
         QuotaCommand::Show => client.show_quota(v1::ShowQuotaRequest { account: session.account()? }).await?,
@@ -111,7 +111,8 @@ fn print_quota(session: &Session, quota: &v1::Quota) -> Result<(), Failure> {
         deleted_bytes: quota.deleted_bytes,
         undelete_bytes_max: quota.undelete_bytes_max,
     };
-    let window = if row.undelete_window_ms == 0 { "not at all".to_owned() } else { format!("for {}", duration(row.undelete_window_ms)) };
+    let window =
+        if row.undelete_window_ms == 0 { "not at all".to_owned() } else { format!("for {}", format_duration(row.undelete_window_ms)) };
     let fields = [
         ("secrets", format!("{} of {}", row.secrets, row.secrets_max)),
         ("stores", format!("{} of {}", row.stores, row.stores_max)),
@@ -135,7 +136,7 @@ fn warn_about_undelete(session: &Session, quota: &v1::Quota) {
             "only the newest {kept} deleted secrets are kept. To keep as many as the account may have, use `--undelete-secrets {wanted}`"
         ));
     }
-    if let Some(warning) = deletion::beyond_quota(quota) {
+    if let Some(warning) = deletion::describe_excess(quota) {
         session.out.say(&warning);
     }
 }

@@ -22,7 +22,7 @@ use crate::{
 const CALLS_SHOWN: usize = 3;
 
 /// Parses a date, a moment, or how long ago that was.
-fn instant_of(option: &str, text: &str) -> Result<u64, Failure> {
+fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
     if let Ok(ago) = humantime::parse_duration(text) {
         return Ok(RealClock::wall_millis().saturating_sub(to_millis(ago)));
     }
@@ -30,8 +30,8 @@ fn instant_of(option: &str, text: &str) -> Result<u64, Failure> {
         .ok_or_else(|| Failure::usage(format!("{option} is no time: write 2026-11-22, 2026-11-22T09:30:00Z, or how long ago, such as 2h")))
 }
 
-fn filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFilter, Failure> {
-    let time = |option, text: Option<String>| text.map_or(Ok(0), |text| instant_of(option, &text));
+fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFilter, Failure> {
+    let time = |option, text: Option<String>| text.map_or(Ok(0), |text| parse_past_time(option, &text));
     let (store, secret) = match filters.secret {
         Some(secret) => match secret.split_once('/') {
             Some((store, secret)) => (store.to_owned(), secret.to_owned()),
@@ -64,25 +64,25 @@ fn filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFilter, F
 
 /// `audit list` prints this as JSON.
 #[derive(Serialize)]
-struct Listed {
+struct AuditPage {
     entries: Vec<AuditEntryLine>,
     next_cursor: Option<String>,
     held_from: u64,
     missing: Vec<(u64, u64)>,
-    head: Head,
+    head: LogHead,
 }
 
 #[derive(Default, Serialize)]
-struct Head {
+struct LogHead {
     sequence: u64,
     hash: String,
 }
 
 pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), Failure> {
     let AuditList { filters, limit, oldest_first, cursor } = arguments;
-    let filter = filter(session, filters)?;
+    let filter = build_filter(session, filters)?;
     let client = session.control()?;
-    let mut listed = Listed { entries: Vec::new(), next_cursor: cursor, held_from: 0, missing: Vec::new(), head: Head::default() };
+    let mut listed = AuditPage { entries: Vec::new(), next_cursor: cursor, held_from: 0, missing: Vec::new(), head: LogHead::default() };
     loop {
         let left = limit.saturating_sub(u32::try_from(listed.entries.len()).unwrap_or(u32::MAX));
         let cursor = listed.next_cursor.take().unwrap_or_default();
@@ -93,7 +93,7 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
         listed.held_from = reply.held_from;
         listed.next_cursor = non_empty(reply.next_cursor);
         let head = reply.head.unwrap_or_default();
-        listed.head = Head { sequence: head.sequence, hash: head.hash };
+        listed.head = LogHead { sequence: head.sequence, hash: head.hash };
         // The server looks at a limited number of entries for each page, so a page may end before it is full.
         if listed.next_cursor.is_none() || listed.entries.len() >= limit as usize {
             break;
@@ -102,14 +102,14 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
     if session.out.is_json() {
         return session.out.json(&listed);
     }
-    let shared = shared_names(&listed.entries);
+    let shared = find_shared_names(&listed.entries);
     session.out.rows(&["entry", "time", "who", "did", "to", "outcome", "from"], &listed.entries, |entry| {
         vec![
             entry.sequence.to_string(),
             entry.time.clone(),
-            who(&entry.principal, &shared),
+            describe_caller(&entry.principal, &shared),
             entry.action.clone(),
-            what(entry, &shared),
+            describe_target(entry, &shared),
             entry.refusal.clone().unwrap_or_else(|| entry.outcome.clone()),
             or_dash(&entry.peer),
         ]
@@ -127,7 +127,7 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
 }
 
 /// Returns the names that more than one token has in these entries.
-fn shared_names(entries: &[AuditEntryLine]) -> BTreeSet<&str> {
+fn find_shared_names(entries: &[AuditEntryLine]) -> BTreeSet<&str> {
     let mut tokens = BTreeMap::new();
     let mut shared = BTreeSet::new();
     for principal in entries.iter().flat_map(|entry| entry.calls.iter().map(|call| &call.principal).chain([&entry.principal])) {
@@ -141,7 +141,7 @@ fn shared_names(entries: &[AuditEntryLine]) -> BTreeSet<&str> {
 }
 
 /// Names a caller so that nobody passes for another one. The beginning of the token's id follows where a name alone could mislead.
-fn who(principal: &AuditPrincipalLine, shared: &BTreeSet<&str>) -> String {
+fn describe_caller(principal: &AuditPrincipalLine, shared: &BTreeSet<&str>) -> String {
     let is_misleading = |name: &str| shared.contains(name) || types::PrincipalName::new(name).is_ok_and(|name| name.is_of_system());
     match (principal.name.as_deref(), principal.kind.as_str()) {
         (Some(name), _) if is_misleading(name) => {
@@ -155,12 +155,12 @@ fn who(principal: &AuditPrincipalLine, shared: &BTreeSet<&str>) -> String {
 }
 
 /// Describes the most specific object that an entry is about.
-fn what(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
+fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
     let target = &entry.target;
     if !entry.calls.is_empty() {
         let describe = |call: &AuditCallLine| {
             let refused = call.refusal.as_ref().map(|refusal| format!(" {refusal}")).unwrap_or_default();
-            format!("{} {}{refused} x{}", who(&call.principal, shared), call.call, call.count)
+            format!("{} {}{refused} x{}", describe_caller(&call.principal, shared), call.call, call.count)
         };
         return join_first(&entry.calls.iter().map(describe).collect::<Vec<_>>(), CALLS_SHOWN);
     }
@@ -174,15 +174,15 @@ fn what(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
         let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
         return format!("secret {shown}{more}");
     }
-    let token = target.token_id.as_ref().map(|token| format!("token {token}{}", rights(target)));
-    let member = target.member.as_ref().map(|member| format!("{member}{}", rights(target)));
+    let token = target.token_id.as_ref().map(|token| format!("token {token}{}", describe_rights(target)));
+    let member = target.member.as_ref().map(|member| format!("{member}{}", describe_rights(target)));
     let store = target.store_name.as_ref().or(target.store_id.as_ref()).map(|store| format!("store {store}"));
     let account = target.account_name.as_ref().or(target.account_id.as_ref()).map(|account| format!("account {account}"));
     node.or(token).or(member).or(store).or(account).unwrap_or_else(|| "-".to_owned())
 }
 
 /// Describes the rights of a token or a member, and the token's name.
-fn rights(target: &AuditTargetLine) -> String {
+fn describe_rights(target: &AuditTargetLine) -> String {
     let grants = if target.grants.is_empty() { target.grant.as_slice() } else { &target.grants };
     let name = target.token_name.as_ref().map(|name| format!(" of {name}")).unwrap_or_default();
     let reach = if target.reach.is_empty() { String::new() } else { format!(" within {}", target.reach.join(", ")) };
@@ -204,7 +204,7 @@ fn write_line(file: Option<&mut PendingFile>, line: &AuditLine) -> Result<(), Fa
 pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<(), Failure> {
     let AuditExport { file, force, filters } = arguments;
     let file = file.filter(|path| path.as_os_str() != "-");
-    let filter = filter(session, filters)?;
+    let filter = build_filter(session, filters)?;
     if let Some(path) = file.as_ref().filter(|path| !force && path.exists()) {
         return Err(Failure::usage(format!("{} is there already: name another file, or replace it with --force", path.display())));
     }

@@ -16,7 +16,7 @@ use crate::{
 const NAMED_MAX: usize = 16;
 
 #[derive(Serialize)]
-struct Row {
+struct AuthorityRow {
     number: u32,
     issuing: bool,
     fingerprint: String,
@@ -27,23 +27,23 @@ struct Row {
 
 /// All three commands print this as JSON.
 #[derive(Serialize)]
-struct Shown {
+struct AuthorityReport {
     version: u32,
     exposed: bool,
     nodes: u32,
     behind: Vec<String>,
-    authorities: Vec<Row>,
+    authorities: Vec<AuthorityRow>,
 }
 
-impl From<v1::Authority> for Row {
-    fn from(one: v1::Authority) -> Self {
+impl From<v1::Authority> for AuthorityRow {
+    fn from(authority: v1::Authority) -> Self {
         Self {
-            number: one.number,
-            issuing: one.issuing,
-            fingerprint: one.fingerprint,
-            since: time_or_none(one.since_ms),
-            keep_until: time_or_none(one.keep_until_ms),
-            drop_by: time_or_none(one.drop_by_ms),
+            number: authority.number,
+            issuing: authority.issuing,
+            fingerprint: authority.fingerprint,
+            since: time_or_none(authority.since_ms),
+            keep_until: time_or_none(authority.keep_until_ms),
+            drop_by: time_or_none(authority.drop_by_ms),
         }
     }
 }
@@ -51,51 +51,51 @@ impl From<v1::Authority> for Row {
 pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Failure> {
     let client = session.control()?;
     match command {
-        CaCommand::Show => show(session, client.show_authority(v1::ShowAuthorityRequest {}).await?),
+        CaCommand::Show => print_authorities(session, client.show_authority(v1::ShowAuthorityRequest {}).await?),
         CaCommand::Rotate { keep, yes } => {
             session.confirm("replacing the certificate authority voids open join tokens and", yes)?;
             let keep_ms = keep.map(to_millis);
             let request = v1::RotateAuthorityRequest { keep_ms, ..Default::default() };
             let reply = client.rotate_authority(request).await?;
-            take_over(session, &reply)?;
+            store_authorities(session, &reply)?;
             session.out.say("the certificate authority was replaced; every node gets a new certificate within seconds");
-            reissue(session);
+            ask_to_reissue(session);
             session.out.say("join tokens that were not used yet no longer work: create new ones. `cinnabar cluster ca show` names the nodes that still need a new certificate, and says how long the old authority is trusted");
-            show(session, reply)
+            print_authorities(session, reply)
         }
         CaCommand::Finish { force, yes } => {
             session.confirm("ending the trust in former certificate authorities", yes)?;
             let reply = client.finish_authority(v1::FinishAuthorityRequest { force, ..Default::default() }).await?;
             session.out.say("no node trusts the former certificate authorities any more");
-            reissue(session);
-            show(session, reply)
+            ask_to_reissue(session);
+            print_authorities(session, reply)
         }
     }
 }
 
 /// Asks the operator to reissue the certificates of consumers. The cluster cannot do that, because it does not know who holds them.
-fn reissue(session: &Session) {
+fn ask_to_reissue(session: &Session) {
     session.out.say(
         "consumers with certificates from a former authority will be refused when it is dropped. Create new certificates for them now, and give them the new CA file (identity/ca.pem of any node). The cluster has no list of these consumers",
     );
 }
 
-fn show(session: &Session, reply: v1::ShowAuthorityReply) -> Result<(), Failure> {
-    take_over(session, &reply)?;
-    let shown = Shown {
+fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result<(), Failure> {
+    store_authorities(session, &reply)?;
+    let report = AuthorityReport {
         version: reply.version,
         exposed: reply.exposed,
         nodes: reply.nodes,
         behind: reply.behind,
-        authorities: reply.authorities.into_iter().map(Row::from).collect(),
+        authorities: reply.authorities.into_iter().map(AuthorityRow::from).collect(),
     };
     if session.out.is_json() {
-        return session.out.json(&shown);
+        return session.out.json(&report);
     }
-    if shown.exposed {
+    if report.exposed {
         session.out.line("this certificate authority is being replaced, because a revoked node could open its key")?;
     }
-    session.out.rows(&["ca", "state", "since", "believed until", "fingerprint"], &shown.authorities, |row| {
+    session.out.rows(&["ca", "state", "since", "believed until", "fingerprint"], &report.authorities, |row| {
         let state = if row.issuing { "issues" } else { "former" };
         let until = match (&row.keep_until, &row.drop_by) {
             (_, Some(by)) => format!("at most {by}"),
@@ -104,12 +104,12 @@ fn show(session: &Session, reply: v1::ShowAuthorityReply) -> Result<(), Failure>
         };
         vec![row.number.to_string(), state.to_owned(), some_or_dash(row.since.as_ref()), until, row.fingerprint.clone()]
     })?;
-    let former = shown.authorities.len() > 1;
-    if former && shown.behind.is_empty() {
-        session.out.say(&format!("all {} nodes have certificates by the one that issues", shown.nodes));
-    } else if !shown.behind.is_empty() {
-        let (count, names) = (shown.behind.len(), join_first(&shown.behind, NAMED_MAX));
-        session.out.say(&format!("{count} of {} nodes still need a certificate from the new authority: {names}", shown.nodes));
+    let former = report.authorities.len() > 1;
+    if former && report.behind.is_empty() {
+        session.out.say(&format!("all {} nodes have certificates by the one that issues", report.nodes));
+    } else if !report.behind.is_empty() {
+        let (count, names) = (report.behind.len(), join_first(&report.behind, NAMED_MAX));
+        session.out.say(&format!("{count} of {} nodes still need a certificate from the new authority: {names}", report.nodes));
     }
     Ok(())
 }
@@ -119,21 +119,21 @@ fn show(session: &Session, reply: v1::ShowAuthorityReply) -> Result<(), Failure>
 ///
 /// The context's list may claim to be newer. Then it is from before a restore, or somebody with a stolen authority has forged it. It must
 /// give way too, or the context would trust that authority for ever.
-fn take_over(session: &Session, reply: &v1::ShowAuthorityReply) -> Result<(), Failure> {
+fn store_authorities(session: &Session, reply: &v1::ShowAuthorityReply) -> Result<(), Failure> {
     let context = session.context()?;
     let held = trust_version(&context.ca);
     // Version 0 means that the authority was never replaced. The context has had it from the start.
     if reply.authorities.is_empty() || (reply.version == 0 && held == 0) {
         return Ok(());
     }
-    let told = trust_pem(reply.version, reply.authorities.iter().map(|one| &one.certificate[..]));
-    if told == context.ca {
+    let pem = trust_pem(reply.version, reply.authorities.iter().map(|authority| &authority.certificate[..]));
+    if pem == context.ca {
         return Ok(());
     }
     if reply.version < held {
         session.out.say(&format!("the context had version {held} of the list of trusted certificate authorities, but the cluster has only version {}. The context now uses the cluster's list. If you have not restored a snapshot, somebody may have stolen a certificate authority: replace the context's token, and check `cinnabar cluster ca show`", reply.version));
     }
-    session.change_context(|context| context.ca = told)
+    session.change_context(|context| context.ca = pem)
 }
 
 /// Updates the context's list after a command, if a server has named a different
@@ -147,7 +147,7 @@ pub(super) async fn refresh(session: &Session) {
     }
     let refreshed = async {
         let reply = session.control()?.show_authority(v1::ShowAuthorityRequest {}).await?;
-        take_over(session, &reply)
+        store_authorities(session, &reply)
     };
     if let Err(error) = refreshed.await {
         session.out.say(&format!("the context does not know the cluster's new certificate authority yet: {error}"));

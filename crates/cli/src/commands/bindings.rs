@@ -7,14 +7,14 @@ use wire::v1;
 use super::{Session, fetch, readers};
 use crate::{
     BindingCommand, Failure,
-    words::{format_consumer, or_dash, time},
+    words::{format_consumer, format_time, or_dash},
 };
 
 /// A binding that names no store refers to this one.
 const USUAL_STORE: &str = "default";
 
 #[derive(Serialize)]
-struct Row {
+struct BindingRow {
     consumer: String,
     name: String,
     target: String,
@@ -23,7 +23,7 @@ struct Row {
     created: String,
 }
 
-impl From<v1::Binding> for Row {
+impl From<v1::Binding> for BindingRow {
     fn from(binding: v1::Binding) -> Self {
         let is_store = binding.secret_id.is_empty();
         let target = if is_store { format!("{}/*", binding.store_name) } else { format!("{}/{}", binding.store_name, binding.secret_name) };
@@ -33,13 +33,13 @@ impl From<v1::Binding> for Row {
             target,
             target_id: if is_store { binding.store_id } else { binding.secret_id },
             dangling: binding.target_deleted,
-            created: time(binding.created_ms),
+            created: format_time(binding.created_ms),
         }
     }
 }
 
 /// Returns the name of a new binding, and its target.
-pub(super) fn target(
+pub(super) fn parse_target(
     session: &Session,
     binding: Option<String>,
     store: Option<String>,
@@ -72,7 +72,7 @@ pub(super) async fn bind(
     let consumer = Some(session.consumer(consumer)?);
     let request = v1::BindRequest { consumer, name, target: Some(target), replace, ..Default::default() };
     let reply = client.bind(request).await?;
-    let row = Row::from(reply.binding.unwrap_or_default());
+    let row = BindingRow::from(reply.binding.unwrap_or_default());
     session.out.record(&row, &[("bound", format!("{} reads {} as {}", row.consumer, row.target, row.name))])?;
     session.wait_if(wait, &client, reply.receipt).await
 }
@@ -81,7 +81,7 @@ pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<Strin
     let client = session.control()?;
     let name = name.ok_or_else(|| Failure::usage("say which binding: VAR, or --store STORE"))?.replace('-', "_");
     let reference = session.consumer(consumer)?;
-    let (last, rest) = seen_through(&client, &reference, &name).await.unwrap_or_default();
+    let (last, rest) = find_read_and_other_binding(&client, &reference, &name).await.unwrap_or_default();
     let request = v1::UnbindRequest { consumer: Some(reference), name: name.clone(), ..Default::default() };
     let reply = client.unbind(request).await?;
     let last = last.map(|day| format!(", which it last did on {day}")).unwrap_or_default();
@@ -89,7 +89,7 @@ pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<Strin
         Some(store) => format!("{consumer} has no binding {name} any more, but still reads the secret through {store}"),
         None => format!("{consumer} no longer reads {name}{last}"),
     });
-    if let Some(missing) = readers::what_is_missing(&client).await {
+    if let Some(missing) = readers::describe_absent_edges(&client).await {
         session.out.say(&missing);
     }
     session.wait_if(wait, &client, reply.receipt).await
@@ -97,7 +97,7 @@ pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<Strin
 
 /// Returns the last day on which the consumer read the secret behind this binding, if the cluster knows it, and another binding through which
 /// it reads the same secret.
-async fn seen_through(client: &Client, consumer: &v1::ConsumerRef, name: &str) -> Option<(Option<String>, Option<String>)> {
+async fn find_read_and_other_binding(client: &Client, consumer: &v1::ConsumerRef, name: &str) -> Option<(Option<String>, Option<String>)> {
     let bindings = fetch::bindings(client, &consumer.account, Some(consumer)).await.ok()?;
     let binding = bindings.iter().find(|binding| binding.name == name)?.clone();
     let reads_it = |other: &&v1::Binding| {
@@ -106,16 +106,17 @@ async fn seen_through(client: &Client, consumer: &v1::ConsumerRef, name: &str) -
     };
     let rest = bindings.iter().find(reads_it).map(|other| other.name.clone());
     let secret = v1::SecretRef { account: consumer.account.clone(), store: binding.store_id, secret: binding.secret_id };
-    let reads = readers::ask(client, &secret).await.readers;
+    let reads = readers::fetch_reads(client, &secret).await.readers;
     let read = reads.iter().find(|read| (read.consumer_kind, &read.consumer_name) == (consumer.kind, &consumer.name));
-    Some((read.map(|read| readers::day(read.last_read_ms)), rest))
+    Some((read.map(|read| readers::format_day(read.last_read_ms)), rest))
 }
 
 pub(super) async fn run(session: &Session, command: BindingCommand) -> Result<(), Failure> {
     let client = session.control()?;
     let BindingCommand::List { consumer } = command;
     let consumer = consumer.map(|consumer| session.consumer(&consumer)).transpose()?;
-    let rows: Vec<Row> = fetch::bindings(&client, &session.account()?, consumer.as_ref()).await?.into_iter().map(Row::from).collect();
+    let rows: Vec<BindingRow> =
+        fetch::bindings(&client, &session.account()?, consumer.as_ref()).await?.into_iter().map(BindingRow::from).collect();
     session.out.rows(&["consumer", "name", "reads", "created", "note"], &rows, |row| {
         let note = or_dash(if row.dangling { "its target was deleted" } else { "" });
         vec![row.consumer.clone(), row.name.clone(), row.target.clone(), row.created.clone(), note]

@@ -15,9 +15,8 @@ use crate::{
 /// Ask this often whether a learner has caught up.
 const ASK_EVERY: Duration = Duration::from_secs(1);
 
-/// A member in the output.
 #[derive(Serialize)]
-struct Row {
+struct MemberRow {
     node: String,
     node_id: u64,
     role: &'static str,
@@ -25,7 +24,7 @@ struct Row {
     address: String,
 }
 
-impl From<v1::Member> for Row {
+impl From<v1::Member> for MemberRow {
     fn from(member: v1::Member) -> Self {
         let role = match member.role() {
             v1::MemberRole::Voter => "voter",
@@ -36,7 +35,7 @@ impl From<v1::Member> for Row {
     }
 }
 
-impl Row {
+impl MemberRow {
     fn cells(&self) -> Vec<String> {
         let role = if self.leader { format!("{} (leader)", self.role) } else { self.role.to_owned() };
         vec![or_dash(&self.node), self.node_id.to_string(), role, or_dash(&self.address)]
@@ -45,8 +44,8 @@ impl Row {
 
 /// `cluster members` prints this as JSON.
 #[derive(Serialize)]
-struct Members {
-    members: Vec<Row>,
+struct MembersReport {
+    members: Vec<MemberRow>,
     change_unfinished: bool,
 }
 
@@ -54,7 +53,7 @@ struct Members {
 #[derive(Serialize)]
 struct StatusRow {
     #[serde(flatten)]
-    member: Row,
+    member: MemberRow,
     matched_index: Option<u64>,
     behind_entries: Option<u64>,
     heard_ms_ago: Option<u64>,
@@ -63,7 +62,7 @@ struct StatusRow {
 
 /// `cluster status` prints this as JSON.
 #[derive(Serialize)]
-struct Status {
+struct StatusReport {
     leader: Option<String>,
     no_leader_ms: Option<u64>,
     term: u64,
@@ -76,8 +75,8 @@ const UNFINISHED: &str = "a change of voters is under way, or was interrupted; t
 
 pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<(), Failure> {
     match command {
-        ClusterCommand::Status => return status(session).await,
-        ClusterCommand::Members => return members(session).await,
+        ClusterCommand::Status => return print_status(session).await,
+        ClusterCommand::Members => return print_members(session).await,
         ClusterCommand::Transfer { node } => return transfer(session, node).await,
         ClusterCommand::Add { node, address } => add(session, node, address).await?,
         ClusterCommand::Promote { node } => promote(session, node).await?,
@@ -88,31 +87,31 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
     }
     // The members have changed, so update the context. Ignore a failure, because the change itself has succeeded.
     if let Ok(reply) = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await {
-        remember(session, &reply.members);
+        remember_members(session, &reply.members);
     }
     Ok(())
 }
 
-fn remember(session: &Session, members: &[v1::Member]) {
-    session.remember(members.iter().map(|member| member.address.clone()));
+fn remember_members(session: &Session, members: &[v1::Member]) {
+    session.remember_members(members.iter().map(|member| member.address.clone()));
 }
 
-async fn members(session: &Session) -> Result<(), Failure> {
+async fn print_members(session: &Session) -> Result<(), Failure> {
     let reply = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await?;
-    remember(session, &reply.members);
-    let members: Vec<Row> = reply.members.into_iter().map(Row::from).collect();
+    remember_members(session, &reply.members);
+    let members: Vec<MemberRow> = reply.members.into_iter().map(MemberRow::from).collect();
     if session.out.is_json() {
-        return session.out.json(&Members { members, change_unfinished: reply.joint });
+        return session.out.json(&MembersReport { members, change_unfinished: reply.joint });
     }
     if reply.joint {
         session.out.say(UNFINISHED);
     }
-    session.out.rows(&["node", "id", "role", "address"], &members, Row::cells)
+    session.out.rows(&["node", "id", "role", "address"], &members, MemberRow::cells)
 }
 
-async fn status(session: &Session) -> Result<(), Failure> {
+async fn print_status(session: &Session) -> Result<(), Failure> {
     let reply = session.control()?.cluster_status(v1::ClusterStatusRequest {}).await?;
-    session.remember(reply.members.iter().filter_map(|row| row.member.as_ref()).map(|member| member.address.clone()));
+    session.remember_members(reply.members.iter().filter_map(|row| row.member.as_ref()).map(|member| member.address.clone()));
     let row = |status: v1::MemberStatus| {
         let progress = status.progress.unwrap_or_default();
         StatusRow {
@@ -124,7 +123,7 @@ async fn status(session: &Session) -> Result<(), Failure> {
         }
     };
     let members: Vec<StatusRow> = reply.members.into_iter().map(row).collect();
-    let report = Status {
+    let report = StatusReport {
         leader: members.iter().find(|row| row.member.leader).map(|row| row.member.node.clone()),
         no_leader_ms: reply.leaderless_ms,
         term: reply.term,
@@ -157,20 +156,20 @@ async fn status(session: &Session) -> Result<(), Failure> {
             Some(ms) => format!("{ms} ms ago"),
             None => "never".to_owned(),
         });
-        cells.push(some_or_dash(row.clock_ahead_ms.map(clock)));
+        cells.push(some_or_dash(row.clock_ahead_ms.map(format_clock_offset)));
         cells
     })
 }
 
 /// Formats how far a clock is ahead, to a tenth of a second.
-fn clock(ahead_ms: i64) -> String {
+fn format_clock_offset(ahead_ms: i64) -> String {
     let tenths = (ahead_ms as f64 / 100.0).round() as i64;
     format!("{:+.1} s", tenths as f64 / 10.0)
 }
 
 /// Prints the member that a change was about.
-fn show(session: &Session, reply: v1::ClusterChangeReply) -> Result<(), Failure> {
-    let row = Row::from(reply.member.unwrap_or_default());
+fn print_member(session: &Session, reply: v1::ClusterChangeReply) -> Result<(), Failure> {
+    let row = MemberRow::from(reply.member.unwrap_or_default());
     let fields =
         [("node", or_dash(&row.node)), ("id", row.node_id.to_string()), ("role", row.role.to_owned()), ("address", or_dash(&row.address))];
     session.out.record(&row, &fields)
@@ -182,7 +181,7 @@ async fn add(session: &Session, node: String, address: Option<String>) -> Result
     if reply.member.as_ref().is_some_and(|member| member.role() == v1::MemberRole::Learner) {
         session.out.say(&format!("{node} gets the log now; make it a voter with `cinnabar cluster promote {node}`"));
     }
-    show(session, reply)
+    print_member(session, reply)
 }
 
 /// Asks again until the learner has caught up or `--timeout` is over.
@@ -192,7 +191,7 @@ async fn promote(session: &Session, node: String) -> Result<(), Failure> {
     let end = Instant::now() + session.global.timeout;
     loop {
         match client.cluster_promote(v1::ClusterPromoteRequest { node: node.clone() }).await {
-            Ok(reply) => return show(session, reply),
+            Ok(reply) => return print_member(session, reply),
             Err(error) if error.kind() == ErrorKind::Unavailable && Instant::now() + ASK_EVERY < end => {
                 say_progress(session, &client, &node, &error).await;
                 tokio::time::sleep(ASK_EVERY).await;
@@ -205,8 +204,8 @@ async fn promote(session: &Session, node: String) -> Result<(), Failure> {
 async fn say_progress(session: &Session, client: &Client, node: &str, error: &ClientError) {
     let found = client.cluster_status(v1::ClusterStatusRequest {}).await.ok().and_then(|reply| {
         let last = reply.last_index;
-        let fits = |member: &v1::Member| member.name == node || member.node_id.to_string() == node;
-        let row = reply.members.into_iter().find(|row| row.member.as_ref().is_some_and(fits))?;
+        let is_node = |member: &v1::Member| member.name == node || member.node_id.to_string() == node;
+        let row = reply.members.into_iter().find(|row| row.member.as_ref().is_some_and(is_node))?;
         Some((row.progress?.matched_index?, last))
     });
     match found {
@@ -220,12 +219,12 @@ async fn remove(session: &Session, node: String, force: bool, yes: bool) -> Resu
     session.ask(&what, yes)?;
     let reply = session.control()?.cluster_remove(v1::ClusterRemoveRequest { node, force }).await?;
     session.out.say("the node is no longer a member. Stop it. If it must never come back, revoke it with `cinnabar node revoke`");
-    show(session, reply)
+    print_member(session, reply)
 }
 
 async fn transfer(session: &Session, node: Option<String>) -> Result<(), Failure> {
     let request = v1::ClusterTransferRequest { node: node.unwrap_or_default() };
-    show(session, session.control()?.cluster_transfer(request).await?)
+    print_member(session, session.control()?.cluster_transfer(request).await?)
 }
 
 #[cfg(test)]
@@ -234,7 +233,7 @@ mod tests {
 
     #[test]
     fn clock_is_shown_with_its_sign() {
-        let shown = [0, 49, -49, 50, -1_449, 3_600_000].map(clock);
+        let shown = [0, 49, -49, 50, -1_449, 3_600_000].map(format_clock_offset);
         assert_eq!(shown, ["+0.0 s", "+0.0 s", "+0.0 s", "+0.1 s", "-1.4 s", "+3600.0 s"]);
     }
 }

@@ -6,29 +6,29 @@ use wire::v1;
 use super::{Session, fetch, tokens};
 use crate::{
     ConsumerCommand, ConsumerTokenCommand, Failure,
-    words::{format_consumer, some_or_dash, time, time_or_none, to_millis},
+    words::{format_consumer, format_time, some_or_dash, time_or_none, to_millis},
 };
 
 #[derive(Serialize)]
-struct Row {
+struct ConsumerRow {
     consumer: String,
     account_id: String,
     created: String,
 }
 
-impl From<v1::Consumer> for Row {
+impl From<v1::Consumer> for ConsumerRow {
     fn from(consumer: v1::Consumer) -> Self {
         Self {
             consumer: format_consumer(consumer.kind, &consumer.name),
             account_id: consumer.account_id,
-            created: time(consumer.created_ms),
+            created: format_time(consumer.created_ms),
         }
     }
 }
 
 /// A token in a list. Its text was shown once, when it was created, and is stored nowhere.
 #[derive(Serialize)]
-struct ListedToken {
+struct TokenRow {
     token_id: String,
     created: String,
     expires: Option<String>,
@@ -39,7 +39,7 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
     match command {
         ConsumerCommand::Create { consumer } => {
             let request = v1::CreateConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
-            let row = Row::from(client.create_consumer(request).await?.consumer.unwrap_or_default());
+            let row = ConsumerRow::from(client.create_consumer(request).await?.consumer.unwrap_or_default());
             session.out.record(&row, &[("consumer", row.consumer.clone()), ("created", row.created.clone())])
         }
         ConsumerCommand::List => {
@@ -48,7 +48,7 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
                 let request = v1::ListConsumersRequest { account: account.clone(), page: Some(page) };
                 async { client.list_consumers(request).await.map(|reply| (reply.consumers, reply.next_page)) }
             });
-            let rows: Vec<Row> = consumers.await?.into_iter().map(Row::from).collect();
+            let rows: Vec<ConsumerRow> = consumers.await?.into_iter().map(ConsumerRow::from).collect();
             session.out.rows(&["consumer", "created"], &rows, |row| vec![row.consumer.clone(), row.created.clone()])
         }
         ConsumerCommand::Delete { consumer, yes, wait } => {
@@ -58,17 +58,17 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
             session.out.say(&format!("deleted {consumer}"));
             session.wait_if(wait, &client, reply.receipt).await
         }
-        ConsumerCommand::Token(command) => token(session, &client, command).await,
+        ConsumerCommand::Token(command) => run_token(session, &client, command).await,
     }
 }
 
-async fn token(session: &Session, client: &client::Client, command: ConsumerTokenCommand) -> Result<(), Failure> {
+async fn run_token(session: &Session, client: &client::Client, command: ConsumerTokenCommand) -> Result<(), Failure> {
     match command {
         ConsumerTokenCommand::Create { consumer, expires_in, wait } => {
             let lifetime_ms = expires_in.map_or(0, to_millis);
             let request =
                 v1::CreateConsumerTokenRequest { consumer: Some(session.consumer(&consumer)?), lifetime_ms, ..Default::default() };
-            shown_once(session, client, client.create_consumer_token(request).await?, wait).await
+            print_token_and_wait(session, client, client.create_consumer_token(request).await?, wait).await
         }
         ConsumerTokenCommand::Roll { consumer, token, grace, wait } => {
             let request = v1::RollConsumerTokenRequest {
@@ -77,7 +77,7 @@ async fn token(session: &Session, client: &client::Client, command: ConsumerToke
                 grace_ms: grace.map_or(0, to_millis),
                 ..Default::default()
             };
-            shown_once(session, client, client.roll_consumer_token(request).await?, wait).await
+            print_token_and_wait(session, client, client.roll_consumer_token(request).await?, wait).await
         }
         ConsumerTokenCommand::Revoke { consumer, token, wait } => {
             let request = v1::RevokeConsumerTokenRequest {
@@ -92,12 +92,12 @@ async fn token(session: &Session, client: &client::Client, command: ConsumerToke
         ConsumerTokenCommand::List { consumer } => {
             let request = v1::ListConsumerTokensRequest { consumer: Some(session.consumer(&consumer)?) };
             let tokens = client.list_consumer_tokens(request).await?.tokens;
-            let row = |token: v1::ConsumerToken| ListedToken {
+            let row = |token: v1::ConsumerToken| TokenRow {
                 token_id: token.token_id,
-                created: time(token.created_ms),
+                created: format_time(token.created_ms),
                 expires: time_or_none(token.expires_ms),
             };
-            let rows: Vec<ListedToken> = tokens.into_iter().map(row).collect();
+            let rows: Vec<TokenRow> = tokens.into_iter().map(row).collect();
             session.out.rows(&["token id", "created", "expires"], &rows, |row| {
                 vec![row.token_id.clone(), row.created.clone(), some_or_dash(row.expires.as_ref())]
             })
@@ -105,7 +105,12 @@ async fn token(session: &Session, client: &client::Client, command: ConsumerToke
     }
 }
 
-async fn shown_once(session: &Session, client: &client::Client, reply: v1::ConsumerTokenReply, wait: bool) -> Result<(), Failure> {
+async fn print_token_and_wait(
+    session: &Session,
+    client: &client::Client,
+    reply: v1::ConsumerTokenReply,
+    wait: bool,
+) -> Result<(), Failure> {
     tokens::print_new_token(session, v1::TokenReply { token_id: reply.token_id, token: reply.token, expires_ms: reply.expires_ms })?;
     session.wait_if(wait, client, reply.receipt).await
 }

@@ -3,11 +3,11 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, environment, session::quick};
+use super::{Session, environment, session::make_quick_client};
 use crate::{Context, ContextCommand, Contexts, Failure, Global, value, words::or_dash};
 
 #[derive(Serialize)]
-struct Row {
+struct ContextRow {
     name: String,
     current: bool,
     control: String,
@@ -21,14 +21,14 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
         ContextCommand::List => {
             let contexts = session.contexts()?;
             let current = contexts.current.clone();
-            let row = |(name, context): (String, Context)| Row {
+            let row = |(name, context): (String, Context)| ContextRow {
                 current: current.as_deref() == Some(name.as_str()),
                 name,
                 control: context.control,
                 account: context.account.unwrap_or_default(),
                 edges: context.edges.into_iter().map(|edge| edge.name).collect(),
             };
-            let rows: Vec<Row> = contexts.contexts.into_iter().map(row).collect();
+            let rows: Vec<ContextRow> = contexts.contexts.into_iter().map(row).collect();
             session.out.rows(&["", "name", "control", "account", "edges"], &rows, |row| {
                 let mark = if row.current { "*" } else { "" };
                 vec![mark.into(), row.name.clone(), row.control.clone(), or_dash(&row.account), or_dash(&row.edges.join(","))]
@@ -50,7 +50,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             let mut addresses = control.into_iter();
             let control = addresses.next().unwrap_or_default();
             let mut context = Context { control, ca, token, account, edges: Vec::new(), members: addresses.collect() };
-            let client = quick(&context, context.addresses())?;
+            let client = make_quick_client(&context, context.addresses())?;
             let (done, in_force) = Contexts::change(&path, |contexts| {
                 let replaced = contexts.contexts.remove(&name);
                 let done = if replaced.is_some() { "replaced" } else { "added" };
@@ -66,7 +66,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             // The context learns the other control nodes, if the cluster runs already and the token may list them.
             if let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await {
                 let added = Session::new(&Global { context: Some(name.clone()), ..session.global.clone() });
-                added.remember(reply.members.into_iter().map(|member| member.address));
+                added.remember_members(reply.members.into_iter().map(|member| member.address));
             }
             session.out.say(&format!("{done} {name}{note}; to test it, run `cinnabar {choice}whoami`"));
             Ok(())
@@ -77,7 +77,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 let context = contexts.choose_mut(Some(&name))?;
                 context.ca = ca;
                 // This does not connect to the cluster, but finds a file that holds no certificate.
-                quick(context, context.addresses()).map(drop)
+                make_quick_client(context, context.addresses()).map(drop)
             })?;
             session.out.say(&format!("{name} now trusts this certificate authority"));
             Ok(())

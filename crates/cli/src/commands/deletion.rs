@@ -12,41 +12,41 @@ pub(super) async fn preview(client: &Client, store: &v1::StoreRef, secrets: Vec<
 }
 
 /// Makes the failure for a deletion that the cluster would refuse. `who` names the consumers that need what would be deleted.
-pub(super) fn needs_force(who: &str) -> Failure {
+pub(super) fn refuse_without_force(who: &str) -> Failure {
     Failure::with_kind(ErrorKind::Precondition, format!("{who}, so nothing was deleted. `--force` deletes it all the same"))
 }
 
 /// Describes the deletion of a store, for the question that comes before it.
-pub(super) fn of_store(store: &str, preview: Option<&v1::PreviewDeleteReply>) -> String {
+pub(super) fn describe_store(store: &str, preview: Option<&v1::PreviewDeleteReply>) -> String {
     let Some(preview) = preview else { return format!("this deletes store {store}, which can be brought back for a while only") };
     let what = match preview.secrets {
         0 => format!("this deletes store {store}, which is empty"),
-        held if preview.kept == 0 => format!("this deletes store {store} and its {}, which cannot be undone", counted(held)),
-        held => format!("this deletes store {store} and its {}, which can be brought back for a while only", counted(held)),
+        held if preview.kept == 0 => format!("this deletes store {store} and its {}, which cannot be undone", count_secrets(held)),
+        held => format!("this deletes store {store} and its {}, which can be brought back for a while only", count_secrets(held)),
     };
-    with_losses(what, Some(preview))
+    append_losses(what, Some(preview))
 }
 
 /// Describes the deletion of one secret.
-pub(super) fn of_secret(secret: &str, preview: Option<&v1::PreviewDeleteReply>) -> String {
+pub(super) fn describe_secret(secret: &str, preview: Option<&v1::PreviewDeleteReply>) -> String {
     match preview {
         Some(preview) if preview.kept == 0 => format!("this deletes secret {secret}, which cannot be undone"),
-        _ => with_losses(format!("this deletes secret {secret}, which can be brought back for a while only"), preview),
+        _ => append_losses(format!("this deletes secret {secret}, which can be brought back for a while only"), preview),
     }
 }
 
-fn with_losses(what: String, preview: Option<&v1::PreviewDeleteReply>) -> String {
-    match preview.and_then(losses) {
+fn append_losses(what: String, preview: Option<&v1::PreviewDeleteReply>) -> String {
+    match preview.and_then(describe_losses) {
         Some(losses) => format!("{what}. {losses}"),
         None => what,
     }
 }
 
 /// Describes the secrets that are lost for good because the account's quota for deleted secrets is full. Returns `None` if there are none.
-pub(super) fn losses(preview: &v1::PreviewDeleteReply) -> Option<String> {
+pub(super) fn describe_losses(preview: &v1::PreviewDeleteReply) -> Option<String> {
     let lost = preview.secrets.saturating_sub(preview.kept);
-    let of_these = (lost > 0 && preview.kept > 0).then(|| format!("{lost} of the {}", counted(preview.secrets)));
-    let of_older = (preview.displaced > 0).then(|| format!("{} deleted earlier", counted(preview.displaced)));
+    let of_these = (lost > 0 && preview.kept > 0).then(|| format!("{lost} of the {}", count_secrets(preview.secrets)));
+    let of_older = (preview.displaced > 0).then(|| format!("{} deleted earlier", count_secrets(preview.displaced)));
     let lost: Vec<String> = of_these.into_iter().chain(of_older).collect();
     (!lost.is_empty()).then(|| {
         format!(
@@ -57,12 +57,12 @@ pub(super) fn losses(preview: &v1::PreviewDeleteReply) -> Option<String> {
     })
 }
 
-fn counted(secrets: u64) -> String {
+fn count_secrets(secrets: u64) -> String {
     if secrets == 1 { "1 secret".to_owned() } else { format!("{secrets} secrets") }
 }
 
 /// Warns when an account keeps more deleted secrets than its new quota allows.
-pub(super) fn beyond_quota(quota: &v1::Quota) -> Option<String> {
+pub(super) fn describe_excess(quota: &v1::Quota) -> Option<String> {
     let beyond = quota.deleted_secrets > quota.undelete_secrets_max || quota.deleted_bytes > quota.undelete_bytes_max;
     // If the new quota keeps no deleted secrets, no later deletion can displace the old ones. They stay until their time is over.
     (beyond && quota.undelete_secrets_max > 0 && quota.undelete_window_ms > 0).then(|| {
@@ -84,13 +84,13 @@ mod tests {
 
     #[test]
     fn deletion_names_what_it_destroys_for_good() {
-        assert!(!of_store("big", Some(&preview(3, 3, 0))).contains("lost for good"));
-        let partly = of_store("big", Some(&preview(1000, 100, 0)));
+        assert!(!describe_store("big", Some(&preview(3, 3, 0))).contains("lost for good"));
+        let partly = describe_store("big", Some(&preview(1000, 100, 0)));
         assert!(partly.contains("lost for good: 900 of the 1000 secrets."), "{partly}");
-        let both = of_store("big", Some(&preview(1000, 100, 40)));
+        let both = describe_store("big", Some(&preview(1000, 100, 40)));
         assert!(both.contains("900 of the 1000 secrets, and 40 secrets deleted earlier"), "{both}");
-        assert!(of_secret("default/KEY", Some(&preview(1, 1, 1))).contains("1 secret deleted earlier"));
-        assert!(of_secret("default/KEY", Some(&preview(1, 0, 0))).contains("cannot be undone"));
+        assert!(describe_secret("default/KEY", Some(&preview(1, 1, 1))).contains("1 secret deleted earlier"));
+        assert!(describe_secret("default/KEY", Some(&preview(1, 0, 0))).contains("cannot be undone"));
     }
 
     #[test]
@@ -103,8 +103,8 @@ mod tests {
             undelete_window_ms: 1,
             ..Default::default()
         };
-        assert_eq!(beyond_quota(&quota), None);
-        assert!(beyond_quota(&v1::Quota { undelete_secrets_max: 8, ..quota }).is_some());
-        assert!(beyond_quota(&v1::Quota { undelete_bytes_max: 4, ..quota }).is_some());
+        assert_eq!(describe_excess(&quota), None);
+        assert!(describe_excess(&v1::Quota { undelete_secrets_max: 8, ..quota }).is_some());
+        assert!(describe_excess(&v1::Quota { undelete_bytes_max: 4, ..quota }).is_some());
     }
 }

@@ -35,7 +35,7 @@ pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<()
     let file = Contexts::path()?;
     let name = session.context_name()?;
     let mut command = Command::new(program);
-    command.args(arguments).envs(variables(session).await?).env("CINNABAR_CONFIG", file).env("CINNABAR_CONTEXT", name);
+    command.args(arguments).envs(build_variables(session).await?).env("CINNABAR_CONFIG", file).env("CINNABAR_CONTEXT", name);
     for key in OTHER_KEYS {
         command.env_remove(key);
     }
@@ -47,12 +47,12 @@ pub(super) async fn exec(session: &Session, command: Vec<OsString>) -> Result<()
 /// Prints the variables as commands for a shell, or as a JSON object.
 pub(super) async fn print(session: &Session) -> Result<(), Failure> {
     let hidden = io::stdout().is_terminal();
-    let shown = variables(session).await?.into_iter().filter(|(name, _)| !(hidden && *name == TOKEN));
+    let shown = build_variables(session).await?.into_iter().filter(|(name, _)| !(hidden && *name == TOKEN));
     if session.out.is_json() {
         let object: Map<String, Value> = shown.map(|(name, value)| (name.to_owned(), value.into())).collect();
         session.out.json(&object)?;
     } else {
-        let lines: Vec<_> = shown.map(|(name, value)| format!("export {name}={}", quoted(&value))).collect();
+        let lines: Vec<_> = shown.map(|(name, value)| format!("export {name}={}", quote_for_shell(&value))).collect();
         session.out.line(&format!("{}\nunset {}", lines.join("\n"), OTHER_KEYS.join(" ")))?;
     }
     if hidden {
@@ -64,24 +64,25 @@ pub(super) async fn print(session: &Session) -> Result<(), Failure> {
 }
 
 /// Puts a value into single quotes, so that a shell changes nothing in it.
-fn quoted(value: &str) -> String {
+fn quote_for_shell(value: &str) -> String {
     format!("'{}'", value.replace('\'', r"'\''"))
 }
 
-async fn variables(session: &Session) -> Result<Vec<(&'static str, String)>, Failure> {
+async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)>, Failure> {
     let contexts = session.contexts()?;
     let (name, context) = contexts.choose(session.global.context.as_deref())?;
-    let account = account_id(session).await?;
-    let control = session.answering().await?;
+    let account = find_account_id(session).await?;
+    let control = session.find_live_address().await?;
     let base = format!("https://{control}{API_PATH}");
     // Another shell may trust other authorities, and use its file right now. So the file's name depends on its content, and the content
     // never changes.
-    let file =
-        |ending: &str, pem: &str| write_for_others(&places()?, &format!("{}.{ending}-{:016x}.pem", file_name_of(name), checksum(pem)), pem);
+    let file = |ending: &str, pem: &str| {
+        write_for_others(&list_folders()?, &format!("{}.{ending}-{:016x}.pem", make_file_name(name), checksum(pem)), pem)
+    };
     // Node adds this file to its built-in authorities. Other programs trust only what is in their file, so that one also needs the system's
     // authorities.
-    let for_node = file("ca", &joined(named_by(NODE_AUTHORITIES), &context.ca))?;
-    let for_all = file("all-ca", &joined(authorities_in_force(), &context.ca))?;
+    let for_node = file("ca", &join_authorities(read_path_variable(NODE_AUTHORITIES), &context.ca))?;
+    let for_all = file("all-ca", &join_authorities(find_authority_files(), &context.ca))?;
     let mut variables = vec![
         ("CLOUDFLARE_API_BASE_URL", base.clone()),
         ("CLOUDFLARE_BASE_URL", base.clone()),
@@ -94,7 +95,7 @@ async fn variables(session: &Session) -> Result<Vec<(&'static str, String)>, Fai
         ("WRANGLER_SEND_METRICS", "false".to_owned()),
     ];
     variables.extend(AUTHORITIES.map(|variable| (variable, for_all.display().to_string())));
-    let direct = without_proxy(&control, &NO_PROXY.into_iter().filter_map(runtime::text_variable).collect::<Vec<_>>());
+    let direct = exempt_from_proxy(&control, &NO_PROXY.into_iter().filter_map(runtime::text_variable).collect::<Vec<_>>());
     variables.extend(NO_PROXY.map(|variable| (variable, direct.clone())));
     variables.push((TOKEN, context.token.clone()));
     Ok(variables)
@@ -116,20 +117,20 @@ const SYSTEM_AUTHORITIES: [&str; 5] = [
     "/etc/ssl/cert.pem",
 ];
 
-fn named_by(variable: &str) -> Option<PathBuf> {
+fn read_path_variable(variable: &str) -> Option<PathBuf> {
     runtime::variable(variable).map(PathBuf::from)
 }
 
 /// Finds the files of the authorities that are trusted now. They are those that the user's variables name, or else the system's file. So
 /// the command trusts nobody new but the cluster.
-fn authorities_in_force() -> Vec<PathBuf> {
-    let named: Vec<_> = AUTHORITIES.into_iter().filter_map(named_by).collect();
+fn find_authority_files() -> Vec<PathBuf> {
+    let named: Vec<_> = AUTHORITIES.into_iter().filter_map(read_path_variable).collect();
     if named.is_empty() { SYSTEM_AUTHORITIES.into_iter().map(PathBuf::from).filter(|path| path.exists()).take(1).collect() } else { named }
 }
 
 /// Joins the authorities in these files with the cluster's own. A text that is already there is not added again, for example under a second
 /// `context exec`.
-fn joined(files: impl IntoIterator<Item = PathBuf>, own: &str) -> String {
+fn join_authorities(files: impl IntoIterator<Item = PathBuf>, own: &str) -> String {
     let mut texts: Vec<String> = Vec::new();
     for text in files.into_iter().filter_map(|file| fs::read_to_string(file).ok()).chain([own.to_owned()]) {
         if !texts.iter().any(|known| known.contains(text.trim())) {
@@ -140,7 +141,7 @@ fn joined(files: impl IntoIterator<Item = PathBuf>, own: &str) -> String {
 }
 
 /// Adds the cluster to the hosts that are called without a proxy, because the proxy may not reach it.
-fn without_proxy(control: &str, before: &[String]) -> String {
+fn exempt_from_proxy(control: &str, before: &[String]) -> String {
     let host = control.rsplit_once(':').map_or(control, |(host, _)| host).trim_start_matches('[').trim_end_matches(']');
     // A `*` means all hosts, but only if it stands alone.
     if before.iter().any(|hosts| hosts.trim() == "*") {
@@ -156,7 +157,7 @@ fn without_proxy(control: &str, before: &[String]) -> String {
 }
 
 /// Returns the id of the account in use, because those programs accept no names.
-async fn account_id(session: &Session) -> Result<String, Failure> {
+async fn find_account_id(session: &Session) -> Result<String, Failure> {
     let account = session.account()?;
     if account.parse::<types::AccountId>().is_ok() {
         return Ok(account);
@@ -180,21 +181,24 @@ fn checksum(text: &str) -> u64 {
 }
 
 /// Makes the name of a context safe for a file name.
-fn file_name_of(name: &str) -> String {
+fn make_file_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() || matches!(c, '-' | '_') { c } else { '_' }).collect()
 }
 
 /// Returns the folders to try for files that other programs read. The first is beside the contexts. It may be read-only, so the user's
 /// runtime, cache and temporary folders follow.
-fn places() -> Result<Vec<PathBuf>, Failure> {
+fn list_folders() -> Result<Vec<PathBuf>, Failure> {
     let contexts = Contexts::path()?;
     let folder = contexts.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
-    Ok([Some(folder), named_by("XDG_RUNTIME_DIR"), named_by("XDG_CACHE_HOME"), own_temporary()].into_iter().flatten().collect())
+    Ok([Some(folder), read_path_variable("XDG_RUNTIME_DIR"), read_path_variable("XDG_CACHE_HOME"), make_private_folder()]
+        .into_iter()
+        .flatten()
+        .collect())
 }
 
 /// Makes a folder for this user alone among the temporary files. Others could put their own authorities into a shared one.
-fn own_temporary() -> Option<PathBuf> {
+fn make_private_folder() -> Option<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let folder = env::temp_dir().join(format!("cinnabar-{user}"));
     let _ = DirBuilder::new().mode(0o700).create(&folder);
@@ -225,7 +229,7 @@ mod tests {
     #[test]
     fn shell_reads_back_what_was_quoted() {
         for value in ["plain", "it's", "$HOME `id` \\ \"x\"", "a\nb"] {
-            let run = Command::new("sh").arg("-c").arg(format!("printf %s {}", quoted(value))).output().unwrap();
+            let run = Command::new("sh").arg("-c").arg(format!("printf %s {}", quote_for_shell(value))).output().unwrap();
             assert_eq!(String::from_utf8(run.stdout).unwrap(), value);
         }
     }
@@ -239,7 +243,7 @@ mod tests {
         assert_eq!(write_for_others(&folders, "a.ca.pem", "two").unwrap(), first);
         assert_eq!(fs::read_to_string(&first).unwrap(), "two");
         assert!(write_for_others(&folders[..1], "a.ca.pem", "one").unwrap_err().to_string().contains("missing"));
-        assert_eq!(file_name_of("../up here"), "___up_here");
+        assert_eq!(make_file_name("../up here"), "___up_here");
     }
 
     #[test]
@@ -247,17 +251,17 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let (company, all) = (folder.path().join("company.pem"), folder.path().join("all.pem"));
         fs::write(&company, "COMPANY\n").unwrap();
-        let both = joined([company.clone(), folder.path().join("missing")], "OWN\n");
+        let both = join_authorities([company.clone(), folder.path().join("missing")], "OWN\n");
         assert_eq!(both, "COMPANY\nOWN\n");
         fs::write(&all, &both).unwrap();
-        assert_eq!(joined([all, company], "OWN\n"), both, "also under `context exec` in `context exec`");
+        assert_eq!(join_authorities([all, company], "OWN\n"), both, "also under `context exec` in `context exec`");
     }
 
     #[test]
     fn cluster_is_called_without_the_proxy_and_so_is_what_the_user_excepts() {
-        assert_eq!(without_proxy("control-1.example:7400", &[]), "control-1.example");
-        assert_eq!(without_proxy("[::1]:7400", &["localhost, 10.0.0.0/8,".to_owned()]), "localhost,10.0.0.0/8,::1");
-        assert_eq!(without_proxy("a:1", &["a,b".to_owned(), "b,c".to_owned()]), "a,b,c");
-        assert_eq!(without_proxy("a:1", &["*".to_owned()]), "*");
+        assert_eq!(exempt_from_proxy("control-1.example:7400", &[]), "control-1.example");
+        assert_eq!(exempt_from_proxy("[::1]:7400", &["localhost, 10.0.0.0/8,".to_owned()]), "localhost,10.0.0.0/8,::1");
+        assert_eq!(exempt_from_proxy("a:1", &["a,b".to_owned(), "b,c".to_owned()]), "a,b,c");
+        assert_eq!(exempt_from_proxy("a:1", &["*".to_owned()]), "*");
     }
 }

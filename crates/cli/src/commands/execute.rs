@@ -13,7 +13,7 @@ use super::{
     Session,
     lookups::EdgeReader,
     supervise,
-    variables::{self, Chosen},
+    variables::{self, VariableChoice},
 };
 use crate::{ExecArgs, Failure, OnChange};
 
@@ -35,7 +35,7 @@ pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
     }
     let consumer = session.consumer_at_edge(&arguments.consumer)?;
     let edge = EdgeReader::connect(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref()).await?;
-    let Chosen { variables, left_out } = choose(&edge, &arguments).await?;
+    let VariableChoice { variables, left_out } = choose_variables(&edge, &arguments).await?;
     if variables.is_empty() && left_out.is_empty() {
         session.out.say(&format!(
             "{0} may read no secret, so the command gets none: `cinnabar bind {0} VAR=STORE/NAME` gives it one",
@@ -90,7 +90,7 @@ pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
 }
 
 /// Chooses the command's variables from what is bound now.
-pub(super) async fn choose(edge: &EdgeReader, arguments: &ExecArgs) -> Result<Chosen, Failure> {
+pub(super) async fn choose_variables(edge: &EdgeReader, arguments: &ExecArgs) -> Result<VariableChoice, Failure> {
     let listed = edge.list_bound().await?;
     let asked = arguments.only.iter().map(|name| name.trim()).chain(arguments.map.iter().filter_map(|text| Some(text.split_once('=')?.1)));
     if let Some(missing) = asked.into_iter().find_map(|name| listed.unreadable.iter().find(|one| one.binding == name)) {

@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[derive(Serialize)]
-struct Row {
+struct FleetRow {
     node: String,
     node_id: u64,
     role: &'static str,
@@ -23,7 +23,7 @@ struct Row {
     certificate_ends: Option<String>,
 }
 
-impl From<v1::FleetNode> for Row {
+impl From<v1::FleetNode> for FleetRow {
     fn from(node: v1::FleetNode) -> Self {
         let control = node.role() == v1::NodeRole::Control;
         Self {
@@ -47,7 +47,7 @@ pub(super) async fn run(session: &Session) -> Result<(), Failure> {
         let request = v1::ListFleetRequest { page: Some(page) };
         async { client.list_fleet(request).await.map(|reply| (reply.nodes, reply.next_page)) }
     });
-    let rows: Vec<Row> = nodes.await?.into_iter().map(Row::from).collect();
+    let rows: Vec<FleetRow> = nodes.await?.into_iter().map(FleetRow::from).collect();
     let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "level", "certificate ends"];
     session.out.rows(&headers, &rows, |row| {
         vec![

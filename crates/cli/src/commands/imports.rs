@@ -12,11 +12,11 @@ use super::{Session, fetch};
 use crate::{
     Context, Contexts, Failure, ImportArgs,
     import::{
-        self, Entry, Reading,
-        api::{self, Api, Found},
+        self, Entry, ReadOptions,
+        api::{self, Api, RemoteSecret},
     },
     value,
-    words::{non_empty, or_dash, shown_scopes, some_or_dash},
+    words::{format_scopes, non_empty, or_dash, some_or_dash},
 };
 
 /// Clients of such an API read their token from this variable.
@@ -30,7 +30,7 @@ const CALL_SECRETS_MAX: usize = 1000;
 const CALL_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Serialize)]
-struct Row {
+struct ImportRow {
     name: String,
     action: Action,
     scopes: Vec<String>,
@@ -61,20 +61,20 @@ impl Action {
 
 pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArgs) -> Result<(), Failure> {
     let source = match &arguments.from_api {
-        Some(url) => Some(listed(session, &arguments, url).await?),
+        Some(url) => Some(list_remote_secrets(session, &arguments, url).await?),
         None => None,
     };
-    let reading = Reading { form: arguments.form, skip_empty: arguments.skip_empty };
+    let reading = ReadOptions { form: arguments.form, skip_empty: arguments.skip_empty };
     let entries = arguments.file.as_deref().map(|file| import::read(file, reading, session.global.timeout)).transpose()?;
     let entries = match (source, entries) {
         (Some(source), None) => return show_names(session, source),
-        (Some(source), Some(values)) => matched(session, source, values)?,
+        (Some(source), Some(values)) => match_values(session, source, values)?,
         (None, Some(entries)) => entries,
         (None, None) => return Err(Failure::usage("name a file, or - for stdin")),
     };
     check_options(&arguments, &entries)?;
     for Entry { name, value, .. } in &entries {
-        if let Some(warning) = value::hidden_part(value) {
+        if let Some(warning) = value::find_hidden_part(value) {
             session.out.say(&format!("{name}: {warning}. It is stored as it is"));
         }
     }
@@ -85,7 +85,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         );
         if arguments.dry_run { session.out.say(&what) } else { session.ask(&what, arguments.yes)? }
     }
-    carry_out(session, client, &arguments, entries).await
+    import_entries(session, client, &arguments, entries).await
 }
 
 /// Checks the scopes and the comment of the command line, and the scopes of the secrets. So a dry run finds their faults too.
@@ -93,7 +93,7 @@ fn check_options(arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failur
     wire::parse::new_scopes("scopes", &arguments.scopes).map_err(|error| Failure::usage(format!("--scope: {}", error.reason)))?;
     types::Comment::new(arguments.comment.as_str()).map_err(|error| Failure::usage(format!("--comment: {error}")))?;
     for entry in entries {
-        let scopes = entry.scopes.clone().map(in_request).unwrap_or_default();
+        let scopes = entry.scopes.clone().map(to_request_scopes).unwrap_or_default();
         wire::parse::new_scopes("scopes", &scopes).map_err(|error| {
             Failure::usage(format!("{}: {}. Name other scopes in the file, or leave this secret out", entry.name, error.reason))
         })?;
@@ -102,8 +102,8 @@ fn check_options(arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failur
 }
 
 /// Lists the secrets of a store behind an API.
-async fn listed(session: &Session, arguments: &ImportArgs, url: &str) -> Result<Vec<Found>, Failure> {
-    let token = api_token(session, arguments, url)?;
+async fn list_remote_secrets(session: &Session, arguments: &ImportArgs, url: &str) -> Result<Vec<RemoteSecret>, Failure> {
+    let token = read_api_token(session, arguments, url)?;
     let api = Api::new(url, arguments.ca.as_deref(), token)?;
     let text = |part: &Option<String>| part.clone().unwrap_or_default();
     let found = api.secrets(&text(&arguments.from_account), &text(&arguments.from_store), session.global.timeout).await?;
@@ -114,7 +114,7 @@ async fn listed(session: &Session, arguments: &ImportArgs, url: &str) -> Result<
 }
 
 /// Reads the API's token from a file, the environment or a prompt, never from an argument.
-fn api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Result<Zeroizing<String>, Failure> {
+fn read_api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Result<Zeroizing<String>, Failure> {
     let stdin = Path::new("-");
     let named = arguments.api_token_file.as_deref();
     let values_from_stdin = arguments.file.as_deref() == Some(stdin);
@@ -148,13 +148,13 @@ fn is_for_another_server(token: &str, contexts: &Contexts, url: &str) -> bool {
 }
 
 /// Takes the values for the secrets of another store from a file. Every secret needs one.
-fn matched(session: &Session, source: Vec<Found>, values: Vec<Entry>) -> Result<Vec<Entry>, Failure> {
+fn match_values(session: &Session, source: Vec<RemoteSecret>, values: Vec<Entry>) -> Result<Vec<Entry>, Failure> {
     let mut values: BTreeMap<String, Entry> = values.into_iter().map(|entry| (entry.name.clone(), entry)).collect();
     let missing: Vec<_> = source.iter().map(|found| found.name.as_str()).filter(|name| !values.contains_key(*name)).collect();
     if !missing.is_empty() {
         return Err(Failure::usage(format!("the file has no value for {}: nothing was done", missing.join(", "))));
     }
-    let with_value = |found: Found| {
+    let with_value = |found: RemoteSecret| {
         let mut entry = values.remove(&found.name)?;
         entry.scopes = entry.scopes.or(found.scopes);
         entry.comment = entry.comment.or(found.comment);
@@ -170,7 +170,7 @@ fn matched(session: &Session, source: Vec<Found>, values: Vec<Entry>) -> Result<
 
 /// A secret without its value. As JSON, a list of these is an import file that a person can fill in.
 #[derive(Serialize)]
-struct Blank {
+struct BlankSecret {
     name: String,
     value: &'static str,
     /// Without scopes, the secret follows its store.
@@ -178,11 +178,12 @@ struct Blank {
     comment: String,
 }
 
-fn show_names(session: &Session, source: Vec<Found>) -> Result<(), Failure> {
-    let blank = |found: Found| Blank { name: found.name, value: "", scopes: found.scopes, comment: found.comment.unwrap_or_default() };
+fn show_names(session: &Session, source: Vec<RemoteSecret>) -> Result<(), Failure> {
+    let blank =
+        |found: RemoteSecret| BlankSecret { name: found.name, value: "", scopes: found.scopes, comment: found.comment.unwrap_or_default() };
     let rows: Vec<_> = source.into_iter().map(blank).collect();
     session.out.rows(&["name", "scopes", "comment"], &rows, |row| {
-        let scopes = row.scopes.as_ref().map_or_else(|| "(of its store)".to_owned(), |scopes| shown_scopes(scopes, false));
+        let scopes = row.scopes.as_ref().map_or_else(|| "(of its store)".to_owned(), |scopes| format_scopes(scopes, false));
         vec![row.name.clone(), scopes, or_dash(&row.comment)]
     })?;
     session.out.say(
@@ -191,7 +192,7 @@ fn show_names(session: &Session, source: Vec<Found>) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, entries: Vec<Entry>) -> Result<(), Failure> {
+async fn import_entries(session: &Session, client: &Client, arguments: &ImportArgs, entries: Vec<Entry>) -> Result<(), Failure> {
     let store = session.store(&arguments.store)?;
     let is_one_call = entries.len() <= CALL_SECRETS_MAX && entries.iter().map(|entry| entry.value.len()).sum::<usize>() <= CALL_BYTES_MAX;
     let present: BTreeMap<_, _> = fetch::secrets(client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
@@ -212,7 +213,7 @@ async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, e
     if !arguments.update && !known.is_empty() {
         let message = format!(
             "{}, so nothing was written. --update gives them a new value, and continues an import that was interrupted",
-            that_exist(&known, total)
+            describe_existing(&known, total)
         );
         return Err(Failure::with_kind(ErrorKind::AlreadyExists, message));
     }
@@ -223,15 +224,15 @@ async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, e
     let style = ProgressStyle::with_template("{pos} of {len} secrets written {wide_bar}").unwrap_or_else(|_| ProgressStyle::default_bar());
     let make_bar = || ProgressBar::new(total as u64).with_style(style);
     let bar = if known.is_empty() && is_one_call { ProgressBar::hidden() } else { session.out.show_progress(make_bar) };
-    let mut receipt = create(client, &store, fresh, &mut rows, &bar).await?;
+    let mut receipt = create_secrets(client, &store, fresh, &mut rows, &bar).await?;
     for entry in known {
-        match set(client, &store, &present, &entry).await {
+        match set_value(client, &store, &present, &entry).await {
             Ok((row, changed)) => {
                 rows.push(row);
                 receipt = changed.or(receipt);
             }
             Err(failure) => {
-                let _ = print(session, &rows);
+                let _ = print_rows(session, &rows);
                 let message = format!(
                     "{failure}\n  {} of {total} secrets were written, but not {} and those after it. Run the same command again to continue",
                     rows.len(),
@@ -243,7 +244,7 @@ async fn carry_out(session: &Session, client: &Client, arguments: &ImportArgs, e
         bar.inc(1);
     }
     bar.finish_and_clear();
-    print(session, &rows)?;
+    print_rows(session, &rows)?;
     session.wait_if(arguments.wait, client, receipt).await
 }
 
@@ -271,14 +272,14 @@ async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usiz
 const NAMES_SHOWN: usize = 10;
 
 /// Says which secrets of a file exist already.
-fn that_exist(known: &[Entry], total: usize) -> String {
+fn describe_existing(known: &[Entry], total: usize) -> String {
     let names: Vec<_> = known.iter().take(NAMES_SHOWN).map(|entry| entry.name.as_str()).collect();
     let more = if known.len() > names.len() { ", …" } else { "" };
     format!("{} of {total} exist already ({}{more})", known.len(), names.join(", "))
 }
 
 /// Converts the scopes of a file for a request, where an empty list would mean the scopes of the store.
-fn in_request(scopes: Vec<String>) -> Vec<String> {
+fn to_request_scopes(scopes: Vec<String>) -> Vec<String> {
     if scopes.is_empty() { vec![SCOPES_NONE.to_owned()] } else { scopes }
 }
 
@@ -286,13 +287,13 @@ fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret {
     v1::NewSecret {
         name: entry.name,
         value: entry.value.to_vec(),
-        scopes: entry.scopes.map_or_else(|| arguments.scopes.clone(), in_request),
+        scopes: entry.scopes.map_or_else(|| arguments.scopes.clone(), to_request_scopes),
         comment: entry.comment.unwrap_or_else(|| arguments.comment.clone()),
     }
 }
 
 /// Divides new secrets among calls.
-fn calls(fresh: Vec<v1::NewSecret>) -> Vec<Vec<v1::NewSecret>> {
+fn split_into_calls(fresh: Vec<v1::NewSecret>) -> Vec<Vec<v1::NewSecret>> {
     let (mut calls, mut bytes) = (Vec::<Vec<_>>::new(), 0);
     for secret in fresh {
         bytes += secret.value.len();
@@ -308,15 +309,15 @@ fn calls(fresh: Vec<v1::NewSecret>) -> Vec<Vec<v1::NewSecret>> {
 }
 
 /// Creates all new secrets. After each call, either all of its secrets exist or none.
-async fn create(
+async fn create_secrets(
     client: &Client,
     store: &v1::StoreRef,
     fresh: Vec<v1::NewSecret>,
-    rows: &mut Vec<Row>,
+    rows: &mut Vec<ImportRow>,
     bar: &ProgressBar,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let (total, mut receipt) = (fresh.len(), None);
-    for secrets in calls(fresh) {
+    for secrets in split_into_calls(fresh) {
         let request = v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() };
         let reply = client.create_secrets(request).await.map_err(|error| {
             let failure = Failure::from(error);
@@ -326,7 +327,7 @@ async fn create(
             };
             Failure::with_code(failure.code(), format!("{failure}\n  {advice}"))
         })?;
-        rows.extend(reply.secrets.into_iter().map(|secret| row(secret, Action::Create)));
+        rows.extend(reply.secrets.into_iter().map(|secret| make_row(secret, Action::Create)));
         receipt = reply.receipt.or(receipt);
         bar.set_position(rows.len() as u64);
     }
@@ -334,12 +335,12 @@ async fn create(
 }
 
 /// Sets a new value only if the version is still the one that was seen. So a value that somebody else has set meanwhile is not overwritten.
-async fn set(
+async fn set_value(
     client: &Client,
     store: &v1::StoreRef,
     present: &BTreeMap<String, v1::Secret>,
     entry: &Entry,
-) -> Result<(Row, Option<v1::Receipt>), Failure> {
+) -> Result<(ImportRow, Option<v1::Receipt>), Failure> {
     let seen = present.get(&entry.name).cloned().unwrap_or_default();
     let reference = v1::SecretRef { account: store.account.clone(), store: seen.store_id, secret: seen.id };
     let request = v1::SetValueRequest {
@@ -347,16 +348,16 @@ async fn set(
         value: entry.value.to_vec(),
         expect_version: Some(seen.current_version),
         // The new value gets the scopes that the file gives it. With the old ones, more consumers could read it than the file allows.
-        scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: in_request(scopes) }),
+        scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
         comment: entry.comment.clone(),
         ..Default::default()
     };
     let reply = client.set_value(request).await?;
-    Ok((row(reply.secret.unwrap_or_default(), Action::Set), reply.receipt))
+    Ok((make_row(reply.secret.unwrap_or_default(), Action::Set), reply.receipt))
 }
 
-fn row(secret: v1::Secret, action: Action) -> Row {
-    Row {
+fn make_row(secret: v1::Secret, action: Action) -> ImportRow {
+    ImportRow {
         name: secret.name,
         action,
         scopes: secret.scopes,
@@ -374,7 +375,7 @@ fn show_plan(
     fresh: Vec<v1::NewSecret>,
 ) -> Result<(), Failure> {
     let action = if arguments.update { Action::Set } else { Action::Exists };
-    let planned = fresh.into_iter().map(|new| Row {
+    let planned = fresh.into_iter().map(|new| ImportRow {
         name: new.name,
         action: Action::Create,
         scopes: match new.scopes.as_slice() {
@@ -386,20 +387,20 @@ fn show_plan(
         id: None,
         version: None,
     });
-    let there = known.iter().filter_map(|entry| Some(row(present.get(&entry.name)?.clone(), action)));
-    let rows: Vec<Row> = planned.chain(there).collect();
-    print(session, &rows)?;
+    let there = known.iter().filter_map(|entry| Some(make_row(present.get(&entry.name)?.clone(), action)));
+    let rows: Vec<ImportRow> = planned.chain(there).collect();
+    print_rows(session, &rows)?;
     session.out.say("nothing was written: this was a dry run");
     if known.is_empty() || arguments.update {
         return Ok(());
     }
     Err(Failure::with_kind(
         ErrorKind::AlreadyExists,
-        format!("{}, so nothing would be written. --update gives them a new value", that_exist(known, rows.len())),
+        format!("{}, so nothing would be written. --update gives them a new value", describe_existing(known, rows.len())),
     ))
 }
 
-fn print(session: &Session, rows: &[Row]) -> Result<(), Failure> {
+fn print_rows(session: &Session, rows: &[ImportRow]) -> Result<(), Failure> {
     session.out.rows(&["name", "action", "version", "id", "scopes", "comment"], rows, |row| {
         vec![
             row.name.clone(),
@@ -420,7 +421,7 @@ mod tests {
     fn new_secrets_are_divided_by_number_and_size() {
         let sizes = |values: Vec<usize>| {
             let fresh = values.into_iter().map(|bytes| v1::NewSecret { value: vec![0; bytes], ..Default::default() }).collect();
-            calls(fresh).iter().map(Vec::len).collect::<Vec<_>>()
+            split_into_calls(fresh).iter().map(Vec::len).collect::<Vec<_>>()
         };
         assert_eq!(sizes(vec![]), [0; 0]);
         assert_eq!(sizes(vec![1; 1000]), [1000]);

@@ -9,9 +9,8 @@ use crate::{
     words::{role_name, yes_or_no},
 };
 
-/// A node in the output.
 #[derive(Serialize)]
-struct Row {
+struct LevelRow {
     node: String,
     id: u64,
     role: &'static str,
@@ -21,9 +20,9 @@ struct Row {
 
 /// `cluster level` prints this as JSON.
 #[derive(Serialize)]
-struct Report {
+struct LevelReport {
     in_force: u32,
-    nodes: Vec<Row>,
+    nodes: Vec<LevelRow>,
     blockers: Vec<String>,
 }
 
@@ -36,14 +35,14 @@ pub(super) async fn run(session: &Session, arguments: LevelArgs) -> Result<(), F
 
 async fn show(session: &Session) -> Result<(), Failure> {
     let reply = session.control()?.show_level(v1::ShowLevelRequest {}).await?;
-    let row = |node: v1::NodeFeatureLevel| Row {
+    let row = |node: v1::NodeFeatureLevel| LevelRow {
         role: role_name(node.role()),
         node: node.node_name,
         id: node.node_id,
         feature_level: node.feature_level,
         counts: node.counts,
     };
-    let report = Report { in_force: reply.in_force, nodes: reply.nodes.into_iter().map(row).collect(), blockers: reply.blockers };
+    let report = LevelReport { in_force: reply.in_force, nodes: reply.nodes.into_iter().map(row).collect(), blockers: reply.blockers };
     if session.out.is_json() {
         return session.out.json(&report);
     }
@@ -55,7 +54,7 @@ async fn show(session: &Session) -> Result<(), Failure> {
         blockers => format!("feature level {} is in force. The next one cannot be raised yet: {}", report.in_force, blockers.join("; ")),
     })?;
     let cells =
-        |row: &Row| vec![row.node.clone(), row.id.to_string(), row.role.into(), row.feature_level.to_string(), yes_or_no(row.counts)];
+        |row: &LevelRow| vec![row.node.clone(), row.id.to_string(), row.role.into(), row.feature_level.to_string(), yes_or_no(row.counts)];
     session.out.rows(&["node", "id", "role", "knows", "counts"], &report.nodes, cells)
 }
 

@@ -18,5 +18,5 @@ pub(super) async fn run(session: &Session, from_stdin: bool) -> Result<(), Failu
         Ok::<_, Failure>(())
     })?;
     session.out.say(&format!("context {name} has the new token"));
-    status::print_me(session, reply)
+    status::print_caller(session, reply)
 }

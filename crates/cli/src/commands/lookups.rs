@@ -12,7 +12,7 @@ use super::{Session, variables};
 use crate::{Contexts, EdgeContext, Failure, LookupArgs, value, words::to_millis};
 
 #[derive(Serialize)]
-struct Found<'a> {
+struct ValueRow<'a> {
     value: &'a str,
     version: u64,
     position: String,
@@ -22,14 +22,14 @@ struct Found<'a> {
 }
 
 pub(super) async fn get(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let client = edge_with(session, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
-    let found = client.get(request(session, &arguments)?).await?;
-    print(session, found, arguments.raw)
+    let client = make_edge_client(session, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
+    let found = client.get(build_request(session, &arguments)?).await?;
+    print_value(session, found, arguments.raw)
 }
 
 pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let client = edge_with(session, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
-    let mut watch = client.watch(request(session, &arguments)?);
+    let client = make_edge_client(session, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
+    let mut watch = client.watch(build_request(session, &arguments)?);
     // An edge that was restarted sends the present value again.
     let mut shown = None;
     loop {
@@ -40,7 +40,7 @@ pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<()
                 Ok(found) if shown == Some((found.version, found.tag)) => {}
                 Ok(found) => {
                     shown = Some((found.version, found.tag));
-                    print(session, found, arguments.raw)?;
+                    print_value(session, found, arguments.raw)?;
                 }
                 Err(error) => session.out.say(&format!("{} [{}]", error.message, error.kind.name())),
             },
@@ -67,7 +67,7 @@ impl EdgeReader {
         edge: Option<&str>,
         token_file: Option<&Path>,
     ) -> Result<Self, Failure> {
-        let reader = Self { client: edge_with(session, edge, token_file)?, consumer };
+        let reader = Self { client: make_edge_client(session, edge, token_file)?, consumer };
         reader.list_bound().await?;
         Ok(reader)
     }
@@ -84,9 +84,9 @@ impl EdgeReader {
 }
 
 /// Makes a client of an edge. Without a token file, the edge identifies the caller by its user.
-fn edge_with(session: &Session, edge: Option<&str>, token_file: Option<&Path>) -> Result<Client, Failure> {
-    let chosen = chosen(session, edge)?;
-    let mut config = session.patient(Config::unix(&chosen.socket), "the edge".to_owned());
+fn make_edge_client(session: &Session, edge: Option<&str>, token_file: Option<&Path>) -> Result<Client, Failure> {
+    let chosen = choose_edge(session, edge)?;
+    let mut config = session.add_patience(Config::unix(&chosen.socket), "the edge".to_owned());
     if let Some(path) = token_file {
         let is_from_variable = runtime::variable(TOKEN_FILE_VARIABLE).is_some_and(|named| Path::new(&named) == path);
         let origin = if is_from_variable { format!(" of {TOKEN_FILE_VARIABLE}") } else { String::new() };
@@ -98,7 +98,7 @@ fn edge_with(session: &Session, edge: Option<&str>, token_file: Option<&Path>) -
 
 /// Chooses an edge by the path of its socket or by its name in the context. By default this is the first edge of the context. If the context
 /// has none, it is the usual socket of this machine, unless the person has named the context: that may be another cluster.
-fn chosen(session: &Session, wanted: Option<&str>) -> Result<EdgeContext, Failure> {
+fn choose_edge(session: &Session, wanted: Option<&str>) -> Result<EdgeContext, Failure> {
     if wanted.is_some_and(|wanted| wanted.contains("://")) {
         return Err(Failure::usage("--edge takes the name of an edge or the path of its socket, not an address"));
     }
@@ -123,7 +123,7 @@ fn chosen(session: &Session, wanted: Option<&str>) -> Result<EdgeContext, Failur
     }
 }
 
-fn request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, Failure> {
+fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, Failure> {
     let min_position =
         arguments.min_position.as_deref().map(str::parse::<Position>).transpose().map_err(|error| Failure::usage(error.to_string()))?;
     let freshness = v1::Freshness { min_position: min_position.map(Into::into), max_age_ms: arguments.max_age.map(to_millis) };
@@ -134,19 +134,19 @@ fn request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, 
     };
     let wanted = match &arguments.secret {
         Some(secret) => v1::Wanted { binding: arguments.binding.clone(), secret: secret.clone(), which },
-        None => v1::Wanted { which, ..variables::wanted(&arguments.binding) },
+        None => v1::Wanted { which, ..variables::parse_path(&arguments.binding) },
     };
     Ok(v1::GetRequest { consumer: Some(session.consumer_at_edge(&arguments.consumer)?), wanted: Some(wanted), freshness: Some(freshness) })
 }
 
-fn print(session: &Session, found: v1::Found, raw: bool) -> Result<(), Failure> {
+fn print_value(session: &Session, found: v1::Found, raw: bool) -> Result<(), Failure> {
     let position = found.position.map(Position::from).unwrap_or_default().to_string();
     let value = Zeroizing::new(found.value);
     if session.out.is_json() {
         let text = std::str::from_utf8(&value)
             .map_err(|_| Failure::failed("the value is not text, so JSON cannot hold it: use --raw without --format json"))?;
         let tag = format!("{:016x}", found.tag);
-        return session.out.json(&Found { value: text, version: found.version, position, tag, age_ms: found.age_ms, edge: &found.edge });
+        return session.out.json(&ValueRow { value: text, version: found.version, position, tag, age_ms: found.age_ms, edge: &found.edge });
     }
     session.out.bytes(&value, !raw)?;
     let age = found.age_ms.map_or_else(|| "unknown".to_owned(), |age| format!("{age} ms"));

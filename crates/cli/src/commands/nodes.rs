@@ -8,11 +8,11 @@ use wire::v1;
 use super::{Session, fetch};
 use crate::{
     Failure, JoinTokenCommand, NodeCommand, NodeKind,
-    words::{or_dash, role_name, some_or_dash, time, time_or_none, to_millis, yes_or_no},
+    words::{format_time, or_dash, role_name, some_or_dash, time_or_none, to_millis, yes_or_no},
 };
 
 #[derive(Serialize)]
-struct Row {
+struct NodeRow {
     node: String,
     node_id: u64,
     role: &'static str,
@@ -23,16 +23,16 @@ struct Row {
     revoked: Option<String>,
 }
 
-impl From<v1::Node> for Row {
+impl From<v1::Node> for NodeRow {
     fn from(node: v1::Node) -> Self {
         Self {
             role: role_or_none(node.role()),
-            labels: labels(node.labels),
+            labels: format_labels(node.labels),
             node: node.name,
             node_id: node.node_id,
             address: node.address,
             feature_level: node.feature_level,
-            joined: time(node.created_ms),
+            joined: format_time(node.created_ms),
             revoked: time_or_none(node.revoked_ms),
         }
     }
@@ -52,14 +52,14 @@ struct TokenRow {
 }
 
 #[derive(Serialize)]
-struct Made {
+struct NewJoinToken {
     token_id: String,
     token: Option<String>,
     expires: String,
 }
 
 #[derive(Serialize)]
-struct Exposed {
+struct ExposedRow {
     account: String,
     store: String,
     secret: String,
@@ -73,7 +73,7 @@ fn role_or_none(role: v1::NodeRole) -> &'static str {
     if role == v1::NodeRole::Unspecified { "none" } else { role_name(role) }
 }
 
-fn labels(labels: HashMap<String, String>) -> Vec<String> {
+fn format_labels(labels: HashMap<String, String>) -> Vec<String> {
     let mut labels: Vec<String> = labels.into_iter().map(|(key, value)| format!("{key}={value}")).collect();
     labels.sort();
     labels
@@ -82,9 +82,9 @@ fn labels(labels: HashMap<String, String>) -> Vec<String> {
 pub(super) async fn run(session: &Session, command: NodeCommand) -> Result<(), Failure> {
     match command {
         NodeCommand::List => list(session).await,
-        NodeCommand::Token(command) => token(session, command).await,
+        NodeCommand::Token(command) => run_token(session, command).await,
         NodeCommand::Revoke { node, keep_authority, yes } => revoke(session, node, keep_authority, yes).await,
-        NodeCommand::Exposure { node } => exposure(session, node).await,
+        NodeCommand::Exposure { node } => print_exposure(session, node).await,
     }
 }
 
@@ -94,7 +94,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
         let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page) }).await?;
         Ok((reply.nodes, reply.next_page))
     });
-    let rows: Vec<Row> = nodes.await?.into_iter().map(Row::from).collect();
+    let rows: Vec<NodeRow> = nodes.await?.into_iter().map(NodeRow::from).collect();
     session.out.rows(&["node", "id", "role", "address", "level", "labels", "joined", "revoked"], &rows, |row| {
         vec![
             row.node.clone(),
@@ -109,7 +109,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     })
 }
 
-async fn token(session: &Session, command: JoinTokenCommand) -> Result<(), Failure> {
+async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), Failure> {
     let client = session.control()?;
     match command {
         JoinTokenCommand::Create { role, name, label, uses, expires_in, out } => {
@@ -133,7 +133,7 @@ async fn token(session: &Session, command: JoinTokenCommand) -> Result<(), Failu
                 return Err(Failure::usage(format!("{} exists: name a new file", file.display())));
             }
             let reply = client.create_join_token(request).await?;
-            let mut made = Made { token_id: reply.token_id, token: Some(reply.token), expires: time(reply.expires_ms) };
+            let mut made = NewJoinToken { token_id: reply.token_id, token: Some(reply.token), expires: format_time(reply.expires_ms) };
             let mut fields = vec![("token id", made.token_id.clone()), ("expires", made.expires.clone())];
             if let Some(file) = out {
                 let token = zeroize::Zeroizing::new(format!("{}\n", made.token.take().unwrap_or_default()));
@@ -189,11 +189,11 @@ impl From<v1::JoinToken> for TokenRow {
             state,
             token_id: token.token_id,
             name: token.name,
-            labels: labels(token.labels),
+            labels: format_labels(token.labels),
             uses_left: token.uses_left,
             node_ids: token.node_ids,
             created_by: token.created_by,
-            expires: time(token.expires_ms),
+            expires: format_time(token.expires_ms),
         }
     }
 }
@@ -211,7 +211,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     let reply = client.revoke_node(request).await?;
     let node = reply.node.unwrap_or_default();
     let issued = node.role() == v1::NodeRole::Control && !keep_authority;
-    let row = Row::from(node);
+    let row = NodeRow::from(node);
     session.out.say(&format!("revoked {} (number {}): it is shut out, and all data keys are replaced", row.node, row.node_id));
     if !reply.join_tokens.is_empty() {
         let tokens = reply.join_tokens.join(", ");
@@ -229,13 +229,13 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     Ok(())
 }
 
-async fn exposure(session: &Session, node: String) -> Result<(), Failure> {
+async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> {
     let client = session.control()?;
     let secrets = fetch::all_pages(|page| async {
         let reply = client.node_exposure(v1::ExposureRequest { node: node.clone(), page: Some(page) }).await?;
         Ok((reply.secrets, reply.next_page))
     });
-    let row = |secret: v1::ExposedSecret| Exposed {
+    let row = |secret: v1::ExposedSecret| ExposedRow {
         account: secret.account_id,
         store: secret.store_name,
         secret: secret.secret_name,
@@ -244,7 +244,7 @@ async fn exposure(session: &Session, node: String) -> Result<(), Failure> {
         current: secret.current,
         deleted: time_or_none(secret.deleted_ms),
     };
-    let rows: Vec<Exposed> = secrets.await?.into_iter().map(row).collect();
+    let rows: Vec<ExposedRow> = secrets.await?.into_iter().map(row).collect();
     session.out.rows(&["account", "secret", "versions", "current", "deleted"], &rows, |row| {
         let versions: Vec<String> = row.versions.iter().map(u64::to_string).collect();
         let (current, deleted) = (yes_or_no(row.current), some_or_dash(row.deleted.as_ref()));

@@ -3,25 +3,25 @@
 use client::Client;
 use wire::v1;
 
-use crate::words::{format_consumer, time};
+use crate::words::{format_consumer, format_time};
 
 /// Asks who has read a secret, for a warning. There is none if the caller may change the secret, but may not see its readers.
-pub(super) async fn ask(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {
+pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {
     client.list_readers(v1::ListReadersRequest { secret: Some(secret.clone()) }).await.unwrap_or_default()
 }
 
 /// Names the edges that are not connected, whose latest reads are unknown. Returns `None` if all are connected.
-pub(super) async fn what_is_missing(client: &Client) -> Option<String> {
+pub(super) async fn describe_absent_edges(client: &Client) -> Option<String> {
     let status = client.status(v1::ShowStatusRequest {}).await.ok()?;
     let away: Vec<&str> = status.edges.iter().filter(|edge| !edge.connected).map(|edge| edge.node_name.as_str()).collect();
     (!away.is_empty()).then(|| format!("Reads at edges that are not connected are not known yet: {}", away.join(", ")))
 }
 
 /// Describes who read the secret last, for somebody who is about to remove it. Returns `None` if the cluster does not record reads.
-pub(super) fn last_read(reply: &v1::ListReadersReply) -> Option<String> {
+pub(super) fn describe_last_read(reply: &v1::ListReadersReply) -> Option<String> {
     match &reply.readers[..] {
         _ if reply.since_ms == 0 => None,
-        [] => Some(format!("No edge has reported a read of it since {}. The latest reads may be missing", day(reply.since_ms))),
+        [] => Some(format!("No edge has reported a read of it since {}. The latest reads may be missing", format_day(reply.since_ms))),
         [last, others @ ..] => {
             let others = match others.len() {
                 0 => String::new(),
@@ -31,15 +31,15 @@ pub(super) fn last_read(reply: &v1::ListReadersReply) -> Option<String> {
             Some(format!(
                 "{} read it last, on {}{others}",
                 format_consumer(last.consumer_kind, &last.consumer_name),
-                day(last.last_read_ms)
+                format_day(last.last_read_ms)
             ))
         }
     }
 }
 
 /// Returns the date of a time, in UTC.
-pub(super) fn day(ms: u64) -> String {
-    time(ms).chars().take("2026-12-31".len()).collect()
+pub(super) fn format_day(ms: u64) -> String {
+    format_time(ms).chars().take("2026-12-31".len()).collect()
 }
 
 #[cfg(test)]
@@ -55,7 +55,7 @@ mod tests {
             last_read_ms: day * DAY_MS,
             nodes: Vec::new(),
         };
-        let reply = |readers: Vec<v1::SecretReader>, since_ms| last_read(&v1::ListReadersReply { readers, since_ms });
+        let reply = |readers: Vec<v1::SecretReader>, since_ms| describe_last_read(&v1::ListReadersReply { readers, since_ms });
         assert_eq!(reply(Vec::new(), 0), None);
         assert_eq!(
             reply(Vec::new(), DAY_MS).unwrap(),

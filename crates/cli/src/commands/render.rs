@@ -23,23 +23,23 @@ use super::{
     lookups::EdgeReader,
     render_file::{RenderFile, Target},
     supervise::{LOOK_EVERY, RETRY_AFTER, RETRY_AFTER_MAX, pause},
-    template::{self, Values, Wanted},
+    template::{self, TemplateSecret, Values},
     variables,
 };
 use crate::{Failure, RenderArgs, replace::replace_file};
 
 pub(super) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     if !arguments.watch {
-        return fill(session, arguments).await;
+        return render_files(session, arguments).await;
     }
     let stopped = cancelled_by_signals(Hangup::Ignored).map_err(|error| Failure::failed(format!("cannot receive signals: {error}")))?;
-    stopped.run_until_cancelled(fill(session, arguments)).await.unwrap_or(Ok(()))
+    stopped.run_until_cancelled(render_files(session, arguments)).await.unwrap_or(Ok(()))
 }
 
 /// Writes the files, and with `--watch` goes on without end.
-async fn fill(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
+async fn render_files(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     let plan: RenderFile = runtime::config::load(&arguments.file).map_err(|error| Failure::usage(types::with_causes(&error)))?;
-    let plan = plan.placed(&arguments.file);
+    let plan = plan.resolve_paths(&arguments.file);
     let mut consumer = session.consumer_at_edge(&plan.consumer)?;
     if let Some(account) = &plan.account {
         consumer.account.clone_from(account);
@@ -84,13 +84,13 @@ async fn wait_for_new_tags(edge: &EdgeReader, seen: Vec<v1::Bound>, retry_at: Op
 }
 
 /// Reads the values of these secrets, all from one state.
-async fn read_values(edge: &EdgeReader, wanted: &[Wanted]) -> Result<Values, Failure> {
+async fn read_values(edge: &EdgeReader, wanted: &[TemplateSecret]) -> Result<Values, Failure> {
     if wanted.len() > wire::GET_MANY_MAX {
         return Err(Failure::usage(format!("one file may use {} secrets, and this one needs {}", wire::GET_MANY_MAX, wanted.len())));
     }
     let asked = wanted.iter().map(|one| {
         let which = one.previous.then(|| v1::wanted::Which::Pointer(v1::Pointer::Previous.into()));
-        v1::Wanted { which, ..variables::wanted(&one.name) }
+        v1::Wanted { which, ..variables::parse_path(&one.name) }
     });
     let outcomes = edge.get_many(asked.collect()).await?;
     let values = wanted.iter().zip(outcomes).map(|(one, outcome)| match outcome {
@@ -103,7 +103,7 @@ async fn read_values(edge: &EdgeReader, wanted: &[Wanted]) -> Result<Values, Fai
 
 async fn make_content(edge: &EdgeReader, target: &Target) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let Some(path) = &target.template else {
-        let wanted = Wanted { name: target.secret.clone().unwrap_or_default(), previous: false };
+        let wanted = TemplateSecret { name: target.secret.clone().unwrap_or_default(), previous: false };
         return Ok(read_values(edge, &[wanted]).await?.into_values().next().flatten().unwrap_or_default());
     };
     let source = fs::read_to_string(path).map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
@@ -112,7 +112,7 @@ async fn make_content(edge: &EdgeReader, target: &Target) -> Result<Zeroizing<Ve
         match template::fill(path, &source, &values)? {
             Ok(text) => return Ok(Zeroizing::new(text.as_bytes().to_vec())),
             Err(missing) => {
-                let wanted: Vec<Wanted> = values.keys().cloned().chain(missing).collect();
+                let wanted: Vec<TemplateSecret> = values.keys().cloned().chain(missing).collect();
                 values = Arc::new(read_values(edge, &wanted).await?);
             }
         }
@@ -144,7 +144,7 @@ async fn write_changed(session: &Session, plan: &RenderFile, edge: &EdgeReader, 
     }
     let mut written = Ok(());
     for (target, content) in plan.file.iter().zip(&contents) {
-        match write_if_other(target, content) {
+        match write_if_changed(target, content) {
             Ok(false) => {}
             Ok(true) => {
                 session.out.say(&format!("wrote {}", target.path.display()));
@@ -181,8 +181,8 @@ fn make_folder(folder: &Path) -> io::Result<()> {
 }
 
 /// Replaces the file, unless its content, mode and owners are already right. Returns whether the content has changed.
-fn write_if_other(target: &Target, content: &[u8]) -> Result<bool, Failure> {
-    let (owner, group) = (user(target.owner.as_deref())?, group(target.group.as_deref())?);
+fn write_if_changed(target: &Target, content: &[u8]) -> Result<bool, Failure> {
+    let (owner, group) = (find_user(target.owner.as_deref())?, find_group(target.group.as_deref())?);
     let is_same = fs::read(&target.path).is_ok_and(|held| held == content);
     let is_as_wanted = |found: fs::Metadata| {
         found.mode() & 0o777 == target.mode.bits()
@@ -212,13 +212,13 @@ fn run_command(command: &[String]) -> Result<(), Failure> {
     }
 }
 
-fn user(name: Option<&str>) -> Result<Option<u32>, Failure> {
+fn find_user(name: Option<&str>) -> Result<Option<u32>, Failure> {
     let Some(name) = name else { return Ok(None) };
     let found = name.parse().ok().or_else(|| User::from_name(name).ok().flatten().map(|user| user.uid.as_raw()));
     found.map(Some).ok_or_else(|| Failure::usage(format!("this machine has no user {name}")))
 }
 
-fn group(name: Option<&str>) -> Result<Option<u32>, Failure> {
+fn find_group(name: Option<&str>) -> Result<Option<u32>, Failure> {
     let Some(name) = name else { return Ok(None) };
     let found = name.parse().ok().or_else(|| Group::from_name(name).ok().flatten().map(|group| group.gid.as_raw()));
     found.map(Some).ok_or_else(|| Failure::usage(format!("this machine has no group {name}")))

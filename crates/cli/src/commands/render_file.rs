@@ -51,7 +51,7 @@ const fn only_the_owner_reads() -> FileMode {
 
 impl RenderFile {
     /// Makes relative paths absolute. Templates are beside the configuration, and written files go into the folder.
-    pub(super) fn placed(mut self, configuration: &Path) -> Self {
+    pub(super) fn resolve_paths(mut self, configuration: &Path) -> Self {
         let beside = configuration.parent().unwrap_or(Path::new("")).to_owned();
         let folder = self.folder.clone().or_else(|| {
             // systemd separates several folders with `:`.

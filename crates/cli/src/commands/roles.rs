@@ -7,11 +7,11 @@ use wire::{ErrorKind, v1};
 use super::{Session, fetch};
 use crate::{
     Failure, RoleCommand,
-    words::{or_dash, time},
+    words::{format_time, or_dash},
 };
 
 #[derive(Serialize)]
-struct Row {
+struct MemberRow {
     member: String,
     account_id: String,
     roles: Vec<String>,
@@ -20,20 +20,20 @@ struct Row {
     modified: String,
 }
 
-impl From<v1::RoleMember> for Row {
+impl From<v1::RoleMember> for MemberRow {
     fn from(member: v1::RoleMember) -> Self {
         Self {
             member: member.name,
             account_id: member.account_id,
             roles: member.roles.iter().map(describe_grant).collect(),
             token_ids: member.token_ids,
-            created: time(member.created_ms),
-            modified: time(member.modified_ms),
+            created: format_time(member.created_ms),
+            modified: format_time(member.modified_ms),
         }
     }
 }
 
-impl Row {
+impl MemberRow {
     fn print(&self, session: &Session) -> Result<(), Failure> {
         let fields = [
             ("member", self.member.clone()),
@@ -52,7 +52,7 @@ impl Row {
 }
 
 /// Parses `ROLE[@ACCOUNT[/STORE]]`.
-pub(super) fn grant(text: &str) -> v1::TokenGrant {
+pub(super) fn parse_grant(text: &str) -> v1::TokenGrant {
     let (role, reach) = text.split_once('@').unwrap_or((text, ""));
     let (account, store) = reach.split_once('/').unwrap_or((reach, ""));
     v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), store: store.to_owned() }
@@ -69,7 +69,7 @@ pub(super) fn describe_grant(grant: &v1::TokenGrant) -> String {
 
 /// Refers to a member. It belongs to the account that `--account` names, or else to the cluster. The context's account does not count,
 /// because it only says where a person works.
-pub(super) fn member(session: &Session, name: String) -> v1::MemberRef {
+pub(super) fn make_member_ref(session: &Session, name: String) -> v1::MemberRef {
     v1::MemberRef { account: session.global.account.clone().unwrap_or_default(), name }
 }
 
@@ -77,8 +77,8 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
     let client = session.control()?;
     match command {
         RoleCommand::List { member: Some(name) } => {
-            let request = v1::ShowMemberRequest { member: Some(member(session, name)) };
-            Row::from(client.show_member(request).await?).print(session)
+            let request = v1::ShowMemberRequest { member: Some(make_member_ref(session, name)) };
+            MemberRow::from(client.show_member(request).await?).print(session)
         }
         RoleCommand::List { member: None } => {
             let account = session.global.account.clone().unwrap_or_default();
@@ -86,20 +86,24 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 let request = v1::ListMembersRequest { account: account.clone(), page: Some(page) };
                 async { client.list_members(request).await.map(|reply| (reply.members, reply.next_page)) }
             });
-            let rows: Vec<Row> = members.await?.into_iter().map(Row::from).collect();
+            let rows: Vec<MemberRow> = members.await?.into_iter().map(MemberRow::from).collect();
             session.out.rows(&["member", "home", "roles", "tokens", "modified"], &rows, |row| {
                 vec![row.member.clone(), row.home(), or_dash(&row.roles.join(",")), row.token_ids.len().to_string(), row.modified.clone()]
             })
         }
-        RoleCommand::Grant { member: name, role } => give(session, &client, member(session, name), grant(&role)).await,
+        RoleCommand::Grant { member: name, role } => grant_role(session, &client, make_member_ref(session, name), parse_grant(&role)).await,
         RoleCommand::Revoke { member: name, role: Some(role), .. } => {
-            let request = v1::RevokeRoleRequest { member: Some(member(session, name)), role: Some(grant(&role)), ..Default::default() };
+            let request = v1::RevokeRoleRequest {
+                member: Some(make_member_ref(session, name)),
+                role: Some(parse_grant(&role)),
+                ..Default::default()
+            };
             let reply = client.revoke_role(request).await?;
-            Row::from(reply.member.unwrap_or_default()).print(session)
+            MemberRow::from(reply.member.unwrap_or_default()).print(session)
         }
         RoleCommand::Revoke { member: name, role: None, yes, .. } => {
             session.confirm(&format!("deleting member {name} with its tokens"), yes)?;
-            let request = v1::DeleteMemberRequest { member: Some(member(session, name.clone())), ..Default::default() };
+            let request = v1::DeleteMemberRequest { member: Some(make_member_ref(session, name.clone())), ..Default::default() };
             let reply = client.delete_member(request).await?;
             session.out.say(&format!("deleted {name} and revoked its tokens: {}", reply.tokens));
             Ok(())
@@ -108,7 +112,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
 }
 
 /// Gives a role to a member. A member that does not exist yet is created with this role.
-async fn give(session: &Session, client: &Client, member: v1::MemberRef, role: v1::TokenGrant) -> Result<(), Failure> {
+async fn grant_role(session: &Session, client: &Client, member: v1::MemberRef, role: v1::TokenGrant) -> Result<(), Failure> {
     let request = v1::GrantRoleRequest { member: Some(member.clone()), role: Some(role.clone()), ..Default::default() };
     let reply = match client.grant_role(request).await {
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -120,5 +124,5 @@ async fn give(session: &Session, client: &Client, member: v1::MemberRef, role: v
         }
         reply => reply?,
     };
-    Row::from(reply.member.unwrap_or_default()).print(session)
+    MemberRow::from(reply.member.unwrap_or_default()).print(session)
 }

@@ -10,11 +10,11 @@ use wire::{ErrorKind, v1};
 use super::{Session, fetch, readers};
 use crate::{
     Failure,
-    words::{duration, or_dash, shown_scopes, some_or_dash, time, time_or_none, to_millis},
+    words::{format_duration, format_scopes, format_time, or_dash, some_or_dash, time_or_none, to_millis},
 };
 
 #[derive(Serialize)]
-pub(super) struct Row {
+pub(super) struct SecretRow {
     pub(super) name: String,
     pub(super) id: String,
     pub(super) store: String,
@@ -37,7 +37,7 @@ pub(super) struct Row {
     pub(super) undelete_until: Option<String>,
 }
 
-impl From<v1::Secret> for Row {
+impl From<v1::Secret> for SecretRow {
     fn from(secret: v1::Secret) -> Self {
         let status = match secret.status() {
             v1::SecretStatus::Pending => "pending",
@@ -56,27 +56,27 @@ impl From<v1::Secret> for Row {
             status,
             version: secret.current_version,
             tag: format!("{:016x}", secret.tag),
-            created: time(secret.created_ms),
-            modified: time(secret.modified_ms),
+            created: format_time(secret.created_ms),
+            modified: format_time(secret.modified_ms),
             expires: time_or_none(secret.expires_ms),
             rotate_every_ms: (secret.rotate_every_ms != 0).then_some(secret.rotate_every_ms),
             due: time_or_none(secret.due_ms),
             overdue: secret.overdue,
-            last_read: (secret.last_read_ms > 0).then(|| readers::day(secret.last_read_ms)),
+            last_read: (secret.last_read_ms > 0).then(|| readers::format_day(secret.last_read_ms)),
             deleted: time_or_none(secret.deleted_ms),
             undelete_until: time_or_none(secret.undelete_until_ms),
         }
     }
 }
 
-impl Row {
+impl SecretRow {
     pub(super) fn print(&self, session: &Session) -> Result<(), Failure> {
         let mut fields = vec![
             ("secret", format!("{}/{}", self.store, self.name)),
             ("id", self.id.clone()),
             ("version", self.version.to_string()),
             ("status", self.status.to_owned()),
-            ("scopes", shown_scopes(&self.scopes, self.scopes_of_store)),
+            ("scopes", format_scopes(&self.scopes, self.scopes_of_store)),
             ("comment", or_dash(&self.comment)),
             ("created", self.created.clone()),
             ("modified", self.modified.clone()),
@@ -84,7 +84,7 @@ impl Row {
         // Few secrets have these fields, so the others get no empty lines for them.
         fields.extend(self.last_read.clone().map(|day| ("last read", day)));
         fields.extend(self.expires.clone().map(|expires| ("expires", expires)));
-        fields.extend(self.rotate_every_ms.map(|every| ("rotate every", duration(every))));
+        fields.extend(self.rotate_every_ms.map(|every| ("rotate every", format_duration(every))));
         fields.extend(self.due.is_some().then(|| ("due", self.due())));
         fields.extend(self.deleted.clone().map(|deleted| ("deleted", deleted)));
         fields.extend(self.undelete_until.clone().map(|until| ("undelete until", until)));
@@ -103,7 +103,7 @@ impl Row {
 const DAY_MS: u64 = 86_400_000;
 
 /// A secret is listed if it meets all these conditions.
-pub(super) struct Wanted {
+pub(super) struct SecretFilter {
     /// Its name or its comment holds this text.
     pub(super) search: Option<String>,
     /// Nobody has read or changed it for this long.
@@ -113,29 +113,29 @@ pub(super) struct Wanted {
 }
 
 /// Lists the secrets of one store or of all.
-pub(super) async fn list(session: &Session, client: &Client, store: Option<&str>, wanted: &Wanted) -> Result<(), Failure> {
-    let deleted = wanted.deleted;
+pub(super) async fn list(session: &Session, client: &Client, store: Option<&str>, filter: &SecretFilter) -> Result<(), Failure> {
+    let deleted = filter.deleted;
     let stores = match store {
         Some(store) => vec![session.store(store)?],
-        None => all_stores(session, client).await?,
+        None => fetch_store_refs(session, client).await?,
     };
     let mut rows = Vec::new();
     for store in stores {
-        let unused_before = match wanted.unused_for {
+        let unused_before = match filter.unused_for {
             Some(unused_for) => Some(check_unused(client, &store, unused_for).await?),
             None => None,
         };
-        let mut secrets = if deleted { deleted_of(client, store).await? } else { fetch::secrets(client, &store).await? };
+        let mut secrets = if deleted { fetch_deleted(client, store).await? } else { fetch::secrets(client, &store).await? };
         if let Some(before) = unused_before {
             // The cluster knows only the day of a read, so the read counts until that day is over.
             secrets.retain(|secret| secret.modified_ms < before && secret.last_read_ms.saturating_add(DAY_MS) < before);
         }
-        rows.extend(secrets.into_iter().map(Row::from));
+        rows.extend(secrets.into_iter().map(SecretRow::from));
     }
-    if let Some(text) = wanted.search.as_ref().map(|text| text.to_lowercase()) {
+    if let Some(text) = filter.search.as_ref().map(|text| text.to_lowercase()) {
         rows.retain(|row| row.name.to_lowercase().contains(&text) || row.comment.to_lowercase().contains(&text));
     }
-    let name = |row: &Row| if store.is_some() { row.name.clone() } else { format!("{}/{}", row.store, row.name) };
+    let name = |row: &SecretRow| if store.is_some() { row.name.clone() } else { format!("{}/{}", row.store, row.name) };
     if deleted {
         return session.out.rows(&["name", "id", "deleted", "undelete until", "comment"], &rows, |row| {
             let (deleted, until) = (some_or_dash(row.deleted.as_ref()), some_or_dash(row.undelete_until.as_ref()));
@@ -159,21 +159,22 @@ async fn check_unused(client: &Client, store: &v1::StoreRef, unused_for: Duratio
         0 => {
             refuse("this cluster does not record who reads secrets. It will from feature level 6 on: `cinnabar cluster level raise`".into())
         }
-        since if since > before => {
-            refuse(format!("this cluster has recorded reads only since {}, so it cannot tell yet: ask for a shorter time", time(since)))
-        }
+        since if since > before => refuse(format!(
+            "this cluster has recorded reads only since {}, so it cannot tell yet: ask for a shorter time",
+            format_time(since)
+        )),
         _ => Ok(before),
     }
 }
 
-async fn all_stores(session: &Session, client: &Client) -> Result<Vec<v1::StoreRef>, Failure> {
+async fn fetch_store_refs(session: &Session, client: &Client) -> Result<Vec<v1::StoreRef>, Failure> {
     let account = session.account()?;
     let mut stores = fetch::stores(client, &account).await?;
     stores.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(stores.into_iter().map(|store| v1::StoreRef { account: account.clone(), store: store.id }).collect())
 }
 
-async fn deleted_of(client: &Client, store: v1::StoreRef) -> Result<Vec<v1::Secret>, Failure> {
+async fn fetch_deleted(client: &Client, store: v1::StoreRef) -> Result<Vec<v1::Secret>, Failure> {
     fetch::all_pages(|page| {
         let request = v1::ListDeletedSecretsRequest { store: Some(store.clone()), page: Some(page) };
         async { client.list_deleted_secrets(request).await.map(|reply| (reply.secrets, reply.next_page)) }

@@ -7,12 +7,12 @@ use wire::v1;
 
 use super::{
     Session, deletion, fetch, imports, readers,
-    secret_rows::{self, Row},
+    secret_rows::{self, SecretRow},
     usage,
 };
 use crate::{
     Failure, SecretCommand, arguments, value,
-    words::{or_dash, parse_time, time, to_millis},
+    words::{format_time, or_dash, parse_time, to_millis},
 };
 
 #[derive(Serialize)]
@@ -31,55 +31,58 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             if store.is_empty() {
                 return Err(Failure::usage("a new secret needs a store and a name: STORE/NAME"));
             }
-            let expires_ms = expires.as_deref().map(ahead).transpose()?.unwrap_or(0);
+            let expires_ms = expires.as_deref().map(parse_expiry).transpose()?.unwrap_or(0);
             let reminder = v1::Reminder { expires_ms, rotate_every_ms: rotate_every.map_or(0, to_millis) };
             let reminder = (reminder != v1::Reminder::default()).then_some(reminder);
-            let value = value::of_secret(&value, &format!("value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
+            let value =
+                value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
             let item = v1::NewSecret { name, value: value.to_vec(), scopes, comment };
             let store = Some(v1::StoreRef { account, store });
             let request = v1::CreateSecretsRequest { store, secrets: vec![item], reminder, ..Default::default() };
             let reply = client.create_secrets(request).await?;
             let created = reply.secrets.into_iter().next().unwrap_or_default();
-            shown_when_live(session, &client, created, wait, reply.receipt).await
+            print_when_live(session, &client, created, wait, reply.receipt).await
         }
         SecretCommand::Set { secret, cas, scopes, comment, value, wait } => {
             let reference = session.secret(&secret)?;
             let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
             if let Some(list) = &scopes {
-                usage::warn(session, &client, &reference, &list.scopes).await?;
+                usage::warn_of_secret(session, &client, &reference, &list.scopes).await?;
             }
-            let value = value::of_secret(&value, &format!("new value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
+            let value =
+                value::read_or_generate(&value, &format!("new value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
             let (secret, value) = (Some(reference), value.to_vec());
             let request = v1::SetValueRequest { secret, value, expect_version: cas, scopes, comment, ..Default::default() };
             let reply = client.set_value(request).await?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
+            print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Edit { secret, mut scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
             let changes_scopes = !add_scopes.is_empty() || !remove_scopes.is_empty();
             if changes_scopes {
-                scopes = changed_scopes(session, &client, &secret, &add_scopes, &remove_scopes).await?;
+                scopes = compute_scopes(session, &client, &secret, &add_scopes, &remove_scopes).await?;
             }
             let mut scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
-            let expires_ms = expires.as_deref().map(|text| if text == NEVER { Ok(0) } else { ahead(text) }).transpose()?;
-            let rotate_every_ms = rotate_every.as_deref().map(|text| if text == NEVER { Ok(0) } else { every(text) }).transpose()?;
+            let expires_ms = expires.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_expiry(text) }).transpose()?;
+            let rotate_every_ms =
+                rotate_every.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_rotation(text) }).transpose()?;
             let reference = session.secret(&secret)?;
             if let Some(list) = &mut scopes {
-                usage::warn(session, &client, &reference, &list.scopes).await?;
+                usage::warn_of_secret(session, &client, &reference, &list.scopes).await?;
                 // The warning may have waited for a person. Read the scopes again, so that a change made meanwhile is not undone.
                 if changes_scopes {
-                    list.scopes = changed_scopes(session, &client, &secret, &add_scopes, &remove_scopes).await?;
+                    list.scopes = compute_scopes(session, &client, &secret, &add_scopes, &remove_scopes).await?;
                 }
             }
             let request =
                 v1::EditSecretRequest { secret: Some(reference), scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
             let reply = client.edit_secret(request).await?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
+            print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted } => {
-            let wanted = secret_rows::Wanted { search, unused_for, deleted };
-            secret_rows::list(session, &client, store.as_deref(), &wanted).await
+            let filter = secret_rows::SecretFilter { search, unused_for, deleted };
+            secret_rows::list(session, &client, store.as_deref(), &filter).await
         }
-        SecretCommand::Show { secret } => Row::from(fetch::secret(&client, session.secret(&secret)?).await?).print(session),
+        SecretCommand::Show { secret } => SecretRow::from(fetch::secret(&client, session.secret(&secret)?).await?).print(session),
         SecretCommand::Versions { secret } => {
             let request = v1::ListVersionsRequest { secret: Some(session.secret(&secret)?) };
             let versions = client.list_versions(request).await?.versions;
@@ -106,7 +109,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             }
             let request = v1::DuplicateSecretRequest { source: Some(reference), name: copy.secret, scopes, ..Default::default() };
             let reply = client.duplicate_secret(request).await?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
+            print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Rollback { secret, to, wait } => {
             let request = v1::MovePointerRequest {
@@ -116,13 +119,13 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 ..Default::default()
             };
             let reply = client.move_pointer(request).await?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
+            print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Delete { secret, force, yes, wait } => delete_secret(session, &client, &secret, force, yes, wait).await,
         SecretCommand::Undelete { secret, wait } => {
             let request = v1::UndeleteSecretRequest { secret: Some(session.secret(&secret)?), ..Default::default() };
             let reply = client.undelete_secret(request).await?;
-            shown_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
+            print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Destroy { secret, exact: version, yes, wait } => {
             let what = match version {
@@ -143,7 +146,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
 const NEVER: &str = "never";
 
 /// Parses a time in the future: a date, a moment, or how long from now.
-fn ahead(text: &str) -> Result<u64, Failure> {
+fn parse_expiry(text: &str) -> Result<u64, Failure> {
     if let Ok(after) = humantime::parse_duration(text).map(to_millis)
         && after > 0
     {
@@ -157,7 +160,7 @@ fn ahead(text: &str) -> Result<u64, Failure> {
     Ok(time)
 }
 
-fn every(text: &str) -> Result<u64, Failure> {
+fn parse_rotation(text: &str) -> Result<u64, Failure> {
     match arguments::parse_duration(text).map(to_millis) {
         Ok(0) => Err(Failure::usage("--rotate-every is 0: give the time between two changes, such as 90d, or `never` with `secret edit`")),
         every => every.map_err(|error| Failure::usage(format!("--rotate-every is {error}"))),
@@ -165,7 +168,7 @@ fn every(text: &str) -> Result<u64, Failure> {
 }
 
 /// Returns the scopes of a secret after adding some and removing others.
-async fn changed_scopes(
+async fn compute_scopes(
     session: &Session,
     client: &Client,
     secret: &str,
@@ -185,7 +188,7 @@ async fn changed_scopes(
 
 /// Prints a secret after a write. With `wait`, it first waits until the change is live at every edge, so that the
 /// printed status is up to date. If the time runs out, it still prints the secret, because the write has succeeded.
-async fn shown_when_live(
+async fn print_when_live(
     session: &Session,
     client: &Client,
     written: v1::Secret,
@@ -193,28 +196,27 @@ async fn shown_when_live(
     receipt: Option<v1::Receipt>,
 ) -> Result<(), Failure> {
     if !wait {
-        return Row::from(written).print(session);
+        return SecretRow::from(written).print(session);
     }
     let waited = session.wait_live(client, receipt).await;
     let now = fetch::secret(client, session.secret_by_id(&written)?).await.unwrap_or(written);
-    Row::from(now).print(session)?;
+    SecretRow::from(now).print(session)?;
     waited
 }
 
 fn version_row(version: &v1::SecretVersion) -> VersionRow {
     let pointers = [(version.current, "current"), (version.previous, "previous"), (version.candidate, "candidate")];
     let pointers = pointers.into_iter().filter_map(|(is, name)| is.then_some(name)).collect();
-    VersionRow { version: version.version, tag: format!("{:016x}", version.tag), created: time(version.created_ms), pointers }
+    VersionRow { version: version.version, tag: format!("{:016x}", version.tag), created: format_time(version.created_ms), pointers }
 }
 
 async fn delete_secret(session: &Session, client: &Client, secret: &str, force: bool, yes: bool, wait: bool) -> Result<(), Failure> {
     let found = fetch::secret(client, session.secret(secret)?).await?;
     let store = v1::StoreRef { account: session.account()?, store: found.store_id.clone() };
     let preview = deletion::preview(client, &store, vec![found.id.clone()]).await;
-
-    let last_read = readers::last_read(&readers::ask(client, &session.secret_by_id(&found)?).await);
-    let missing = if last_read.is_some() { readers::what_is_missing(client).await } else { None };
-    let cut_off = usage::of_secret(session, client, &found).await;
+    let last_read = readers::describe_last_read(&readers::fetch_reads(client, &session.secret_by_id(&found)?).await);
+    let missing = if last_read.is_some() { readers::describe_absent_edges(client).await } else { None };
+    let cut_off = usage::find_cut_off(session, client, &found).await;
     let is_bound = cut_off.as_ref().is_some_and(|cut_off| cut_off.is_bound);
     let readers = [cut_off.map(|cut_off| cut_off.who), last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
     if yes && !readers.is_empty() {
@@ -222,9 +224,9 @@ async fn delete_secret(session: &Session, client: &Client, secret: &str, force: 
     }
     if !yes && is_bound && !force {
         // The cluster would refuse the deletion. So do not ask whether to go on.
-        return Err(deletion::needs_force(&readers));
+        return Err(deletion::refuse_without_force(&readers));
     }
-    let what = deletion::of_secret(secret, preview.as_ref());
+    let what = deletion::describe_secret(secret, preview.as_ref());
     session.ask(&if readers.is_empty() { what } else { format!("{what}. {readers}") }, yes)?;
     let request = v1::DeleteSecretsRequest { store: Some(store), secrets: vec![found.id], force, ..Default::default() };
     let reply = client.delete_secrets(request).await?;
@@ -232,7 +234,7 @@ async fn delete_secret(session: &Session, client: &Client, secret: &str, force: 
         Some(preview) if preview.kept == 0 => format!("deleted {secret} for good"),
         _ => format!("deleted {secret}; `cinnabar secret undelete {secret}` brings it back, for as long as `cinnabar quota show` says"),
     });
-    if let Some(losses) = preview.as_ref().and_then(deletion::losses) {
+    if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {
         session.out.say(&losses);
     }
     session.wait_if(wait, client, reply.receipt).await

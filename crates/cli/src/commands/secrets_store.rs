@@ -8,10 +8,10 @@ use std::{net::SocketAddr, time::Duration};
 use wire::{ErrorKind, v1};
 use zeroize::Zeroizing;
 
-use super::{Session, accounts, fetch, secret_rows::Row, stores, usage};
+use super::{Session, accounts, fetch, secret_rows::SecretRow, stores, usage};
 use crate::{
     Failure, Global, QuotaCommand,
-    grammar::{AliasSecretCommand, AliasStoreCommand, PageArgs, Place, SecretsStoreCommand, ValueArgs, Which},
+    grammar::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs},
     value,
 };
 
@@ -22,14 +22,14 @@ const LOCAL_CONNECT: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(session: &Session, command: SecretsStoreCommand) -> Result<(), Failure> {
     match command {
-        SecretsStoreCommand::Quota { place } => accounts::quota(&open_session(session, place).await?, QuotaCommand::Show).await,
-        SecretsStoreCommand::Store(command) => store(session, command).await,
-        SecretsStoreCommand::Secret(command) => secret(session, command).await,
+        SecretsStoreCommand::Quota { place } => accounts::run_quota(&open_session(session, place).await?, QuotaCommand::Show).await,
+        SecretsStoreCommand::Store(command) => run_store(session, command).await,
+        SecretsStoreCommand::Secret(command) => run_secret(session, command).await,
     }
 }
 
 /// Returns the session for the chosen cluster. Refuses if that should be `cinnabar dev`, but it is not running.
-async fn open_session(session: &Session, place: Place) -> Result<Session, Failure> {
+async fn open_session(session: &Session, place: RemoteArgs) -> Result<Session, Failure> {
     if place.remote {
         let here = Session { trust: session.trust.clone(), ..Session::new(&session.global) };
         if let Ok((name, context)) = here.contexts()?.choose(here.global.context.as_deref()) {
@@ -59,21 +59,21 @@ async fn open_session(session: &Session, place: Place) -> Result<Session, Failur
     }
 }
 
-async fn store(session: &Session, command: AliasStoreCommand) -> Result<(), Failure> {
+async fn run_store(session: &Session, command: AliasStoreCommand) -> Result<(), Failure> {
     match command {
         AliasStoreCommand::Create { name, place } => {
             let session = open_session(session, place).await?;
             let request = v1::CreateStoreRequest { account: session.account()?, name, ..Default::default() };
             let made = session.control()?.create_store(request).await?.store.unwrap_or_default();
             print_line(&session, &format!("✅ Created store! (Name: {}, ID: {})", made.name, made.id))?;
-            if session.out.is_json() { session.out.json(&stores::Row::from(made)) } else { Ok(()) }
+            if session.out.is_json() { session.out.json(&stores::StoreRow::from(made)) } else { Ok(()) }
         }
         AliasStoreCommand::List { page, place } => {
             let session = open_session(session, place).await?;
             let stores = fetch::stores(&session.control()?, &session.account()?).await?;
-            let mut rows: Vec<_> = stores.into_iter().map(stores::Row::from).collect();
+            let mut rows: Vec<_> = stores.into_iter().map(stores::StoreRow::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
-            session.out.rows(&["name", "id", "accountid", "created", "modified"], part(&rows, page), |row| {
+            session.out.rows(&["name", "id", "accountid", "created", "modified"], select_page(&rows, page), |row| {
                 vec![row.name.clone(), row.id.clone(), row.account_id.clone(), row.created.clone(), row.modified.clone()]
             })
         }
@@ -86,12 +86,12 @@ async fn store(session: &Session, command: AliasStoreCommand) -> Result<(), Fail
     }
 }
 
-async fn secret(session: &Session, command: AliasSecretCommand) -> Result<(), Failure> {
+async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<(), Failure> {
     match command {
         AliasSecretCommand::Create { store, name, scopes, comment, value, place } => {
             let session = open_session(session, place).await?;
-            let value = given(&session, &value, &name)?;
-            let item = v1::NewSecret { name, value: value.to_vec(), scopes: trimmed(scopes), comment };
+            let value = read_value(&session, &value, &name)?;
+            let item = v1::NewSecret { name, value: value.to_vec(), scopes: trim_scopes(scopes), comment };
             let request = v1::CreateSecretsRequest { store: Some(session.store(&store)?), secrets: vec![item], ..Default::default() };
             let reply = session.control()?.create_secrets(request).await?;
             print_written(&session, "Created", reply.secrets.into_iter().next().unwrap_or_default())
@@ -99,28 +99,28 @@ async fn secret(session: &Session, command: AliasSecretCommand) -> Result<(), Fa
         AliasSecretCommand::List { store, page, place } => {
             let session = open_session(session, place).await?;
             let (client, store) = (session.control()?, session.store(&store)?);
-            let mut rows: Vec<_> = fetch::secrets(&client, &store).await?.into_iter().map(Row::from).collect();
+            let mut rows: Vec<_> = fetch::secrets(&client, &store).await?.into_iter().map(SecretRow::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
-            session
-                .out
-                .rows(&["name", "id", "comment", "scopes", "status", "created", "modified"], part(&rows, page), |row| cells(row, false))
+            session.out.rows(&["name", "id", "comment", "scopes", "status", "created", "modified"], select_page(&rows, page), |row| {
+                cells(row, false)
+            })
         }
         AliasSecretCommand::Get { store, which, place } => {
             let session = open_session(session, place).await?;
-            print_secret(&session, fetch::secret(&session.control()?, reference(&session, &store, &which)?).await?)
+            print_secret(&session, fetch::secret(&session.control()?, make_secret_ref(&session, &store, &which)?).await?)
         }
         AliasSecretCommand::Update { store, which, scopes, comment, value, place } => {
             let session = open_session(session, place).await?;
-            let (reference, scopes) = (reference(&session, &store, &which)?, trimmed(scopes));
+            let (reference, scopes) = (make_secret_ref(&session, &store, &which)?, trim_scopes(scopes));
             if !scopes.is_empty() {
-                usage::warn(&session, &session.control()?, &reference, &scopes).await?;
+                usage::warn_of_secret(&session, &session.control()?, &reference, &scopes).await?;
             }
             let changed = update(&session, reference, scopes, comment, &value).await?;
             print_written(&session, "Updated", changed)
         }
         AliasSecretCommand::Delete { store, which, place } => {
             let session = open_session(session, place).await?;
-            let reference = reference(&session, &store, &which)?;
+            let reference = make_secret_ref(&session, &store, &which)?;
             let client = session.control()?;
             // Look the secret up first. Then the deletion can name it by its id, and the last line can show that id.
             let found = fetch::secret(&client, reference).await?;
@@ -130,10 +130,10 @@ async fn secret(session: &Session, command: AliasSecretCommand) -> Result<(), Fa
             print_line(&session, &format!("✅ Deleted secret! (ID: {id})"))
         }
         AliasSecretCommand::Duplicate { store, secret_id, name, new_name, scopes, comment, place } => {
-            let (which, name) = copied(secret_id, name, new_name)?;
+            let (which, name) = parse_copy_names(secret_id, name, new_name)?;
             let session = open_session(session, place).await?;
-            let source = Some(reference(&session, &store, &which)?);
-            let request = v1::DuplicateSecretRequest { source, name, scopes: trimmed(scopes), comment, ..Default::default() };
+            let source = Some(make_secret_ref(&session, &store, &which)?);
+            let request = v1::DuplicateSecretRequest { source, name, scopes: trim_scopes(scopes), comment, ..Default::default() };
             let reply = session.control()?.duplicate_secret(request).await?;
             print_written(&session, "Duplicated", reply.secret.unwrap_or_default())
         }
@@ -141,10 +141,10 @@ async fn secret(session: &Session, command: AliasSecretCommand) -> Result<(), Fa
 }
 
 /// Returns the source of a copy, and the copy's name. wrangler has `--secret-id ID --name NEW`, and `--name OLD --new-name NEW` works too.
-fn copied(secret_id: Option<String>, name: Option<String>, new_name: Option<String>) -> Result<(Which, String), Failure> {
+fn parse_copy_names(secret_id: Option<String>, name: Option<String>, new_name: Option<String>) -> Result<(SecretArgs, String), Failure> {
     match (secret_id, name, new_name) {
-        (Some(id), Some(new), None) | (Some(id), None, Some(new)) => Ok((Which { secret_id: Some(id), name: None }, new)),
-        (None, Some(old), Some(new)) => Ok((Which { secret_id: None, name: Some(old) }, new)),
+        (Some(id), Some(new), None) | (Some(id), None, Some(new)) => Ok((SecretArgs { secret_id: Some(id), name: None }, new)),
+        (None, Some(old), Some(new)) => Ok((SecretArgs { secret_id: None, name: Some(old) }, new)),
         _ => Err(Failure::usage("say what to copy and how to call it: `--secret-id ID --name NEW`, or `--name OLD --new-name NEW`")),
     }
 }
@@ -164,14 +164,14 @@ async fn update(
         let request = v1::EditSecretRequest { secret: Some(reference), scopes, comment, ..Default::default() };
         return Ok(client.edit_secret(request).await?.secret.unwrap_or_default());
     }
-    let value = given(session, value, &reference.secret)?.to_vec();
+    let value = read_value(session, value, &reference.secret)?.to_vec();
     let request = v1::SetValueRequest { secret: Some(reference), value, scopes, comment, ..Default::default() };
     Ok(client.set_value(request).await?.secret.unwrap_or_default())
 }
 
 /// Reads a value from the argument, with a warning, or from a file, stdin or a prompt. Like wrangler, it removes blanks and line breaks at
 /// the end of a text that does not come from the argument.
-fn given(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if let Some(value) = &arguments.value {
         session.out.say(
             "warning: the value stands in the shell's history and in the list of processes; pipe it in instead: `printf %s \"$VALUE\" | cinnabar secrets-store …`",
@@ -189,23 +189,23 @@ fn given(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Zeroizi
             value.truncate(length);
         }
     }
-    if let Some(warning) = value::hidden_part(&value) {
+    if let Some(warning) = value::find_hidden_part(&value) {
         session.out.say(&format!("{warning}. It is stored as it is"));
     }
     if value.is_empty() { Err(Failure::usage("the value is empty: nothing but blanks and line breaks came in")) } else { Ok(value) }
 }
 
-fn reference(session: &Session, store: &str, which: &Which) -> Result<v1::SecretRef, Failure> {
+fn make_secret_ref(session: &Session, store: &str, which: &SecretArgs) -> Result<v1::SecretRef, Failure> {
     let secret = which.secret_id.clone().or_else(|| which.name.clone()).unwrap_or_default();
     Ok(v1::SecretRef { account: session.account()?, store: store.to_owned(), secret })
 }
 
 /// Removes blanks around scopes, so that `a, b` works like `a,b`.
-fn trimmed(scopes: Vec<String>) -> Vec<String> {
+fn trim_scopes(scopes: Vec<String>) -> Vec<String> {
     scopes.into_iter().map(|scope| scope.trim().to_owned()).collect()
 }
 
-fn part<T>(rows: &[T], page: PageArgs) -> &[T] {
+fn select_page<T>(rows: &[T], page: PageArgs) -> &[T] {
     let size = page.per_page.map_or(rows.len(), |size| size as usize).max(1);
     rows.chunks(size).nth(page.page as usize - 1).unwrap_or_default()
 }
@@ -221,14 +221,14 @@ fn print_written(session: &Session, how: &str, secret: v1::Secret) -> Result<(),
 }
 
 fn print_secret(session: &Session, secret: v1::Secret) -> Result<(), Failure> {
-    let row = Row::from(secret);
+    let row = SecretRow::from(secret);
     if session.out.is_json() {
         return session.out.json(&row);
     }
     session.out.rows(&["name", "id", "storeid", "comment", "scopes", "status", "created", "modified"], &[row], |row| cells(row, true))
 }
 
-fn cells(row: &Row, with_store: bool) -> Vec<String> {
+fn cells(row: &SecretRow, with_store: bool) -> Vec<String> {
     let mut cells = vec![row.name.clone(), row.id.clone()];
     if with_store {
         cells.push(row.store_id.clone());
@@ -244,16 +244,16 @@ mod tests {
     #[test]
     fn copy_is_named_in_both_ways() {
         let some = |text: &str| Some(text.to_owned());
-        let (which, name) = copied(some("id"), some("NEW"), None).unwrap();
+        let (which, name) = parse_copy_names(some("id"), some("NEW"), None).unwrap();
         assert_eq!((which.secret_id.as_deref(), name.as_str()), (Some("id"), "NEW"));
-        let (which, name) = copied(None, some("OLD"), some("NEW")).unwrap();
+        let (which, name) = parse_copy_names(None, some("OLD"), some("NEW")).unwrap();
         assert_eq!((which.name.as_deref(), name.as_str()), (Some("OLD"), "NEW"));
-        let (which, name) = copied(some("id"), None, some("NEW")).unwrap();
+        let (which, name) = parse_copy_names(some("id"), None, some("NEW")).unwrap();
         assert_eq!((which.secret_id.as_deref(), name.as_str()), (Some("id"), "NEW"));
         for (id, name, new) in
             [(some("id"), None, None), (None, some("A"), None), (None, None, some("A")), (some("i"), some("A"), some("B"))]
         {
-            assert!(copied(id, name, new).is_err());
+            assert!(parse_copy_names(id, name, new).is_err());
         }
     }
 
@@ -261,9 +261,9 @@ mod tests {
     fn page_past_the_end_is_empty() {
         let rows = [1, 2, 3];
         let page = |page, per_page| PageArgs { page, per_page };
-        assert_eq!(part(&rows, page(1, None)), [1, 2, 3]);
-        assert_eq!(part(&rows, page(2, None)), [0; 0]);
-        assert_eq!(part(&rows, page(2, Some(2))), [3]);
-        assert_eq!(part(&rows[..0], page(1, Some(10))), [0; 0]);
+        assert_eq!(select_page(&rows, page(1, None)), [1, 2, 3]);
+        assert_eq!(select_page(&rows, page(2, None)), [0; 0]);
+        assert_eq!(select_page(&rows, page(2, Some(2))), [3]);
+        assert_eq!(select_page(&rows[..0], page(1, Some(10))), [0; 0]);
     }
 }

@@ -20,10 +20,10 @@ const LAGGARDS_SHOWN: usize = 8;
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Makes a client that soon gives up.
-pub(super) fn quick(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
-    let token = Token::new(context.token.clone()).map_err(unusable)?;
+pub(super) fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
+    let token = Token::new(context.token.clone()).map_err(explain_bad_context)?;
     let tls = Tls { ca_pem: context.ca.clone(), ..Tls::default() };
-    Client::new(Config::tls(addresses, tls).token(token).timeout(ANSWERS_WITHIN)).map_err(unusable)
+    Client::new(Config::tls(addresses, tls).token(token).timeout(ANSWERS_WITHIN)).map_err(explain_bad_context)
 }
 
 pub(crate) struct Session {
@@ -57,7 +57,7 @@ impl Session {
 
     /// Stores the addresses of the control nodes in the context, so that later commands reach the cluster when one node is down. If the
     /// file cannot be written, the command still succeeds.
-    pub(crate) fn remember(&self, members: impl Iterator<Item = String>) {
+    pub(crate) fn remember_members(&self, members: impl Iterator<Item = String>) {
         let members: Vec<String> = members.filter(|address| !address.is_empty()).collect();
         if self.context().is_ok_and(|context| context.members == members) {
             return;
@@ -74,15 +74,15 @@ impl Session {
     /// Makes a client of the context's control nodes.
     pub(crate) fn control(&self) -> Result<Client, Failure> {
         let token = self.context()?.token;
-        self.control_as(Token::new(token).map_err(unusable)?)
+        self.control_as(Token::new(token).map_err(explain_bad_context)?)
     }
 
     /// Returns the address of a control node that answers now, for programs that take only one. If none answers, it is the context's own.
-    pub(super) async fn answering(&self) -> Result<String, Failure> {
+    pub(super) async fn find_live_address(&self) -> Result<String, Failure> {
         let context = self.context()?;
         let addresses = context.addresses();
         for address in addresses.iter().filter(|_| addresses.len() > 1) {
-            let answer = quick(&context, vec![address.clone()])?.who_am_i(v1::WhoAmIRequest {}).await;
+            let answer = make_quick_client(&context, vec![address.clone()])?.who_am_i(v1::WhoAmIRequest {}).await;
             // A refusal is an answer, too.
             if !answer.is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)) {
                 return Ok(address.clone());
@@ -97,16 +97,16 @@ impl Session {
         let (name, context) = contexts.choose(self.global.context.as_deref())?;
         let tls = Tls { ca_pem: context.ca.clone(), ..Tls::default() };
         let config = Config::tls(context.addresses(), tls).token(token).trust_seen(self.trust.clone()).control_only();
-        let config = self.patient(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
-        Client::new(config).map_err(unusable)
+        let config = self.add_patience(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
+        Client::new(config).map_err(explain_bad_context)
     }
 
     /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes about a second, the
     /// person learns what the command waits for.
-    pub(super) fn patient(&self, config: Config, whom: String) -> Config {
+    pub(super) fn add_patience(&self, config: Config, whom: String) -> Config {
         let (out, said) = (self.out, AtomicBool::new(false));
         config.timeout(self.global.timeout).patience(move |error| {
-            // Time mends neither of these.
+            // Waiting does not help with these two.
             let is_final = ["invalid peer certificate", "may not open the socket"].iter().any(|part| error.error.message.contains(part));
             if !is_final && !said.swap(true, Ordering::Relaxed) {
                 let cause = error.error.message.trim_start_matches("the connection failed: ");
@@ -119,7 +119,7 @@ impl Session {
     }
 
     /// Says which cluster a command has changed, if the person has several.
-    pub(super) fn tell_cluster(&self) {
+    pub(super) fn say_changed_cluster(&self) {
         if !self.changed.load(Ordering::Relaxed) {
             return;
         }
@@ -141,16 +141,16 @@ impl Session {
 
     /// Parses a consumer, such as `worker/web`.
     pub(crate) fn consumer(&self, text: &str) -> Result<v1::ConsumerRef, Failure> {
-        Self::consumer_of(self.account()?, text)
+        Self::parse_consumer(self.account()?, text)
     }
 
     /// Parses a consumer for a call to an edge. This works without a context, because the edge knows the caller's account.
     pub(super) fn consumer_at_edge(&self, text: &str) -> Result<v1::ConsumerRef, Failure> {
         let context = || self.context().ok().and_then(|context| context.account);
-        Self::consumer_of(self.global.account.clone().or_else(context).unwrap_or_default(), text)
+        Self::parse_consumer(self.global.account.clone().or_else(context).unwrap_or_default(), text)
     }
 
-    fn consumer_of(account: String, text: &str) -> Result<v1::ConsumerRef, Failure> {
+    fn parse_consumer(account: String, text: &str) -> Result<v1::ConsumerRef, Failure> {
         let none = types::AccountId::from_bytes([0; 16]);
         let parsed = types::ConsumerRef::parse(none, text)
             .map_err(|error| Failure::usage(format!("{error}. A consumer is written KIND/NAME, as in worker/web, and comes first")))?;
@@ -181,7 +181,6 @@ impl Session {
         Ok(v1::StoreRef { account: self.account()?, store: text.into() })
     }
 
-    /// Calls [`Session::wait_live`] if `wait` is set.
     pub(crate) async fn wait_if(&self, wait: bool, client: &Client, receipt: Option<v1::Receipt>) -> Result<(), Failure> {
         if wait { self.wait_live(client, receipt).await } else { Ok(()) }
     }
@@ -203,7 +202,7 @@ impl Session {
             return Err(Failure::deadline(message));
         }
         if reply.edges_live >= reply.edges_known {
-            return Err(Failure::deadline(unheard(position, &reply)));
+            return Err(Failure::deadline(describe_unheard(position, &reply)));
         }
         let names = join_first(&reply.behind, LAGGARDS_SHOWN);
         Err(Failure::deadline(format!(
@@ -236,14 +235,14 @@ impl Session {
 }
 
 /// Makes the failure for a context whose address, certificate or token cannot be used.
-fn unusable(error: ConfigError) -> Failure {
+fn explain_bad_context(error: ConfigError) -> Failure {
     let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
     Failure::usage(format!("the context cannot be used: {error}{cause}"))
 }
 
 /// Describes an incomplete wait. Every edge that the asked control node knows holds the position. But it does not hear some other nodes,
 /// which may know of edges that are behind.
-fn unheard(position: Position, reply: &v1::WaitLiveReply) -> String {
+fn describe_unheard(position: Position, reply: &v1::WaitLiveReply) -> String {
     let who = if reply.unheard.is_empty() { format!("{} control nodes", reply.controls_unheard) } else { reply.unheard.join(", ") };
     format!(
         "written at {position}, and live on all {} edges that this control node knows. But it cannot reach {who}, so other edges may be behind. Check the network between the control nodes with `cinnabar fleet`",

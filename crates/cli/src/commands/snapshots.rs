@@ -10,7 +10,7 @@ use super::Session;
 use crate::{Failure, words::format_position};
 
 #[derive(Serialize)]
-struct Saved {
+struct SnapshotRow {
     file: String,
     cluster: String,
     position: String,
@@ -36,16 +36,16 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     let mut end = None;
     while let Some(part) = parts.next().await? {
         match part {
-            Part::Begin(one) => {
-                bar.set_length(one.bytes_about);
-                begin = Some(one);
+            Part::Begin(part) => {
+                bar.set_length(part.bytes_about);
+                begin = Some(part);
             }
             Part::Data(bytes) => {
                 // These short writes go into the page cache, so they need no thread of their own.
                 file.write(&bytes).map_err(|error| local("write", error))?;
                 bar.set_position(file.written());
             }
-            Part::End(one) => end = Some(one),
+            Part::End(part) => end = Some(part),
         }
     }
     bar.finish_and_clear();
@@ -57,7 +57,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         return Err(Failure::failed(format!("{bytes} bytes came where the server sent {}; nothing was saved", end.bytes)));
     }
     finish_file(file, &shown.to_string()).await?;
-    let saved = Saved {
+    let saved = SnapshotRow {
         file: shown.to_string(),
         cluster: begin.cluster_id,
         position: format_position(begin.position),

@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[derive(Serialize)]
-struct Report {
+struct StatusReport {
     cluster: String,
     node: String,
     leader: String,
@@ -43,7 +43,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         lag_revisions: edge.lag_revisions,
         seen: time_or_none(edge.seen_ms),
     };
-    let report = Report {
+    let report = StatusReport {
         position: format_position(status.position),
         cluster: status.cluster_id,
         node: status.node_name,
@@ -87,7 +87,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
 pub(super) const NEVER: &str = "never";
 
 #[derive(Serialize)]
-struct Me {
+struct CallerRow {
     name: String,
     all_accounts: bool,
     accounts: Vec<String>,
@@ -98,12 +98,12 @@ struct Me {
 }
 
 pub(super) async fn whoami(session: &Session) -> Result<(), Failure> {
-    print_me(session, session.control()?.who_am_i(v1::WhoAmIRequest {}).await?)
+    print_caller(session, session.control()?.who_am_i(v1::WhoAmIRequest {}).await?)
 }
 
-/// Prints whom the server sees behind a token.
-pub(super) fn print_me(session: &Session, reply: v1::WhoAmIReply) -> Result<(), Failure> {
-    let me = Me {
+/// Prints the identity and the rights of a token, as the server reports them.
+pub(super) fn print_caller(session: &Session, reply: v1::WhoAmIReply) -> Result<(), Failure> {
+    let me = CallerRow {
         name: reply.name,
         all_accounts: reply.all_accounts,
         accounts: reply.account_ids,

@@ -7,11 +7,11 @@ use wire::v1;
 use super::{Session, deletion, fetch, usage};
 use crate::{
     Failure, StoreCommand,
-    words::{shown_scopes, some_or_dash, time, time_or_none},
+    words::{format_scopes, format_time, some_or_dash, time_or_none},
 };
 
 #[derive(Serialize)]
-pub(super) struct Row {
+pub(super) struct StoreRow {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) account_id: String,
@@ -23,15 +23,15 @@ pub(super) struct Row {
     pub(super) undelete_until: Option<String>,
 }
 
-impl From<v1::Store> for Row {
+impl From<v1::Store> for StoreRow {
     fn from(store: v1::Store) -> Self {
         Self {
             id: store.id,
             name: store.name,
             account_id: store.account_id,
             scopes: store.scopes,
-            created: time(store.created_ms),
-            modified: time(store.modified_ms),
+            created: format_time(store.created_ms),
+            modified: format_time(store.modified_ms),
             deleted: time_or_none(store.deleted_ms),
             deleted_secrets: (store.deleted_ms != 0).then_some(store.deleted_secrets),
             undelete_until: time_or_none(store.undelete_until_ms),
@@ -39,13 +39,13 @@ impl From<v1::Store> for Row {
     }
 }
 
-impl Row {
+impl StoreRow {
     fn print(&self, session: &Session) -> Result<(), Failure> {
         let fields = [
             ("id", self.id.clone()),
             ("name", self.name.clone()),
             ("account", self.account_id.clone()),
-            ("scopes", shown_scopes(&self.scopes, false)),
+            ("scopes", format_scopes(&self.scopes, false)),
             ("created", self.created.clone()),
             ("modified", self.modified.clone()),
         ];
@@ -58,7 +58,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
     match command {
         StoreCommand::Create { name } => {
             let request = v1::CreateStoreRequest { account: session.account()?, name, ..Default::default() };
-            Row::from(client.create_store(request).await?.store.unwrap_or_default()).print(session)
+            StoreRow::from(client.create_store(request).await?.store.unwrap_or_default()).print(session)
         }
         StoreCommand::List { deleted: true } => {
             let account = session.account()?;
@@ -66,7 +66,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
                 let request = v1::ListDeletedStoresRequest { account: account.clone(), page: Some(page) };
                 async { client.list_deleted_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
             });
-            let rows: Vec<Row> = stores.await?.into_iter().map(Row::from).collect();
+            let rows: Vec<StoreRow> = stores.await?.into_iter().map(StoreRow::from).collect();
             session.out.rows(&["name", "id", "deleted", "secrets", "undelete until"], &rows, |row| {
                 let secrets = row.deleted_secrets.unwrap_or_default().to_string();
                 let (deleted, until) = (some_or_dash(row.deleted.as_ref()), some_or_dash(row.undelete_until.as_ref()));
@@ -74,18 +74,18 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             })
         }
         StoreCommand::List { deleted: false } => {
-            let rows: Vec<Row> = fetch::stores(&client, &session.account()?).await?.into_iter().map(Row::from).collect();
+            let rows: Vec<StoreRow> = fetch::stores(&client, &session.account()?).await?.into_iter().map(StoreRow::from).collect();
             session.out.rows(&["name", "id", "created", "modified"], &rows, |row| {
                 vec![row.name.clone(), row.id.clone(), row.created.clone(), row.modified.clone()]
             })
         }
-        StoreCommand::Show { store } => Row::from(fetch::store(&client, session.store(&store)?).await?).print(session),
+        StoreCommand::Show { store } => StoreRow::from(fetch::store(&client, session.store(&store)?).await?).print(session),
         StoreCommand::Edit { store, scopes, wait } => {
             let store = session.store(&store)?;
             usage::warn_of_store(session, &client, &store, &scopes).await?;
             let request = v1::EditStoreRequest { store: Some(store), scopes, ..Default::default() };
             let reply = client.edit_store(request).await?;
-            Row::from(reply.store.unwrap_or_default()).print(session)?;
+            StoreRow::from(reply.store.unwrap_or_default()).print(session)?;
             session.wait_if(wait, &client, reply.receipt).await
         }
         StoreCommand::Delete { store, force, yes, wait } => delete_store(session, &client, &store, force, yes, wait).await,
@@ -93,7 +93,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             let name = name.unwrap_or_default();
             let request = v1::UndeleteStoreRequest { store: Some(session.store(&store)?), name, ..Default::default() };
             let reply = client.undelete_store(request).await?;
-            let back = Row::from(reply.store.unwrap_or_default());
+            let back = StoreRow::from(reply.store.unwrap_or_default());
             back.print(session)?;
             let name = &back.name;
             session.out.say(&format!(
@@ -107,11 +107,11 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
 async fn delete_store(session: &Session, client: &Client, store: &str, force: bool, yes: bool, wait: bool) -> Result<(), Failure> {
     let reference = session.store(store)?;
     let preview = deletion::preview(client, &reference, Vec::new()).await;
-    let who = usage::of_store(session, client, &reference).await;
+    let who = usage::name_store_readers(session, client, &reference).await;
     if !yes && !force && (who.is_some() || preview.as_ref().is_some_and(|preview| preview.secrets > 0)) {
         // The cluster would refuse the deletion. So do not ask whether to go on.
         let held = preview.as_ref().map_or(0, |preview| preview.secrets);
-        return Err(deletion::needs_force(&format!(
+        return Err(deletion::refuse_without_force(&format!(
             "{store} has {held} secrets{}",
             who.map(|who| format!(", and {who}")).unwrap_or_default()
         )));
@@ -119,7 +119,7 @@ async fn delete_store(session: &Session, client: &Client, store: &str, force: bo
     if let Some(who) = who.as_ref().filter(|_| yes) {
         session.out.say(who);
     }
-    let what = deletion::of_store(store, preview.as_ref());
+    let what = deletion::describe_store(store, preview.as_ref());
     session.ask(&who.map_or_else(|| what.clone(), |who| format!("{what}. {who}")), yes)?;
     let request = v1::DeleteStoreRequest { store: Some(reference), force, ..Default::default() };
     let reply = client.delete_store(request).await?;
@@ -129,7 +129,7 @@ async fn delete_store(session: &Session, client: &Client, store: &str, force: bo
             kept.id
         ),
         Some(kept) => {
-            let until = time(kept.undelete_until_ms);
+            let until = format_time(kept.undelete_until_ms);
             let secrets = match preview.as_ref().map_or(0, |preview| preview.kept) {
                 0 => String::new(),
                 secrets => format!(", and then `cinnabar secret undelete` each of the {secrets} secrets that are kept"),
@@ -138,7 +138,7 @@ async fn delete_store(session: &Session, client: &Client, store: &str, force: bo
         }
         None => format!("deleted {store}; nothing of it is kept"),
     });
-    if let Some(losses) = preview.as_ref().and_then(deletion::losses) {
+    if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {
         session.out.say(&losses);
     }
     session.wait_if(wait, client, reply.receipt).await

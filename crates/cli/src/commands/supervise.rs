@@ -24,7 +24,7 @@ use tokio::{
 
 use super::{
     Session,
-    execute::{BELOW, CHECK, choose},
+    execute::{BELOW, CHECK, choose_variables},
     lookups::EdgeReader,
     variables::Variable,
 };
@@ -49,18 +49,18 @@ pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), F
     let failed = |error: io::Error| Failure::failed(format!("cannot supervise the command: {error}"));
     let consumer = session.consumer_at_edge(&arguments.consumer)?;
     let edge = EdgeReader::connect(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref()).await?;
-    let mut signals = passed_signals().map_err(failed)?;
-    let mut held = choose(&edge, arguments).await?.variables;
+    let mut signals = receive_signals().map_err(failed)?;
+    let mut held = choose_variables(&edge, arguments).await?.variables;
     // This process holds no value that needs protection. Undo the hardening, so that the command starts as the user would have started it.
     runtime::process::restore_inherited().map_err(failed)?;
-    let mut running = Running::start().map_err(failed)?;
+    let mut running = RunningCommand::start().map_err(failed)?;
     loop {
-        held = match running.during(&mut signals, wait_until_restart(session, &edge, arguments, &held)).await {
+        held = match running.pass_signals_during(&mut signals, wait_until_restart(session, &edge, arguments, &held)).await {
             Ok(next) => next,
             Err(status) => return end_like(status),
         };
         running.send(Signal::TERM);
-        let ended = match running.during(&mut signals, pause(END_WITHIN)).await {
+        let ended = match running.pass_signals_during(&mut signals, pause(END_WITHIN)).await {
             Err(status) => status,
             Ok(()) => {
                 session.out.say(&format!("the command has not ended within {} s, and is killed", END_WITHIN.as_secs()));
@@ -71,7 +71,7 @@ pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), F
         if running.is_told_to_end {
             return end_like(ended);
         }
-        running = Running::start().map_err(failed)?;
+        running = RunningCommand::start().map_err(failed)?;
     }
 }
 
@@ -79,11 +79,11 @@ pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), F
 async fn wait_until_restart(session: &Session, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Vec<Variable> {
     let mut retry_after = RETRY_AFTER;
     loop {
-        let other = other_values(session, edge, arguments, held).await;
-        let after = random_part_of(arguments.spread);
+        let other = wait_for_new_values(session, edge, arguments, held).await;
+        let after = draw_delay(arguments.spread);
         session.out.say(&format!("new values ({}): the command is restarted in {} s", other.join(", "), after.as_secs()));
         pause(after).await;
-        if let Some(next) = next_variables(edge, arguments, held).await {
+        if let Some(next) = check_next_start(edge, arguments, held).await {
             return next;
         }
         // A service that runs with old values is better than one that cannot start with the new ones.
@@ -97,13 +97,13 @@ async fn wait_until_restart(session: &Session, edge: &EdgeReader, arguments: &Ex
 }
 
 /// Waits until one of the command's secrets has a new value. Returns the names of those variables.
-async fn other_values(session: &Session, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Vec<String> {
+async fn wait_for_new_values(session: &Session, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Vec<String> {
     let mut said = Vec::new();
     loop {
         pause(LOOK_EVERY).await;
         // If the edge does not answer, or a secret that the user named is gone, the command could not start now. So keep waiting.
-        let Ok(now) = choose(edge, arguments).await else { continue };
-        let Compared { gone, other } = compare(held, &now.variables);
+        let Ok(now) = choose_variables(edge, arguments).await else { continue };
+        let TagChanges { gone, other } = compare_tags(held, &now.variables);
         if gone.is_empty() && !other.is_empty() {
             return other;
         }
@@ -118,23 +118,23 @@ async fn other_values(session: &Session, edge: &EdgeReader, arguments: &ExecArgs
 }
 
 /// Checks that the command could start now, with a value for each variable that it has. Returns the variables that it would get.
-async fn next_variables(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Option<Vec<Variable>> {
+async fn check_next_start(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Option<Vec<Variable>> {
     if !can_start().await {
         return None;
     }
-    let next = choose(edge, arguments).await.ok()?.variables;
-    compare(held, &next).gone.is_empty().then_some(next)
+    let next = choose_variables(edge, arguments).await.ok()?.variables;
+    compare_tags(held, &next).gone.is_empty().then_some(next)
 }
 
 /// The changes to the secrets of a running command. Secrets that are new do not count, because the command gets them at its next start.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Compared {
+struct TagChanges {
     gone: Vec<String>,
     other: Vec<String>,
 }
 
-fn compare(held: &[Variable], now: &[Variable]) -> Compared {
-    let mut compared = Compared::default();
+fn compare_tags(held: &[Variable], now: &[Variable]) -> TagChanges {
+    let mut compared = TagChanges::default();
     for before in held {
         match now.iter().find(|after| after.name == before.name) {
             None => compared.gone.push(before.name.clone()),
@@ -152,14 +152,14 @@ async fn can_start() -> bool {
     checked.is_ok_and(|status| status.is_ok_and(|status| status.success()))
 }
 
-struct Running {
+struct RunningCommand {
     process: Option<Pid>,
     ended: JoinHandle<io::Result<ExitStatus>>,
     /// Somebody has told the command to end, so it must not be started again.
     is_told_to_end: bool,
 }
 
-impl Running {
+impl RunningCommand {
     fn start() -> io::Result<Self> {
         let mut child = Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).env(BELOW, "start").spawn()?;
         let process = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
@@ -174,7 +174,7 @@ impl Running {
     }
 
     /// Passes on a signal that this process received.
-    fn pass(&mut self, signal: Signal) {
+    fn pass_signal(&mut self, signal: Signal) {
         self.is_told_to_end |= ENDING.contains(&signal);
         // A terminal sends Ctrl-C to the command itself.
         if signal != Signal::INT || !io::stdin().is_terminal() {
@@ -184,12 +184,16 @@ impl Running {
 
     /// Does `work`, and passes signals on meanwhile. Returns an error if the command ends before the work is done. Once the command was
     /// told to end, the work stops, and this waits for the end.
-    async fn during<T>(&mut self, signals: &mut mpsc::Receiver<Signal>, work: impl Future<Output = T>) -> Result<T, Ended> {
+    async fn pass_signals_during<T>(
+        &mut self,
+        signals: &mut mpsc::Receiver<Signal>,
+        work: impl Future<Output = T>,
+    ) -> Result<T, WaitResult> {
         let mut work = std::pin::pin!(work);
         loop {
             tokio::select! {
                 biased;
-                Some(signal) = signals.recv() => self.pass(signal),
+                Some(signal) = signals.recv() => self.pass_signal(signal),
                 status = &mut self.ended => return Err(status),
                 done = &mut work, if !self.is_told_to_end => return Ok(done),
             }
@@ -197,16 +201,16 @@ impl Running {
     }
 }
 
-type Ended = Result<io::Result<ExitStatus>, tokio::task::JoinError>;
+type WaitResult = Result<io::Result<ExitStatus>, tokio::task::JoinError>;
 
 /// Makes this process end as the command did. A signal becomes exit code 128 plus its number.
-fn end_like(status: Ended) -> Result<(), Failure> {
+fn end_like(status: WaitResult) -> Result<(), Failure> {
     let status = status.map_err(io::Error::other).and_then(|status| status).map_err(|error| Failure::failed(error.to_string()))?;
     let code = status.code().or_else(|| status.signal().map(|number| 128 + number)).unwrap_or(1);
     if code == 0 { Ok(()) } else { Err(Failure::ended(u8::try_from(code).unwrap_or(1))) }
 }
 
-fn passed_signals() -> io::Result<mpsc::Receiver<Signal>> {
+fn receive_signals() -> io::Result<mpsc::Receiver<Signal>> {
     let (send, signals) = mpsc::channel(16);
     let without_terminal = PASSED_WITHOUT_TERMINAL.into_iter().filter(|_| !io::stdin().is_terminal());
     for passed in PASSED.into_iter().chain(without_terminal) {
@@ -216,7 +220,7 @@ fn passed_signals() -> io::Result<mpsc::Receiver<Signal>> {
     Ok(signals)
 }
 
-fn random_part_of(most: Duration) -> Duration {
+fn draw_delay(most: Duration) -> Duration {
     // A new hasher has random keys.
     let random = RandomState::new().hash_one(0_u8);
     most.mul_f64(random as f64 / u64::MAX as f64)
@@ -237,9 +241,9 @@ mod tests {
             let (send, mut signals) = mpsc::channel(1);
             let (end, ended) = tokio::sync::oneshot::channel();
             let ended = tokio::spawn(async { ended.await.map_err(io::Error::other) });
-            let mut running = Running { process: None, ended, is_told_to_end: false };
+            let mut running = RunningCommand { process: None, ended, is_told_to_end: false };
             send.send(signal).await.unwrap();
-            let during = running.during(&mut signals, std::future::ready("restart"));
+            let during = running.pass_signals_during(&mut signals, std::future::ready("restart"));
             let (outcome, _) = tokio::join!(during, async { end.send(ExitStatus::default()) });
             assert_eq!(outcome.is_err(), is_last, "{signal:?}");
             assert_eq!(running.is_told_to_end, is_last, "{signal:?}");
@@ -266,7 +270,7 @@ mod tests {
             (&[("A", 5), ("B", 2)], &[], &["A"]),
             (&[("A", 5)], &["B"], &["A"]),
         ] {
-            assert_eq!(compare(&held, &variables(now)), Compared { gone: names(gone), other: names(other) }, "{now:?}");
+            assert_eq!(compare_tags(&held, &variables(now)), TagChanges { gone: names(gone), other: names(other) }, "{now:?}");
         }
     }
 }

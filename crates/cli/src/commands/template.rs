@@ -22,17 +22,21 @@ use crate::Failure;
 
 /// A secret as a template names it: `DB`, or `STORE/NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Wanted {
+pub(super) struct TemplateSecret {
     pub(super) name: String,
     /// This asks for the value before the current one.
     pub(super) previous: bool,
 }
 
 /// The values that were read. A previous value that does not exist is `None`.
-pub(super) type Values = BTreeMap<Wanted, Option<Zeroizing<Vec<u8>>>>;
+pub(super) type Values = BTreeMap<TemplateSecret, Option<Zeroizing<Vec<u8>>>>;
 
 /// Fills the template, or returns the secrets that are still missing.
-pub(super) fn fill(path: &Path, source: &str, values: &Arc<Values>) -> Result<Result<Zeroizing<String>, BTreeSet<Wanted>>, Failure> {
+pub(super) fn fill(
+    path: &Path,
+    source: &str,
+    values: &Arc<Values>,
+) -> Result<Result<Zeroizing<String>, BTreeSet<TemplateSecret>>, Failure> {
     let missing = Arc::new(Mutex::new(BTreeSet::new()));
     let mut environment = Environment::new();
     environment.set_undefined_behavior(UndefinedBehavior::Strict);
@@ -40,7 +44,7 @@ pub(super) fn fill(path: &Path, source: &str, values: &Arc<Values>) -> Result<Re
     environment.set_keep_trailing_newline(true);
     for (function, previous) in [("secret", false), ("previous", true)] {
         let (values, missing) = (Arc::clone(values), Arc::clone(&missing));
-        environment.add_function(function, move |name: String| look_up(&values, &missing, Wanted { name, previous }));
+        environment.add_function(function, move |name: String| look_up(&values, &missing, TemplateSecret { name, previous }));
     }
     let filled = environment.template_from_named_str("template", source).and_then(|template| template.render(()));
     let missing = std::mem::take(&mut *missing.lock().unwrap_or_else(PoisonError::into_inner));
@@ -48,10 +52,10 @@ pub(super) fn fill(path: &Path, source: &str, values: &Arc<Values>) -> Result<Re
         // Ignore an error in this run, because a missing value may have caused it.
         return Ok(Err(missing));
     }
-    filled.map(|text| Ok(Zeroizing::new(text))).map_err(|error| explain(path, &error))
+    filled.map(|text| Ok(Zeroizing::new(text))).map_err(|error| explain_error(path, &error))
 }
 
-fn look_up(values: &Values, missing: &Mutex<BTreeSet<Wanted>>, wanted: Wanted) -> Result<String, minijinja::Error> {
+fn look_up(values: &Values, missing: &Mutex<BTreeSet<TemplateSecret>>, wanted: TemplateSecret) -> Result<String, minijinja::Error> {
     match values.get(&wanted) {
         Some(Some(value)) => std::str::from_utf8(value).map(str::to_owned).map_err(|_| {
             let advice = "the value is not text: write it to a file of its own with `secret = …`";
@@ -65,7 +69,7 @@ fn look_up(values: &Values, missing: &Mutex<BTreeSet<Wanted>>, wanted: Wanted) -
     }
 }
 
-fn explain(path: &Path, error: &minijinja::Error) -> Failure {
+fn explain_error(path: &Path, error: &minijinja::Error) -> Failure {
     // The details of these errors come from the template's own text, or from this file. Other details may hold a value.
     let shown = [
         ErrorKind::SyntaxError,
@@ -83,11 +87,11 @@ fn explain(path: &Path, error: &minijinja::Error) -> Failure {
 mod tests {
     use super::*;
 
-    fn wanted(name: &str, previous: bool) -> Wanted {
-        Wanted { name: name.into(), previous }
+    fn wanted(name: &str, previous: bool) -> TemplateSecret {
+        TemplateSecret { name: name.into(), previous }
     }
 
-    fn filled(source: &str, values: &Arc<Values>) -> Result<Result<Zeroizing<String>, BTreeSet<Wanted>>, String> {
+    fn filled(source: &str, values: &Arc<Values>) -> Result<Result<Zeroizing<String>, BTreeSet<TemplateSecret>>, String> {
         fill(Path::new("app.conf"), source, values).map_err(|error| error.to_string())
     }
 

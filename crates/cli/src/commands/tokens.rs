@@ -9,18 +9,18 @@ use wire::{internal, v1};
 use super::{Session, fetch, roles};
 use crate::{
     Failure, Global, Permission, TokenCommand, value,
-    words::{or_dash, some_or_dash, time, time_or_none, to_millis},
+    words::{format_time, or_dash, some_or_dash, time_or_none, to_millis},
 };
 
 #[derive(Serialize)]
-struct Made {
+struct NewToken {
     token_id: String,
     token: String,
     expires: Option<String>,
 }
 
 #[derive(Serialize)]
-struct Row {
+struct TokenRow {
     token_id: String,
     name: String,
     grants: Vec<String>,
@@ -31,18 +31,18 @@ struct Row {
     reach: Vec<String>,
 }
 
-impl From<v1::OperatorToken> for Row {
+impl From<v1::OperatorToken> for TokenRow {
     fn from(token: v1::OperatorToken) -> Self {
         let member = token.member.map(|member| member.name);
         Self {
             name: if token.name.is_empty() { member.clone().unwrap_or_default() } else { token.name },
             grants: token.grants.iter().map(roles::describe_grant).collect(),
             token_id: token.token_id,
-            created: time(token.created_ms),
+            created: format_time(token.created_ms),
             expires: time_or_none(token.expires_ms),
             member,
             permission: token.permission,
-            reach: token.reach.iter().map(shown_reach).collect(),
+            reach: token.reach.iter().map(describe_reach).collect(),
         }
     }
 }
@@ -53,7 +53,7 @@ fn parse_reach(text: &str) -> v1::TokenReach {
     v1::TokenReach { account: account.to_owned(), store: store.to_owned() }
 }
 
-fn shown_reach(reach: &v1::TokenReach) -> String {
+fn describe_reach(reach: &v1::TokenReach) -> String {
     if reach.store.is_empty() { reach.account.clone() } else { format!("{}/{}", reach.account, reach.store) }
 }
 
@@ -67,9 +67,9 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
             };
             let request = v1::CreateTokenRequest {
                 name: name.unwrap_or_default(),
-                grants: grants.iter().map(|text| roles::grant(text)).collect(),
+                grants: grants.iter().map(|text| roles::parse_grant(text)).collect(),
                 expires_in_ms: expires_in.map_or(0, to_millis),
-                member: member.map(|name| roles::member(session, name)),
+                member: member.map(|name| roles::make_member_ref(session, name)),
                 permission: permission.to_owned(),
                 reach: within.iter().map(|text| parse_reach(text)).collect(),
                 ..Default::default()
@@ -81,7 +81,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
                 Ok((reply.tokens, reply.next_page))
             });
-            let rows: Vec<Row> = tokens.await?.into_iter().map(Row::from).collect();
+            let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
             session.out.rows(&["token id", "name", "grants", "permits", "within", "created", "expires"], &rows, |row| {
                 vec![
                     row.token_id.clone(),
@@ -115,9 +115,6 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
 
 /// Registers a token that the recovery key has signed for, and shows it. Without a context, `at` names a control node and the file with its
 /// CA certificate.
-///
-/// # Errors
-/// [`Failure`] with the exit code and the text to print.
 pub async fn recover(
     global: &Global,
     at: Option<(String, PathBuf)>,
@@ -139,7 +136,7 @@ pub async fn recover(
 }
 
 pub(super) fn print_new_token(session: &Session, reply: v1::TokenReply) -> Result<(), Failure> {
-    let made = Made { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
+    let made = NewToken { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
     let expires = some_or_dash(made.expires.as_ref());
     session.out.record(&made, &[("token id", made.token_id.clone()), ("token", made.token.clone()), ("expires", expires)])?;
     session.out.say("keep it now: it is not shown again");

@@ -68,7 +68,7 @@ pub(super) struct Variable {
 
 /// The variables of a command, and the reasons why it does not get the other secrets that it may read.
 #[derive(Debug)]
-pub(super) struct Chosen {
+pub(super) struct VariableChoice {
     pub(super) variables: Vec<Variable>,
     pub(super) left_out: Vec<String>,
 }
@@ -78,14 +78,15 @@ pub(super) struct Chosen {
 ///
 /// Whoever may add a secret to a bound store must not be able to stop the command.
 /// So a secret that cannot be passed is left out, unless the user has named it.
-pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String]) -> Result<Chosen, Failure> {
-    let mut chosen = Chosen { variables: map.iter().map(|text| mapped(bound, text)).collect::<Result<_, _>>()?, left_out: Vec::new() };
+pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String]) -> Result<VariableChoice, Failure> {
+    let mut chosen =
+        VariableChoice { variables: map.iter().map(|text| parse_mapping(bound, text)).collect::<Result<_, _>>()?, left_out: Vec::new() };
     if only.is_empty() {
-        let names: BTreeSet<String> = bound.iter().map(name_of).collect();
+        let names: BTreeSet<String> = bound.iter().map(derive_name).collect();
         for name in names.into_iter().filter(|name| !map.iter().any(|text| text.split_once('=').is_some_and(|(mapped, _)| mapped == name)))
         {
-            match named(bound, &name) {
-                Ok(one) => chosen.variables.push(variable(name, one, false)),
+            match find_by_name(bound, &name) {
+                Ok(one) => chosen.variables.push(make_variable(name, one, false)),
                 Err(reason) => chosen.left_out.push(reason),
             }
         }
@@ -94,23 +95,23 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String]) -> Re
         if chosen.variables.iter().any(|variable| variable.name == wanted) {
             continue;
         }
-        let by_path = bound.iter().find(|one| path_of(one) == wanted);
-        let name = by_path.map_or_else(|| variable_name(wanted), name_of);
-        if !bound.iter().any(|one| name_of(one) == name) {
-            return Err(missing_names(wanted, bound));
+        let by_path = bound.iter().find(|one| format_path(one) == wanted);
+        let name = by_path.map_or_else(|| sanitize_name(wanted), derive_name);
+        if !bound.iter().any(|one| derive_name(one) == name) {
+            return Err(refuse_unbound(wanted, bound));
         }
         let one = match by_path {
             Some(one) if !is_harmful(&name) => one,
-            _ => named(bound, &name).map_err(Failure::usage)?,
+            _ => find_by_name(bound, &name).map_err(Failure::usage)?,
         };
-        chosen.variables.push(variable(name_of(one), one, true));
+        chosen.variables.push(make_variable(derive_name(one), one, true));
     }
     chosen.variables.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(chosen)
 }
 
 /// Parses the name by which a program or a template refers to a secret: `DB`, or `STORE/NAME` for a secret of a bound store.
-pub(super) fn wanted(path: &str) -> v1::Wanted {
+pub(super) fn parse_path(path: &str) -> v1::Wanted {
     match path.split_once('/') {
         // The binding to a store has the store's name, with `_` for `-`.
         Some((store, secret)) => v1::Wanted { binding: store.replace('-', "_"), secret: secret.to_owned(), which: None },
@@ -118,23 +119,23 @@ pub(super) fn wanted(path: &str) -> v1::Wanted {
     }
 }
 
-fn variable(name: String, one: &v1::Bound, is_wanted: bool) -> Variable {
+fn make_variable(name: String, one: &v1::Bound, is_wanted: bool) -> Variable {
     Variable { name, binding: one.binding.clone(), secret: one.secret.clone(), tag: one.tag, is_wanted }
 }
 
 /// Finds the one secret that a variable of this name stands for, or says why
 /// there is none. A binding to a secret goes before the secrets of a bound store.
-fn named<'a>(bound: &'a [v1::Bound], name: &str) -> Result<&'a v1::Bound, String> {
-    let all: Vec<&v1::Bound> = bound.iter().filter(|one| name_of(one) == name).collect();
+fn find_by_name<'a>(bound: &'a [v1::Bound], name: &str) -> Result<&'a v1::Bound, String> {
+    let all: Vec<&v1::Bound> = bound.iter().filter(|one| derive_name(one) == name).collect();
     if is_harmful(name) {
-        let path = all.first().map(|one| path_of(one)).unwrap_or_default();
+        let path = all.first().map(|one| format_path(one)).unwrap_or_default();
         return Err(format!("{name} is left out, because it changes how programs run; `--map {name}={path}` gives it to the command"));
     }
     let own: Vec<&v1::Bound> = all.iter().copied().filter(|one| one.secret.is_empty()).collect();
     match (&own[..], &all[..]) {
         ([one], _) | ([], [one]) => Ok(one),
         _ => {
-            let paths: Vec<String> = all.iter().map(|one| path_of(one)).collect();
+            let paths: Vec<String> = all.iter().map(|one| format_path(one)).collect();
             let (first, paths) = (paths.first().cloned().unwrap_or_default(), paths.join(" and "));
             Err(format!("{name} is left out, because it could be {paths}; choose one, as in `--map {name}={first}`"))
         }
@@ -142,27 +143,27 @@ fn named<'a>(bound: &'a [v1::Bound], name: &str) -> Result<&'a v1::Bound, String
 }
 
 /// Reads `NAME=BINDING` or `NAME=STORE/SECRET`.
-fn mapped(bound: &[v1::Bound], text: &str) -> Result<Variable, Failure> {
+fn parse_mapping(bound: &[v1::Bound], text: &str) -> Result<Variable, Failure> {
     let (name, path) = text.split_once('=').ok_or_else(|| Failure::usage("--map is written NAME=BINDING, or NAME=STORE/SECRET"))?;
-    let usable = !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()) && variable_name(name) == name;
+    let usable = !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()) && sanitize_name(name) == name;
     if !usable {
         return Err(Failure::usage("--map: a variable's name has letters, digits and `_`, and begins with none of the digits"));
     }
-    let v1::Wanted { binding, secret, .. } = wanted(path);
-    let found = bound.iter().find(|one| one.binding == binding && one.secret == secret).ok_or_else(|| missing_names(path, bound))?;
-    Ok(variable(name.to_owned(), found, true))
+    let v1::Wanted { binding, secret, .. } = parse_path(path);
+    let found = bound.iter().find(|one| one.binding == binding && one.secret == secret).ok_or_else(|| refuse_unbound(path, bound))?;
+    Ok(make_variable(name.to_owned(), found, true))
 }
 
-fn name_of(one: &v1::Bound) -> String {
-    variable_name(if one.secret.is_empty() { &one.binding } else { &one.secret })
+fn derive_name(one: &v1::Bound) -> String {
+    sanitize_name(if one.secret.is_empty() { &one.binding } else { &one.secret })
 }
 
-fn path_of(one: &v1::Bound) -> String {
+fn format_path(one: &v1::Bound) -> String {
     if one.secret.is_empty() { one.binding.clone() } else { format!("{}/{}", one.binding, one.secret) }
 }
 
 /// Replaces all characters by `_` that a shell does not allow in a variable's name.
-fn variable_name(name: &str) -> String {
+fn sanitize_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect()
 }
 
@@ -174,9 +175,9 @@ fn is_harmful(name: &str) -> bool {
     HARMFUL.iter().any(|known| known.strip_suffix('*').map_or(*known == name, |start| name.starts_with(start)))
 }
 
-fn missing_names(missing: &str, bound: &[v1::Bound]) -> Failure {
+fn refuse_unbound(missing: &str, bound: &[v1::Bound]) -> Failure {
     const SHOWN_MAX: usize = 20;
-    let known: Vec<String> = bound.iter().take(SHOWN_MAX).map(path_of).collect();
+    let known: Vec<String> = bound.iter().take(SHOWN_MAX).map(format_path).collect();
     let known = if known.is_empty() { "nothing".to_owned() } else { known.join(", ") };
     let more = if bound.len() > SHOWN_MAX { " and more" } else { "" };
     Failure::with_kind(

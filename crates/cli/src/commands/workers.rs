@@ -7,7 +7,7 @@ use wire::v1;
 use super::Session;
 use crate::{
     Failure, WorkerCommand,
-    words::{some_or_dash, time},
+    words::{format_time, some_or_dash},
 };
 
 /// So many digits of a version's id are shown, and are enough to name it.
@@ -48,21 +48,21 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
     let client = session.control()?;
     match command {
         WorkerCommand::List => list(session, &client).await,
-        WorkerCommand::Versions { name } => versions(session, &client, name).await,
+        WorkerCommand::Versions { name } => list_versions(session, &client, name).await,
         WorkerCommand::Deploy { name, versions, message, wait } => deploy(session, &client, name, &versions, message, wait).await,
         WorkerCommand::Delete { name, yes } => {
             session.confirm(&format!("deleting the worker {name} with all its versions"), yes)?;
-            let request = v1::DeleteWorkerRequest { worker: Some(worker(session, name.clone())?), ..Default::default() };
+            let request = v1::DeleteWorkerRequest { worker: Some(make_worker_ref(session, name.clone())?), ..Default::default() };
             client.delete_worker(request).await?;
             session.out.say(&format!("deleted {name}"));
             Ok(())
         }
-        WorkerCommand::Limits { version_bytes, versions } => limits(session, &client, version_bytes, versions).await,
+        WorkerCommand::Limits { version_bytes, versions } => run_limits(session, &client, version_bytes, versions).await,
         WorkerCommand::Run(_) | WorkerCommand::Config { .. } => Err(Failure::failed("this command is not one of the operator's")),
     }
 }
 
-fn worker(session: &Session, name: String) -> Result<v1::WorkerRef, Failure> {
+fn make_worker_ref(session: &Session, name: String) -> Result<v1::WorkerRef, Failure> {
     Ok(v1::WorkerRef { account: session.account()?, name })
 }
 
@@ -74,20 +74,20 @@ async fn list(session: &Session, client: &Client) -> Result<(), Failure> {
         WorkerRow {
             name: worker.name,
             answers: newest.shares.into_iter().map(share).collect(),
-            deployed: time(newest.created_ms),
+            deployed: format_time(newest.created_ms),
             by: newest.author,
             routes: worker.routes,
         }
     };
     let rows: Vec<WorkerRow> = reply.workers.into_iter().map(row).collect();
     session.out.rows(&["worker", "version", "deployed", "by", "routes"], &rows, |row| {
-        let answers: Vec<_> = row.answers.iter().map(|share| format!("{} {}%", short(&share.version), share.percent)).collect();
+        let answers: Vec<_> = row.answers.iter().map(|share| format!("{} {}%", shorten_id(&share.version), share.percent)).collect();
         vec![row.name.clone(), answers.join(", "), row.deployed.clone(), row.by.clone(), row.routes.join(" ")]
     })
 }
 
-async fn versions(session: &Session, client: &Client, name: String) -> Result<(), Failure> {
-    let worker = worker(session, name)?;
+async fn list_versions(session: &Session, client: &Client, name: String) -> Result<(), Failure> {
+    let worker = make_worker_ref(session, name)?;
     let shown = client.show_worker(v1::ShowWorkerRequest { worker: Some(worker.clone()) }).await?;
     let reply = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker) }).await?;
     let shares = shown.deployments.into_iter().next().unwrap_or_default().shares;
@@ -96,17 +96,17 @@ async fn versions(session: &Session, client: &Client, name: String) -> Result<()
         message: version.script.unwrap_or_default().annotations.remove("workers/message").unwrap_or_default(),
         version: version.id,
         number: version.number,
-        uploaded: time(version.created_ms),
+        uploaded: format_time(version.created_ms),
         by: version.author,
     };
     let rows: Vec<VersionRow> = reply.versions.into_iter().map(row).collect();
     session.out.rows(&["version", "no.", "uploaded", "by", "answers", "message"], &rows, |row| {
         let percent = some_or_dash(row.percent.map(|percent| format!("{percent}%")));
-        vec![short(&row.version), row.number.to_string(), row.uploaded.clone(), row.by.clone(), percent, row.message.clone()]
+        vec![shorten_id(&row.version), row.number.to_string(), row.uploaded.clone(), row.by.clone(), percent, row.message.clone()]
     })
 }
 
-async fn limits(session: &Session, client: &Client, version_bytes: Option<u64>, versions: Option<u32>) -> Result<(), Failure> {
+async fn run_limits(session: &Session, client: &Client, version_bytes: Option<u64>, versions: Option<u32>) -> Result<(), Failure> {
     let account = session.account()?;
     let limits = if version_bytes.is_none() && versions.is_none() {
         client.list_workers(v1::ListWorkersRequest { account }).await?.limits
@@ -119,25 +119,25 @@ async fn limits(session: &Session, client: &Client, version_bytes: Option<u64>, 
     session.out.record(&row, &[("bytes of a version", version_bytes.to_string()), ("versions of a worker", versions.to_string())])
 }
 
-fn short(version: &str) -> String {
+fn shorten_id(version: &str) -> String {
     version.chars().take(ID_DIGITS).collect()
 }
 
 async fn deploy(session: &Session, client: &Client, name: String, wanted: &[String], message: String, wait: bool) -> Result<(), Failure> {
-    let worker = worker(session, name.clone())?;
+    let worker = make_worker_ref(session, name.clone())?;
     let known = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker.clone()) }).await?.versions;
-    let shares = wanted.iter().map(|text| share_of(text, &known, wanted.len())).collect::<Result<Vec<_>, _>>()?;
+    let shares = wanted.iter().map(|text| parse_share(text, &known, wanted.len())).collect::<Result<Vec<_>, _>>()?;
     let request = v1::DeployWorkerRequest { worker: Some(worker), shares, message, ..Default::default() };
     let reply = client.deploy_worker(request).await?;
     let shares = reply.deployment.unwrap_or_default().shares;
     let shown: Vec<_> =
-        shares.iter().map(|share| format!("{} {}%", short(&share.version_id), f64::from(share.basis_points) / 100.0)).collect();
+        shares.iter().map(|share| format!("{} {}%", shorten_id(&share.version_id), f64::from(share.basis_points) / 100.0)).collect();
     session.out.say(&format!("{name} answers with {}", shown.join(", ")));
     session.wait_if(wait, client, reply.receipt).await
 }
 
 /// Reads `3f2a1b09` or `3f2a1b09=10`. A version is named by its number, or by the beginning of its id.
-fn share_of(text: &str, known: &[v1::WorkerVersion], count: usize) -> Result<v1::WorkerShare, Failure> {
+fn parse_share(text: &str, known: &[v1::WorkerVersion], count: usize) -> Result<v1::WorkerShare, Failure> {
     let (version, percent) = text.split_once('=').map_or((text, None), |(version, percent)| (version, Some(percent)));
     let basis_points = match percent.map(|percent| percent.trim_end_matches('%').parse::<f64>()) {
         None if count == 1 => 10_000,
@@ -166,7 +166,7 @@ mod tests {
         let version = |number: u32, id: &str| v1::WorkerVersion { number, id: id.repeat(16), ..Default::default() };
         let known = [version(1, "ab"), version(2, "ac"), version(1234, "00")];
         let share =
-            |text: &str, count| share_of(text, &known, count).map(|share| (share.version_id[..2].to_owned(), share.basis_points)).ok();
+            |text: &str, count| parse_share(text, &known, count).map(|share| (share.version_id[..2].to_owned(), share.basis_points)).ok();
         assert_eq!(share("2", 1), Some(("ac".to_owned(), 10_000)));
         assert_eq!(share("ABAB-abab", 1), Some(("ab".to_owned(), 10_000)));
         assert_eq!(share("acac=12.5%", 2), Some(("ac".to_owned(), 1_250)));

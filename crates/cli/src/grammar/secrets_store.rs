@@ -15,13 +15,13 @@ pub enum SecretsStoreCommand {
     /// Show how many secrets the account has, and how many it may have
     Quota {
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
 }
 
 /// This option chooses the cluster.
 #[derive(Debug, Clone, Copy, Args)]
-pub struct Place {
+pub struct RemoteArgs {
     /// Act on the cluster of the current context. Without this, act on `cinnabar dev` on this machine
     #[arg(long)]
     pub remote: bool,
@@ -45,28 +45,28 @@ pub enum AliasStoreCommand {
         /// The name of the store, unique in the account
         name: String,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
     /// List the stores of the account
     List {
         #[command(flatten)]
         page: PageArgs,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
     /// Delete a store that holds no secrets
     Delete {
         /// The store, by id or name
         store: String,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
 }
 
 /// These options name a secret of a store.
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = false)]
-pub struct Which {
+pub struct SecretArgs {
     /// The id of the secret
     #[arg(long, value_name = "ID")]
     pub secret_id: Option<String>,
@@ -104,7 +104,7 @@ pub enum AliasSecretCommand {
         #[command(flatten)]
         value: ValueArgs,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
     /// List the secrets of a store
     List {
@@ -113,16 +113,16 @@ pub enum AliasSecretCommand {
         #[command(flatten)]
         page: PageArgs,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
     /// Show one secret, never its value
     Get {
         /// The store, by id or name
         store: String,
         #[command(flatten)]
-        which: Which,
+        which: SecretArgs,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
     /// Change the value, scopes or comment of a secret.
     ///
@@ -131,7 +131,7 @@ pub enum AliasSecretCommand {
         /// The store, by id or name
         store: String,
         #[command(flatten)]
-        which: Which,
+        which: SecretArgs,
         /// Set these scopes in place of the old ones, with commas between them
         #[arg(long, value_delimiter = ',')]
         scopes: Vec<String>,
@@ -141,16 +141,16 @@ pub enum AliasSecretCommand {
         #[command(flatten)]
         value: ValueArgs,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
     /// Delete a secret that nothing is bound to
     Delete {
         /// The store, by id or name
         store: String,
         #[command(flatten)]
-        which: Which,
+        which: SecretArgs,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
     /// Copy a secret to a new name in the same store
     Duplicate {
@@ -172,6 +172,6 @@ pub enum AliasSecretCommand {
         #[arg(long, default_value = "", hide_default_value = true, allow_hyphen_values = true)]
         comment: String,
         #[command(flatten)]
-        place: Place,
+        place: RemoteArgs,
     },
 }

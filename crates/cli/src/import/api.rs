@@ -38,7 +38,7 @@ const HTTPS: u16 = 443;
 
 /// A secret as the API shows it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(crate) struct Found {
+pub(crate) struct RemoteSecret {
     pub(crate) name: String,
     /// If the answer has no scopes, or null, the secret follows its store.
     pub(crate) scopes: Option<Vec<String>>,
@@ -51,21 +51,21 @@ struct Envelope {
     #[serde(default)]
     success: bool,
     #[serde(default)]
-    errors: Vec<Complaint>,
-    result: Option<Vec<Found>>,
+    errors: Vec<ApiError>,
+    result: Option<Vec<RemoteSecret>>,
 }
 
 #[derive(Deserialize)]
-struct Complaint {
+struct ApiError {
     #[serde(default)]
     code: i64,
     #[serde(default)]
     message: String,
 }
 
-impl Found {
+impl RemoteSecret {
     /// Checks the name, and removes control characters from the other texts. A comment keeps its line breaks and tabs.
-    fn checked(self) -> Result<Self, types::NameError> {
+    fn sanitize(self) -> Result<Self, types::NameError> {
         types::SecretName::new(self.name.as_str())?;
         let scopes = self.scopes.map(|scopes| scopes.iter().map(|scope| without_controls(scope)).collect());
         let comment = self.comment.map(|text| text.chars().filter(|c| !c.is_control() || matches!(c, '\n' | '\t')).collect());
@@ -108,31 +108,28 @@ impl Api {
             port: authority.port_u16().unwrap_or(HTTPS),
             base: uri.path().trim_end_matches('/').to_owned(),
             token,
-            tls: TlsConnector::from(Arc::new(tls(ca)?)),
+            tls: TlsConnector::from(Arc::new(make_tls_config(ca)?)),
         })
     }
 
     /// Lists all secrets of a store.
-    ///
-    /// # Errors
-    /// [`Failure`] with the server's answer and the exit code that fits it.
-    pub(crate) async fn secrets(&self, account: &str, store: &str, timeout: Duration) -> Result<Vec<Found>, Failure> {
+    pub(crate) async fn secrets(&self, account: &str, store: &str, timeout: Duration) -> Result<Vec<RemoteSecret>, Failure> {
         for (what, id) in [("account", account), ("store", store)] {
             if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')) {
                 return Err(Failure::usage(format!("not the id of {what}: {id:?}; an API takes ids, of letters and digits, not names")));
             }
         }
-        let all = tokio::time::timeout(timeout, self.pages(account, store)).await;
+        let all = tokio::time::timeout(timeout, self.fetch_pages(account, store)).await;
         all.unwrap_or_else(|_| {
             Err(Failure::with_kind(ErrorKind::DeadlineExceeded, format!("{} did not answer within {timeout:?}", self.host)))
         })
     }
 
-    async fn pages(&self, account: &str, store: &str) -> Result<Vec<Found>, Failure> {
-        let mut all: Vec<Found> = Vec::new();
+    async fn fetch_pages(&self, account: &str, store: &str) -> Result<Vec<RemoteSecret>, Failure> {
+        let mut all: Vec<RemoteSecret> = Vec::new();
         for page in 1..=PAGES_MAX {
             let path = format!("{}/accounts/{account}/secrets_store/stores/{store}/secrets?page={page}&per_page={PAGE_SIZE}", self.base);
-            let mut found = self.page(&path).await?;
+            let mut found = self.fetch_page(&path).await?;
             // An API that ignores `page` would return the same secrets for ever. Stop at a page with nothing new.
             if found.is_empty() || found.iter().all(|one| all.iter().any(|seen| seen.name == one.name)) {
                 return Ok(all);
@@ -142,8 +139,8 @@ impl Api {
         Err(Failure::failed(format!("{} has more than {} secrets in that store", self.host, PAGES_MAX * PAGE_SIZE)))
     }
 
-    async fn page(&self, path: &str) -> Result<Vec<Found>, Failure> {
-        let (status, body) = self.ask(path).await?;
+    async fn fetch_page(&self, path: &str) -> Result<Vec<RemoteSecret>, Failure> {
+        let (status, body) = self.send_request(path).await?;
         if status.is_redirection() {
             return Err(Failure::failed(format!(
                 "{} answers with a redirection ({status}), which is not followed: is the address whole?",
@@ -151,22 +148,22 @@ impl Api {
             )));
         }
         let envelope: Envelope = serde_json::from_slice(&body).map_err(|_| {
-            self.failure(status, "it is not what such an API answers; the address ends with the version, as in https://HOST/client/v4")
+            self.make_failure(status, "it is not what such an API answers; the address ends with the version, as in https://HOST/client/v4")
         })?;
         match envelope.result {
             Some(result) if envelope.success && status.is_success() => {
-                let checked = result.into_iter().map(Found::checked).collect::<Result<_, _>>();
-                checked.map_err(|error| Failure::failed(format!("{} has a secret whose name cannot be used here: {error}", self.host)))
+                let sanitized = result.into_iter().map(RemoteSecret::sanitize).collect::<Result<_, _>>();
+                sanitized.map_err(|error| Failure::failed(format!("{} has a secret whose name cannot be used here: {error}", self.host)))
             }
             _ => {
-                let complaints: Vec<_> = envelope.errors.iter().map(|one| format!("{} [code {}]", shown(&one.message), one.code)).collect();
-                Err(self.failure(status, &complaints.join("; ")))
+                let complaints: Vec<_> =
+                    envelope.errors.iter().map(|one| format!("{} [code {}]", sanitize_message(&one.message), one.code)).collect();
+                Err(self.make_failure(status, &complaints.join("; ")))
             }
         }
     }
 
-    /// Sends a request and reads the answer.
-    async fn ask(&self, path: &str) -> Result<(StatusCode, Bytes), Failure> {
+    async fn send_request(&self, path: &str) -> Result<(StatusCode, Bytes), Failure> {
         let lost = |step: &str, error: &dyn fmt::Display| {
             Failure::with_kind(ErrorKind::Unavailable, format!("{} at {}:{}: {error}", step, self.host, self.port))
         };
@@ -202,7 +199,7 @@ impl Api {
     }
 
     /// Makes a failure with the exit code that fits the server's status.
-    fn failure(&self, status: StatusCode, why: &str) -> Failure {
+    fn make_failure(&self, status: StatusCode, why: &str) -> Failure {
         let kind = match status.as_u16() {
             401 => ErrorKind::Unauthenticated,
             403 => ErrorKind::Denied,
@@ -215,7 +212,7 @@ impl Api {
 }
 
 /// Makes a text from the server safe for a terminal: it removes control characters and limits the length.
-fn shown(text: &str) -> String {
+fn sanitize_message(text: &str) -> String {
     without_controls(text).chars().take(MESSAGE_CHARS_MAX).collect()
 }
 
@@ -223,7 +220,7 @@ fn without_controls(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
 }
 
-fn tls(ca: Option<&Path>) -> Result<ClientConfig, Failure> {
+fn make_tls_config(ca: Option<&Path>) -> Result<ClientConfig, Failure> {
     let mut roots = RootCertStore::empty();
     match ca {
         Some(path) => {

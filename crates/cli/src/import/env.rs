@@ -14,18 +14,18 @@
 use types::is_visible;
 use zeroize::Zeroizing;
 
-use super::{Doubt, Entry, Parsed, is_surely_name, name_doubt};
+use super::{Entry, Fault, ParsedFile, check_name, is_surely_name};
 use crate::{
     FileForm,
-    value::{CURLY, invisible},
+    value::{CURLY, describe_invisible},
 };
 
-pub(super) fn parse(text: &str, form: FileForm) -> Parsed {
+pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
     // The kind of line break depends on the editor that wrote the file, and must not change a value.
     let text = Zeroizing::new(text.replace("\r\n", "\n").replace('\r', "\n"));
-    let mut rest = Rest { text: &text, line: 1 };
-    let mut parsed = Parsed::default();
-    let mut strays = Strays::default();
+    let mut rest = Cursor { text: &text, line: 1 };
+    let mut parsed = ParsedFile::default();
+    let mut strays = StrayLines::default();
     loop {
         rest.skip_blanks();
         match rest.peek() {
@@ -34,31 +34,31 @@ pub(super) fn parse(text: &str, form: FileForm) -> Parsed {
             Some('#') => rest.skip_line(),
             // A shell exports such a name without setting it.
             Some(_) if form == FileForm::Export && without_export(rest.line_text()).is_some_and(is_name) => rest.skip_line(),
-            Some(_) => match name(&mut rest, !strays.is_empty()) {
+            Some(_) => match take_name(&mut rest, !strays.is_empty()) {
                 None => {
                     strays.add(&rest, form);
                     rest.skip_line();
                 }
                 Some(name) => {
-                    strays.report(&mut parsed.doubts);
-                    entry(&mut rest, &name, form, &mut parsed);
+                    strays.report(&mut parsed.faults);
+                    read_entry(&mut rest, &name, form, &mut parsed);
                     rest.skip_line();
                 }
             },
         }
     }
-    strays.report(&mut parsed.doubts);
+    strays.report(&mut parsed.faults);
     parsed
 }
 
 /// The text that is not parsed yet, and its line number.
 #[derive(Clone, Copy)]
-struct Rest<'a> {
+struct Cursor<'a> {
     text: &'a str,
     line: usize,
 }
 
-impl<'a> Rest<'a> {
+impl<'a> Cursor<'a> {
     fn peek(&self) -> Option<char> {
         self.text.chars().next()
     }
@@ -70,7 +70,6 @@ impl<'a> Rest<'a> {
         self.text = rest;
     }
 
-    /// Takes the next character.
     fn take(&mut self) -> Option<char> {
         let next = self.peek()?;
         self.advance(next.len_utf8());
@@ -93,18 +92,18 @@ impl<'a> Rest<'a> {
 
 /// Lines in a row that are not NAME=VALUE. They are reported as one fault, because they are often parts of one value.
 #[derive(Default)]
-struct Strays {
+struct StrayLines {
     first: usize,
     count: usize,
     hint: String,
 }
 
-impl Strays {
+impl StrayLines {
     fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    fn add(&mut self, rest: &Rest<'_>, form: FileForm) {
+    fn add(&mut self, rest: &Cursor<'_>, form: FileForm) {
         let line = rest.line_text();
         if self.count == 0 {
             self.first = rest.line;
@@ -112,23 +111,23 @@ impl Strays {
             if let Some(character) = before_value.chars().find(|c| !is_visible(*c) && *c != '\t') {
                 self.hint = format!("Delete the character {} in it, which nobody sees", character.escape_unicode());
             } else {
-                self.hint = hint(line, form);
+                self.hint = explain_stray_line(line, form);
             }
         }
         self.count += 1;
     }
 
-    fn report(&mut self, doubts: &mut Vec<Doubt>) {
+    fn report(&mut self, faults: &mut Vec<Fault>) {
         let Self { first, count, hint } = std::mem::take(self);
         let more = if count > 1 { format!(" in this line and the {} after it", count - 1) } else { String::new() };
         if count > 0 {
-            doubts.push(Doubt::at(first, format!("expected NAME=VALUE{more}. {hint}")));
+            faults.push(Fault::new(first, format!("expected NAME=VALUE{more}. {hint}")));
         }
     }
 }
 
 /// Says what a line that is no NAME=VALUE may be, and what to do with it.
-fn hint(line: &str, form: FileForm) -> String {
+fn explain_stray_line(line: &str, form: FileForm) -> String {
     let is_too_long = |(name, _): (&str, &str)| name.len() > types::SecretName::BYTES_MAX && name.get(..1).is_some_and(is_name);
     let hint = match line {
         _ if line.starts_with("```") => "This is a Markdown fence: delete it",
@@ -149,7 +148,7 @@ fn hint(line: &str, form: FileForm) -> String {
 
 /// Takes the name and the `=` of a line. Returns none if the line is something else, which may be a part of a value. So a text that can
 /// hardly be a name is never shown as one. `after_stray` says that the line before was no NAME=VALUE.
-fn name(rest: &mut Rest<'_>, after_stray: bool) -> Option<String> {
+fn take_name(rest: &mut Cursor<'_>, after_stray: bool) -> Option<String> {
     let line = rest.line_text();
     let (name, value) = line.split_once('=')?;
     let bytes = name.len() + 1;
@@ -186,22 +185,22 @@ fn ends_like_base64(line: &str) -> bool {
 }
 
 /// Reads the value of a secret, and ends in the last line of it.
-fn entry(rest: &mut Rest<'_>, name: &str, form: FileForm, parsed: &mut Parsed) {
+fn read_entry(rest: &mut Cursor<'_>, name: &str, form: FileForm, parsed: &mut ParsedFile) {
     let line = rest.line;
-    let bad_name = name_doubt(line, name, is_surely_name(name));
+    let bad_name = check_name(line, name, is_surely_name(name));
     let is_good = bad_name.is_none();
-    parsed.doubts.extend(bad_name);
+    parsed.faults.extend(bad_name);
     // A line of a value may look like a name, so a message shows only what surely is one.
     let shown = if is_good || is_surely_name(name) { name } else { "NAME" };
     let value = match form {
-        FileForm::Docker => to_line_end(rest),
-        FileForm::Export => exported(rest),
+        FileForm::Docker => read_to_line_end(rest),
+        FileForm::Export => read_shell_word(rest),
         FileForm::Env | FileForm::Json => {
             let after_blank = rest.text.starts_with([' ', '\t']);
             rest.skip_blanks();
             match rest.peek() {
-                Some(quote @ ('\'' | '"' | '`')) => quoted(rest, shown, quote),
-                _ => bare(rest, shown, after_blank),
+                Some(quote @ ('\'' | '"' | '`')) => read_quoted(rest, shown, quote),
+                _ => read_bare(rest, shown, after_blank),
             }
         }
     };
@@ -214,12 +213,12 @@ fn entry(rest: &mut Rest<'_>, name: &str, form: FileForm, parsed: &mut Parsed) {
             line,
         }),
         Ok(_) => {}
-        Err(what) => parsed.doubts.push(Doubt::at(line, format!("{shown}: {what}"))),
+        Err(what) => parsed.faults.push(Fault::new(line, format!("{shown}: {what}"))),
     }
 }
 
 /// Reads a bare value, which ends at a comment or with the line.
-fn bare(rest: &mut Rest<'_>, name: &str, after_blank: bool) -> Result<String, String> {
+fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<String, String> {
     let text = rest.line_text();
     if text.starts_with("-----BEGIN ") && !text.contains("-----END ") {
         // The following lines belong to it, and must not be taken for others.
@@ -234,24 +233,24 @@ fn bare(rest: &mut Rest<'_>, name: &str, after_blank: bool) -> Result<String, St
         let is_apart = if value.is_empty() { after_blank } else { value.ends_with([' ', '\t']) };
         let is_within = value.starts_with(['{', '[']) || value.matches('"').count() % 2 == 1;
         if !is_apart || is_within {
-            return Err(format!("some programs begin a comment at this `#`, and others do not: {}", in_quotes(name, text)));
+            return Err(format!("some programs begin a comment at this `#`, and others do not: {}", advise_quoting(name, text)));
         }
     }
     let value = value.trim_end_matches([' ', '\t']);
     if has_variable(value) {
-        return Err(variable(&in_quotes(name, value)));
+        return Err(advise_on_variable(&advise_quoting(name, value)));
     }
     if value.starts_with(CURLY) || value.ends_with(CURLY) {
-        return Err(format!("typographic quotes are a part of the value here: {}, with straight quotes", in_quotes(name, value)));
+        return Err(format!("typographic quotes are a part of the value here: {}, with straight quotes", advise_quoting(name, value)));
     }
-    match hidden(value) {
-        Some(character) => Err(format!("{character}: delete it. If it belongs to the value, {}", in_quotes(name, value))),
+    match find_invisible(value) {
+        Some(character) => Err(format!("{character}: delete it. If it belongs to the value, {}", advise_quoting(name, value))),
         None => Ok(value.to_owned()),
     }
 }
 
 /// Reads a value in quotes. Only a comment may follow the closing quote.
-fn quoted(rest: &mut Rest<'_>, name: &str, quote: char) -> Result<String, String> {
+fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String, String> {
     rest.advance(1);
     let Some(end) = rest.text.find(quote) else {
         rest.advance(rest.text.len());
@@ -264,7 +263,7 @@ fn quoted(rest: &mut Rest<'_>, name: &str, quote: char) -> Result<String, String
         let line = &rest.text[..line_end];
         rest.advance(line_end);
         return Err(if quote == '"' {
-            escapes(name, line.rfind(quote).map_or(line, |last| &line[..last]))
+            advise_on_escapes(name, line.rfind(quote).map_or(line, |last| &line[..last]))
         } else {
             format!("some programs end the value at `\\{quote}`, and others do not: put this value into a JSON file")
         });
@@ -277,7 +276,7 @@ fn quoted(rest: &mut Rest<'_>, name: &str, quote: char) -> Result<String, String
         if let Some(more) = behind.strip_suffix(quote).filter(|more| !more.starts_with(['\\', quote])) {
             return Err(format!(
                 "the value holds the quote {quote} in which it stands: {}",
-                in_quotes(name, &format!("{inner}{quote}{more}"))
+                advise_quoting(name, &format!("{inner}{quote}{more}"))
             ));
         }
         return Err(format!(
@@ -291,13 +290,13 @@ fn quoted(rest: &mut Rest<'_>, name: &str, quote: char) -> Result<String, String
         return Ok(inner.to_owned());
     }
     if has_variable(inner) {
-        return Err(if inner.contains('\\') { escapes(name, inner) } else { variable(&in_quotes(name, inner)) });
+        return Err(if inner.contains('\\') { advise_on_escapes(name, inner) } else { advise_on_variable(&advise_quoting(name, inner)) });
     }
-    line_breaks(inner).ok_or_else(|| escapes(name, inner))
+    unescape_line_breaks(inner).ok_or_else(|| advise_on_escapes(name, inner))
 }
 
 /// Says how to write a value so that all programs agree.
-fn in_quotes(name: &str, value: &str) -> String {
+fn advise_quoting(name: &str, value: &str) -> String {
     match ['\'', '`'].into_iter().find(|quote| !value.contains(*quote) && !value.ends_with('\\')) {
         Some(quote) => format!("write {name}={quote}…{quote}"),
         None => "put this value into a JSON file".to_owned(),
@@ -305,15 +304,15 @@ fn in_quotes(name: &str, value: &str) -> String {
 }
 
 /// Says what to do about `$`. `quoting` says how to keep it.
-fn variable(quoting: &str) -> String {
+fn advise_on_variable(quoting: &str) -> String {
     format!(
         "some programs put a variable's value in place of `$`. If `$` belongs to the value, {quoting}. Otherwise write what it stands for"
     )
 }
 
 /// Says what to do about `\` in double quotes. `inner` is the text between them.
-fn escapes(name: &str, inner: &str) -> String {
-    let quoting = in_quotes(name, &inner.replace('\\', ""));
+fn advise_on_escapes(name: &str, inner: &str) -> String {
+    let quoting = advise_quoting(name, &inner.replace('\\', ""));
     let quoting = if quoting.contains('…') { format!("{quoting}, and in it each character as itself, without `\\`") } else { quoting };
     format!("programs disagree about `\\` in double quotes. If another program exported this file, add --as export. Otherwise {quoting}")
 }
@@ -329,13 +328,13 @@ fn is_control(c: char) -> bool {
 }
 
 /// Describes the first character that nobody sees, if there is one.
-fn hidden(text: &str) -> Option<String> {
+fn find_invisible(text: &str) -> Option<String> {
     let (at, character) = text.chars().enumerate().find(|(_, c)| !is_visible(*c) && *c != '\t')?;
-    Some(invisible(at, character))
+    Some(describe_invisible(at, character))
 }
 
 /// Replaces `\n` and `\r` by the characters that they stand for. Returns none if `\` stands before another one.
-fn line_breaks(text: &str) -> Option<String> {
+fn unescape_line_breaks(text: &str) -> Option<String> {
     let mut value = String::with_capacity(text.len());
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
@@ -352,10 +351,10 @@ fn line_breaks(text: &str) -> Option<String> {
 }
 
 /// Reads the rest of the line as it stands, as Docker does.
-fn to_line_end(rest: &mut Rest<'_>) -> Result<String, String> {
+fn read_to_line_end(rest: &mut Cursor<'_>) -> Result<String, String> {
     let text = rest.line_text();
     rest.advance(text.len());
-    match hidden(text) {
+    match find_invisible(text) {
         Some(character) => Err(format!("{character}: delete it. If it belongs to the value, put this value into a JSON file")),
         None => Ok(text.to_owned()),
     }
@@ -363,7 +362,7 @@ fn to_line_end(rest: &mut Rest<'_>) -> Result<String, String> {
 
 /// Reads a word as a shell does. It may consist of several parts in different quotes. In double quotes, secret managers write line breaks as
 /// `\n`, which shells never write there.
-fn exported(rest: &mut Rest<'_>) -> Result<String, String> {
+fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     let mut value = Zeroizing::new(Vec::new());
     let (mut quote, mut was_quoted) = (None, false);
     while let Some(character) = rest.peek() {
@@ -378,7 +377,7 @@ fn exported(rest: &mut Rest<'_>) -> Result<String, String> {
             // `$'…'` of bash.
             (None, '$') if rest.text.starts_with('\'') => {
                 rest.advance(1);
-                dollar_quoted(rest, &mut value)?;
+                read_dollar_quoted(rest, &mut value)?;
             }
             (_, '\\') => push(
                 &mut value,
@@ -423,7 +422,7 @@ fn push(value: &mut Vec<u8>, character: char) {
 }
 
 /// Reads the rest of a part that began with `$'`. Without a UTF-8 locale, bash writes each byte of a letter as `\` with three octal digits.
-fn dollar_quoted(rest: &mut Rest<'_>, value: &mut Vec<u8>) -> Result<(), String> {
+fn read_dollar_quoted(rest: &mut Cursor<'_>, value: &mut Vec<u8>) -> Result<(), String> {
     loop {
         let character = match rest.take() {
             Some('\'') => return Ok(()),
@@ -453,7 +452,7 @@ mod tests {
 
     fn read(text: &str, form: FileForm) -> Vec<(String, String)> {
         let parsed = parse(text, form);
-        assert!(parsed.doubts.is_empty(), "{text}: {:?}", parsed.doubts);
+        assert!(parsed.faults.is_empty(), "{text}: {:?}", parsed.faults);
         parsed.entries.into_iter().map(|entry| (entry.name, String::from_utf8(entry.value.to_vec()).unwrap())).collect()
     }
 
@@ -531,11 +530,11 @@ mod tests {
             ("=1", 1, "expected"),
             ("export A", 1, "expected"),
         ] {
-            let doubts = parse(text, FileForm::Env).doubts;
-            assert_eq!(doubts.len(), 1, "{text:?}: {doubts:?}");
-            assert!(doubts[0].line == line && doubts[0].what.contains(advice), "{text:?}: {doubts:?}");
-            let words = doubts[0].what.split([' ', ':']).collect::<Vec<_>>();
-            assert!(!["open", "WORD", "pa", "ss", "tok", "abc"].iter().any(|part| words.contains(part)), "{doubts:?}");
+            let faults = parse(text, FileForm::Env).faults;
+            assert_eq!(faults.len(), 1, "{text:?}: {faults:?}");
+            assert!(faults[0].line == line && faults[0].what.contains(advice), "{text:?}: {faults:?}");
+            let words = faults[0].what.split([' ', ':']).collect::<Vec<_>>();
+            assert!(!["open", "WORD", "pa", "ss", "tok", "abc"].iter().any(|part| words.contains(part)), "{faults:?}");
         }
     }
 
@@ -568,7 +567,7 @@ mod tests {
             "E=\"{\"a\":1}\"",
             "E=$'\\377'",
         ] {
-            assert_eq!(parse(text, FileForm::Export).doubts.len(), 1, "{text}");
+            assert_eq!(parse(text, FileForm::Export).faults.len(), 1, "{text}");
         }
     }
 
@@ -576,6 +575,6 @@ mod tests {
     fn lines_for_docker_are_taken_as_they_stand() {
         let text = "# c\nA=\"12345\"\nB=pa#ss # $HOME '\nC=$2b$12$abc\n";
         assert_eq!(read(text, FileForm::Docker), pairs(&[("A", "\"12345\""), ("B", "pa#ss # $HOME '"), ("C", "$2b$12$abc")]));
-        assert!(parse("FROM_OUTSIDE", FileForm::Docker).doubts[0].what.contains("its own environment"));
+        assert!(parse("FROM_OUTSIDE", FileForm::Docker).faults[0].what.contains("its own environment"));
     }
 }

@@ -9,8 +9,8 @@ use std::{cell::Cell, fmt, io};
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use zeroize::Zeroizing;
 
-use super::{Doubt, Entry, Parsed, name_doubt};
-use crate::{output::one_line, words::join_first};
+use super::{Entry, Fault, ParsedFile, check_name};
+use crate::{output::escape_invisible, words::join_first};
 
 const SHAPE: &str = "expected {\"NAME\": \"VALUE\", …}, {\"NAME\": {\"value\": …}, …} or [{\"name\": …, \"value\": …}, …]";
 /// These keys may describe a secret.
@@ -18,14 +18,14 @@ const KNOWN: [&str; 4] = ["name", "value", "scopes", "comment"];
 /// An error names at most this many of a secret's other keys.
 const UNKNOWN_SHOWN: usize = 3;
 
-pub(super) fn parse(text: &str) -> Parsed {
-    let mut parsed = Parsed::default();
+pub(super) fn parse(text: &str) -> ParsedFile {
+    let mut parsed = ParsedFile::default();
     let line = Cell::new(1);
-    let mut json = serde_json::Deserializer::from_reader(Lines { rest: text.as_bytes(), line: &line });
-    match Tree(&line).deserialize(&mut json).and_then(|tree| json.end().map(|()| tree)) {
+    let mut json = serde_json::Deserializer::from_reader(LineCounter { rest: text.as_bytes(), line: &line });
+    match TreeReader(&line).deserialize(&mut json).and_then(|tree| json.end().map(|()| tree)) {
         Ok(Part { line, node: Node::Object(members) }) => {
-            if let Some(advice) = known_file(&members) {
-                parsed.doubts.push(Doubt::at(line, advice));
+            if let Some(advice) = recognise_other_file(&members) {
+                parsed.faults.push(Fault::new(line, advice));
                 return parsed;
             }
             for (name, part) in members {
@@ -34,25 +34,25 @@ pub(super) fn parse(text: &str) -> Parsed {
                     // The short form has only the value.
                     _ => vec![("value".to_owned(), Part { line: part.line, node: part.node })],
                 };
-                secret(part.line, Some(name), members, &mut parsed);
+                read_secret(part.line, Some(name), members, &mut parsed);
             }
         }
         Ok(Part { node: Node::Array(parts), .. }) => {
             for part in parts {
                 match part.node {
-                    Node::Object(members) => secret(part.line, None, members, &mut parsed),
-                    other => parsed.doubts.push(Doubt::at(part.line, format!("{SHAPE}, but this is {}", other.kind()))),
+                    Node::Object(members) => read_secret(part.line, None, members, &mut parsed),
+                    other => parsed.faults.push(Fault::new(part.line, format!("{SHAPE}, but this is {}", other.kind()))),
                 }
             }
         }
-        Ok(Part { line, node }) => parsed.doubts.push(Doubt::at(line, format!("{SHAPE}, but this is {}", node.kind()))),
-        Err(error) => parsed.doubts.push(not_json(text, &error)),
+        Ok(Part { line, node }) => parsed.faults.push(Fault::new(line, format!("{SHAPE}, but this is {}", node.kind()))),
+        Err(error) => parsed.faults.push(explain_syntax_error(text, &error)),
     }
     parsed
 }
 
 /// Recognises files of other programs, which are no lists of secrets, and says what to do with them.
-fn known_file(members: &[(String, Part)]) -> Option<&'static str> {
+fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
     let has = |name: &str| members.iter().any(|(member, _)| member == name);
     let holds = |(_, part): &(String, Part), name: &str| matches!(&part.node, Node::Object(inner) if inner.iter().any(|(member, _)| member == name));
     if has("lease_id") && has("data") {
@@ -65,7 +65,7 @@ fn known_file(members: &[(String, Part)]) -> Option<&'static str> {
 }
 
 /// Reads one secret from the members of its object. In an array the name is one of them.
-fn secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, parsed: &mut Parsed) {
+fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, parsed: &mut ParsedFile) {
     let (mut name, mut value, mut scopes, mut comment) = (key.clone(), None, None, None);
     let (mut faults, mut unknown) = (Vec::new(), Vec::new());
     for (member, part) in members {
@@ -84,19 +84,19 @@ fn secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, parsed
             (known, other) if KNOWN.contains(&known) => {
                 faults.push(format!("its {known} is {}, but has to be a text in quotes", other.kind()))
             }
-            _ => unknown.push(format!("`{}`", one_line(&member))),
+            _ => unknown.push(format!("`{}`", escape_invisible(&member))),
         }
     }
     let has_unknown = !unknown.is_empty();
     if has_unknown {
         faults.push(format!("unknown: {}. Known are `name`, `value`, `scopes` and `comment`", join_first(&unknown, UNKNOWN_SHOWN)));
     }
-    let shown = name.as_deref().map_or("this secret".into(), one_line);
+    let shown = name.as_deref().map_or("this secret".into(), escape_invisible);
     match (&name, value) {
         (None, _) if faults.is_empty() || has_unknown => faults.insert(0, "`name` is missing".to_owned()),
         (_, None) if faults.is_empty() || has_unknown => faults.insert(0, "`value` is missing".to_owned()),
-        (Some(name), Some(value)) if faults.is_empty() => match name_doubt(line, name, true) {
-            Some(doubt) => parsed.doubts.push(doubt),
+        (Some(name), Some(value)) if faults.is_empty() => match check_name(line, name, true) {
+            Some(fault) => parsed.faults.push(fault),
             None => {
                 let value = Zeroizing::new(value.as_bytes().to_vec());
                 parsed.entries.push(Entry { name: name.clone(), value, scopes, comment, line });
@@ -105,12 +105,12 @@ fn secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, parsed
         _ => {}
     }
     if !faults.is_empty() {
-        parsed.doubts.push(Doubt::at(line, format!("{shown}: {}", faults.join("; "))));
+        parsed.faults.push(Fault::new(line, format!("{shown}: {}", faults.join("; "))));
     }
 }
 
 /// Explains why a text is not JSON. The library's own message is not shown, because it may hold a part of a value.
-fn not_json(text: &str, error: &serde_json::Error) -> Doubt {
+fn explain_syntax_error(text: &str, error: &serde_json::Error) -> Fault {
     let start: usize = text.split_inclusive('\n').take(error.line().saturating_sub(1)).map(str::len).sum();
     // The library counts a line break as column 0 of the next line.
     let at = (start + error.column()).saturating_sub(1).min(text.len());
@@ -126,16 +126,16 @@ fn not_json(text: &str, error: &serde_json::Error) -> Doubt {
     };
     let (line, column) =
         if error.column() == 0 { (error.line() - 1, "the end".to_owned()) } else { (error.line(), format!("column {}", error.column())) };
-    Doubt::at(line, format!("this is not JSON, at {column}: {why}"))
+    Fault::new(line, format!("this is not JSON, at {column}: {why}"))
 }
 
 /// Gives the text to the parser, and counts the lines. The parser takes one byte at a time.
-struct Lines<'a> {
+struct LineCounter<'a> {
     rest: &'a [u8],
     line: &'a Cell<usize>,
 }
 
-impl io::Read for Lines<'_> {
+impl io::Read for LineCounter<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.rest.read(buffer)?;
         self.line.set(self.line.get() + buffer[..read].iter().filter(|byte| **byte == b'\n').count());
@@ -178,15 +178,15 @@ impl Node {
 
 /// Reads one part of the file. It knows the line that the parser has reached.
 #[derive(Clone, Copy)]
-struct Tree<'a>(&'a Cell<usize>);
+struct TreeReader<'a>(&'a Cell<usize>);
 
-impl Tree<'_> {
+impl TreeReader<'_> {
     fn part(self, node: Node) -> Part {
         Part { line: self.0.get(), node }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Tree<'_> {
+impl<'de> DeserializeSeed<'de> for TreeReader<'_> {
     type Value = Part;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Part, D::Error> {
@@ -194,7 +194,7 @@ impl<'de> DeserializeSeed<'de> for Tree<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Tree<'_> {
+impl<'de> Visitor<'de> for TreeReader<'_> {
     type Value = Part;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -261,8 +261,8 @@ mod tests {
                 vec![("A", "1", Some(&both), None), ("B", "2", None, Some(""))],
             ),
         ] {
-            let Parsed { entries, doubts } = parse(text);
-            assert!(doubts.is_empty(), "{text}: {doubts:?}");
+            let ParsedFile { entries, faults } = parse(text);
+            assert!(faults.is_empty(), "{text}: {faults:?}");
             let shown: Vec<_> = entries
                 .iter()
                 .map(|entry| {
@@ -298,18 +298,18 @@ mod tests {
             (r#"{"A": "s3cret" "B": "s3cret"}"#, 1, "comma may be missing"),
             (r#"{"A": "s3cret"} s3cret"#, 1, "not JSON"),
         ] {
-            let Parsed { doubts, .. } = parse(text);
-            assert_eq!(doubts.len(), 1, "{text}: {doubts:?}");
-            let Doubt { line: at, what } = &doubts[0];
-            assert!(*at == line && what.contains(words) && !what.contains("s3") && !what.contains("5273"), "{text}: {doubts:?}");
+            let ParsedFile { faults, .. } = parse(text);
+            assert_eq!(faults.len(), 1, "{text}: {faults:?}");
+            let Fault { line: at, what } = &faults[0];
+            assert!(*at == line && what.contains(words) && !what.contains("s3") && !what.contains("5273"), "{text}: {faults:?}");
         }
     }
 
     #[test]
     fn json_with_several_faults_names_each() {
-        let Parsed { entries, doubts } =
+        let ParsedFile { entries, faults } =
             parse("[{\"name\": \"A\", \"value\": 1},\n{\"name\": \"B\", \"value\": \"b\"},\n\n{\"name\": \"c.d\", \"value\": \"e\"}]");
-        assert_eq!(doubts.iter().map(|doubt| doubt.line).collect::<Vec<_>>(), [1, 4]);
+        assert_eq!(faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), [1, 4]);
         assert_eq!(entries.len(), 1);
     }
 }

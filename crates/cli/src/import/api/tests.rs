@@ -67,7 +67,7 @@ impl Recorder {
         Api::new(&format!("https://localhost:{}/client/v4/", self.port), Some(&self.ca), Zeroizing::new(TOKEN.to_owned())).unwrap()
     }
 
-    async fn secrets(&self) -> Result<Vec<Found>, Failure> {
+    async fn secrets(&self) -> Result<Vec<RemoteSecret>, Failure> {
         self.api().secrets(ACCOUNT, "5t0re", Duration::from_secs(30)).await
     }
 }
@@ -109,7 +109,7 @@ async fn texts_of_the_server_cannot_control_the_terminal() {
     };
     let found = Recorder::start(vec![secret("A"), ("200 OK", page(&[]))]).await.secrets().await.unwrap();
     let (scopes, comment) = (Some(vec!["workers[2J".to_owned()]), Some("for]0;x\nthe web".to_owned()));
-    assert_eq!(found, [Found { name: "A".to_owned(), scopes, comment }]);
+    assert_eq!(found, [RemoteSecret { name: "A".to_owned(), scopes, comment }]);
     let refused = Recorder::start(vec![secret("A\u{1b}[2J")]).await.secrets().await.unwrap_err().to_string();
     assert!(refused.contains("cannot be used here") && !refused.contains('\u{1b}'), "{refused}");
 }
