@@ -13,7 +13,6 @@ use tokio::net::TcpListener;
 
 use crate::{Offer, credentials, grpc, socket};
 
-/// The node cannot listen on an address.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address} ({key})")]
 pub struct BindError {
@@ -21,7 +20,6 @@ pub struct BindError {
     pub key: &'static str,
     /// The address, or the path of the socket.
     pub address: String,
-    #[source]
     pub source: io::Error,
 }
 
@@ -36,9 +34,6 @@ pub struct Doors {
 
 impl Doors {
     /// Binds the configured addresses. Each comes with its key in the configuration.
-    ///
-    /// # Errors
-    /// Returns [`BindError`] for the first address that is not free. The other address is then released.
     pub async fn bind(unix: Option<(&'static str, &UnixListen)>, tls: Option<(&'static str, SocketAddr)>) -> Result<Self, BindError> {
         let unix = unix.map(|(key, listen)| bind_socket(key, listen)).transpose()?;
         let tls = match tls {
@@ -49,9 +44,6 @@ impl Doors {
     }
 
     /// Binds the socket for systemd if the configuration has units that load credentials.
-    ///
-    /// # Errors
-    /// Returns [`BindError`] if the socket cannot be bound.
     pub fn with_credentials(self, key: &'static str, listen: &UnixListen, units: &[UnitRule]) -> Result<Self, BindError> {
         let socket = (!units.is_empty()).then(|| bind_socket(key, listen)).transpose()?;
         Ok(Self { credentials: socket.map(|socket| (socket, units.to_vec())), ..self })
@@ -75,7 +67,7 @@ impl Doors {
             credentials::serve(accept_unix(socket, &accept, tasks), service.clone(), units, tasks);
         }
         if let Some(unix) = self.unix {
-            let connections = socket::divide(accept_unix(unix, &accept, tasks), service, limits, tasks, clock);
+            let connections = socket::split_protocols(accept_unix(unix, &accept, tasks), service, limits, tasks, clock);
             grpc::serve("lookups_unix", routes.clone(), limits, connections, tasks, Arc::clone(clock));
         }
         if let Some((listener, _)) = self.tls {
@@ -89,9 +81,6 @@ fn bind_socket(key: &'static str, listen: &UnixListen) -> Result<UnixSocket, Bin
 }
 
 /// Binds the TCP address of a key in the configuration. Returns the listener and its actual address.
-///
-/// # Errors
-/// Returns [`BindError`] if the address cannot be bound.
 pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), BindError> {
     let failed = |source| BindError { key, address: address.to_string(), source };
     let listener = TcpListener::bind(address).await.map_err(failed)?;

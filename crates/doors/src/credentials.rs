@@ -29,7 +29,7 @@ const PATIENCE: Duration = Duration::from_mins(10);
 
 /// The unit and the credential in the address of systemd.
 #[derive(Debug, PartialEq, Eq)]
-struct Asked<'a> {
+struct CredentialRequest<'a> {
     unit: &'a str,
     credential: &'a str,
 }
@@ -47,19 +47,19 @@ pub(crate) fn serve(
         while let Some(accepted) = incoming.next().await {
             let Ok(connection) = accepted else { continue };
             let (service, rules) = (service.clone(), Arc::clone(&rules));
-            spawn.spawn("credential", Box::pin(async move { answer(connection, &service, &rules).await }));
+            spawn.spawn("credential", Box::pin(async move { answer_connection(connection, &service, &rules).await }));
         }
     };
     tasks.spawn("credentials", Box::pin(accepting));
 }
 
-async fn answer(mut connection: UnixConnection, service: &Service, rules: &[UnitRule]) {
+async fn answer_connection(mut connection: UnixConnection, service: &Service, rules: &[UnitRule]) {
     let address = connection.abstract_name().unwrap_or_default();
-    let asked = asked(&address).filter(|_| connection.peer().uid() == Some(0));
-    let sent = match value(asked.as_ref(), service, rules).await {
+    let request = parse_address(&address).filter(|_| connection.peer().uid() == Some(0));
+    let sent = match fetch_credential(request.as_ref(), service, rules).await {
         Ok(found) => connection.write_all(found.value.expose()).await,
         Err(reason) => {
-            let (unit, credential) = asked.map_or(("", ""), |asked| (asked.unit, asked.credential));
+            let (unit, credential) = request.map_or(("", ""), |request| (request.unit, request.credential));
             tracing::warn!(peer = %connection.peer(), unit, credential, reason, "refused a credential, so systemd does not start the unit");
             connection.write_all(&vec![0; REFUSAL_BYTES]).await
         }
@@ -69,30 +69,30 @@ async fn answer(mut connection: UnixConnection, service: &Service, rules: &[Unit
     }
 }
 
-async fn value(asked: Option<&Asked<'_>>, service: &Service, rules: &[UnitRule]) -> Result<lookup::Found, String> {
-    let asked = asked.ok_or("this socket only answers systemd")?;
+async fn fetch_credential(request: Option<&CredentialRequest<'_>>, service: &Service, rules: &[UnitRule]) -> Result<lookup::Found, String> {
+    let request = request.ok_or("this socket only answers systemd")?;
     let rule = rules
         .iter()
-        .find(|rule| rule.is_for(asked.unit))
+        .find(|rule| rule.is_for(request.unit))
         .ok_or("this unit has no [[unit]] rule: add one to the configuration, and restart the edge")?;
     let ConsumerPattern::One(kind, name) = &rule.consumer else {
         return Err("the [[unit]] rule must name one consumer, such as worker/shop".to_owned());
     };
     let consumer = ConsumerRef { account: rule.account, kind: *kind, name: name.clone() };
-    let wanted = wanted(asked.credential).map_err(|error| error.to_string())?;
+    let wanted = parse_credential(request.credential).map_err(|error| error.to_string())?;
     service.fetch_patiently(consumer, &wanted, PATIENCE).await.map_err(|error| error.to_string())
 }
 
 /// Parses an address such as `9f86d081884c7d65/unit/shop.service/DB`.
-fn asked(address: &[u8]) -> Option<Asked<'_>> {
+fn parse_address(address: &[u8]) -> Option<CredentialRequest<'_>> {
     let (_, rest) = std::str::from_utf8(address).ok()?.split_once("/unit/")?;
     let (unit, credential) = rest.split_once('/')?;
-    Some(Asked { unit, credential })
+    Some(CredentialRequest { unit, credential })
 }
 
 /// Parses the name of a credential. `DB` is a binding, and `STORE.NAME` is a secret of a bound store. Names of credentials cannot have a
 /// `/`.
-fn wanted(credential: &str) -> Result<WantedTarget, parse::FieldError> {
+fn parse_credential(credential: &str) -> Result<WantedTarget, parse::FieldError> {
     let (binding, secret) = match credential.split_once('.') {
         // The binding to a store has the name of the store, with `_` for each `-`.
         Some((store, secret)) => (store.replace('-', "_"), Some(parse::name("secret", secret.to_owned())?)),
@@ -107,17 +107,17 @@ mod tests {
 
     #[test]
     fn address_of_systemd_names_unit_and_credential() {
-        let expected = Asked { unit: "shop@1.service", credential: "DB" };
-        assert_eq!(asked(b"9f86d081884c7d65/unit/shop@1.service/DB"), Some(expected));
+        let expected = CredentialRequest { unit: "shop@1.service", credential: "DB" };
+        assert_eq!(parse_address(b"9f86d081884c7d65/unit/shop@1.service/DB"), Some(expected));
         for other in [&b""[..], b"9f86/shop.service/DB", b"9f86/unit/shop.service", b"\xff/unit/shop.service/DB"] {
-            assert_eq!(asked(other), None, "{other:?}");
+            assert_eq!(parse_address(other), None, "{other:?}");
         }
     }
 
     #[test]
     fn credential_is_a_binding_or_a_secret_of_a_bound_store() {
-        assert_eq!(wanted("DB").unwrap().secret, None);
-        assert_eq!(wanted("shared.api-key").unwrap().secret.unwrap().to_string(), "api-key");
-        assert!(wanted("api-key").is_err() && wanted("shared.").is_err());
+        assert_eq!(parse_credential("DB").unwrap().secret, None);
+        assert_eq!(parse_credential("shared.api-key").unwrap().secret.unwrap().to_string(), "api-key");
+        assert!(parse_credential("api-key").is_err() && parse_credential("shared.").is_err());
     }
 }

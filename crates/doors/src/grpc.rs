@@ -104,14 +104,14 @@ pub(crate) async fn wait_for_cutoff(stop: &CancellationToken, clock: &dyn Clock)
 
 /// Gives the services the identity that the transport has proved.
 fn with_connection(mut request: http::Request<Body>) -> http::Request<Body> {
-    if let Some(connection) = request.extensions().get::<Peer>().map(connection) {
+    if let Some(connection) = request.extensions().get::<Peer>().map(convert_peer) {
         request.extensions_mut().insert(connection);
     }
     request
 }
 
 /// Converts the identity of a peer for lookups. The certificate of a node does not count, because nodes are not consumers.
-pub(crate) fn connection(peer: &Peer) -> lookup::Connection {
+pub(crate) fn convert_peer(peer: &Peer) -> lookup::Connection {
     let identity = match peer.identity() {
         Some(PeerIdentity::Consumer { consumer, .. }) => Some(consumer.clone()),
         Some(PeerIdentity::Node { .. }) | None => None,

@@ -107,10 +107,10 @@ fn next_authority<'a>(fields: &mut &'a mut [u8]) -> Option<Text<'a>> {
             0x20.. => (false, 5),
             _ => (true, 4),
         };
-        let entry = number(fields, prefix)?;
+        let entry = read_number(fields, prefix)?;
         if has_value {
-            let is_authority = if entry == 0 { text(fields)?.is_authority() } else { entry == 1 };
-            let value = text(fields)?;
+            let is_authority = if entry == 0 { read_text(fields)?.is_authority() } else { entry == 1 };
+            let value = read_text(fields)?;
             if is_authority {
                 return Some(value);
             }
@@ -119,12 +119,12 @@ fn next_authority<'a>(fields: &mut &'a mut [u8]) -> Option<Text<'a>> {
 }
 
 /// Reads a number that begins in the last `prefix` bits of a byte.
-fn number(from: &mut &mut [u8], prefix: u32) -> Option<usize> {
+fn read_number(from: &mut &mut [u8], prefix: u32) -> Option<usize> {
     let most = (1 << prefix) - 1;
-    let mut value = usize::from(take(from, 1)?[0]) & most;
+    let mut value = usize::from(take_bytes(from, 1)?[0]) & most;
     if value == most {
         for shift in [0, 7, 14] {
-            let byte = usize::from(take(from, 1)?[0]);
+            let byte = usize::from(take_bytes(from, 1)?[0]);
             value += (byte & 0x7f) << shift;
             if byte < 0x80 {
                 return Some(value);
@@ -135,14 +135,14 @@ fn number(from: &mut &mut [u8], prefix: u32) -> Option<usize> {
     Some(value)
 }
 
-fn text<'a>(from: &mut &'a mut [u8]) -> Option<Text<'a>> {
+fn read_text<'a>(from: &mut &'a mut [u8]) -> Option<Text<'a>> {
     let coded = *from.first()? >= 0x80;
-    let length = number(from, 7)?;
-    let bytes = take(from, length)?;
+    let length = read_number(from, 7)?;
+    let bytes = take_bytes(from, length)?;
     Some(if coded { Text::Coded(bytes) } else { Text::Plain(bytes) })
 }
 
-fn take<'a>(from: &mut &'a mut [u8], length: usize) -> Option<&'a mut [u8]> {
+fn take_bytes<'a>(from: &mut &'a mut [u8], length: usize) -> Option<&'a mut [u8]> {
     let (taken, rest) = std::mem::take(from).split_at_mut_checked(length)?;
     *from = rest;
     Some(taken)
@@ -153,7 +153,7 @@ fn take<'a>(from: &mut &'a mut [u8], length: usize) -> Option<&'a mut [u8]> {
 const CODES: [u32; 30] = [0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 0, 3, 8, 13, 26, 29, 12, 4, 15, 19, 29, 0, 4];
 
 /// Counts the characters of a Huffman-coded string.
-fn characters(coded: &[u8]) -> usize {
+fn count_characters(coded: &[u8]) -> usize {
     let (mut count, mut code, mut first, mut length) = (0, 0_u32, 0_u32, 0);
     for bit in coded.iter().flat_map(|byte| (0..8).rev().map(move |at| u32::from(byte >> at & 1))) {
         code = code << 1 | bit;
@@ -173,7 +173,7 @@ fn characters(coded: &[u8]) -> usize {
 /// has too many rare characters with longer codes, it stays as it is.
 fn write_letters(coded: &mut [u8]) {
     const LETTERS: [(u32, u8); 4] = [(5, 0b00011), (6, 0b10_0011), (7, 0b111_0100), (8, 0b1111_1100)];
-    let (letters, bits) = (characters(coded), coded.len() * 8);
+    let (letters, bits) = (count_characters(coded), coded.len() * 8);
     let Some(mut spare) = bits.checked_sub(letters * 5).filter(|spare| *spare <= letters * 3) else { return };
     let (mut written, mut length) = (0_u32, 0);
     let mut bytes = coded.iter_mut();
@@ -306,13 +306,13 @@ mod tests {
     #[test]
     fn letters_are_as_many_as_the_characters_and_fill_the_same_bytes() {
         let mut path = CODED[1..].to_vec();
-        assert_eq!(characters(&path), 26);
+        assert_eq!(count_characters(&path), 26);
         write_letters(&mut path);
-        assert_eq!((characters(&path), path.len()), (26, 19));
+        assert_eq!((count_characters(&path), path.len()), (26, 19));
         assert_ne!(path, CODED[1..]);
         let mut rare = *b"\xff\xef\xff\x7f\xfb";
         write_letters(&mut rare);
-        assert_eq!((characters(&rare), &rare), (3, b"\xff\xef\xff\x7f\xfb"), "three tildes take more than letters can");
+        assert_eq!((count_characters(&rare), &rare), (3, b"\xff\xef\xff\x7f\xfb"), "three tildes take more than letters can");
     }
 
     #[test]

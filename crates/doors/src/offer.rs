@@ -25,7 +25,6 @@ pub struct LookupLimits {
     pub request_timeout: Duration,
 }
 
-/// The services that the doors offer.
 pub struct Offer {
     /// Answers frames and systemd.
     pub(crate) service: Service,

@@ -12,7 +12,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use wire::frames;
 
 use crate::{
-    grpc::{connection, wait_for_cutoff},
+    grpc::{convert_peer, wait_for_cutoff},
     http2::AnyAuthority,
 };
 
@@ -21,7 +21,7 @@ const READY_MAX: usize = 64;
 
 /// Serves connections in frames, and returns a stream of the others. It ends with `incoming`. The number of connections is limited where
 /// they are accepted.
-pub(crate) fn divide(
+pub(crate) fn split_protocols(
     incoming: impl Stream<Item = io::Result<UnixConnection>> + Send + 'static,
     service: Service,
     limits: &ConnectionLimits,
@@ -42,7 +42,7 @@ pub(crate) fn divide(
                 let Some(Some(preface)) = cancel.run_until_cancelled(read_preface(&mut accepted, within, &*clock)).await else { return };
                 if preface == frames::PREFACE {
                     let peer = accepted.peer().clone();
-                    let proved = connection(&peer);
+                    let proved = convert_peer(&peer);
                     // It ends by itself when the node stops, unless its caller does not read.
                     tokio::select! {
                         () = service.frames(accepted, proved, limits, || peer.keep_place()) => {}

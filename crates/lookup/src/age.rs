@@ -5,7 +5,7 @@
 //! checkpoint arrived. The age is then computed from the wall clock each time.
 //!
 //! If the wall clock is behind a time that was signed or seen before, it is wrong now, or was ahead before. Neither makes the copy old. Until
-//! the clock has passed that time, only a lower bound of the age is known. What only this node's wall clock has shown does not count in it.
+//! the clock has passed that time, only a lower bound of the age is known. That bound ignores times that only this node's clock has shown.
 //!
 //! **Invariants**
 //! 1. The age never falls while no checkpoint arrives and nobody sets the wall clock.

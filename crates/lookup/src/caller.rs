@@ -17,7 +17,7 @@ use state::Propagated;
 use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, UnixMillis};
 use wire::parse::ConsumerTarget;
 
-use crate::{LookupError, prepared::hash_of};
+use crate::{LookupError, prepared::hash_key};
 
 /// The identity that the transport has proved. The server puts it into the extensions of each request. If it is missing, nothing was
 /// proved.
@@ -42,7 +42,7 @@ pub enum PeerPattern {
 }
 
 impl PeerPattern {
-    fn fits(&self, wanted: &ConsumerTarget) -> bool {
+    fn matches(&self, wanted: &ConsumerTarget) -> bool {
         match self {
             Self::Any => true,
             Self::Kind(kind) => *kind == wanted.kind,
@@ -94,25 +94,21 @@ impl fmt::Debug for Caller {
 }
 
 impl Authenticator {
-    /// Creates an authenticator with these rules for uids.
     pub fn new(peers: Vec<PeerRule>) -> Self {
         Self { peers }
     }
 
     /// Verifies who calls, by the strongest proof that there is: a token, a certificate, or a uid. `bearer` is the text after `Bearer `. If
     /// there is a token, only the token counts, even if it is invalid. Falling back to another identity would hide a mistake.
-    ///
-    /// # Errors
-    /// Returns [`LookupError::Unauthenticated`] if there is no proof, [`LookupError::NotAToken`], [`LookupError::PeerNotMapped`] or
-    /// [`LookupError::PeerAmbiguous`]. Each lookup checks later if the proof stands for `wanted`.
+    /// Each lookup checks later if the proof stands for `wanted`.
     pub fn caller(&self, connection: &Connection, bearer: Option<&str>, wanted: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
         let proof = match (bearer, &connection.identity, connection.uid) {
-            (Some(text), _, _) => Proof::Token(token_hash(text)?),
+            (Some(text), _, _) => Proof::Token(hash_token(text)?),
             (None, Some(identity), _) => Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after },
             (None, None, Some(uid)) => Proof::Consumer { consumer: self.consumer_for_uid(uid, wanted.as_ref())?, not_after: None },
             (None, None, None) => return Err(LookupError::Unauthenticated),
         };
-        let hash = hash_of((&proof, &wanted));
+        let hash = hash_key((&proof, &wanted));
         Ok(Caller { hash, proof, wanted })
     }
 
@@ -122,11 +118,11 @@ impl Authenticator {
 
     /// Finds the consumer that `uid` acts as.
     fn consumer_for_uid(&self, uid: u32, wanted: Option<&ConsumerTarget>) -> Result<ConsumerRef, LookupError> {
-        let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.map_or_else(|| "any consumer".to_owned(), describe) };
+        let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.map_or_else(|| "any consumer".to_owned(), describe_target) };
         if let Some(wanted) = wanted {
             // The name of an account is compared later, when there is a state that knows it.
             let account = wanted.account.as_ref().and_then(|account| account.id);
-            let allows = |rule: &&PeerRule| account.is_none_or(|account| account == rule.account) && rule.pattern.fits(wanted);
+            let allows = |rule: &&PeerRule| account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted);
             let mut accounts: Vec<_> = self.rules_for_uid(uid).filter(allows).map(|rule| rule.account).collect();
             accounts.sort();
             accounts.dedup();
@@ -147,7 +143,7 @@ impl Authenticator {
     }
 
     /// Returns the accounts in which processes of `uid` may act as consumers.
-    pub(crate) fn accounts_of(&self, uid: u32) -> BTreeSet<AccountId> {
+    pub(crate) fn list_accounts(&self, uid: u32) -> BTreeSet<AccountId> {
         self.rules_for_uid(uid).map(|rule| rule.account).collect()
     }
 
@@ -160,7 +156,7 @@ impl Authenticator {
     /// Tells if a rule lets processes of `uid` act as `consumer`.
     pub(crate) fn may_act_as(&self, uid: u32, consumer: &ConsumerRef) -> bool {
         let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
-        self.rules_for_uid(uid).any(|rule| rule.account == consumer.account && rule.pattern.fits(&wanted))
+        self.rules_for_uid(uid).any(|rule| rule.account == consumer.account && rule.pattern.matches(&wanted))
     }
 }
 
@@ -171,9 +167,6 @@ impl Caller {
     }
 
     /// Returns the consumer that the proof stands for in `state` at the time `now`.
-    ///
-    /// # Errors
-    /// Returns [`LookupError::Revoked`] if it stands for nobody, and [`LookupError::OtherConsumer`] if the request names another consumer.
     pub(crate) fn consumer(&self, state: &Propagated, now: UnixMillis) -> Result<ConsumerRef, LookupError> {
         let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
         let consumer = match &self.proof {
@@ -195,9 +188,9 @@ impl Caller {
             }
         };
         if let Some(wanted) = &self.wanted
-            && !names(wanted, &consumer, state)?
+            && !is_same_consumer(wanted, &consumer, state)?
         {
-            return Err(LookupError::OtherConsumer { proven: consumer, wanted: describe(wanted) });
+            return Err(LookupError::OtherConsumer { proven: consumer, wanted: describe_target(wanted) });
         }
         state.consumer(&consumer)?.ok_or_else(|| revoked(format!("{consumer} does not exist in account {}", consumer.account)))?;
         Ok(consumer)
@@ -222,7 +215,7 @@ impl Caller {
 }
 
 /// Tells if the request means this consumer.
-fn names(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Propagated) -> Result<bool, LookupError> {
+fn is_same_consumer(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Propagated) -> Result<bool, LookupError> {
     if wanted.kind != consumer.kind || wanted.name != consumer.name {
         return Ok(false);
     }
@@ -233,12 +226,12 @@ fn names(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Propagated) ->
     Ok(state.account(consumer.account)?.is_some_and(|record| Some(&record.name) == account.name.as_ref()))
 }
 
-fn describe(wanted: &ConsumerTarget) -> String {
+fn describe_target(wanted: &ConsumerTarget) -> String {
     let account = wanted.account.as_ref().map(|account| format!(" of account {account}")).unwrap_or_default();
     format!("{}/{}{account}", wanted.kind, wanted.name)
 }
 
-fn token_hash(text: &str) -> Result<[u8; 32], LookupError> {
+fn hash_token(text: &str) -> Result<[u8; 32], LookupError> {
     let token = ConsumerToken::parse(text).map_err(|error| LookupError::NotAToken { reason: error.to_string() })?;
     Ok(token.hash())
 }

@@ -15,9 +15,9 @@ pub(crate) struct Counters {
 
 impl Counters {
     pub(crate) fn new(node: &NodeName) -> Self {
-        let of = |outcome: &'static str| counter!("cinnabar_lookups_total", "node" => node.to_string(), "outcome" => outcome);
+        let register = |outcome: &'static str| counter!("cinnabar_lookups_total", "node" => node.to_string(), "outcome" => outcome);
         let readers_left_out = counter!("cinnabar_lookup_readers_left_out_total", "node" => node.to_string());
-        Self { found: of("found"), readers_left_out, refused: ErrorKind::all().map(|kind| (kind, of(kind.name()))).collect() }
+        Self { found: register("found"), readers_left_out, refused: ErrorKind::all().map(|kind| (kind, register(kind.name()))).collect() }
     }
 
     pub(crate) fn count_refusal(&self, kind: ErrorKind) {

@@ -30,22 +30,19 @@ impl Credential {
     pub(crate) fn from_head(headers: &HeaderMap, extensions: &Extensions) -> Self {
         Self {
             connection: extensions.get::<Connection>().cloned().unwrap_or_default(),
-            bearer: headers.get("authorization").map(|value| bearer(value.as_bytes())),
-            timeout: timeout(headers),
+            bearer: headers.get("authorization").map(|value| parse_bearer(value.as_bytes())),
+            timeout: parse_timeout(headers),
         }
     }
 
     /// Creates the credential of a connection in frames. `authorization` is the text that gRPC sends as metadata. It is empty if the caller
     /// has no token.
     pub(crate) fn in_frames(connection: Connection, authorization: &[u8]) -> Self {
-        let bearer = (!authorization.is_empty()).then(|| bearer(authorization));
+        let bearer = (!authorization.is_empty()).then(|| parse_bearer(authorization));
         Self { connection, bearer, timeout: None }
     }
 
     /// Verifies who calls. If the request names a consumer, the caller acts as that one.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Authenticator::caller`].
     pub fn caller(&self, authenticator: &Authenticator, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
         let bearer = self.bearer.as_ref().map(|bearer| bearer.as_ref().map_err(LookupError::clone)).transpose()?;
         authenticator.caller(&self.connection, bearer.map(|text| text.as_str()), consumer)
@@ -59,12 +56,12 @@ impl Credential {
 }
 
 /// The id of a call in the logs of both sides. The metadata value is shared and not copied, because only a failed call reads it.
-pub(crate) struct Label(Option<HeaderValue>);
+pub(crate) struct CallId(Option<HeaderValue>);
 
 /// The longest id that is taken from a caller. Control nodes have the same limit.
 const LABEL_BYTES_MAX: usize = 64;
 
-impl Label {
+impl CallId {
     pub(crate) fn from_headers(headers: &HeaderMap) -> Self {
         Self(headers.get(wire::REQUEST_ID_METADATA).cloned())
     }
@@ -77,7 +74,7 @@ impl Label {
     }
 }
 
-fn bearer(value: &[u8]) -> Result<zeroize::Zeroizing<String>, LookupError> {
+fn parse_bearer(value: &[u8]) -> Result<zeroize::Zeroizing<String>, LookupError> {
     let refuse = |reason: &str| LookupError::NotAToken { reason: reason.to_owned() };
     if value.len() > AUTHORIZATION_BYTES_MAX {
         return Err(refuse("longer than any token"));
@@ -89,8 +86,8 @@ fn bearer(value: &[u8]) -> Result<zeroize::Zeroizing<String>, LookupError> {
 }
 
 /// Reads the deadline in the format of gRPC: at most eight digits and a unit.
-fn timeout(metadata: &HeaderMap) -> Option<Duration> {
-    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number = digits.parse::<u64>().ok().filter(|_| digits.len() <= 8)?;
     Some(match unit {
@@ -111,9 +108,9 @@ mod tests {
     #[test]
     fn timeout_of_a_call_is_read_in_all_units_and_nonsense_ignored() {
         let read = |text: &str| {
-            let mut metadata = HeaderMap::new();
-            metadata.insert("grpc-timeout", text.parse().unwrap());
-            timeout(&metadata)
+            let mut headers = HeaderMap::new();
+            headers.insert("grpc-timeout", text.parse().unwrap());
+            parse_timeout(&headers)
         };
         assert_eq!(read("2H"), Some(Duration::from_secs(7200)));
         assert_eq!(read("3M"), Some(Duration::from_secs(180)));
@@ -128,9 +125,9 @@ mod tests {
 
     #[test]
     fn bearer_other_schemes_and_endless_texts_are_refused_without_repeating_them() {
-        assert_eq!(bearer(b"bearer cbc_x").unwrap().as_str(), "cbc_x");
+        assert_eq!(parse_bearer(b"bearer cbc_x").unwrap().as_str(), "cbc_x");
         for bad in [&b"Basic c2VjcmV0"[..], b"secret", &[b'x'; 600], b"Bearer \xff"] {
-            let error = bearer(bad).unwrap_err().to_string();
+            let error = parse_bearer(bad).unwrap_err().to_string();
             assert!(error.starts_with("the credential sent is ") && !error.contains("c2VjcmV0"), "{error}");
         }
     }

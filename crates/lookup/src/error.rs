@@ -48,20 +48,12 @@ pub enum LookupError {
     },
     /// The uid may act as several consumers, and the request does not name one.
     #[error("uid {uid} may act as more than one consumer: name one in the request, with its account's id")]
-    PeerAmbiguous {
-        /// The user that runs the caller's process.
-        uid: u32,
-    },
+    PeerAmbiguous { uid: u32 },
     /// The credential belongs to another consumer than the request names.
     #[error(
         "the credential belongs to {proven}, but the request is for {wanted}: name the consumer and the account of the credential, or none, or use the other consumer's credential"
     )]
-    OtherConsumer {
-        /// The consumer that the credential proves.
-        proven: ConsumerRef,
-        /// The consumer that the request names.
-        wanted: String,
-    },
+    OtherConsumer { proven: ConsumerRef, wanted: String },
     /// The credential stands for nobody in this copy. It was revoked or has expired, or the copy is too old to know it.
     #[error(
         "{what} (at position {position}). If it was created a moment ago, this node may not know it yet: try again, or repeat the call with `min_position` set to the position that its creation returned"
@@ -69,34 +61,18 @@ pub enum LookupError {
     Revoked {
         /// Says what is wrong, such as "this token is unknown" or "KIND/NAME does not exist in account ID".
         what: String,
-        /// The position of the copy that was read.
         position: Position,
     },
-    /// The consumer has no binding of this name.
     #[error("{consumer} has no binding {binding} (at position {position})")]
-    NotBound {
-        consumer: ConsumerRef,
-        binding: BindingName,
-        /// The position of the copy that was read.
-        position: Position,
-    },
+    NotBound { consumer: ConsumerRef, binding: BindingName, position: Position },
     /// The secret does not have the scope of the consumer's kind.
     #[error("the secret bound as {binding} cannot be read by {consumer}: the secret needs the scope {scope}")]
-    ScopeNotAllowed {
-        consumer: ConsumerRef,
-        binding: BindingName,
-        /// The missing scope.
-        scope: Scope,
-    },
+    ScopeNotAllowed { consumer: ConsumerRef, binding: BindingName, scope: Scope },
     /// The bound secret or store was deleted. A new one with the same name is not bound.
     #[error(
         "{consumer} cannot read {binding}: the secret or store behind it was deleted. Undelete it, or bind {binding} again, even to a new one with the same name: `cinnabar bind KIND/NAME VAR=STORE/NAME --replace`"
     )]
-    Deleted {
-        /// The consumer that asked.
-        consumer: ConsumerRef,
-        binding: BindingName,
-    },
+    Deleted { consumer: ConsumerRef, binding: BindingName },
     /// The bound store has no secret of this name that the consumer may read.
     #[error(
         "the store bound as {binding} has no secret {secret} with the scope {scope}: check its name and scopes with `cinnabar secret list STORE`"
@@ -107,7 +83,7 @@ pub enum LookupError {
         /// The scope that the consumer needs.
         scope: Scope,
     },
-    #[error("the secret bound as {binding}{} has no {}", secret.as_ref().map(|name| format!("/{name}")).unwrap_or_default(), version(wanted))]
+    #[error("the secret bound as {binding}{} has no {}", secret.as_ref().map(|name| format!("/{name}")).unwrap_or_default(), describe_version(wanted))]
     NoSuchVersion {
         /// The binding that leads to the secret.
         binding: BindingName,
@@ -134,12 +110,7 @@ pub enum LookupError {
     },
     /// The state has not reached the position that the request demands.
     #[error("this node has reached position {position}, but the request needs {wanted}: try again in a moment")]
-    BehindPosition {
-        /// The position of this node.
-        position: Position,
-        /// The requested position.
-        wanted: Position,
-    },
+    BehindPosition { position: Position, wanted: Position },
     /// This node does not have the key that opens the value.
     #[error(
         "this node does not have the key for this value yet (epoch {epoch} of key domain {domain}). It gets the key as soon as it reaches a control node: check it with `cinnabar status`, or ask another node"
@@ -171,11 +142,7 @@ pub enum LookupError {
     },
     /// A connection in frames sent something that is not a valid frame.
     #[error("this connection sent an invalid request: {reason}")]
-    BadFrame {
-        /// Says what is wrong with the frame.
-        reason: FrameError,
-    },
-    /// A connection in frames has reached its maximum age.
+    BadFrame { reason: FrameError },
     #[error("this connection has reached its maximum age: connect again")]
     ConnectionOld,
     /// The request itself is wrong.
@@ -238,7 +205,7 @@ impl From<ReadError> for LookupError {
 }
 
 /// Names the requested version in words.
-fn version(which: &Which) -> String {
+fn describe_version(which: &Which) -> String {
     match which {
         Which::Current => "current value".to_owned(),
         Which::Previous => "previous value".to_owned(),

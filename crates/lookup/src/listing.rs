@@ -12,14 +12,14 @@ use wire::parse::FreshnessTarget;
 
 use crate::{
     Caller, Lookup, LookupError, Tag,
-    prepare::{fresh, identify},
+    prepare::{check_freshness, identify_caller},
 };
 
 /// The most names in one list.
 const LISTED_MAX: usize = 10_000;
 
 /// A name under which a consumer reads a secret.
-pub(crate) struct Bound {
+pub(crate) struct BoundName {
     pub(crate) binding: BindingName,
     /// The name of the secret in the store, if the binding is to a store.
     pub(crate) secret: Option<SecretName>,
@@ -32,44 +32,41 @@ pub(crate) struct Bound {
 pub(crate) type Unreadable = (BindingName, LookupError);
 
 /// The names under which a consumer reads secrets.
-pub(crate) struct Listed {
+pub(crate) struct Listing {
     pub(crate) consumer: ConsumerRef,
     /// Sorted by binding, then by secret.
-    pub(crate) bound: Vec<Bound>,
+    pub(crate) bound: Vec<BoundName>,
     /// The bindings to single secrets that cannot be read.
     pub(crate) unreadable: Vec<Unreadable>,
     /// The position of the root that had these names.
     pub(crate) position: Position,
 }
 
-impl Listed {
+impl Listing {
     /// Returns about how many bytes the names take in a reply.
     pub(crate) fn bytes(&self) -> usize {
-        let name = |bound: &Bound| bound.binding.as_str().len() + bound.secret.as_ref().map_or(0, |secret| secret.as_str().len());
-        self.bound.iter().map(|bound| name(bound) + size_of::<Bound>()).sum()
+        let name = |bound: &BoundName| bound.binding.as_str().len() + bound.secret.as_ref().map_or(0, |secret| secret.as_str().len());
+        self.bound.iter().map(|bound| name(bound) + size_of::<BoundName>()).sum()
     }
 }
 
 impl Lookup {
     /// Lists the secrets that `caller` may read now, without values.
-    ///
-    /// # Errors
-    /// Returns the same [`LookupError`]s as a lookup, and [`LookupError::TooManyNames`].
-    pub(crate) fn list(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<Listed, LookupError> {
+    pub(crate) fn list(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<Listing, LookupError> {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         if self.serving().is_revoked() {
             return Err(LookupError::NodeRevoked);
         }
-        let consumer = identify(self.serving(), view, caller, freshness)?;
-        fresh(self.serving(), view, freshness)?;
-        let (bound, unreadable) = readable(&view.state, &consumer)?;
-        Ok(Listed { bound, unreadable, consumer, position: view.position() })
+        let consumer = identify_caller(self.serving(), view, caller, freshness)?;
+        check_freshness(self.serving(), view, freshness)?;
+        let (bound, unreadable) = list_readable(&view.state, &consumer)?;
+        Ok(Listing { bound, unreadable, consumer, position: view.position() })
     }
 
     /// Lists the consumers that `may` accepts and that have the given binding, or any binding. This reads all bindings of the accounts,
     /// which is slow. Only users who may act as several consumers need it.
-    pub(crate) fn readers(
+    pub(crate) fn list_readers(
         &self,
         accounts: &BTreeSet<AccountId>,
         binding: Option<&BindingName>,
@@ -79,7 +76,7 @@ impl Lookup {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         // An older root may lack the binding, so do not search it.
-        fresh(self.serving(), view, freshness)?;
+        check_freshness(self.serving(), view, freshness)?;
         let state = &view.state;
         let mut readers = BTreeSet::new();
         for account in accounts {
@@ -96,7 +93,7 @@ impl Lookup {
 
 /// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is refused and not cut,
 /// because a service would start without the other secrets.
-fn readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<Bound>, Vec<Unreadable>), LookupError> {
+fn list_readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<BoundName>, Vec<Unreadable>), LookupError> {
     let (mut found, mut unreadable) = (Vec::new(), Vec::new());
     let scope = Scope::of_kind(consumer.kind);
     let mut add = |binding: &BindingName, secret: Option<SecretName>, record: &SecretRecord| -> Result<bool, LookupError> {
@@ -107,7 +104,7 @@ fn readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<Bound>, V
         if found.len() == LISTED_MAX {
             return Err(LookupError::TooManyNames { consumer: consumer.clone(), max: LISTED_MAX });
         }
-        found.push(Bound { binding: binding.clone(), secret, version: entry.version, tag: entry.value_id.into() });
+        found.push(BoundName { binding: binding.clone(), secret, version: entry.version, tag: entry.value_id.into() });
         Ok(true)
     };
     for binding in state::each(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {

@@ -18,8 +18,8 @@ use wire::{
 use crate::{
     Age, Caller, Found, LookupError, Served, Serving, Tag,
     counters::Counters,
-    prepare::{Disk, Query, choose, fresh, identify, not_opened, permit, prepare, served},
-    prepared::{Asked, Prepared},
+    prepare::{Disk, Query, check_freshness, check_permission, choose_version, convert_seal_error, identify_caller, prepare, require_view},
+    prepared::{Prepared, RawTarget},
     serving::View,
 };
 
@@ -66,26 +66,17 @@ impl Lookup {
 
     /// Looks up one value in the current root. It never waits for `min_position`, but refuses an older root. It may wait for the disk if
     /// the value is large.
-    ///
-    /// # Errors
-    /// Returns [`LookupError`], whose variants name the causes.
     pub fn get(&self, caller: &Caller, wanted: &WantedTarget, freshness: FreshnessTarget) -> Result<Found, LookupError> {
         self.open(&self.allow_blocking(self.serving.view().as_deref(), &Query { caller, wanted, freshness }, |_| ())?)
     }
 
     /// Looks up one value as [`Lookup::get`] does, but reads a large value on another thread.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Lookup::get`].
     pub async fn fetch(self: &Arc<Self>, caller: &Caller, wanted: &WantedTarget, freshness: FreshnessTarget) -> Result<Found, LookupError> {
         let allowed = self.allow(&Query { caller, wanted, freshness }).await?;
         self.open(&allowed)
     }
 
     /// Decides one lookup in the current root, and reads a large value on another thread.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Lookup::get`].
     pub(crate) async fn allow(self: &Arc<Self>, query: &Query<'_>) -> Result<Allowed, LookupError> {
         if let Some(outcome) = self.allow_in_memory(self.serving.view().as_deref(), query) {
             return outcome;
@@ -94,7 +85,7 @@ impl Lookup {
         let allow = move |lookup: &Self| {
             lookup.allow_blocking(lookup.serving.view().as_deref(), &Query { caller: &caller, wanted: &wanted, freshness }, |_| ())
         };
-        self.from_disk(1, allow).await?
+        self.run_blocking(1, allow).await?
     }
 
     /// Returns none, and counts nothing, if the value is on the disk.
@@ -119,28 +110,28 @@ impl Lookup {
         mut end_stage: impl FnMut(Stage),
     ) -> Result<Option<Allowed>, LookupError> {
         let serving = &*self.serving;
-        let view = served(serving, view, query)?;
+        let view = require_view(serving, view, query)?;
         let kept = serving.prepared().find(serving, view, query.caller, query.wanted.into());
         end_stage(Stage::Find);
         let prepared = match kept {
             Some(kept) => kept,
             None => match prepare(serving, view, query, disk)? {
-                Some(prepared) => serving.prepared().keep(prepared),
+                Some(prepared) => serving.prepared().insert(prepared),
                 None => return Ok(None),
             },
         };
         end_stage(Stage::Prepare);
-        let age = fresh(serving, view, query.freshness)?;
+        let age = check_freshness(serving, view, query.freshness)?;
         end_stage(Stage::Fresh);
         Ok(Some(Allowed { prepared, position: view.position(), age }))
     }
 
     /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be refused: [`Lookup::allow`] says why.
-    pub(crate) fn allow_again(&self, caller: &Caller, asked: Asked<'_>) -> Option<Allowed> {
+    pub(crate) fn allow_again(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Allowed> {
         let (serving, view) = (&*self.serving, self.serving.view());
         let view = view.as_deref().filter(|_| !serving.is_revoked())?;
-        let prepared = serving.prepared().find(serving, view, caller, asked)?;
-        let age = fresh(serving, view, FreshnessTarget::default()).ok()?;
+        let prepared = serving.prepared().find(serving, view, caller, target)?;
+        let age = check_freshness(serving, view, FreshnessTarget::default()).ok()?;
         Some(Allowed { prepared, position: view.position(), age })
     }
 
@@ -174,34 +165,28 @@ impl Lookup {
             let get = move |lookup: &Self, wanted: &WantedTarget| {
                 lookup.open(&lookup.allow_blocking(view.as_deref(), &Query { caller: &caller, wanted, freshness }, |_| ())?)
             };
-            self.from_disk(count, move |lookup| on_disk.iter().map(|wanted| get(lookup, wanted)).collect::<Vec<_>>()).await
+            self.run_blocking(count, move |lookup| on_disk.iter().map(|wanted| get(lookup, wanted)).collect::<Vec<_>>()).await
         };
         let mut read = read.unwrap_or_else(|error| (0..count).map(|_| Err(error.clone())).collect()).into_iter();
         outcomes.into_iter().filter_map(|outcome| outcome.or_else(|| read.next())).collect()
     }
 
     /// Opens the value of a lookup that was allowed.
-    ///
-    /// # Errors
-    /// Returns [`LookupError::Damaged`] if the value does not open.
     pub(crate) fn open(&self, allowed: &Allowed) -> Result<Found, LookupError> {
         let Allowed { prepared, position, age } = allowed;
-        let value = self.opened(prepared, prepared.value.open())?;
+        let value = self.count_opened(prepared, prepared.value.open())?;
         let (version, tag, secret) = (prepared.version, prepared.tag, prepared.read.secret);
         Ok(Found { value, version, position: *position, age: *age, tag, secret })
     }
 
     /// Opens the value into its place in a reply, which has [`Allowed::value_bytes`].
-    ///
-    /// # Errors
-    /// Returns [`LookupError::Damaged`] if the value does not open.
     pub(crate) fn open_into(&self, allowed: &Allowed, place: &mut [u8]) -> Result<(), LookupError> {
-        self.opened(&allowed.prepared, allowed.prepared.value.open_into(place))
+        self.count_opened(&allowed.prepared, allowed.prepared.value.open_into(place))
     }
 
     /// Counts a lookup whose value was opened, and notes who reads it.
-    fn opened<T>(&self, prepared: &Prepared, value: Result<T, SealError>) -> Result<T, LookupError> {
-        let value = value.map_err(|error| self.count_refusal(not_opened(prepared.read.secret, error)))?;
+    fn count_opened<T>(&self, prepared: &Prepared, value: Result<T, SealError>) -> Result<T, LookupError> {
+        let value = value.map_err(|error| self.count_refusal(convert_seal_error(prepared.read.secret, error)))?;
         self.counters.found.increment(1);
         if !self.served.note(&prepared.read) {
             self.counters.readers_left_out.increment(1);
@@ -209,7 +194,6 @@ impl Lookup {
         Ok(value)
     }
 
-    /// Counts a lookup that was refused.
     pub(crate) fn count_refusal(&self, error: impl Into<LookupError>) -> LookupError {
         let error = error.into();
         self.counters.count_refusal(error.kind());
@@ -217,9 +201,6 @@ impl Lookup {
     }
 
     /// Returns the consumer that `caller` stands for now, and the time when its credential expires.
-    ///
-    /// # Errors
-    /// Returns [`LookupError`] if the caller stands for nobody, or if this node has no root yet.
     pub fn whoami(&self, caller: &Caller) -> Result<(ConsumerRef, Option<UnixMillis>), LookupError> {
         let view = self.serving.view();
         let state = &view.as_deref().ok_or(LookupError::NotSynced)?.state;
@@ -231,23 +212,20 @@ impl Lookup {
     /// # Errors
     /// Returns [`LookupError`] if the caller stands for nobody. If that may be because this node has not reached the position that
     /// `freshness` demands, the error is [`LookupError::NotSynced`].
-    pub(crate) fn reader(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
+    pub(crate) fn identify_reader(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
         let view = self.serving.view();
-        identify(&self.serving, view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
+        identify_caller(&self.serving, view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
     }
 
     /// Waits until the node can answer a lookup with the `min_position` of `freshness`, for at most `patience`. It returns no result,
     /// because the lookup that follows finds out.
-    pub async fn ready(&self, freshness: FreshnessTarget, patience: Duration) {
+    pub async fn wait_for_position(&self, freshness: FreshnessTarget, patience: Duration) {
         if let Some(position) = freshness.min_position {
-            self.serving.answers(position, patience).await;
+            self.serving.wait_until_answering(position, patience).await;
         }
     }
 
     /// Looks up one value and reports the end of each stage, for `cinnabar bench lookup`.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Lookup::get`].
     pub fn get_staged(
         &self,
         caller: &Caller,
@@ -267,13 +245,13 @@ impl Lookup {
     /// Returns the errors of [`Lookup::get`], except those that only opening the value can show.
     pub(crate) fn peek(&self, query: &Query<'_>) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
         let view = self.serving.view();
-        let permitted = permit(&self.serving, served(&self.serving, view.as_deref(), query)?, query)?;
-        let (version, value) = choose(&permitted, query.wanted)?;
+        let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), query)?, query)?;
+        let (version, value) = choose_version(&permitted, query.wanted)?;
         Ok((permitted.id, version, permitted.view.position().generation, value.into()))
     }
 
     /// Runs `work` on a thread that may block, with permits for `values` reads. If the caller gives up, the work still runs to its end.
-    async fn from_disk<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
         values: usize,
         work: impl FnOnce(&Self) -> T + Send + 'static,
@@ -299,12 +277,10 @@ pub(crate) struct Allowed {
 }
 
 impl Allowed {
-    /// The consumer that reads.
     pub(crate) fn reader(&self) -> &ConsumerRef {
         &self.prepared.read.reader
     }
 
-    /// The length of the value.
     pub(crate) fn value_bytes(&self) -> usize {
         self.prepared.value.plaintext_len()
     }

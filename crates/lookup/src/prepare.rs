@@ -1,5 +1,5 @@
-//! Decides a lookup for the first time. [`prepare`] has the steps: [`permit`] decides if the caller may read the secret, [`choose`] picks the version,
-//! [`sealed`] gets the encrypted value, and [`ready`] unlocks its key.
+//! Decides a lookup for the first time. [`prepare`] has the steps: [`check_permission`], [`choose_version`], [`read_sealed`] and
+//! [`unlock_key`].
 //!
 //! **Invariants**
 //! 1. All steps read the same root, which is one immutable state of the cluster.
@@ -37,7 +37,7 @@ pub(crate) enum Disk {
 }
 
 /// Returns the root that this node serves.
-pub(crate) fn served<'a>(serving: &Serving, view: Option<&'a View>, query: &Query<'_>) -> Result<&'a View, LookupError> {
+pub(crate) fn require_view<'a>(serving: &Serving, view: Option<&'a View>, query: &Query<'_>) -> Result<&'a View, LookupError> {
     if serving.is_revoked() && !mutation::is_on(Mutation::RevocationIgnored) {
         return Err(LookupError::NodeRevoked);
     }
@@ -50,10 +50,10 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
     let Query { caller, wanted, .. } = *query;
     let removals = serving.keys().removals();
     let (decided, basis) = view.state.with_basis(|| {
-        let permitted = permit(serving, view, query)?;
-        let (version, value_id) = choose(&permitted, wanted)?;
-        let Some((record, dek)) = sealed(&permitted, value_id, disk)? else { return Ok(None) };
-        let value = ready(serving, &permitted, value_id, record, &dek)?;
+        let permitted = check_permission(serving, view, query)?;
+        let (version, value_id) = choose_version(&permitted, wanted)?;
+        let Some((record, dek)) = read_sealed(&permitted, value_id, disk)? else { return Ok(None) };
+        let value = unlock_key(serving, &permitted, value_id, record, &dek)?;
         Ok::<_, LookupError>(Some((permitted, version, value_id, value, caller.expires(&view.state)?)))
     });
     let Some((Permitted { reader, store, id, .. }, version, value_id, value, expires)) = decided? else { return Ok(None) };
@@ -82,15 +82,15 @@ pub(crate) struct Permitted<'a> {
 }
 
 /// Decides if the caller may read the secret.
-pub(crate) fn permit<'a>(serving: &Serving, view: &'a View, query: &Query<'_>) -> Result<Permitted<'a>, LookupError> {
+pub(crate) fn check_permission<'a>(serving: &Serving, view: &'a View, query: &Query<'_>) -> Result<Permitted<'a>, LookupError> {
     let Query { caller, wanted, freshness } = *query;
     let state = &view.state;
-    let consumer = identify(serving, view, caller, freshness)?;
+    let consumer = identify_caller(serving, view, caller, freshness)?;
     // An old root may lack the binding, so its age comes first.
-    fresh(serving, view, freshness)?;
-    let target = bound(state, &consumer, &wanted.binding)?;
-    let (store, id, secret) = resolve(state, &consumer, wanted, target)?;
-    allowed(state, &consumer, wanted, &secret)?;
+    check_freshness(serving, view, freshness)?;
+    let target = find_binding(state, &consumer, &wanted.binding)?;
+    let (store, id, secret) = resolve_secret(state, &consumer, wanted, target)?;
+    check_scope(state, &consumer, wanted, &secret)?;
     Ok(Permitted { view, reader: consumer, store, id, secret })
 }
 
@@ -106,7 +106,12 @@ fn not_synced(caller: &Caller, wanted: &WantedTarget) -> LookupError {
 
 /// Finds the consumer that the caller stands for in this root. The caller may be unknown only because the root is older than the requested
 /// position. In that case the error is "not synced" and not "revoked".
-pub(crate) fn identify(serving: &Serving, view: &View, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
+pub(crate) fn identify_caller(
+    serving: &Serving,
+    view: &View,
+    caller: &Caller,
+    freshness: FreshnessTarget,
+) -> Result<ConsumerRef, LookupError> {
     let behind = freshness.min_position.is_some_and(|wanted| wanted > view.position());
     caller.consumer(&view.state, serving.now()).map_err(|error| match error {
         LookupError::Revoked { .. } if behind => LookupError::NotSynced,
@@ -115,7 +120,7 @@ pub(crate) fn identify(serving: &Serving, view: &View, caller: &Caller, freshnes
 }
 
 /// Checks that the root is new enough for the cluster and for the caller.
-pub(crate) fn fresh(serving: &Serving, view: &View, freshness: FreshnessTarget) -> Result<Age, LookupError> {
+pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: FreshnessTarget) -> Result<Age, LookupError> {
     let (age, position) = (serving.age(), view.position());
     if let Some(wanted) = freshness.min_position.filter(|wanted| *wanted > position && !mutation::is_on(Mutation::MinPositionIgnored)) {
         return Err(LookupError::BehindPosition { position, wanted });
@@ -133,7 +138,7 @@ pub(crate) fn fresh(serving: &Serving, view: &View, freshness: FreshnessTarget) 
 }
 
 /// Finds the target of the consumer's binding.
-fn bound(state: &Propagated, consumer: &ConsumerRef, binding: &BindingName) -> Result<BindingTarget, LookupError> {
+fn find_binding(state: &Propagated, consumer: &ConsumerRef, binding: &BindingName) -> Result<BindingTarget, LookupError> {
     let record = state.binding(consumer, binding)?;
     let not_bound = || LookupError::NotBound { consumer: consumer.clone(), binding: binding.clone(), position: state.position() };
     Ok(record.ok_or_else(not_bound)?.target)
@@ -141,7 +146,7 @@ fn bound(state: &Propagated, consumer: &ConsumerRef, binding: &BindingName) -> R
 
 /// Finds the secret that the binding and the request name together. It uses the
 /// ids that are stored in the binding. A name counts only within a bound store.
-fn resolve(
+fn resolve_secret(
     state: &Propagated,
     consumer: &ConsumerRef,
     wanted: &WantedTarget,
@@ -175,7 +180,7 @@ fn resolve(
 
 /// Checks that the secret has the scope of the consumer's kind. This is
 /// the second of the two permission checks, on the node's own copy (P6).
-fn allowed(state: &Propagated, consumer: &ConsumerRef, wanted: &WantedTarget, secret: &SecretRecord) -> Result<(), LookupError> {
+fn check_scope(state: &Propagated, consumer: &ConsumerRef, wanted: &WantedTarget, secret: &SecretRecord) -> Result<(), LookupError> {
     let scope = Scope::of_kind(consumer.kind);
     if state.scopes_of(secret)?.contains(scope) {
         return Ok(());
@@ -192,7 +197,7 @@ fn no_such_secret(consumer: &ConsumerRef, wanted: &WantedTarget, name: &SecretNa
 }
 
 /// Finds the requested version and the id of its value.
-pub(crate) fn choose(permitted: &Permitted<'_>, wanted: &WantedTarget) -> Result<(Version, ValueId), LookupError> {
+pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &WantedTarget) -> Result<(Version, ValueId), LookupError> {
     let secret = &permitted.secret;
     let version = match wanted.which {
         Which::Current => Some(secret.current),
@@ -211,7 +216,7 @@ pub(crate) fn choose(permitted: &Permitted<'_>, wanted: &WantedTarget) -> Result
 
 /// Reads the encrypted value and the wrapped data key that opens it. Returns none if the value is on the disk and `disk` forbids to wait
 /// for it. Each root holds both records of its values, so a missing one means that the copy is damaged.
-fn sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<Option<(ValueRecord, DekRecord)>, LookupError> {
+fn read_sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<Option<(ValueRecord, DekRecord)>, LookupError> {
     let state = &permitted.view.state;
     let record = match disk {
         Disk::May => state.value(permitted.id, value)?,
@@ -227,7 +232,7 @@ fn sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<Optio
 }
 
 /// Unlocks the value's key. The context says where the record was found, so a record that was moved to another place does not open.
-fn ready(
+fn unlock_key(
     serving: &Serving,
     permitted: &Permitted<'_>,
     value_id: ValueId,
@@ -246,10 +251,10 @@ fn ready(
     };
     let wrap = dek.wrap(&record.domain).ok_or(LookupError::Damaged)?;
     let wrap = DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
-    serving.keys().ready_value(&context, wrap, record.sealed).map_err(|error| not_opened(permitted.id, error))
+    serving.keys().ready_value(&context, wrap, record.sealed).map_err(|error| convert_seal_error(permitted.id, error))
 }
 
-pub(crate) fn not_opened(secret: SecretId, error: SealError) -> LookupError {
+pub(crate) fn convert_seal_error(secret: SecretId, error: SealError) -> LookupError {
     match error {
         SealError::KeyUnavailable { domain, epoch } => LookupError::KeyMissing { domain, epoch },
         error => {

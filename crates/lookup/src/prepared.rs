@@ -32,7 +32,7 @@ use crate::{Caller, Serving, Tag, serving::View};
 const PLACES: usize = 1 << 18;
 /// Longer values are not kept: opening them takes longer than all other steps.
 const VALUE_BYTES_MAX: usize = 1024;
-/// After so many checkpoints, of which one comes each second, all places were searched for useless entries.
+/// A full sweep for useless entries takes this many checkpoints. One arrives each second.
 const SWEEPS: usize = 32;
 
 /// All that is needed to repeat a lookup.
@@ -41,15 +41,15 @@ pub(crate) struct Prepared {
     pub(crate) wanted: WantedTarget,
     /// The records behind the decision. It is none if it cannot be kept.
     pub(crate) basis: Option<Basis>,
-    /// The node had given up so many keys before.
+    /// The key ring's count of removed keys when this was prepared.
     pub(crate) removals: u64,
-    /// The caller's credential ends then.
+    /// The expiry of the caller's credential.
     pub(crate) expires: Option<UnixMillis>,
     pub(crate) read: ReadBy,
     pub(crate) version: Version,
     pub(crate) tag: Tag,
     pub(crate) value: ReadyValue,
-    /// It was found since another one last wanted its place.
+    /// A lookup has used this entry since another entry last competed for its place.
     pub(crate) used: AtomicBool,
 }
 
@@ -64,27 +64,27 @@ pub(crate) struct ReadBy {
 
 impl Prepared {
     /// Tells if preparing the lookup again in this root would have the same result.
-    fn holds(&self, serving: &Serving, view: &View) -> bool {
+    fn is_still_valid(&self, serving: &Serving, view: &View) -> bool {
         self.basis.as_ref().is_some_and(|basis| view.state.has_same(basis))
             && self.removals == serving.keys().removals()
             && self.expires.is_none_or(|end| end > serving.now())
     }
 
-    fn is_for(&self, caller: &Caller, asked: Asked<'_>) -> bool {
-        Asked::from(&self.wanted) == asked && self.caller == *caller
+    fn is_for(&self, caller: &Caller, target: RawTarget<'_>) -> bool {
+        RawTarget::from(&self.wanted) == target && self.caller == *caller
     }
 }
 
-/// A lookup asks for this. The names are as they were sent, and may be invalid.
+/// The target of a lookup with its names as they were sent. They may be invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Asked<'a> {
+pub(crate) struct RawTarget<'a> {
     pub(crate) binding: &'a [u8],
     /// Empty if the request names none.
     pub(crate) secret: &'a [u8],
     pub(crate) which: Which,
 }
 
-impl<'a> From<&'a WantedTarget> for Asked<'a> {
+impl<'a> From<&'a WantedTarget> for RawTarget<'a> {
     fn from(wanted: &'a WantedTarget) -> Self {
         let secret = wanted.secret.as_ref().map_or(&b""[..], |secret| secret.as_str().as_bytes());
         Self { binding: wanted.binding.as_str().as_bytes(), secret, which: wanted.which }
@@ -104,32 +104,32 @@ pub(crate) struct PreparedLookups {
 
 impl PreparedLookups {
     /// Finds what was prepared for the same lookup.
-    pub(crate) fn find(&self, serving: &Serving, view: &View, caller: &Caller, asked: Asked<'_>) -> Option<Arc<Prepared>> {
-        for place in places_of(self.places.get()?, caller, asked) {
+    pub(crate) fn find(&self, serving: &Serving, view: &View, caller: &Caller, target: RawTarget<'_>) -> Option<Arc<Prepared>> {
+        for place in choose_places(self.places.get()?, caller, target) {
             let kept = place.load();
-            if let Some(prepared) = kept.as_ref().filter(|kept| kept.is_for(caller, asked)) {
+            if let Some(prepared) = kept.as_ref().filter(|kept| kept.is_for(caller, target)) {
                 // Write only what changes. A store at every lookup would move the entry between cores.
                 if !prepared.used.load(Ordering::Relaxed) {
                     prepared.used.store(true, Ordering::Relaxed);
                 }
-                return prepared.holds(serving, view).then(|| Arc::clone(prepared));
+                return prepared.is_still_valid(serving, view).then(|| Arc::clone(prepared));
             }
         }
         None
     }
 
     /// Keeps a lookup if it may be repeated, and returns it.
-    pub(crate) fn keep(&self, prepared: Prepared) -> Arc<Prepared> {
+    pub(crate) fn insert(&self, prepared: Prepared) -> Arc<Prepared> {
         let prepared = Arc::new(prepared);
         if prepared.basis.is_none() || prepared.value.plaintext_len() > VALUE_BYTES_MAX {
             return prepared;
         }
         let places = self.places.get_or_init(|| (0..PLACES).map(|_| Place::empty()).collect());
-        let asked = Asked::from(&prepared.wanted);
-        let is_free = |place: &&Place| place.load().as_ref().is_none_or(|kept| kept.is_for(&prepared.caller, asked));
-        // Whoever was found lately keeps its place for one more time. Otherwise lookups that come in turn would push each other out.
+        let target = RawTarget::from(&prepared.wanted);
+        let is_free = |place: &&Place| place.load().as_ref().is_none_or(|kept| kept.is_for(&prepared.caller, target));
+        // An entry that was used lately gets a second chance. Otherwise lookups that come in turn would push each other out.
         let is_idle = |place: &&Place| place.load().as_ref().is_none_or(|kept| !kept.used.swap(false, Ordering::Relaxed));
-        let two = places_of(places, &prepared.caller, asked);
+        let two = choose_places(places, &prepared.caller, target);
         if let Some(place) = two.into_iter().find(is_free).or_else(|| two.into_iter().find(is_idle)) {
             place.store(Some(Arc::clone(&prepared)));
         }
@@ -141,7 +141,7 @@ impl PreparedLookups {
         let Some(places) = self.places.get() else { return };
         let begin = self.sweep.fetch_add(1, Ordering::Relaxed) % SWEEPS * (PLACES / SWEEPS);
         for place in &places[begin..begin + PLACES / SWEEPS] {
-            if place.load().as_ref().is_some_and(|kept| !kept.holds(serving, view)) {
+            if place.load().as_ref().is_some_and(|kept| !kept.is_still_valid(serving, view)) {
                 place.store(None);
             }
         }
@@ -152,20 +152,19 @@ impl PreparedLookups {
         self.places.get().into_iter().flatten().filter(|place| place.load().is_some()).count()
     }
 
-    /// Removes all entries.
     pub(crate) fn clear(&self) {
-        // To look costs less than to write, and most places are empty.
+        // Reading costs less than writing, and most places are empty.
         self.places.get().into_iter().flatten().filter(|place| place.load().is_some()).for_each(|place| place.store(None));
     }
 }
 
-fn places_of<'a>(places: &'a [Place], caller: &Caller, asked: Asked<'_>) -> [&'a Place; 2] {
-    let hash = hash_of(asked) ^ caller.hash();
+fn choose_places<'a>(places: &'a [Place], caller: &Caller, target: RawTarget<'_>) -> [&'a Place; 2] {
+    let hash = hash_key(target) ^ caller.hash();
     let at = |hash: u64| &places[hash as usize % PLACES];
     [at(hash), at(hash >> 32)]
 }
 
 /// Hashes the parts of an entry's key. The hash only chooses a place, and the key is compared in full.
-pub(crate) fn hash_of(part: impl Hash) -> u64 {
+pub(crate) fn hash_key(part: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(part)
 }

@@ -40,10 +40,10 @@ use wire::{
 
 pub use self::{bounds::BoundedRequests, frames::FrameLimits, http::refusal};
 use self::{
-    pipeline::{Asking, Pipeline},
+    pipeline::{Pipeline, StreamLookups},
     places::{Holder, Place, Places},
 };
-use crate::{Authenticator, Caller, Credential, Found, Lookup, LookupError, Watch, credential::Label, prepare::Query};
+use crate::{Authenticator, Caller, Credential, Found, Lookup, LookupError, Watch, credential::CallId, prepare::Query};
 
 /// The bytes that a reply counts in addition to its values.
 const REPLY_WEIGHT: usize = 1024;
@@ -90,7 +90,7 @@ pub struct Service {
     streams: Arc<Places>,
     reply_bytes: Arc<Places>,
     /// Numbers the calls that came without an id.
-    labels: Arc<AtomicU64>,
+    next_call_id: Arc<AtomicU64>,
     stop: CancellationToken,
 }
 
@@ -111,7 +111,7 @@ impl Service {
             streams: Places::new("lookup streams", options.streams_max),
             reply_bytes: Places::new("bytes of replies", options.reply_bytes_max),
             options,
-            labels: Arc::new(AtomicU64::new(1)),
+            next_call_id: Arc::new(AtomicU64::new(1)),
             stop,
         }
     }
@@ -122,13 +122,13 @@ impl Service {
     }
 
     /// Verifies who calls, and counts a refusal.
-    fn caller(&self, credential: &Credential, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
+    fn verify_caller(&self, credential: &Credential, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
         credential.caller(&self.authenticator, consumer).map_err(|error| self.lookup.count_refusal(error))
     }
 
     /// Creates the error of a call. It has the id that the caller sent, or a new one, which finds the call in the log.
-    fn status(&self, call: &'static str, label: Option<String>, error: &LookupError) -> Status {
-        let request = label.unwrap_or_else(|| format!("{}-{}", self.node, self.labels.fetch_add(1, Ordering::Relaxed)));
+    fn report_error(&self, call: &'static str, call_id: Option<String>, error: &LookupError) -> Status {
+        let request = call_id.unwrap_or_else(|| format!("{}-{}", self.node, self.next_call_id.fetch_add(1, Ordering::Relaxed)));
         let public = error.public();
         // Mistakes of callers could fill the log, so they are only counted. The callers see their errors.
         if public.kind == ErrorKind::Internal {
@@ -140,12 +140,12 @@ impl Service {
     }
 
     /// Takes a place for a reply with this many bytes of values or names.
-    fn reply_place(&self, caller: &Caller, bytes: usize) -> Result<Place, LookupError> {
-        let reader = self.lookup.reader(caller, FreshnessTarget::default())?;
+    fn take_reply_place(&self, caller: &Caller, bytes: usize) -> Result<Place, LookupError> {
+        let reader = self.lookup.identify_reader(caller, FreshnessTarget::default())?;
         self.reply_bytes.take(|| Holder::Consumer(reader), REPLY_WEIGHT + bytes)
     }
 
-    fn found(&self, found: &Found) -> v1::Found {
+    fn encode_found(&self, found: &Found) -> v1::Found {
         v1::Found {
             // This is the only copy of the plaintext. The message owns it until prost has encoded it. P2 names this exception.
             value: found.value.expose().to_vec(),
@@ -157,17 +157,17 @@ impl Service {
         }
     }
 
-    fn outcome(&self, outcome: Result<Found, LookupError>) -> v1::Outcome {
-        outcome.map(|found| self.found(&found)).map_err(|error| error.public()).into()
+    fn encode_outcome(&self, outcome: Result<Found, LookupError>) -> v1::Outcome {
+        outcome.map(|found| self.encode_found(&found)).map_err(|error| error.public()).into()
     }
 
     async fn answer_get(&self, credential: Credential, request: v1::GetRequest) -> Result<Response<v1::Found>, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
-        let caller = self.caller(&credential, get.consumer)?;
-        self.lookup.ready(get.freshness, credential.patience(&self.options)).await;
+        let caller = self.verify_caller(&credential, get.consumer)?;
+        self.lookup.wait_for_position(get.freshness, credential.patience(&self.options)).await;
         let allowed = self.lookup.allow(&Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness }).await?;
         let place = self.reply_bytes.take(|| Holder::Consumer(allowed.reader().clone()), REPLY_WEIGHT + allowed.value_bytes())?;
-        Ok(held(place, self.found(&self.lookup.open(&allowed)?)))
+        Ok(reply_with_place(place, self.encode_found(&self.lookup.open(&allowed)?)))
     }
 
     async fn answer_get_many(
@@ -176,27 +176,27 @@ impl Service {
         request: v1::GetManyRequest,
     ) -> Result<Response<v1::GetManyReply>, LookupError> {
         let many = GetManyTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
-        let caller = self.caller(&credential, many.consumer)?;
-        self.lookup.ready(many.freshness, credential.patience(&self.options)).await;
+        let caller = self.verify_caller(&credential, many.consumer)?;
+        self.lookup.wait_for_position(many.freshness, credential.patience(&self.options)).await;
         let good: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
         let found = self.lookup.fetch_many(&caller, &good, many.freshness).await;
         if found.iter().all(Result::is_err) {
             // There are no values to count. A caller that the root does not know must still get an error, because a connection keeps its
             // place after a good answer.
-            self.lookup.reader(&caller, many.freshness).map_err(|error| self.lookup.count_refusal(error))?;
-            return Ok(Response::new(self.reply(many.wanted, found)));
+            self.lookup.identify_reader(&caller, many.freshness).map_err(|error| self.lookup.count_refusal(error))?;
+            return Ok(Response::new(self.order_outcomes(many.wanted, found)));
         }
         let values = found.iter().flatten().map(|found| found.value.expose().len()).sum();
-        let place = self.reply_place(&caller, values)?;
-        Ok(held(place, self.reply(many.wanted, found)))
+        let place = self.take_reply_place(&caller, values)?;
+        Ok(reply_with_place(place, self.order_outcomes(many.wanted, found)))
     }
 
     /// Puts the outcomes in the order of the request. `found` has one for each entry of `wanted` that was valid.
-    fn reply(&self, wanted: Vec<Result<WantedTarget, FieldError>>, found: Vec<Result<Found, LookupError>>) -> v1::GetManyReply {
+    fn order_outcomes(&self, wanted: Vec<Result<WantedTarget, FieldError>>, found: Vec<Result<Found, LookupError>>) -> v1::GetManyReply {
         let mut found = found.into_iter();
         let outcomes = wanted.into_iter().filter_map(|wanted| match wanted {
-            Ok(_) => found.next().map(|outcome| self.outcome(outcome)),
-            Err(error) => Some(self.outcome(Err(self.lookup.count_refusal(error)))),
+            Ok(_) => found.next().map(|outcome| self.encode_outcome(outcome)),
+            Err(error) => Some(self.encode_outcome(Err(self.lookup.count_refusal(error)))),
         });
         v1::GetManyReply { outcomes: outcomes.collect() }
     }
@@ -204,8 +204,8 @@ impl Service {
     async fn list_bound(&self, credential: Credential, request: v1::ListBoundRequest) -> Result<Response<v1::ListBoundReply>, LookupError> {
         let consumer = request.consumer.map(ConsumerTarget::try_from).transpose().map_err(|error| self.lookup.count_refusal(error))?;
         let freshness = FreshnessTarget::from(request.freshness);
-        let caller = self.caller(&credential, consumer)?;
-        self.lookup.ready(freshness, credential.patience(&self.options)).await;
+        let caller = self.verify_caller(&credential, consumer)?;
+        self.lookup.wait_for_position(freshness, credential.patience(&self.options)).await;
         let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.count_refusal(error))?;
         let bytes = listed.bytes();
         let bound = listed.bound.into_iter().map(|bound| v1::Bound {
@@ -223,25 +223,25 @@ impl Service {
             v1::Unreadable { binding: name.to_string(), reason: format!("{reason}. {advice}").trim_end_matches([' ', '.']).to_owned() }
         });
         let unreadable = unreadable.collect();
-        let place = self.reply_place(&caller, bytes)?;
-        Ok(held(place, v1::ListBoundReply { consumer: Some(consumer), bound: bound.collect(), position, unreadable }))
+        let place = self.take_reply_place(&caller, bytes)?;
+        Ok(reply_with_place(place, v1::ListBoundReply { consumer: Some(consumer), bound: bound.collect(), position, unreadable }))
     }
 
     async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<Watching, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
-        let caller = self.caller(&credential, get.consumer)?;
-        self.lookup.ready(get.freshness, credential.patience(&self.options)).await;
-        let known = self.lookup.reader(&caller, get.freshness).map_err(|error| self.lookup.count_refusal(error))?;
+        let caller = self.verify_caller(&credential, get.consumer)?;
+        self.lookup.wait_for_position(get.freshness, credential.patience(&self.options)).await;
+        let known = self.lookup.identify_reader(&caller, get.freshness).map_err(|error| self.lookup.count_refusal(error))?;
         let place = self.watches.take(|| Holder::Consumer(known), 1)?;
         let watch = Watch::new(Arc::clone(&self.lookup), caller, get.wanted, get.freshness);
         Ok(Watching { service: self.clone(), watch, ended: false, _place: place })
     }
 
     /// Takes a place among the open streams, for the consumer that the credential stands for in the current root.
-    fn stream_place(&self, credential: &Credential) -> Result<Place, LookupError> {
+    fn take_stream_place(&self, credential: &Credential) -> Result<Place, LookupError> {
         let holder = match credential.caller(&self.authenticator, None) {
             Ok(caller) => {
-                let known = self.lookup.reader(&caller, FreshnessTarget::default());
+                let known = self.lookup.identify_reader(&caller, FreshnessTarget::default());
                 Holder::Consumer(known.map_err(|error| self.lookup.count_refusal(error))?)
             }
             // This user may act as several consumers, and each request names one.
@@ -253,7 +253,7 @@ impl Service {
 }
 
 /// Creates a reply that keeps its place until its reader has taken it.
-fn held<T>(place: Place, reply: T) -> Response<T> {
+fn reply_with_place<T>(place: Place, reply: T) -> Response<T> {
     let mut response = Response::new(reply);
     response.extensions_mut().insert(Arc::new(place));
     response
@@ -278,7 +278,7 @@ impl Watching {
             answer = self.watch.next() => answer,
         };
         self.ended = answer.as_ref().is_err_and(LookupError::is_final);
-        let reply = v1::WatchReply { outcome: Some(self.service.outcome(answer)) };
+        let reply = v1::WatchReply { outcome: Some(self.service.encode_outcome(answer)) };
         Some((Ok(reply), self))
     }
 }
@@ -286,37 +286,37 @@ impl Watching {
 #[tonic::async_trait]
 impl v1::lookup_server::Lookup for Service {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Found>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
-        self.answer_get(credential, request.into_inner()).await.map_err(|error| self.status("get", label.text(), &error))
+        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
+        self.answer_get(credential, request.into_inner()).await.map_err(|error| self.report_error("get", call_id.text(), &error))
     }
 
     async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Result<Response<v1::GetManyReply>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
-        self.answer_get_many(credential, request.into_inner()).await.map_err(|error| self.status("get_many", label.text(), &error))
+        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
+        self.answer_get_many(credential, request.into_inner()).await.map_err(|error| self.report_error("get_many", call_id.text(), &error))
     }
 
     async fn list(&self, request: Request<v1::ListBoundRequest>) -> Result<Response<v1::ListBoundReply>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
+        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
         let listed = self.list_bound(credential, request.into_inner()).await;
-        listed.map_err(|error| self.status("list", label.text(), &error))
+        listed.map_err(|error| self.report_error("list", call_id.text(), &error))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchReply, Status>> + Send>>;
 
     async fn watch(&self, request: Request<v1::GetRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
+        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
         let begun = self.begin_watch(credential, request.into_inner()).await;
-        let watching = begun.map_err(|error| self.status("watch", label.text(), &error))?;
+        let watching = begun.map_err(|error| self.report_error("watch", call_id.text(), &error))?;
         Ok(Response::new(Box::pin(stream::unfold(watching, Watching::step))))
     }
 
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 
     async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> Result<Response<Self::StreamStream>, Status> {
-        let (credential, label) = (Credential::of(&request), Label::from_headers(request.metadata().as_ref()));
-        let place = self.stream_place(&credential).map_err(|error| self.status("stream", label.text(), &error))?;
-        let asking = Asking::new(self.clone(), credential);
-        let pipeline = Pipeline { asking, requests: request.into_inner(), ended: false, _place: place };
+        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
+        let place = self.take_stream_place(&credential).map_err(|error| self.report_error("stream", call_id.text(), &error))?;
+        let lookups = StreamLookups::new(self.clone(), credential);
+        let pipeline = Pipeline { lookups, requests: request.into_inner(), ended: false, _place: place };
         Ok(Response::new(Box::pin(stream::unfold(pipeline, Pipeline::step))))
     }
 }

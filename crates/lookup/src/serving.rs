@@ -69,15 +69,15 @@ impl Serving {
 
     /// Shows `root` to readers. If it is older than the current one, it is ignored and logged, because readers must never go back.
     pub fn publish(&self, root: Arc<Root>) {
-        self.show(root.state.clone(), Some(root));
+        self.publish_view(root.state.clone(), Some(root));
     }
 
     /// Shows a state that this control node has applied itself. There is no seal for it.
     pub fn publish_own(&self, state: Propagated) {
-        self.show(state, None);
+        self.publish_view(state, None);
     }
 
-    fn show(&self, state: Propagated, root: Option<Arc<Root>>) {
+    fn publish_view(&self, state: Propagated, root: Option<Arc<Root>>) {
         let position = state.position();
         if let Some(served) = self.position().filter(|served| *served > position) {
             tracing::error!(%served, offered = %position, "ignored a state that is older than the current one; this is a bug: please report it");
@@ -157,21 +157,21 @@ impl Serving {
 
     /// Waits until readers see `wanted` or a later position, for at most `patience`. Tells if they do.
     pub async fn reached(&self, wanted: Position, patience: Duration) -> bool {
-        self.waited(patience, |seen| seen.is_some_and(|seen| seen >= wanted)).await
+        self.wait_until(patience, |seen| seen.is_some_and(|seen| seen >= wanted)).await
     }
 
     /// Tells if a lookup that demands `wanted` would be answered: readers see that position, and the state is not too old for the cluster.
-    pub(crate) fn answers_at(&self, wanted: Position) -> bool {
+    pub(crate) fn can_answer_at(&self, wanted: Position) -> bool {
         self.position().is_some_and(|seen| seen >= wanted) && self.fresh_enough()
     }
 
     /// Waits until a lookup that demands `wanted` would be answered, for at most `patience`. An edge that has just synced does not know its
     /// age until the next checkpoint arrives, within a second.
-    pub(crate) async fn answers(&self, wanted: Position, patience: Duration) -> bool {
-        self.waited(patience, |seen| seen.is_some_and(|seen| seen >= wanted) && self.fresh_enough()).await
+    pub(crate) async fn wait_until_answering(&self, wanted: Position, patience: Duration) -> bool {
+        self.wait_until(patience, |seen| seen.is_some_and(|seen| seen >= wanted) && self.fresh_enough()).await
     }
 
-    async fn waited(&self, patience: Duration, until: impl Fn(Option<Position>) -> bool) -> bool {
+    async fn wait_until(&self, patience: Duration, until: impl Fn(Option<Position>) -> bool) -> bool {
         let mut position = self.position.subscribe();
         tokio::select! {
             biased;

@@ -49,7 +49,7 @@ impl Watch {
         loop {
             // Mark the position as seen before looking. The wait below then notices a root that arrives during the look.
             self.positions.borrow_and_update();
-            if let Some(change) = self.look().await {
+            if let Some(change) = self.check_for_change().await {
                 return change;
             }
             tokio::select! {
@@ -64,7 +64,7 @@ impl Watch {
 
     /// Returns the answer if it differs from the last one. It first checks without opening the value, because most roots change something
     /// else.
-    async fn look(&mut self) -> Option<Result<Found, LookupError>> {
+    async fn check_for_change(&mut self) -> Option<Result<Found, LookupError>> {
         let peeked = self.lookup.peek(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness });
         if self.last == Some(peeked.as_ref().map(|&(secret, version, generation, _)| (secret, version, generation)).map_err(discriminant)) {
             return None;

@@ -43,11 +43,7 @@ pub use workers::{WorkerRoute, Workerd, WorkersConfig, WorkersEdge, WorkersListe
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("cannot read the configuration {path}; name another with --config")]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// A key is unknown, or its value has the wrong type.
     #[error("{path}:{line}:{column}: {message}")]
     Parse {
@@ -83,9 +79,7 @@ pub trait Checks: Serialize + DeserializeOwned + Default {
     const NEEDED: Option<(&'static str, &'static str)> = None;
 
     /// Compares fields with each other and with the abilities of the server.
-    ///
-    /// # Errors
-    /// The first mistake.
+    /// It returns the first mistake.
     fn check(&self) -> Result<(), Fault>;
 
     /// Says what may be missing in a valid configuration. `config check` prints it.
@@ -98,8 +92,6 @@ pub trait Checks: Serialize + DeserializeOwned + Default {
     fn resolved(self) -> Self;
 }
 
-/// # Errors
-/// [`ConfigError`] with the file, the position and what was expected.
 pub fn load<C: Checks>(path: &Path) -> Result<C, ConfigError> {
     let bytes = fs::read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     let text = crate::decode_text(&bytes).map_err(|error| ConfigError::Parse {
@@ -121,9 +113,6 @@ pub fn load<C: Checks>(path: &Path) -> Result<C, ConfigError> {
 const MISTAKES_MAX: usize = 20;
 
 /// Parses and checks `text`. `path` appears only in messages.
-///
-/// # Errors
-/// [`ConfigError::Parse`], [`ConfigError::Check`], and [`ConfigError::Several`] of them.
 pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
     let mut mistakes = Vec::new();
     let mut rest = text.to_owned();
@@ -139,11 +128,11 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
                     mistakes.iter().any(|(_, mistake): &(_, ConfigError)| mistake.to_string().contains(&key))
                 });
                 if !is_blanked {
-                    mistakes.push((place(&rest, start), mistake(path, &rest, &error)));
+                    mistakes.push((locate_offset(&rest, start), describe_mistake(path, &rest, &error)));
                 }
                 // Behind an error in the grammar of TOML, nothing is certain.
                 let may_go_on = mistakes.len() < MISTAKES_MAX && is_toml(&rest);
-                match error.span().filter(|_| may_go_on).and_then(|span| without_part(&rest, span)) {
+                match error.span().filter(|_| may_go_on).and_then(|span| blank_out(&rest, span)) {
                     Some(shorter) => rest = shorter,
                     None => break None,
                 }
@@ -155,23 +144,23 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
     match (config, mistakes.len()) {
         (Some(config), 0) => match config.check() {
             Ok(()) => Ok(config.resolved()),
-            Err((key, message)) => Err(ConfigError::Check { path: path.to_owned(), line: line_of(text, key), key, message }),
+            Err((key, message)) => Err(ConfigError::Check { path: path.to_owned(), line: find_line(text, key), key, message }),
         },
         (_, 1) => Err(mistakes.remove(0)),
         _ => Err(ConfigError::Several { path: path.to_owned(), mistakes }),
     }
 }
 
-fn mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
-    let (line, column) = error.span().map_or((0, 0), |span| place(text, span.start));
+fn describe_mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
+    let (line, column) = error.span().map_or((0, 0), |span| locate_offset(text, span.start));
     let header = text.lines().nth(line.saturating_sub(1)).and_then(|line| line.trim().strip_prefix('[')?.strip_suffix(']'));
     let message = match header {
         Some(header) if error.message() == "duplicate key" => {
             format!("there is a section [{header}] above already: put all its keys there")
         }
-        _ => in_plain_words(error.message()).replace("[[…]]", &format!("[[{}]]", header.unwrap_or("…"))),
+        _ => reword_message(error.message()).replace("[[…]]", &format!("[[{}]]", header.unwrap_or("…"))),
     };
-    let message = match key_at(text, line) {
+    let message = match read_key_in_line(text, line) {
         Some(key) => format!("{key}: {message}"),
         None => message,
     };
@@ -193,7 +182,7 @@ const VALUE_LINES_MAX: usize = 50;
 
 /// Replaces the lines of a mistake by empty ones. If the mistake is in the header of a section, the whole section goes. Returns none if the
 /// rest would not be TOML.
-fn without_part(text: &str, span: std::ops::Range<usize>) -> Option<String> {
+fn blank_out(text: &str, span: std::ops::Range<usize>) -> Option<String> {
     let begin = text[..span.start].rfind('\n').map_or(0, |at| at + 1);
     let without = |end: usize| format!("{}{}{}", &text[..begin], "\n".repeat(text[begin..end].matches('\n').count()), &text[end..]);
     if text[begin..].starts_with('[') {
@@ -206,7 +195,7 @@ fn without_part(text: &str, span: std::ops::Range<usize>) -> Option<String> {
 }
 
 /// Replaces the parser's words, which are those of Rust, by those of the sample files. A value is not repeated.
-fn in_plain_words(message: &str) -> String {
+fn reword_message(message: &str) -> String {
     if message == "invalid socket address syntax" {
         return "is not an address: write IP:PORT, such as \"127.0.0.1:7500\". A name such as localhost does not do here".to_owned();
     }
@@ -247,15 +236,12 @@ fn in_plain_words(message: &str) -> String {
 }
 
 /// The effective configuration as TOML, including defaults. It contains no secret, because secrets are in separate files.
-///
-/// # Errors
-/// Those of the TOML format. In practice there are none, because every configuration can be written as TOML.
 pub fn render<C: Checks>(config: &C) -> Result<String, toml::ser::Error> {
     toml::to_string_pretty(config)
 }
 
 /// The line and column of a byte offset, both counted from 1.
-fn place(text: &str, offset: usize) -> (usize, usize) {
+fn locate_offset(text: &str, offset: usize) -> (usize, usize) {
     let before = &text.as_bytes()[..offset.min(text.len())];
     let before = String::from_utf8_lossy(before);
     let line = before.matches('\n').count() + 1;
@@ -264,7 +250,7 @@ fn place(text: &str, offset: usize) -> (usize, usize) {
 }
 
 /// The key that a line sets, with the name of the table from the last header above it.
-fn key_at(text: &str, line: usize) -> Option<String> {
+fn read_key_in_line(text: &str, line: usize) -> Option<String> {
     let lines: Vec<&str> = text.lines().take(line).map(str::trim).collect();
     let (key, _) = lines.last()?.split_once('=')?;
     let key = key.trim();
@@ -274,30 +260,30 @@ fn key_at(text: &str, line: usize) -> Option<String> {
 }
 
 /// The line that sets this key, or that begins its section. Returns none if there are several such lines, or none.
-fn line_of(text: &str, key: &str) -> Option<usize> {
+fn find_line(text: &str, key: &str) -> Option<usize> {
     let section = key.rsplit_once('.').map_or(key, |(section, _)| section);
     let begins = |line: &str| line.starts_with('[') && line.trim_matches(['[', ']']) == section;
     let lines = || text.lines().map(str::trim).zip(1..);
-    only(lines().map(|(_, number)| number).filter(|number| key_at(text, *number).as_deref() == Some(key)))
-        .or_else(|| only(lines().filter(|(line, _)| begins(line)).map(|(_, number)| number)))
+    exactly_one(lines().map(|(_, number)| number).filter(|number| read_key_in_line(text, *number).as_deref() == Some(key)))
+        .or_else(|| exactly_one(lines().filter(|(line, _)| begins(line)).map(|(_, number)| number)))
 }
 
 /// The item, if there is exactly one.
-fn only<T>(mut found: impl Iterator<Item = T>) -> Option<T> {
+fn exactly_one<T>(mut found: impl Iterator<Item = T>) -> Option<T> {
     found.next().filter(|_| found.next().is_none())
 }
 
 /// Returns a fault for `key` unless the number is in the range.
-fn within<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T, min: T, max: T) -> Result<(), Fault> {
+fn check_range<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T, min: T, max: T) -> Result<(), Fault> {
     if got < min || got > max {
         return Err((key, format!("is {got}, must be {min} to {max}")));
     }
     Ok(())
 }
 
-/// Like [`within`], for a duration and a range in milliseconds.
-fn within_ms(key: &'static str, got: std::time::Duration, min: u128, max: u128) -> Result<(), Fault> {
-    within(key, got.as_millis(), min, max).map_err(|(key, message)| (key, format!("{message} milliseconds")))
+/// Like [`check_range`], for a duration and a range in milliseconds.
+fn check_range_ms(key: &'static str, got: std::time::Duration, min: u128, max: u128) -> Result<(), Fault> {
+    check_range(key, got.as_millis(), min, max).map_err(|(key, message)| (key, format!("{message} milliseconds")))
 }
 
 #[cfg(test)]

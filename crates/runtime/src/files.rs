@@ -24,10 +24,7 @@ use crate::disk::FILE_MODE;
 /// The largest key or certificate file that is read. No real chain comes near it, and reading it does no harm.
 const SECRET_FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Returns something that lies in a folder, or none if the folder is empty or absent. What a file system makes by itself does not count.
-///
-/// # Errors
-/// As of the operating system.
+/// Returns any entry of a folder, or none if the folder is empty or absent. `lost+found` does not count.
 pub fn first_entry(folder: &Path) -> io::Result<Option<PathBuf>> {
     let entries = match fs::read_dir(folder) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -45,44 +42,23 @@ pub fn first_entry(folder: &Path) -> io::Result<Option<PathBuf>> {
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
     #[error("cannot {operation} {path}")]
-    Io {
-        operation: &'static str,
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Io { operation: &'static str, path: PathBuf, source: io::Error },
     /// Others than the owner can read or write the file.
     #[error("{path} has mode {mode:04o}: others can read it; run: chmod 600 {path}")]
-    Mode {
-        /// The key file.
-        path: PathBuf,
-        mode: u32,
-    },
+    Mode { path: PathBuf, mode: u32 },
     /// The same as [`Self::Mode`], but this user cannot change the mode. Another program has put the file there.
     #[error(
         "{path} has mode {mode:04o}: everybody can read it. This user cannot change that, so mount or install it with mode 0440 or 0400"
     )]
-    Mounted {
-        /// The key file.
-        path: PathBuf,
-        mode: u32,
-    },
-    /// The file is too long for a key.
+    Mounted { path: PathBuf, mode: u32 },
     #[error("{path} has {got} bytes; a key file has at most {SECRET_FILE_BYTES_MAX}")]
-    TooLong {
-        path: PathBuf,
-        /// The length of the file in bytes.
-        got: u64,
-    },
+    TooLong { path: PathBuf, got: u64 },
 }
 
 /// Reads a file that only its owner may read. The mode is checked on the open file, so that it cannot change in between.
 ///
 /// systemd and Kubernetes put files where this user cannot change them, and often
 /// let a group read them. Such a file is accepted, and the log has a warning.
-///
-/// # Errors
-/// [`SecretFileError`] if the file cannot be read, if others may read it, or if it is longer than 1 MiB.
 pub fn read_secret_file(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     let failed = |operation| move |source| SecretFileError::Io { operation, path: path.to_owned(), source };
     let mut file = fs::File::open(path).map_err(failed("open"))?;
@@ -119,9 +95,6 @@ fn can_change_mode(file: &fs::File, metadata: &fs::Metadata) -> bool {
 }
 
 /// Writes a file that only its owner may read. It replaces an older one: the new file is written beside it, synced, and then renamed.
-///
-/// # Errors
-/// [`SecretFileError::Io`].
 pub fn write_secret_file(path: &Path, bytes: &[u8]) -> Result<(), SecretFileError> {
     let failed = |operation| move |source| SecretFileError::Io { operation, path: path.to_owned(), source };
     let mut beside = path.as_os_str().to_owned();
@@ -143,9 +116,6 @@ pub fn write_secret_file(path: &Path, bytes: &[u8]) -> Result<(), SecretFileErro
 const CHECK: &str = "cinnabar-check: ";
 
 /// Writes a file like [`write_secret_file`], with a checksum before the content.
-///
-/// # Errors
-/// [`SecretFileError::Io`].
 pub fn write_checked_file(path: &Path, content: &[u8]) -> Result<(), SecretFileError> {
     let mut bytes = format!("{CHECK}{}\n", sha256(content)).into_bytes();
     bytes.extend_from_slice(content);

@@ -35,10 +35,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::telemetry::Metrics;
 
 /// The state of each check, by name.
-type Checks = Arc<Mutex<BTreeMap<&'static str, Standing>>>;
+type Checks = Arc<Mutex<BTreeMap<&'static str, CheckState>>>;
 
 #[derive(Debug)]
-enum Standing {
+enum CheckState {
     Ready,
     /// Ready, but a person should look at the reason.
     Limited(String),
@@ -71,16 +71,16 @@ impl Readiness {
     /// True if there is at least one check, and every check is ready.
     pub fn is_ready(&self) -> bool {
         let checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        !checks.is_empty() && !checks.values().any(|standing| matches!(standing, Standing::NotReady(_)))
+        !checks.is_empty() && !checks.values().any(|state| matches!(state, CheckState::NotReady(_)))
     }
 
     /// Returns one line for each check, ordered by name: `[+] disk ready`, `[!] feed ready, but reason`, or `[-] feed not ready: reason`.
     pub fn report(&self) -> String {
         let checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let lines = checks.iter().map(|(name, standing)| match standing {
-            Standing::Ready => format!("[+] {name} ready\n"),
-            Standing::Limited(reason) => format!("[!] {name} ready, but {reason}\n"),
-            Standing::NotReady(reason) => format!("[-] {name} not ready: {reason}\n"),
+        let lines = checks.iter().map(|(name, state)| match state {
+            CheckState::Ready => format!("[+] {name} ready\n"),
+            CheckState::Limited(reason) => format!("[!] {name} ready, but {reason}\n"),
+            CheckState::NotReady(reason) => format!("[-] {name} not ready: {reason}\n"),
         });
         lines.collect()
     }
@@ -89,21 +89,21 @@ impl Readiness {
 impl Check {
     /// Reports that the condition holds.
     pub fn ready(&self) {
-        self.set(Standing::Ready);
+        self.set(CheckState::Ready);
     }
 
     /// Reports that the condition holds, but that a person should look. Anyone can read the reason.
     pub fn limited(&self, reason: impl Into<String>) {
-        self.set(Standing::Limited(reason.into()));
+        self.set(CheckState::Limited(reason.into()));
     }
 
     /// Reports that the condition does not hold. Anyone can read the reason, so it must not name secrets or stores.
     pub fn not_ready(&self, reason: impl Into<String>) {
-        self.set(Standing::NotReady(reason.into()));
+        self.set(CheckState::NotReady(reason.into()));
     }
 
-    fn set(&self, standing: Standing) {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner).insert(self.name, standing);
+    fn set(&self, state: CheckState) {
+        self.checks.lock().unwrap_or_else(PoisonError::into_inner).insert(self.name, state);
     }
 }
 
@@ -117,11 +117,8 @@ const CONNECTION_WITHIN: Duration = if cfg!(test) { Duration::from_millis(200) }
 const FOLD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Serves until `cancel` is cancelled, and then closes open connections.
-///
-/// # Errors
-/// Those of the operating system, if the listener fails.
 pub async fn serve(listener: TcpListener, readiness: Readiness, metrics: Metrics, cancel: CancellationToken) -> io::Result<()> {
-    let listener = Bounded { listener, open: VecDeque::new() };
+    let listener = BoundedListener { listener, open: VecDeque::new() };
     let router = Router::new()
         .route("/livez", get(|| async { "alive\n" }))
         .route("/readyz", get(readyz))
@@ -145,17 +142,17 @@ async fn render_metrics(State((_, metrics)): State<(Readiness, Metrics)>) -> imp
 }
 
 /// A listener that ends the oldest connection when there are too many.
-struct Bounded {
+struct BoundedListener {
     listener: TcpListener,
     /// The open connections, oldest first. Cancelling one ends it, and one that has ended is cancelled.
     open: VecDeque<CancellationToken>,
 }
 
-impl axum::serve::Listener for Bounded {
-    type Io = Placed;
+impl axum::serve::Listener for BoundedListener {
+    type Io = TimedConnection;
     type Addr = SocketAddr;
 
-    async fn accept(&mut self) -> (Placed, SocketAddr) {
+    async fn accept(&mut self) -> (TimedConnection, SocketAddr) {
         let (stream, address) = axum::serve::Listener::accept(&mut self.listener).await;
         self.open.retain(|connection| !connection.is_cancelled());
         if self.open.len() >= CONNECTIONS_MAX
@@ -165,7 +162,7 @@ impl axum::serve::Listener for Bounded {
         }
         let cut = CancellationToken::new();
         self.open.push_back(cut.clone());
-        (Placed::new(stream, cut), address)
+        (TimedConnection::new(stream, cut), address)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -174,7 +171,7 @@ impl axum::serve::Listener for Bounded {
 }
 
 /// A connection with its deadline.
-struct Placed {
+struct TimedConnection {
     stream: TcpStream,
     /// Completes when the connection's time is over, or when it lost its place.
     end: Pin<Box<dyn Future<Output = ()> + Send>>,
@@ -182,7 +179,7 @@ struct Placed {
     _ended: DropGuard,
 }
 
-impl Placed {
+impl TimedConnection {
     fn new(stream: TcpStream, cut: CancellationToken) -> Self {
         let over = cut.clone().cancelled_owned();
         let end = Box::pin(async move { drop(timeout(CONNECTION_WITHIN, over).await) });
@@ -197,7 +194,7 @@ impl Placed {
     }
 }
 
-impl AsyncRead for Placed {
+impl AsyncRead for TimedConnection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.is_over(cx) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -206,7 +203,7 @@ impl AsyncRead for Placed {
     }
 }
 
-impl AsyncWrite for Placed {
+impl AsyncWrite for TimedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         if self.is_over(cx) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

@@ -15,15 +15,12 @@ pub struct LevelMaxError {
 }
 
 /// The highest feature level that this process may use: the level of the build, or a lower one from [`LEVEL_MAX_VARIABLE`].
-///
-/// # Errors
-/// [`LevelMaxError`] if the variable is not a number, is 0, or is above the level of the build.
 pub fn feature_level_max(build: FeatureLevel) -> Result<FeatureLevel, LevelMaxError> {
     let Some(text) = crate::variable(LEVEL_MAX_VARIABLE) else { return Ok(build) };
-    read(build, text.to_str())
+    parse_level(build, text.to_str())
 }
 
-fn read(build: FeatureLevel, text: Option<&str>) -> Result<FeatureLevel, LevelMaxError> {
+fn parse_level(build: FeatureLevel, text: Option<&str>) -> Result<FeatureLevel, LevelMaxError> {
     let level = text.and_then(|text| text.parse().ok()).map(FeatureLevel::new);
     level.filter(|level| (FeatureLevel::new(1)..=build).contains(level)).ok_or(LevelMaxError { build })
 }
@@ -35,10 +32,10 @@ mod tests {
     #[test]
     fn level_of_the_environment_lowers_and_never_raises() {
         let build = FeatureLevel::new(2);
-        assert_eq!(read(build, Some("1")), Ok(FeatureLevel::new(1)));
-        assert_eq!(read(build, Some("2")), Ok(build));
+        assert_eq!(parse_level(build, Some("1")), Ok(FeatureLevel::new(1)));
+        assert_eq!(parse_level(build, Some("2")), Ok(build));
         for wrong in [Some("0"), Some("3"), Some("two"), Some(""), None] {
-            assert_eq!(read(build, wrong), Err(LevelMaxError { build }), "{wrong:?}");
+            assert_eq!(parse_level(build, wrong), Err(LevelMaxError { build }), "{wrong:?}");
         }
     }
 }

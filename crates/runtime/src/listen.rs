@@ -110,12 +110,12 @@ pub fn accept_tls(
 async fn handshake(stream: TcpStream, tls: &ServerTls, address: std::net::SocketAddr, place: Place) -> io::Result<TlsConnection> {
     stream.set_nodelay(true)?;
     stream.readable().await?;
-    place.begin().await;
+    place.begin_handshake().await;
     let stream = tls.acceptor().accept(stream).await?;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let met = tls.met(certificates).map_err(io::Error::other)?;
-    let (certificate, dropped) = met.map_or((None, None), |met| (Some(met.certificate), met.dropped));
-    place.greeted();
+    let client = tls.identify_client(certificates).map_err(io::Error::other)?;
+    let (certificate, dropped) = client.map_or((None, None), |client| (Some(client.certificate), client.dropped));
+    place.finish_handshake();
     Ok(Connection::new(stream, Transport::Tls { address, certificate }, place, dropped))
 }
 
@@ -128,7 +128,7 @@ fn count_refusal(at: &'static str, address: &dyn std::fmt::Display, error: &io::
 /// Returns the next TCP connection for which there is a place, or `None` when the loop is cancelled.
 async fn next_tcp(listener: &TcpListener, places: &Places, cancel: &CancellationToken) -> Option<(TcpStream, std::net::SocketAddr, Place)> {
     loop {
-        let (stream, address) = retried(cancel, places, || listener.accept()).await?;
+        let (stream, address) = accept_with_retries(cancel, places, || listener.accept()).await?;
         match cancel.run_until_cancelled(places.admit(Holder::from_address(address))).await? {
             Some(place) => return Some((stream, address, place)),
             None => count_refusal("full", &address, &io::Error::other("all places are taken")),
@@ -138,7 +138,11 @@ async fn next_tcp(listener: &TcpListener, places: &Places, cancel: &Cancellation
 
 /// Calls `accept` until it succeeds. Returns `None` when the loop is cancelled.
 #[expect(clippy::disallowed_methods, reason = "a listener exists only in the real world")]
-async fn retried<T, F: Future<Output = io::Result<T>>>(cancel: &CancellationToken, places: &Places, accept: impl Fn() -> F) -> Option<T> {
+async fn accept_with_retries<T, F: Future<Output = io::Result<T>>>(
+    cancel: &CancellationToken,
+    places: &Places,
+    accept: impl Fn() -> F,
+) -> Option<T> {
     loop {
         match cancel.run_until_cancelled(accept()).await? {
             Ok(accepted) => return Some(accepted),

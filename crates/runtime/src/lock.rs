@@ -16,23 +16,13 @@ pub struct DataLock {
 #[derive(Debug, thiserror::Error)]
 pub enum DataLockError {
     #[error("{} is in use by another process: stop that one, or give this node a folder of its own", folder.display())]
-    InUse {
-        /// The data folder.
-        folder: PathBuf,
-    },
+    InUse { folder: PathBuf },
     #[error("cannot lock {}", folder.display())]
-    Io {
-        folder: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Io { folder: PathBuf, source: io::Error },
 }
 
 impl DataLock {
     /// Locks `folder` with the file `lock` in it. The folder must exist.
-    ///
-    /// # Errors
-    /// [`DataLockError`] if another process has the lock, or if the file cannot be opened.
     pub fn acquire(folder: &Path) -> Result<Self, DataLockError> {
         let failed = |source| DataLockError::Io { folder: folder.to_owned(), source };
         let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(folder.join("lock")).map_err(failed)?;

@@ -23,17 +23,11 @@ pub struct PendingFile {
 
 impl PendingFile {
     /// Starts a file on this machine's disk. It replaces an unfinished file from an earlier attempt.
-    ///
-    /// # Errors
-    /// Those of the disk.
     pub fn create(path: &Path) -> io::Result<Self> {
         Self::create_on(Arc::new(RealDisk), path)
     }
 
     /// Like [`PendingFile::create`], on another disk.
-    ///
-    /// # Errors
-    /// Those of the disk.
     pub fn create_on(disk: Arc<dyn Disk>, path: &Path) -> io::Result<Self> {
         let name = path.file_name().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "a path without a file name"))?;
         let mut hidden = std::ffi::OsString::from(".");
@@ -49,9 +43,7 @@ impl PendingFile {
     }
 
     /// Appends bytes to the file.
-    ///
-    /// # Errors
-    /// Those of the disk. Drop the file after an error.
+    /// Drop the file after an error.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         if let Some(file) = &self.file {
             file.write_all_at(bytes, self.written)?;
@@ -65,10 +57,8 @@ impl PendingFile {
     }
 
     /// Makes the file durable and gives it its final name. It replaces an older file.
-    ///
-    /// # Errors
-    /// Those of the disk. The older file is then unchanged. Only if the last sync of the folder failed does the new file have the name
-    /// already, but a power loss may undo that.
+    /// After an error, the older file is unchanged. Only if the last sync of the folder failed does the new file have the name already, but
+    /// a power loss may undo that.
     pub fn finish(mut self) -> io::Result<()> {
         if let Some(file) = &self.file {
             file.sync_data()?;

@@ -18,9 +18,7 @@ static INHERITED: OnceLock<Inherited> = OnceLock::new();
 
 /// Protects the memory and files of the process. It turns off core dumps, keeps out debuggers of the same user, and makes new files
 /// unreadable for others. It also raises the soft limit of open files to the hard limit, because every connection is an open file.
-///
-/// # Errors
-/// Those of the operating system. A server must not start if this fails.
+/// A server must not start if this fails.
 pub fn harden() -> io::Result<()> {
     let (core, files) = (getrlimit(Resource::Core), getrlimit(Resource::Nofile));
     setrlimit(Resource::Core, Rlimit { current: Some(0), ..core })?;
@@ -32,9 +30,6 @@ pub fn harden() -> io::Result<()> {
 }
 
 /// Undoes [`harden`] before the process becomes another program, so that this program starts with the user's own settings.
-///
-/// # Errors
-/// Those of the operating system.
 pub fn restore_inherited() -> io::Result<()> {
     let Some(Inherited { umask, core, files }) = INHERITED.get() else { return Ok(()) };
     rustix::process::umask(*umask);
@@ -76,9 +71,7 @@ const FOREIGN: [SignalKind; 7] = [
 
 /// Creates a token that SIGTERM, SIGINT and SIGQUIT cancel. A second such signal ends the process at once, with 128 plus the signal's
 /// number as exit code. Other signals that people send by habit only write a line to the log.
-///
-/// # Errors
-/// Those of the operating system, if a handler cannot be installed. Call this on a tokio runtime.
+/// Call this on a tokio runtime.
 pub fn cancelled_by_signals(hangup: Hangup) -> io::Result<CancellationToken> {
     let token = CancellationToken::new();
     let ends = |kind| matches!(hangup, Hangup::Ends) || kind != SignalKind::hangup();
@@ -87,14 +80,14 @@ pub fn cancelled_by_signals(hangup: Hangup) -> io::Result<CancellationToken> {
         let ends = ends(kind) && !FOREIGN.contains(&kind);
         tokio::spawn(async move {
             while signals.recv().await.is_some() {
-                if ends { end(kind, &cancel) } else { ignore(kind) }
+                if ends { stop_on_signal(kind, &cancel) } else { log_ignored_signal(kind) }
             }
         });
     }
     Ok(token)
 }
 
-fn end(kind: SignalKind, cancel: &CancellationToken) {
+fn stop_on_signal(kind: SignalKind, cancel: &CancellationToken) {
     let number = kind.as_raw_value();
     if cancel.is_cancelled() {
         tracing::warn!(signal = number, "received a second signal; stopping at once");
@@ -104,7 +97,7 @@ fn end(kind: SignalKind, cancel: &CancellationToken) {
     cancel.cancel();
 }
 
-fn ignore(kind: SignalKind) {
+fn log_ignored_signal(kind: SignalKind) {
     tracing::warn!(
         signal = kind.as_raw_value(),
         "ignored a signal that this server does not use; to apply a new configuration, restart the server"
@@ -143,7 +136,7 @@ pub fn install_panic_hook(contained: &'static [&'static str]) {
         let thread = std::thread::current();
         let thread = thread.name().unwrap_or("unnamed");
         let place = info.location().map_or_else(String::new, ToString::to_string);
-        let message = printable(info);
+        let message = safe_panic_message(info);
         if seams::is_contained() || contained.iter().any(|prefix| thread.starts_with(prefix)) {
             tracing::warn!(thread, place, message, "panic, contained");
             return;
@@ -154,7 +147,7 @@ pub fn install_panic_hook(contained: &'static [&'static str]) {
 }
 
 /// A payload of type `&'static str` comes from the source code, so it cannot contain data of the process.
-fn printable(info: &PanicHookInfo<'_>) -> &'static str {
+fn safe_panic_message(info: &PanicHookInfo<'_>) -> &'static str {
     info.payload().downcast_ref::<&'static str>().copied().unwrap_or("withheld: the message was formatted and could carry a value")
 }
 
@@ -200,7 +193,7 @@ mod tests {
     fn panic_message_that_was_formatted_is_withheld() {
         static SEEN: Mutex<Vec<&str>> = Mutex::new(Vec::new());
         let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(|info| SEEN.lock().unwrap_or_else(PoisonError::into_inner).push(printable(info))));
+        std::panic::set_hook(Box::new(|info| SEEN.lock().unwrap_or_else(PoisonError::into_inner).push(safe_panic_message(info))));
         let value = String::from("s3cret");
         let _ = std::panic::catch_unwind(|| panic!("a literal"));
         let _ = std::panic::catch_unwind(|| panic!("value {value}"));

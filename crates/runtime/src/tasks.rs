@@ -49,9 +49,6 @@ impl TokioSpawn {
     }
 
     /// Cancels the token and waits until all tasks have ended. After `deadline`, it drops the rest.
-    ///
-    /// # Errors
-    /// [`Undrained`] with the names of the dropped tasks.
     pub async fn drain(&self, deadline: Duration) -> Result<(), Undrained> {
         self.cancel.cancel();
         self.tracker.close();

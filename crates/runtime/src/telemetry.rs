@@ -18,27 +18,17 @@ use crate::config::{LogConfig, LogFormat};
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
     #[error("{filter:?} is not a log filter; use a level such as \"info\", or a list such as \"info,feed=debug\"")]
-    Filter {
-        /// The text from the configuration.
-        filter: String,
-        #[source]
-        source: ParseError,
-    },
-    /// Logging was set up already in this process.
+    Filter { filter: String, source: ParseError },
     #[error("logging is set up already")]
     Twice(#[source] TryInitError),
     /// The metrics library refused the buckets of a histogram.
     #[error("the metrics cannot be set up")]
     Buckets(#[source] BuildError),
-    /// Another recorder of metrics was installed already in this process.
     #[error("another recorder of metrics is set up already")]
     Recorder,
 }
 
 /// Writes the log lines of this process to standard error.
-///
-/// # Errors
-/// [`TelemetryError::Filter`], or [`TelemetryError::Twice`] if this was called before.
 pub fn init_logging(config: &LogConfig) -> Result<(), TelemetryError> {
     use tracing_subscriber::util::SubscriberInitExt;
     let filter = parse_filter(&config.filter)?;
@@ -143,9 +133,6 @@ impl std::fmt::Debug for Metrics {
 }
 
 /// Starts recording. A second call returns the same metrics, so that several servers may share a process.
-///
-/// # Errors
-/// [`TelemetryError::Recorder`] if other code has installed a recorder.
 pub fn init_metrics() -> Result<Metrics, TelemetryError> {
     static INSTALLED: Mutex<Option<Metrics>> = Mutex::new(None);
     let mut installed = INSTALLED.lock().unwrap_or_else(PoisonError::into_inner);

@@ -10,9 +10,7 @@ pub struct NotText {
 }
 
 /// Returns the text of a file without its byte-order mark.
-///
-/// # Errors
-/// [`NotText`], which never repeats a part of the file.
+/// The error never repeats a part of the file.
 pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => return from_utf16(rest, u16::from_le_bytes),

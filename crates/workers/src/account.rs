@@ -15,10 +15,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     edge_socket::EdgeSocket,
     front::{AccountTable, Front, Target, WorkerTable},
+    health::{AccountHealth, HealthSummary},
     plan::{AccountPlan, WorkerPlan},
     process::Process,
-    standing::{Standing, Standings},
-    start::{self, Fault, Faults, Known, Live, Programs},
+    start::{self, Fault, Faults, History, Programs, Started},
     workerd_config::service_name,
 };
 
@@ -36,7 +36,7 @@ pub(crate) struct Shared {
     pub(crate) config: Arc<WorkersConfig>,
     pub(crate) edge: EdgeSocket,
     pub(crate) front: Arc<Front>,
-    pub(crate) standings: Arc<Standings>,
+    pub(crate) summary: Arc<HealthSummary>,
     pub(crate) clock: Arc<dyn Clock>,
     /// The folder of all sockets.
     pub(crate) folder: PathBuf,
@@ -45,26 +45,26 @@ pub(crate) struct Shared {
 /// A start that is under way.
 struct Starting {
     programs: Programs,
-    ended: BoxFuture<'static, (Live, Faults)>,
+    ended: BoxFuture<'static, (Started, Faults)>,
 }
 
 /// Follows the plans of an account until `cancel` is cancelled.
 pub(crate) async fn run(shared: Shared, mut plans: watch::Receiver<AccountPlan>, cancel: CancellationToken) {
-    let (mut live, mut faults): (Option<Live>, _) = (None, Faults::new());
+    let (mut live, mut faults): (Option<Started>, _) = (None, Faults::new());
     let mut starting: Option<Starting> = None;
     let mut after_crash = Duration::ZERO;
     loop {
         let plan = plans.borrow_and_update().clone();
-        shared.front.show(&plan.id, table_of(&plan, live.as_ref(), &faults));
-        shared.standings.set(&plan.id, standing_of(&plan, live.as_ref(), &faults));
-        let programs = Programs::of(&plan);
+        shared.front.set_table(&plan.id, build_table(&plan, live.as_ref(), &faults));
+        shared.summary.set(&plan.id, assess_health(&plan, live.as_ref(), &faults));
+        let programs = Programs::from_plan(&plan);
         if starting.as_ref().is_none_or(|starting| starting.programs != programs) {
             let running = live.as_ref().map(|live| live.targets.keys().cloned().collect()).unwrap_or_default();
-            let known = Known { running, faults: faults.clone() };
+            let history = History { running, faults: faults.clone() };
             let ended = match &live {
-                Some(live) if live.programs == programs => start_mended(shared.clone(), plan, known).boxed(),
-                Some(_) => start(shared.clone(), plan, known, Duration::ZERO).boxed(),
-                None => start(shared.clone(), plan, known, after_crash).boxed(),
+                Some(live) if live.programs == programs => retry_left_out(shared.clone(), plan, history).boxed(),
+                Some(_) => start(shared.clone(), plan, history, Duration::ZERO).boxed(),
+                None => start(shared.clone(), plan, history, after_crash).boxed(),
             };
             starting = Some(Starting { programs, ended });
         }
@@ -72,15 +72,15 @@ pub(crate) async fn run(shared: Shared, mut plans: watch::Receiver<AccountPlan>,
             biased;
             () = cancel.cancelled() => break,
             changed = plans.changed() => if changed.is_err() { break },
-            how = crash_of(live.as_mut()) => {
+            how = wait_for_crash(live.as_mut()) => {
                 metrics::counter!("cinnabar_workers_crashes_total").increment(1);
                 tracing::error!(account = plans.borrow().id, how, "workerd ended by itself; it is started again");
-                // One that ends at once must not take all of the machine.
+                // Back off, so that a crash loop does not use up the machine.
                 let ran_for = live.take().map(|live| shared.clock.monotonic().saturating_sub(live.since)).unwrap_or_default();
                 after_crash = if ran_for > RETRY_MAX { Duration::ZERO } else { (after_crash * 2).clamp(RETRY_FIRST, RETRY_MAX) };
                 starting = None;
             }
-            (started, left_out) = end_of(starting.as_mut()) => {
+            (started, left_out) = wait_for_start(starting.as_mut()) => {
                 (starting, faults) = (None, left_out);
                 if let Some(process) = live.replace(started).and_then(|before| before.process) {
                     tokio::spawn(retire(process, shared.clock.clone()));
@@ -93,21 +93,21 @@ pub(crate) async fn run(shared: Shared, mut plans: watch::Receiver<AccountPlan>,
     }
 }
 
-/// Ends a process that another one takes over from.
+/// Stops a process that was replaced.
 async fn retire(process: Process, clock: Arc<dyn Clock>) {
     clock.sleep(HAND_OVER).await;
     process.stop(&*clock).await;
 }
 
 /// Completes when the process has ended by itself.
-async fn crash_of(live: Option<&mut Live>) -> String {
+async fn wait_for_crash(live: Option<&mut Started>) -> String {
     match live.and_then(|live| live.process.as_mut()) {
-        Some(process) => process.ended().await,
+        Some(process) => process.wait_for_exit().await,
         None => std::future::pending().await,
     }
 }
 
-async fn end_of(starting: Option<&mut Starting>) -> (Live, Faults) {
+async fn wait_for_start(starting: Option<&mut Starting>) -> (Started, Faults) {
     match starting {
         Some(starting) => (&mut starting.ended).await,
         None => std::future::pending().await,
@@ -115,25 +115,25 @@ async fn end_of(starting: Option<&mut Starting>) -> (Live, Faults) {
 }
 
 /// Starts a process after a pause, and tries again until there is one.
-async fn start(shared: Shared, plan: AccountPlan, known: Known, mut pause: Duration) -> (Live, Faults) {
+async fn start(shared: Shared, plan: AccountPlan, history: History, mut pause: Duration) -> (Started, Faults) {
     loop {
         shared.clock.sleep(pause).await;
-        let error = match start::start(&shared, &plan, &known).await {
+        let error = match start::start(&shared, &plan, &history).await {
             Ok(started) => return started,
             Err(error) => error,
         };
         tracing::error!(account = plan.id, error = &error as &dyn std::error::Error, "workers were not started; what ran before goes on");
         let reason = "workers cannot be started, and the log says why".to_owned();
-        let standing = if known.running.is_empty() { Standing::DoNotRun(reason) } else { Standing::RunWithout(reason) };
-        shared.standings.set(&plan.id, standing);
+        let health = if history.running.is_empty() { AccountHealth::Down(reason) } else { AccountHealth::Degraded(reason) };
+        shared.summary.set(&plan.id, health);
         pause = (pause * 2).clamp(RETRY_FIRST, RETRY_MAX);
     }
 }
 
-/// Waits until a version that was left out would run, and then starts all of them anew.
-async fn start_mended(shared: Shared, plan: AccountPlan, mut known: Known) -> (Live, Faults) {
+/// Waits until a version that was left out can run, and then starts a new process with it.
+async fn retry_left_out(shared: Shared, plan: AccountPlan, mut history: History) -> (Started, Faults) {
     let left_out: Vec<String> =
-        known.faults.iter().filter(|(_, fault)| **fault == Fault::MayPass).map(|(service, _)| service.clone()).collect();
+        history.faults.iter().filter(|(_, fault)| **fault == Fault::Temporary).map(|(service, _)| service.clone()).collect();
     if left_out.is_empty() {
         return std::future::pending().await;
     }
@@ -142,8 +142,8 @@ async fn start_mended(shared: Shared, plan: AccountPlan, mut known: Known) -> (L
         shared.clock.sleep(pause).await;
         for service in &left_out {
             if start::would_run(&shared, &plan, service).await {
-                known.faults.remove(service);
-                return start(shared, plan, known, Duration::ZERO).await;
+                history.faults.remove(service);
+                return start(shared, plan, history, Duration::ZERO).await;
             }
         }
         pause = (pause * 2).min(LEFT_OUT_MAX);
@@ -154,17 +154,17 @@ fn has_fault(worker: &WorkerPlan, faults: &Faults) -> bool {
     worker.versions.iter().any(|version| faults.contains_key(&service_name(worker, version)))
 }
 
-fn standing_of(plan: &AccountPlan, live: Option<&Live>, faults: &Faults) -> Standing {
+fn assess_health(plan: &AccountPlan, live: Option<&Started>, faults: &Faults) -> AccountHealth {
     let names: Vec<&str> = plan.workers.iter().filter(|worker| has_fault(worker, faults)).map(|worker| worker.name.as_str()).collect();
     match live {
-        None => Standing::DoNotRun("starting".to_owned()),
-        Some(_) if names.is_empty() => Standing::Run,
-        Some(_) => Standing::RunWithout(format!("a version does not start of: {}", names.join(", "))),
+        None => AccountHealth::Down("starting".to_owned()),
+        Some(_) if names.is_empty() => AccountHealth::Running,
+        Some(_) => AccountHealth::Degraded(format!("a version does not start of: {}", names.join(", "))),
     }
 }
 
 /// Tells the front which versions answer the requests for each worker.
-fn table_of(plan: &AccountPlan, live: Option<&Live>, faults: &Faults) -> AccountTable {
+fn build_table(plan: &AccountPlan, live: Option<&Started>, faults: &Faults) -> AccountTable {
     let none = HashMap::new();
     let targets = live.map_or(&none, |live| &live.targets);
     plan.workers.iter().map(|worker| worker_table(worker, targets, faults)).collect()
@@ -176,7 +176,7 @@ fn worker_table(worker: &WorkerPlan, targets: &HashMap<String, Target>, faults: 
         .iter()
         .filter_map(|version| Some((version.id.as_str(), targets.get(&service_name(worker, version))?.clone())))
         .collect();
-    // The version before steps in for one that does not start.
+    // An earlier version takes the share of one that does not start.
     let fallback = worker.versions.iter().rev().find_map(|version| running.get(version.id.as_str()));
     let shares = worker.shares.iter().filter_map(|share| {
         let target = running.get(share.version.as_str()).or(fallback)?;

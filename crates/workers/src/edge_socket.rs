@@ -18,40 +18,23 @@ use seams::Clock;
 use tokio::net::UnixStream;
 use tower::BoxError;
 
-/// An answer takes at most this long, beside the time for which it was asked to wait.
+/// The edge must answer within this time, in addition to the time that a request asks it to wait.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// The edge did not do what was asked.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    /// Nobody answers.
     #[error("the edge does not answer at {}", socket.display())]
-    Unreachable {
-        /// Its socket.
-        socket: PathBuf,
-        /// The cause.
-        #[source]
-        source: BoxError,
-    },
-    /// It refused.
+    Unreachable { socket: PathBuf, source: BoxError },
     #[error("the edge refused {path}: {message}")]
-    Refused {
-        /// The path of the request.
-        path: String,
-        /// Its words.
-        message: String,
-    },
+    Refused { path: String, message: String },
 }
 
-/// An answer of the edge.
 pub struct Answer {
-    /// The tag by which it can be asked for again only when it has changed.
+    /// Send this with the next request to wait for a change.
     pub etag: Option<String>,
-    /// The content.
     pub body: Bytes,
 }
 
-/// The edge's socket.
 #[derive(Clone)]
 pub struct EdgeSocket {
     path: Arc<Path>,
@@ -59,24 +42,16 @@ pub struct EdgeSocket {
 }
 
 impl EdgeSocket {
-    /// The edge that listens at `path`.
     pub fn new(path: &Path, clock: Arc<dyn Clock>) -> Self {
         Self { path: path.into(), clock }
     }
 
-    /// Asks for something.
-    ///
-    /// # Errors
-    /// [`SocketError`].
     pub async fn get(&self, path: &str) -> Result<Bytes, SocketError> {
-        self.ask(path, None, Duration::ZERO).await.map(|answer| answer.map(|answer| answer.body).unwrap_or_default())
+        self.get_if_changed(path, None, Duration::ZERO).await.map(|answer| answer.map(|answer| answer.body).unwrap_or_default())
     }
 
-    /// Asks for something that may have changed since it had the tag `known`; none when it has not within `wait`.
-    ///
-    /// # Errors
-    /// [`SocketError`].
-    pub async fn ask(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<Answer>, SocketError> {
+    /// Returns none if the resource still has the tag `known` after `wait`.
+    pub async fn get_if_changed(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<Answer>, SocketError> {
         let (status, answer) = tokio::select! {
             biased;
             answer = self.exchange(path, known) => answer.map_err(|source| self.unreachable(source))?,
@@ -85,7 +60,7 @@ impl EdgeSocket {
         match status {
             StatusCode::OK => Ok(Some(answer)),
             StatusCode::NOT_MODIFIED => Ok(None),
-            _ => Err(SocketError::Refused { path: path.to_owned(), message: words_of(status, &answer.body) }),
+            _ => Err(SocketError::Refused { path: path.to_owned(), message: read_error_message(status, &answer.body) }),
         }
     }
 
@@ -110,8 +85,8 @@ impl EdgeSocket {
 }
 
 /// Reads the message in an error of the edge.
-fn words_of(status: StatusCode, body: &[u8]) -> String {
-    let said = serde_json::from_slice::<serde_json::Value>(body).ok();
-    let message = said.as_ref().and_then(|said| said.pointer("/error/message")?.as_str()).map(str::to_owned);
+fn read_error_message(status: StatusCode, body: &[u8]) -> String {
+    let json = serde_json::from_slice::<serde_json::Value>(body).ok();
+    let message = json.as_ref().and_then(|json| json.pointer("/error/message")?.as_str()).map(str::to_owned);
     message.unwrap_or_else(|| format!("it answered {status}"))
 }

@@ -30,7 +30,7 @@ use hyper_util::{
 use tokio::net::{TcpListener, UnixStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::routes::{Pattern, choose, point_of_key};
+use crate::routes::{Pattern, choose_share, point_of_key};
 
 /// A caller who sends this header always gets the same version of a deployment.
 const KEY: HeaderName = HeaderName::from_static("cloudflare-workers-version-key");
@@ -41,7 +41,7 @@ const CALLER: HeaderName = HeaderName::from_static("cf-connecting-ip");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// Each answer says which version made it.
 const ANSWERED_BY: HeaderName = HeaderName::from_static("cinnabar-worker-version");
-/// Headers that are about one connection, and so not handed on.
+/// Hop-by-hop headers, which a proxy must not forward.
 const OF_CONNECTION: [HeaderName; 6] = [
     header::CONNECTION,
     HeaderName::from_static("keep-alive"),
@@ -50,7 +50,7 @@ const OF_CONNECTION: [HeaderName; 6] = [
     header::TRAILER,
     header::TRANSFER_ENCODING,
 ];
-/// Steps through all points of 0 to 9,999, far ones after each other: shares are met exactly, and evenly over time.
+/// This stride visits each point from 0 to 9,999 once, in large jumps. So versions get their exact shares, evenly over time.
 const STEP: u32 = 6_181;
 
 pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
@@ -62,7 +62,7 @@ pub(crate) struct WorkerTable {
     pub(crate) name: String,
     pub(crate) routes: Vec<Pattern>,
     pub(crate) shares: Vec<(u16, Target)>,
-    /// All that run, by id.
+    /// All running versions, by id.
     pub(crate) versions: HashMap<String, Target>,
     /// One of its versions does not start.
     pub(crate) has_fault: bool,
@@ -78,7 +78,7 @@ pub(crate) struct Target {
 impl Target {
     pub(crate) fn new(version: &str, socket: PathBuf) -> Self {
         let client = Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).set_host(false).build(Socket(socket.into()));
-        // An id holds nothing that a header does not take.
+        // An id is always a valid header value.
         Self { version: HeaderValue::from_str(version).unwrap_or(HeaderValue::from_static("unknown")), client }
     }
 }
@@ -86,7 +86,6 @@ impl Target {
 /// The workers of all accounts, by account id.
 type Table = BTreeMap<String, AccountTable>;
 
-/// The front.
 pub(crate) struct Front {
     table: ArcSwap<Table>,
     /// Held while the table is changed.
@@ -102,7 +101,7 @@ impl Front {
     }
 
     /// Sends the account's requests by this table from now on.
-    pub(crate) fn show(&self, account: &str, workers: AccountTable) {
+    pub(crate) fn set_table(&self, account: &str, workers: AccountTable) {
         let _alone = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut accounts = Table::clone(&self.table.load());
         accounts.insert(account.to_owned(), workers);
@@ -110,9 +109,9 @@ impl Front {
     }
 
     /// The version that answers a request.
-    fn target(&self, host: &str, path: &str, headers: &HeaderMap) -> Result<Target, (StatusCode, String)> {
+    fn choose_target(&self, host: &str, path: &str, headers: &HeaderMap) -> Result<Target, (StatusCode, String)> {
         let table = self.table.load();
-        let Some(worker) = self.worker(&table, host, path) else {
+        let Some(worker) = self.find_worker(&table, host, path) else {
             let message = "no worker answers here: a worker is reached as http://NAME.localhost, by any other host that begins with its name, or by its routes";
             return Err((StatusCode::NOT_FOUND, format!("{message}\n")));
         };
@@ -125,39 +124,38 @@ impl Front {
             // The remainder is below 10,000.
             None => (u64::from(self.next.fetch_add(1, Ordering::Relaxed)) * u64::from(STEP) % 10_000) as u16,
         };
-        choose(&worker.shares, point).cloned().ok_or_else(|| {
+        choose_share(&worker.shares, point).cloned().ok_or_else(|| {
             let state = if worker.has_fault { "does not start: the log of `cinnabar worker run` says why" } else { "is starting" };
             (StatusCode::SERVICE_UNAVAILABLE, format!("the worker {} {state}\n", worker.name))
         })
     }
 
-    /// The worker meant: by a route of the configuration, by a route of its own, or by the first part of the host.
-    fn worker<'a>(&self, table: &'a Table, host: &str, path: &str) -> Option<&'a WorkerTable> {
+    /// Finds the worker by a route of the configuration, by a route of its own, or by the first part of the host.
+    fn find_worker<'a>(&self, table: &'a Table, host: &str, path: &str) -> Option<&'a WorkerTable> {
         let workers = || table.values().flatten();
-        let configured = self.routes.iter().filter(|(route, _)| route.fits(host, path)).max_by_key(|(route, _)| route.rank());
+        let configured = self.routes.iter().filter(|(route, _)| route.matches(host, path)).max_by_key(|(route, _)| route.rank());
         if let Some((_, name)) = configured {
             return workers().find(|worker| worker.name == *name);
         }
         let own = workers().flat_map(|worker| worker.routes.iter().map(move |route| (route, worker)));
-        if let Some((_, worker)) = own.filter(|(route, _)| route.fits(host, path)).max_by_key(|(route, _)| route.rank()) {
+        if let Some((_, worker)) = own.filter(|(route, _)| route.matches(host, path)).max_by_key(|(route, _)| route.rank()) {
             return Some(worker);
         }
         let name = host.split('.').next()?;
         workers().find(|worker| worker.name.eq_ignore_ascii_case(name))
     }
 
-    /// Answers a request.
     async fn answer(&self, from: SocketAddr, mut request: Request<Incoming>) -> Response<Body> {
         let host =
             request.headers().get(header::HOST).and_then(|host| host.to_str().ok()).or_else(|| request.uri().host()).unwrap_or_default();
         let host = without_port(host).to_ascii_lowercase();
-        let target = match self.target(&host, request.uri().path(), request.headers()) {
+        let target = match self.choose_target(&host, request.uri().path(), request.headers()) {
             Ok(target) => target,
             Err((status, message)) => return refusal(status, &message),
         };
-        // A caller of another protocol, such as of WebSocket.
+        // The caller may ask for another protocol, such as WebSocket.
         let upgrades = request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
-        prepare(&mut request, from, upgrades.is_some());
+        rewrite_request(&mut request, from, upgrades.is_some());
         let mut response = match target.client.request(request).await {
             Ok(response) => response,
             Err(error) => {
@@ -169,7 +167,7 @@ impl Front {
             let worker = hyper::upgrade::on(&mut response);
             tokio::spawn(async move {
                 if let (Ok(caller), Ok(worker)) = futures::join!(caller, worker) {
-                    // It ends when either side ends it.
+                    // Copy until either side closes.
                     let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(caller), &mut TokioIo::new(worker)).await;
                 }
             });
@@ -211,8 +209,8 @@ pub(crate) async fn serve(listener: TcpListener, front: Arc<Front>, cancel: Canc
     connections.wait().await;
 }
 
-/// Makes the caller's request one for the worker.
-fn prepare(request: &mut Request<Incoming>, from: SocketAddr, upgrades: bool) {
+/// Rewrites the caller's request for the hop to the worker.
+fn rewrite_request(request: &mut Request<Incoming>, from: SocketAddr, upgrades: bool) {
     let path = request.uri().path_and_query().map_or("/", |path| path.as_str());
     // The client takes the address of the connection from here, which is the same for all, and sends the path alone.
     let uri = Uri::builder().scheme("http").authority("worker").path_and_query(path).build();
@@ -222,17 +220,17 @@ fn prepare(request: &mut Request<Incoming>, from: SocketAddr, upgrades: bool) {
     for name in OF_CONNECTION.iter().filter(|name| !upgrades || **name != header::CONNECTION) {
         headers.remove(name);
     }
-    let caller = caller_of(from.ip().to_canonical(), headers);
+    let caller = find_caller_address(from.ip().to_canonical(), headers);
     if let Ok(address) = HeaderValue::from_str(&caller.to_string()) {
         headers.insert(CALLER, address);
     }
 }
 
-/// The address of whoever asks. A proxy on this machine says it in the last entry of `X-Forwarded-For`.
-fn caller_of(from: IpAddr, headers: &HeaderMap) -> IpAddr {
-    let told =
+/// A proxy on this machine reports the caller's address in the last entry of `X-Forwarded-For`.
+fn find_caller_address(from: IpAddr, headers: &HeaderMap) -> IpAddr {
+    let forwarded =
         headers.get_all(FORWARDED_FOR).iter().next_back().and_then(|value| value.to_str().ok()?.rsplit(',').next()?.trim().parse().ok());
-    told.filter(|_| from.is_loopback()).unwrap_or(from)
+    forwarded.filter(|_| from.is_loopback()).unwrap_or(from)
 }
 
 fn refusal(status: StatusCode, message: &str) -> Response<Body> {
@@ -294,9 +292,9 @@ mod tests {
     #[test]
     fn worker_is_found_by_the_closest_route_and_else_by_its_name() {
         let front = Front::new(vec![("old.example.com/*".parse().unwrap(), "shop".to_owned())]);
-        front.show("a", vec![worker("shop", &["example.com/*"]), worker("api", &["example.com/api/*", "*.example.com/*"])]);
+        front.set_table("a", vec![worker("shop", &["example.com/*"]), worker("api", &["example.com/api/*", "*.example.com/*"])]);
         let table = front.table.load();
-        let found = |host: &str, path: &str| front.worker(&table, host, path).map(|worker| worker.name.as_str());
+        let found = |host: &str, path: &str| front.find_worker(&table, host, path).map(|worker| worker.name.as_str());
         assert_eq!(found("example.com", "/"), Some("shop"));
         assert_eq!(found("example.com", "/api/1"), Some("api"));
         assert_eq!(found("www.example.com", "/"), Some("api"));
@@ -308,7 +306,7 @@ mod tests {
     #[test]
     fn caller_behind_a_proxy_on_this_machine_is_the_one_that_the_proxy_names() {
         let mut headers = HeaderMap::new();
-        let caller = |from: &str, headers: &HeaderMap| caller_of(from.parse().unwrap(), headers).to_string();
+        let caller = |from: &str, headers: &HeaderMap| find_caller_address(from.parse().unwrap(), headers).to_string();
         assert_eq!(caller("127.0.0.1", &headers), "127.0.0.1");
         headers.append(FORWARDED_FOR, HeaderValue::from_static("203.0.113.1"));
         headers.append(FORWARDED_FOR, HeaderValue::from_static("10.0.0.1, 2001:db8::7"));

@@ -18,12 +18,12 @@
 mod account;
 mod edge_socket;
 mod front;
+mod health;
 mod logs;
 mod plan;
 mod process;
 mod routes;
 mod run;
-mod standing;
 mod start;
 mod workerd_config;
 

@@ -5,33 +5,28 @@ use serde::{Deserialize, Serialize};
 /// All workers that the caller may run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
-    /// The accounts with their workers.
     pub accounts: Vec<AccountPlan>,
 }
 
 /// The workers of an account. They share a process, so that they can call each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountPlan {
-    /// The account's id.
     pub id: String,
     /// The workers, sorted by name.
     pub workers: Vec<WorkerPlan>,
 }
 
-/// A worker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerPlan {
-    /// Its name.
     pub name: String,
     /// Patterns of the requests that it answers.
     pub routes: Vec<String>,
     /// The versions that answer requests, with their shares.
     pub shares: Vec<SharePlan>,
-    /// Those versions, and the ones that answered before: to go back to them takes no start.
+    /// Those versions, and the ones that answered before, so that a rollback needs no restart.
     pub versions: Vec<VersionPlan>,
 }
 
-/// The share of a version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SharePlan {
     /// The version's id.
@@ -40,14 +35,11 @@ pub struct SharePlan {
     pub basis_points: u16,
 }
 
-/// A version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionPlan {
-    /// Its id.
     pub id: String,
     /// The module that answers requests.
     pub main_module: String,
-    /// All modules.
     pub modules: Vec<ModulePlan>,
     /// The runtime behaves as it did on this day.
     pub compatibility_date: String,
@@ -57,7 +49,6 @@ pub struct VersionPlan {
     pub bindings: Vec<BindingPlan>,
 }
 
-/// A module.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModulePlan {
     /// Other modules import it by this name.
@@ -68,47 +59,35 @@ pub struct ModulePlan {
     pub hash: String,
 }
 
-/// A name in `env`, and what stands there.
+/// A name in `env` with its value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum BindingPlan {
     /// A secret of a store: an object with `get`.
     Secret {
-        /// The name.
         name: String,
-        /// The store's id.
         store_id: String,
-        /// The secret's name.
         secret_name: String,
         /// The edge answers at this path with the value.
         path: String,
     },
     /// A secret of the worker itself: its value, as text.
     OwnSecret {
-        /// The name.
         name: String,
         /// The edge answers at this path with the value.
         path: String,
     },
-    /// A text.
     Text {
-        /// The name.
         name: String,
-        /// The text.
         text: String,
     },
-    /// Any value.
     Json {
-        /// The name.
         name: String,
-        /// The value as JSON.
         json: String,
     },
     /// Another worker of the account.
     Worker {
-        /// The name.
         name: String,
-        /// The other worker's name.
         worker: String,
         /// Its class; none for the default export.
         entrypoint: Option<String>,

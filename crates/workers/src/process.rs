@@ -15,12 +15,12 @@ use tempfile::TempDir;
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio_util::codec::{FramedRead, LinesCodec};
 
-use crate::logs::{Logs, Said};
+use crate::logs::{LogLine, Logs};
 
 /// A start takes a tenth of a second, and longer on a busy machine and for each version.
 const START_WITHIN: Duration = Duration::from_secs(10);
 const START_WITHIN_EACH: Duration = Duration::from_millis(50);
-/// Requests that are under way get so long to end.
+/// Open requests get this long to finish.
 const DRAIN: Duration = Duration::from_secs(30);
 /// Longer lines of a log are left out.
 const LINE_BYTES_MAX: usize = 1 << 20;
@@ -29,7 +29,7 @@ const LINE_BYTES_MAX: usize = 1 << 20;
 pub(crate) enum StartError {
     #[error("cannot start {}: {source}; name it in workerd.program; the npm package @cloudflare/workerd-linux-64 has it as bin/workerd", program.display())]
     Spawn { program: PathBuf, source: io::Error },
-    /// It ended at once. The message is its own.
+    /// `workerd` exited during its start, with this message.
     #[error("workerd ended: {0}")]
     Ended(String),
     #[error("it did not listen within {0:?}: does a script run for ever when it starts?")]
@@ -39,7 +39,7 @@ pub(crate) enum StartError {
 /// A `workerd` that listens.
 pub(crate) struct Process {
     child: Child,
-    /// The folder of its sockets, which goes with it.
+    /// The folder of its sockets, which is removed on drop.
     _folder: TempDir,
 }
 
@@ -56,14 +56,14 @@ impl Process {
         clock: &dyn Clock,
     ) -> Result<Self, StartError> {
         let failed = |source| StartError::Spawn { program: program.to_owned(), source };
-        let mut child = command(&find(program).map_err(failed)?)
+        let mut child = guarded_command(&find_program(program).map_err(failed)?)
             // The configuration holds secrets, so it is a file in memory. With `--control-fd` workerd tells where it listens.
             .args(["serve", "/proc/self/fd/0", "--control-fd", "1"])
             .env_clear()
-            .stdin(Stdio::from(in_memory(config).map_err(failed)?))
+            .stdin(Stdio::from(create_memory_file(config).map_err(failed)?))
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // A signal from the terminal is for us, and we end it in order.
+            // Keep signals of the terminal away from it, because we stop it gracefully ourselves.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
@@ -74,7 +74,7 @@ impl Process {
         let within = START_WITHIN + START_WITHIN_EACH * u32::try_from(sockets).unwrap_or(u32::MAX);
         tokio::select! {
             biased;
-            ended = listens(&mut out, &mut err, sockets, &logs) => ended?,
+            ended = wait_until_listening(&mut out, &mut err, sockets, &logs) => ended?,
             () = clock.sleep(within) => return Err(StartError::Late(within)),
         }
         tokio::spawn(async move {
@@ -86,14 +86,14 @@ impl Process {
     }
 
     /// Completes when it has ended by itself.
-    pub(crate) async fn ended(&mut self) -> String {
+    pub(crate) async fn wait_for_exit(&mut self) -> String {
         match self.child.wait().await {
             Ok(status) => status.to_string(),
             Err(error) => error.to_string(),
         }
     }
 
-    /// Lets requests that are under way end, then ends it.
+    /// Lets open requests finish, and kills the process if that takes too long.
     pub(crate) async fn stop(mut self, clock: &dyn Clock) {
         if let Some(pid) = self.child.id().and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed())) {
             // It may have ended by itself.
@@ -108,7 +108,7 @@ impl Process {
 }
 
 /// Finds a program as a shell does.
-fn find(program: &Path) -> io::Result<PathBuf> {
+fn find_program(program: &Path) -> io::Result<PathBuf> {
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let found = match program.components().count() {
         // A path without a slash.
@@ -121,7 +121,7 @@ fn find(program: &Path) -> io::Result<PathBuf> {
 /// Ends a program when its parent is gone, even if that was killed. Part of util-linux.
 const GUARD: &str = "/usr/bin/setpriv";
 
-fn command(program: &Path) -> Command {
+fn guarded_command(program: &Path) -> Command {
     if !Path::new(GUARD).is_file() {
         return Command::new(program);
     }
@@ -130,22 +130,27 @@ fn command(program: &Path) -> Command {
     command
 }
 
-/// Waits until it listens at so many sockets. If it ends before, its last error says why.
-async fn listens(out: &mut Lines<ChildStdout>, err: &mut Lines<ChildStderr>, sockets: usize, logs: &Logs) -> Result<(), StartError> {
+/// Waits until `workerd` listens on this many sockets. If it exits first, its last error says why.
+async fn wait_until_listening(
+    out: &mut Lines<ChildStdout>,
+    err: &mut Lines<ChildStderr>,
+    sockets: usize,
+    logs: &Logs,
+) -> Result<(), StartError> {
     let (mut listening, mut reason) = (0, None);
     while listening < sockets {
         tokio::select! {
             line = out.next() => match line {
                 Some(Ok(line)) => match logs.read(&line) {
-                    Said::Listens => listening += 1,
-                    said => logs.write(said),
+                    LogLine::Listens => listening += 1,
+                    line => logs.write(line),
                 },
                 Some(Err(_)) => {}
                 None => break,
             },
             Some(Ok(line)) = err.next() => match logs.read(&line) {
-                Said::Runtime { message, .. } => reason = Some(message),
-                said => logs.write(said),
+                LogLine::Runtime { message, .. } => reason = Some(message),
+                line => logs.write(line),
             },
         }
     }
@@ -153,14 +158,14 @@ async fn listens(out: &mut Lines<ChildStdout>, err: &mut Lines<ChildStderr>, soc
         return Ok(());
     }
     while let Some(Ok(line)) = err.next().await {
-        if let Said::Runtime { message, .. } = logs.read(&line) {
+        if let LogLine::Runtime { message, .. } = logs.read(&line) {
             reason = Some(message);
         }
     }
     Err(StartError::Ended(reason.unwrap_or_else(|| "it says nothing".to_owned())))
 }
 
-fn in_memory(text: &str) -> io::Result<File> {
+fn create_memory_file(text: &str) -> io::Result<File> {
     let mut file = File::from(memfd_create("workerd", MemfdFlags::CLOEXEC)?);
     file.write_all(text.as_bytes())?;
     file.rewind()?;

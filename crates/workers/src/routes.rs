@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 /// A pattern of requests, as `routes` in `wrangler.toml` have it: `shop.example.com/*`, `*.example.com/api/*`.
 ///
-/// A `*` stands at the begin of the host, at the end of the path, or in both places.
+/// A `*` may stand at the start of the host, at the end of the path, or in both places.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     host: String,
@@ -13,7 +13,6 @@ pub struct Pattern {
     any_end: bool,
 }
 
-/// A text that is no pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{pattern:?} is no pattern of requests: write HOST/PATH, with * at the begin of the host, at the end of the path, or in both places"
@@ -40,7 +39,7 @@ impl FromStr for Pattern {
 
 impl Pattern {
     /// Tells if a request for `path` at `host` fits. The host has no port and is in lower case.
-    pub fn fits(&self, host: &str, path: &str) -> bool {
+    pub fn matches(&self, host: &str, path: &str) -> bool {
         let host_fits = if self.any_subdomain { host.ends_with(&self.host) } else { host == self.host };
         host_fits && if self.any_end { path.starts_with(&self.path) } else { path == self.path }
     }
@@ -52,7 +51,7 @@ impl Pattern {
 }
 
 /// Chooses a version by its share. `point` is 0 to 9,999.
-pub(crate) fn choose<T>(shares: &[(u16, T)], point: u16) -> Option<&T> {
+pub(crate) fn choose_share<T>(shares: &[(u16, T)], point: u16) -> Option<&T> {
     let mut left = point;
     for (basis_points, chosen) in shares {
         if left < *basis_points {
@@ -63,7 +62,7 @@ pub(crate) fn choose<T>(shares: &[(u16, T)], point: u16) -> Option<&T> {
     shares.last().map(|(_, chosen)| chosen)
 }
 
-/// The point of a caller who sends a key, which is always the same.
+/// Maps a caller's key to a fixed point from 0 to 9,999.
 pub(crate) fn point_of_key(key: &[u8]) -> u16 {
     // FNV-1a: it only has to spread, and to give the same at every edge.
     let hash = key.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3));
@@ -90,7 +89,7 @@ mod tests {
             ("*/health", "any.host", "/health", true),
         ];
         for (pattern, host, path, fits) in cases {
-            assert_eq!(pattern.parse::<Pattern>().unwrap().fits(host, path), fits, "{pattern} {host}{path}");
+            assert_eq!(pattern.parse::<Pattern>().unwrap().matches(host, path), fits, "{pattern} {host}{path}");
         }
         for wrong in ["", "/a", "a.*.com/*", "example.com/*/b", "exa*mple.com"] {
             assert!(wrong.parse::<Pattern>().is_err(), "{wrong}");
@@ -100,9 +99,10 @@ mod tests {
     #[test]
     fn shares_are_kept_over_all_points_and_a_key_always_gets_the_same() {
         let shares = [(1_000, 'a'), (9_000, 'b')];
-        let chosen = (0..10_000).filter(|point| choose(&shares, *point) == Some(&'a')).count();
+        let chosen = (0..10_000).filter(|point| choose_share(&shares, *point) == Some(&'a')).count();
         assert_eq!(chosen, 1_000);
-        let keyed = (0..20_000_u32).filter(|user| choose(&shares, point_of_key(format!("user-{user}").as_bytes())) == Some(&'a')).count();
+        let keyed =
+            (0..20_000_u32).filter(|user| choose_share(&shares, point_of_key(format!("user-{user}").as_bytes())) == Some(&'a')).count();
         assert!((1_800..2_200).contains(&keyed), "{keyed}");
         assert_eq!(point_of_key(b"user-1"), point_of_key(b"user-1"));
     }

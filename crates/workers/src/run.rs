@@ -16,9 +16,9 @@ use crate::{
     account::{self, Shared},
     edge_socket::EdgeSocket,
     front::{self, Front},
+    health::{AccountHealth, HealthSummary},
     plan::{AccountPlan, Plan},
     routes::PatternError,
-    standing::{Standing, Standings},
 };
 
 /// The edge answers at the latest after this time, also without a change.
@@ -26,35 +26,24 @@ const WAIT: Duration = Duration::from_secs(20);
 /// The pause between two attempts while the edge is away.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// No workers can be run.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// An address is taken, or is none of this machine.
+    /// The address is in use, or does not belong to this machine.
     #[error("cannot listen on {address} ({key})")]
     Listen {
         /// The key in the configuration.
         key: &'static str,
-        /// The address.
         address: SocketAddr,
-        /// The cause.
-        #[source]
         source: io::Error,
     },
     /// There is no place for the sockets of `workerd`.
     #[error("cannot make a folder for sockets in {}", folder.display())]
-    Folder {
-        /// The folder that should hold it.
-        folder: PathBuf,
-        /// The cause.
-        #[source]
-        source: io::Error,
-    },
-    /// A route of the configuration is none.
+    Folder { folder: PathBuf, source: io::Error },
     #[error("route.pattern: {0}")]
     Route(#[from] PatternError),
 }
 
-/// Workers that run, as far as the edge names any.
+/// A handle to the front and to the processes behind it.
 pub struct Running {
     /// Requests are answered at this address.
     pub http: SocketAddr,
@@ -66,9 +55,6 @@ pub struct Running {
 }
 
 /// Begins to run the workers that the edge names.
-///
-/// # Errors
-/// [`RunError`].
 pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics) -> Result<Running, RunError> {
     let routes = config.route.iter().map(|route| Ok((route.pattern.parse()?, route.worker.clone())));
     let front = Arc::new(Front::new(routes.collect::<Result<_, PatternError>>()?));
@@ -82,8 +68,8 @@ pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics)
     tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
     tasks.spawn(front::serve(http, front.clone(), cancel.clone()));
     let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
-    let (followed, standings) = (readiness.check("edge"), Arc::new(Standings::new(readiness.check("workers"))));
-    let shared = Shared { config: Arc::new(config), edge, front, standings, clock, folder: folder.path().to_owned() };
+    let (followed, summary) = (readiness.check("edge"), Arc::new(HealthSummary::new(readiness.check("workers"))));
+    let shared = Shared { config: Arc::new(config), edge, front, summary, clock, folder: folder.path().to_owned() };
     tasks.spawn(follow(shared, followed, tasks.clone(), cancel.clone()));
     Ok(Running { http: http_address, health: health_address, tasks, cancel, _folder: folder })
 }
@@ -109,7 +95,7 @@ async fn follow(shared: Shared, edge: Check, tasks: TaskTracker, cancel: Cancell
     let mut accounts: HashMap<String, watch::Sender<AccountPlan>> = HashMap::new();
     let mut known: Option<String> = None;
     let path = format!("/v1/workers?wait={}s", WAIT.as_secs());
-    while let Some(answer) = cancel.run_until_cancelled(shared.edge.ask(&path, known.as_deref(), WAIT)).await {
+    while let Some(answer) = cancel.run_until_cancelled(shared.edge.get_if_changed(&path, known.as_deref(), WAIT)).await {
         match answer {
             Ok(answer) => {
                 edge.ready();
@@ -146,12 +132,12 @@ fn hand_out(
             Some(plans) => drop(plans.send_replace(account)),
             None => {
                 let id = account.id.clone();
-                shared.standings.set(&id, Standing::DoNotRun("starting".to_owned()));
+                shared.summary.set(&id, AccountHealth::Down("starting".to_owned()));
                 let (plans, receiver) = watch::channel(account);
                 tasks.spawn(account::run(shared.clone(), receiver, cancel.clone()));
                 accounts.insert(id, plans);
             }
         }
     }
-    shared.standings.tell();
+    shared.summary.update_check();
 }

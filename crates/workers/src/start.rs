@@ -18,7 +18,7 @@ use crate::{
     logs::Logs,
     plan::{AccountPlan, BindingPlan, VersionPlan},
     process::{Process, StartError},
-    workerd_config::{Contents, Parts, Service, services, socket_path, text_of},
+    workerd_config::{Contents, Parts, Service, list_services, render_config, socket_path},
 };
 
 /// Nothing can be started now.
@@ -36,16 +36,16 @@ pub(crate) enum PrepareError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// It ends with an error, and always will.
-    Fails,
+    Permanent,
     /// It hangs, or lacks a part: the same version may run later.
-    MayPass,
+    Temporary,
 }
 
 /// Versions that do not run, by service.
 pub(crate) type Faults = HashMap<String, Fault>;
 
 /// A process with what it runs.
-pub(crate) struct Live {
+pub(crate) struct Started {
     /// None where no version runs.
     pub(crate) process: Option<Process>,
     pub(crate) programs: Programs,
@@ -57,7 +57,7 @@ pub(crate) struct Live {
 
 /// Facts from earlier starts.
 #[derive(Clone, Default)]
-pub(crate) struct Known {
+pub(crate) struct History {
     /// The services that run now.
     pub(crate) running: BTreeSet<String>,
     pub(crate) faults: Faults,
@@ -68,7 +68,7 @@ pub(crate) struct Known {
 pub(crate) struct Programs(AccountPlan);
 
 impl Programs {
-    pub(crate) fn of(plan: &AccountPlan) -> Self {
+    pub(crate) fn from_plan(plan: &AccountPlan) -> Self {
         let mut plan = plan.clone();
         let called: BTreeSet<String> = plan
             .workers
@@ -107,20 +107,20 @@ async fn fetch_contents(contents: &mut Contents, edge: &EdgeSocket, version: &Ve
 }
 
 /// Starts a process with all versions of the plan that can run, and says why the others do not.
-pub(crate) async fn start(shared: &Shared, plan: &AccountPlan, known: &Known) -> Result<(Live, Faults), PrepareError> {
-    let services = services(plan);
-    let mut faults = known.faults.clone();
+pub(crate) async fn start(shared: &Shared, plan: &AccountPlan, history: &History) -> Result<(Started, Faults), PrepareError> {
+    let services = list_services(plan);
+    let mut faults = history.faults.clone();
     faults.retain(|name, _| services.iter().any(|service| service.name == *name));
     let mut contents = Contents::default();
     for service in &services {
         if faults.contains_key(&service.name) {
             continue;
         }
-        // What answers requests now must go on, so nothing takes over that lacks it.
+        // A version that serves requests now must keep serving, so a process without it must not take over.
         let is_needed =
-            known.running.contains(&service.name) && service.worker.shares.iter().any(|share| share.version == service.version.id);
+            history.running.contains(&service.name) && service.worker.shares.iter().any(|share| share.version == service.version.id);
         match fetch_contents(&mut contents, &shared.edge, service.version).await {
-            Err(SocketError::Refused { message, .. }) if !is_needed => leave_out(&mut faults, &service.name, &message, Fault::MayPass),
+            Err(SocketError::Refused { message, .. }) if !is_needed => leave_out(&mut faults, &service.name, &message, Fault::Temporary),
             fetched => fetched?,
         }
     }
@@ -134,14 +134,14 @@ pub(crate) async fn start(shared: &Shared, plan: &AccountPlan, known: &Known) ->
         if let StartError::Ended(message) = &error
             && let Some(name) = chosen.iter().find(|name| message.contains(name.as_str()))
         {
-            leave_out(&mut faults, name, message, Fault::Fails);
+            leave_out(&mut faults, name, message, Fault::Permanent);
             continue;
         }
-        // It does not say which version is at fault. Those that run already are not.
+        // The error names no version. Those that run already are fine, so try each of the others alone.
         let known_faults = faults.len();
-        for name in chosen.difference(&known.running) {
+        for name in chosen.difference(&history.running) {
             if let Err(error) = start_chosen(shared, plan, &contents, &BTreeSet::from([name.clone()])).await {
-                leave_out(&mut faults, name, &error.to_string(), Fault::MayPass);
+                leave_out(&mut faults, name, &error.to_string(), Fault::Temporary);
             }
         }
         if faults.len() == known_faults {
@@ -152,7 +152,7 @@ pub(crate) async fn start(shared: &Shared, plan: &AccountPlan, known: &Known) ->
 
 /// Tells if a version that was left out would run now.
 pub(crate) async fn would_run(shared: &Shared, plan: &AccountPlan, name: &str) -> bool {
-    let Some(service) = services(plan).into_iter().find(|service| service.name == name) else { return false };
+    let Some(service) = list_services(plan).into_iter().find(|service| service.name == name) else { return false };
     let mut contents = Contents::default();
     fetch_contents(&mut contents, &shared.edge, service.version).await.is_ok()
         && start_chosen(shared, plan, &contents, &BTreeSet::from([service.name])).await.is_ok()
@@ -164,17 +164,22 @@ fn leave_out(faults: &mut Faults, service: &str, reason: &str, fault: Fault) {
     faults.insert(service.to_owned(), fault);
 }
 
-async fn start_chosen(shared: &Shared, plan: &AccountPlan, contents: &Contents, chosen: &BTreeSet<String>) -> Result<Live, PrepareError> {
-    let (programs, since) = (Programs::of(plan), shared.clock.monotonic());
+async fn start_chosen(
+    shared: &Shared,
+    plan: &AccountPlan,
+    contents: &Contents,
+    chosen: &BTreeSet<String>,
+) -> Result<Started, PrepareError> {
+    let (programs, since) = (Programs::from_plan(plan), shared.clock.monotonic());
     if chosen.is_empty() {
-        return Ok(Live { process: None, programs, targets: HashMap::new(), since });
+        return Ok(Started { process: None, programs, targets: HashMap::new(), since });
     }
     let folder = tempfile::Builder::new().prefix("w").tempdir_in(&shared.folder).map_err(PrepareError::Folder)?;
     let mark: String = OsEntropy.id().iter().map(|byte| format!("{byte:02x}")).collect();
-    let text = text_of(plan, &Parts { config: &shared.config, folder: folder.path(), contents, chosen, mark: &mark });
-    let targets = services(plan).into_iter().filter(|service| chosen.contains(&service.name));
+    let text = render_config(plan, &Parts { config: &shared.config, folder: folder.path(), contents, chosen, mark: &mark });
+    let targets = list_services(plan).into_iter().filter(|service| chosen.contains(&service.name));
     let targets =
         targets.map(|Service { name, version, .. }| (name, Target::new(&version.id, socket_path(folder.path(), &version.id)))).collect();
     let process = Process::start(&shared.config.workerd.program, &text, folder, chosen.len(), Logs { mark }, &*shared.clock).await?;
-    Ok(Live { process: Some(process), programs, targets, since })
+    Ok(Started { process: Some(process), programs, targets, since })
 }

@@ -17,7 +17,7 @@ use crate::plan::{AccountPlan, BindingPlan, VersionPlan, WorkerPlan};
 
 const EDGE_SECRETS: &str = include_str!("edge_secrets.js");
 const LOG_TAIL: &str = include_str!("log_tail.js");
-/// The small workers of ours behave as of this day, which every supported `workerd` knows.
+/// The compatibility date of our own helper workers. Every supported `workerd` knows it.
 const OWN_DATE: &str = "2025-01-01";
 /// Stands in for a worker that is bound and not deployed, or does not start.
 const ABSENT: &str =
@@ -40,7 +40,7 @@ pub(crate) struct Parts<'a> {
     pub(crate) contents: &'a Contents,
     /// The services that are started.
     pub(crate) chosen: &'a BTreeSet<String>,
-    /// Stands before each line of the log that is ours.
+    /// The prefix of the lines that our log worker writes.
     pub(crate) mark: &'a str,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Service<'a> {
     pub(crate) version: &'a VersionPlan,
 }
 
-pub(crate) fn services(plan: &AccountPlan) -> Vec<Service<'_>> {
+pub(crate) fn list_services(plan: &AccountPlan) -> Vec<Service<'_>> {
     let versions = plan.workers.iter().flat_map(|worker| worker.versions.iter().map(move |version| (worker, version)));
     versions.map(|(worker, version)| Service { name: service_name(worker, version), worker, version }).collect()
 }
@@ -61,8 +61,8 @@ pub(crate) fn service_name(worker: &WorkerPlan, version: &VersionPlan) -> String
 }
 
 /// The configuration for an account.
-pub(crate) fn text_of(plan: &AccountPlan, parts: &Parts<'_>) -> Zeroizing<String> {
-    // Room for all of it: a string that grows leaves copies of secrets behind.
+pub(crate) fn render_config(plan: &AccountPlan, parts: &Parts<'_>) -> Zeroizing<String> {
+    // Allocate all at once, because a string that grows leaves copies of secrets behind.
     let modules: usize = parts.contents.modules.values().map(Bytes::len).sum();
     let versions: usize = plan.workers.iter().map(|worker| worker.versions.len()).sum();
     let mut text = Zeroizing::new(String::with_capacity(4 * modules + 96 * 1024 * versions + 64 * 1024));
@@ -72,7 +72,7 @@ pub(crate) fn text_of(plan: &AccountPlan, parts: &Parts<'_>) -> Zeroizing<String
 }
 
 fn write_account(out: &mut String, plan: &AccountPlan, parts: &Parts<'_>) -> fmt::Result {
-    let mut started = services(plan);
+    let mut started = list_services(plan);
     started.retain(|service| parts.chosen.contains(&service.name));
     out.push_str("using Workerd = import \"/workerd/workerd.capnp\";\n\nconst config :Workerd.Config = (\n  logging = (structuredLogging = true),\n  services = [\n");
     write_outside(out, parts.config)?;
@@ -102,7 +102,6 @@ fn write_account(out: &mut String, plan: &AccountPlan, parts: &Parts<'_>) -> fmt
     Ok(())
 }
 
-/// The socket of a version.
 pub(crate) fn socket_path(folder: &Path, version: &str) -> std::path::PathBuf {
     folder.join(version)
 }
@@ -214,11 +213,11 @@ fn write_secret_binding(out: &mut String, name: &str, service: &str, props: &str
 pub fn config_of(consumer: &str, names: &[String], edge: &Path) -> String {
     let mut out = String::new();
     // Writing to a String cannot fail.
-    let _ = write_config_of(&mut out, consumer, names, edge);
+    let _ = write_consumer_config(&mut out, consumer, names, edge);
     out
 }
 
-fn write_config_of(out: &mut String, consumer: &str, names: &[String], edge: &Path) -> fmt::Result {
+fn write_consumer_config(out: &mut String, consumer: &str, names: &[String], edge: &Path) -> fmt::Result {
     out.push_str(
         r#"# Run it with: workerd serve THIS_FILE. Change the worker and the address to yours.
 using Workerd = import "/workerd/workerd.capnp";
@@ -261,7 +260,7 @@ impl<T: AsRef<[u8]>> fmt::Display for Text<T> {
     }
 }
 
-/// Bytes as Cap'n Proto writes them.
+/// Writes a data literal of Cap'n Proto.
 struct Data<'a>(&'a [u8]);
 
 impl fmt::Display for Data<'_> {

@@ -34,7 +34,7 @@ const ENVELOPE_BYTES: usize = 1200;
 const SECRETS_A_COMMAND: usize = 200;
 
 /// The voter and its records.
-pub(super) struct Bare {
+pub(super) struct BareVoter {
     consensus: Consensus,
     clock: RealClock,
     account: AccountId,
@@ -44,7 +44,7 @@ pub(super) struct Bare {
     value_bytes: usize,
 }
 
-impl Bare {
+impl BareVoter {
     /// Starts the voter and creates `secrets` secrets.
     pub(super) async fn start(ground: &Ground, secrets: u32, value_bytes: u32) -> Result<Arc<Self>> {
         let (disk, folder) = (Arc::new(ground.disk.clone()), ground.folder().join("bare"));
@@ -74,7 +74,7 @@ impl Bare {
             dek: DekId::from_bytes(OsEntropy.id()),
             value_bytes: value_bytes as usize,
         };
-        bare.found().await?;
+        bare.found_cluster().await?;
         bare.fill().await?;
         Ok(Arc::new(bare))
     }
@@ -106,7 +106,7 @@ impl Bare {
         self.consensus.propose(command).await.map(drop).context("a proposal was not applied")
     }
 
-    async fn found(&self) -> Result<()> {
+    async fn found_cluster(&self) -> Result<()> {
         let cluster = ClusterId::from_bytes(OsEntropy.id());
         let node = NewNode {
             id: NODE,

@@ -14,11 +14,10 @@ use anyhow::{Context, Result};
 use runtime::{RealClock, RealDisk};
 use seams::{Clock, Disk, DiskFile, OpenMode};
 
-use super::report::{Latencies, Row};
+use super::report::{Latencies, Measurement};
 
-/// The purpose of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Use {
+pub(super) enum FilePurpose {
     /// The control node's Raft log. Writes wait for its syncs.
     RaftLog,
     /// The audit log of the control node. Nobody waits for its syncs.
@@ -29,7 +28,7 @@ pub(super) enum Use {
     Other,
 }
 
-impl Use {
+impl FilePurpose {
     const ALL: [Self; 4] = [Self::RaftLog, Self::AuditLog, Self::EdgeLog, Self::Other];
 
     fn name(self) -> &'static str {
@@ -42,7 +41,7 @@ impl Use {
     }
 
     /// Returns the purpose of a file, according to the names of its folders. A new segment ends in `.new` until it is renamed.
-    fn of(path: &Path) -> Self {
+    fn from_path(path: &Path) -> Self {
         let segment = path.extension().is_some_and(|extension| extension == "seg" || extension == "new");
         let below = |folder: &str| path.components().any(|part| part.as_os_str() == folder);
         match () {
@@ -58,7 +57,7 @@ impl Use {
 #[derive(Clone)]
 pub(super) struct CountingDisk {
     clock: RealClock,
-    syncs: Arc<[Mutex<Latencies>; Use::ALL.len()]>,
+    syncs: Arc<[Mutex<Latencies>; FilePurpose::ALL.len()]>,
 }
 
 impl CountingDisk {
@@ -68,24 +67,24 @@ impl CountingDisk {
     }
 
     /// Returns the syncs since the last call, by purpose.
-    pub(super) fn take(&self) -> Result<Vec<(Use, Latencies)>> {
-        Use::ALL.into_iter().map(|what| Ok((what, std::mem::replace(&mut *self.lock(what), Latencies::new()?)))).collect()
+    pub(super) fn take(&self) -> Result<Vec<(FilePurpose, Latencies)>> {
+        FilePurpose::ALL.into_iter().map(|what| Ok((what, std::mem::replace(&mut *self.lock(what), Latencies::new()?)))).collect()
     }
 
-    fn lock(&self, what: Use) -> MutexGuard<'_, Latencies> {
+    fn lock(&self, what: FilePurpose) -> MutexGuard<'_, Latencies> {
         self.syncs[what as usize].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Makes a row for each purpose that had syncs.
-pub(super) fn rows(syncs: &[(Use, Latencies)], elapsed: Duration) -> Vec<Row> {
+pub(super) fn rows(syncs: &[(FilePurpose, Latencies)], elapsed: Duration) -> Vec<Measurement> {
     let there = syncs.iter().filter(|(_, latencies)| latencies.count() > 0);
-    there.map(|(what, latencies)| Row::new(what.name(), 1, latencies, Some(elapsed))).collect()
+    there.map(|(what, latencies)| Measurement::new(what.name(), 1, latencies, Some(elapsed))).collect()
 }
 
 /// Measures how long a small write takes to become durable on the disk of `folder` while nothing else happens. Each write puts 4 KiB into a
 /// file that already has its length, and is followed by an fdatasync.
-pub(super) fn probe(folder: &Path, clock: &RealClock) -> Result<Row> {
+pub(super) fn probe(folder: &Path, clock: &RealClock) -> Result<Measurement> {
     const WRITES: u32 = 300;
     let path = folder.join("probe");
     let file = RealDisk.open(&path, OpenMode::CreateNew).context("cannot make a file to probe the disk with")?;
@@ -104,12 +103,12 @@ pub(super) fn probe(folder: &Path, clock: &RealClock) -> Result<Row> {
     let elapsed = clock.monotonic() - started;
     drop(file);
     RealDisk.remove_file(&path)?;
-    Ok(Row::new("the disk alone: write 4 KiB, fdatasync", 1, &latencies, Some(elapsed)))
+    Ok(Measurement::new("the disk alone: write 4 KiB, fdatasync", 1, &latencies, Some(elapsed)))
 }
 
 impl Disk for CountingDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(CountingFile { file: RealDisk.open(path, mode)?, what: Use::of(path), disk: self.clone() }))
+        Ok(Box::new(CountingFile { file: RealDisk.open(path, mode)?, what: FilePurpose::from_path(path), disk: self.clone() }))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
@@ -139,7 +138,7 @@ impl Disk for CountingDisk {
 
 struct CountingFile {
     file: Box<dyn DiskFile>,
-    what: Use,
+    what: FilePurpose,
     disk: CountingDisk,
 }
 
@@ -180,14 +179,14 @@ mod tests {
     #[test]
     fn use_of_a_file_is_told_by_its_folders() {
         for (path, what) in [
-            ("/d/control-1/raft/log/0000000000000001.seg", Use::RaftLog),
-            ("/d/control-1/raft/log/0000000000000002.new", Use::RaftLog),
-            ("/d/control-1/raft/snapshots/1.snap", Use::Other),
-            ("/d/control-1/audit/from-1/0000000000000001.seg", Use::AuditLog),
-            ("/d/edge-1/feed/log/0000000000000001.seg", Use::EdgeLog),
-            ("/d/edge-1/feed/mark", Use::Other),
+            ("/d/control-1/raft/log/0000000000000001.seg", FilePurpose::RaftLog),
+            ("/d/control-1/raft/log/0000000000000002.new", FilePurpose::RaftLog),
+            ("/d/control-1/raft/snapshots/1.snap", FilePurpose::Other),
+            ("/d/control-1/audit/from-1/0000000000000001.seg", FilePurpose::AuditLog),
+            ("/d/edge-1/feed/log/0000000000000001.seg", FilePurpose::EdgeLog),
+            ("/d/edge-1/feed/mark", FilePurpose::Other),
         ] {
-            assert_eq!(Use::of(Path::new(path)), what, "{path}");
+            assert_eq!(FilePurpose::from_path(Path::new(path)), what, "{path}");
         }
     }
 

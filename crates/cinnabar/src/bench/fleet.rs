@@ -66,7 +66,7 @@ impl Fleet {
         let folder = ground.folder().join("fleet");
         fs::create_dir(&folder)?;
         let mut fleet = Self { nodes: BTreeMap::new(), folder, taken: BTreeSet::new(), clock: ground.clock, operator: None };
-        fleet.found().await?;
+        fleet.found_cluster().await?;
         bar.inc(1);
         for number in 2..=voters {
             fleet.add_voter(format!("control-{number}")).await?;
@@ -76,8 +76,8 @@ impl Fleet {
         Ok(fleet)
     }
 
-    async fn found(&mut self) -> Result<()> {
-        let name = self.place("control-1".to_owned(), Role::Control)?;
+    async fn found_cluster(&mut self) -> Result<()> {
+        let name = self.assign_ports("control-1".to_owned(), Role::Control)?;
         self.configure(&name, None, 0)?;
         let (config, recovery) = (self.path(&name, "toml"), self.folder.join("recovery.key"));
         let (config, recovery) = (config.display().to_string(), recovery.display().to_string());
@@ -91,17 +91,17 @@ impl Fleet {
     }
 
     async fn add_voter(&mut self, name: String) -> Result<()> {
-        let name = self.place(name, Role::Control)?;
+        let name = self.assign_ports(name, Role::Control)?;
         let token = self.join_token(&name, v1::NodeRole::Control, 1).await?;
         self.configure(&name, Some(&token), 0)?;
         let mut process = self.launch(&name)?;
-        process.until("/livez").await?;
+        process.wait_for_ok("/livez").await?;
         let operator = self.client(&self.leader_first().await?, 1)?;
         let request = v1::ClusterAddRequest { node: name.clone(), ..Default::default() };
-        self.changed(async || operator.cluster_add(request.clone()).await).await?;
+        self.retry_change(async || operator.cluster_add(request.clone()).await).await?;
         let request = v1::ClusterPromoteRequest { node: name.clone() };
-        self.changed(async || operator.cluster_promote(request.clone()).await).await?;
-        process.until("/readyz").await?;
+        self.retry_change(async || operator.cluster_promote(request.clone()).await).await?;
+        process.wait_for_ok("/readyz").await?;
         self.node(&name)?.process = Some(process);
         Ok(())
     }
@@ -114,7 +114,8 @@ impl Fleet {
         }
         let bar = ground.bar("starting edges", (wanted - there) as u64);
         let token = self.join_token("edges", v1::NodeRole::Edge, u32::from(edges)).await?;
-        let names = (there + 1..=wanted).map(|number| self.place(format!("edge-{number}"), Role::Edge)).collect::<Result<Vec<_>>>()?;
+        let names =
+            (there + 1..=wanted).map(|number| self.assign_ports(format!("edge-{number}"), Role::Edge)).collect::<Result<Vec<_>>>()?;
         for names in names.chunks(EDGES_AT_ONCE) {
             let mut started = Vec::new();
             for name in names {
@@ -122,7 +123,7 @@ impl Fleet {
                 started.push((name, self.launch(name)?));
             }
             for (name, mut process) in started {
-                process.until("/readyz").await?;
+                process.wait_for_ok("/readyz").await?;
                 self.node(name)?.process = Some(process);
                 bar.inc(1);
             }
@@ -172,7 +173,7 @@ impl Fleet {
     /// Starts a node. Returns how long it took to be ready.
     pub(super) async fn start_node(&mut self, name: &str) -> Result<Duration> {
         let mut process = self.launch(name)?;
-        let took = process.until("/readyz").await?;
+        let took = process.wait_for_ok("/readyz").await?;
         self.node(name)?.process = Some(process);
         Ok(took)
     }
@@ -186,7 +187,7 @@ impl Fleet {
     }
 
     /// Removes everything that a stopped node has stored, except its keys and its certificate.
-    pub(super) fn forget(&self, name: &str) -> Result<()> {
+    pub(super) fn wipe_data(&self, name: &str) -> Result<()> {
         for entry in fs::read_dir(self.data(name))? {
             let path = entry?.path();
             match path.file_name() {
@@ -218,7 +219,7 @@ impl Fleet {
     }
 
     /// Chooses ports for a new node. Nobody calls an edge's gRPC port, so the system may choose any.
-    fn place(&mut self, name: String, role: Role) -> Result<String> {
+    fn assign_ports(&mut self, name: String, role: Role) -> Result<String> {
         let grpc = if role == Role::Control { self.port()? } else { (Ipv4Addr::LOCALHOST, 0).into() };
         let health = self.port()?;
         self.nodes.insert(name.clone(), Node { role, grpc, health, process: None });
@@ -275,7 +276,7 @@ impl Fleet {
     }
 
     /// Makes a change of members, and tries again while it is refused. The cluster may not have heard from a new node yet.
-    async fn changed<T, E>(&self, change: impl AsyncFn() -> Result<T, E>) -> Result<T>
+    async fn retry_change<T, E>(&self, change: impl AsyncFn() -> Result<T, E>) -> Result<T>
     where
         E: std::error::Error + Send + Sync + 'static,
     {

@@ -25,7 +25,7 @@ use wire::{
 use super::{
     ground::{Ground, Span, Tally},
     records::Records,
-    report::{Latencies, Report, Row},
+    report::{Latencies, Measurement, Report},
 };
 use crate::cluster::{self, Watchers};
 
@@ -58,7 +58,7 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         records.rewrite(arguments.secrets, &bar).await?;
     }
     let token = records.bind(arguments.secrets, arguments.consumers, &bar).await?;
-    records.live_at(cluster.control.position()).await?;
+    records.wait_live(cluster.control.position()).await?;
     bar.finish_and_clear();
 
     let (_, socket) = cluster.sockets()?.into_iter().next().context("there is no edge")?;
@@ -67,20 +67,20 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         tokio::spawn(async move { records.change_steadily(secrets, changes).await })
     });
     let mut measured = Vec::new();
-    let bar = ground.bar("looking up", u64::from(ground.rounds) * (WAYS.len() * arguments.callers.len() + 1) as u64);
+    let bar = ground.bar("looking up", u64::from(ground.rounds) * (TRANSPORTS.len() * arguments.callers.len() + 1) as u64);
     for _ in 0..ground.rounds {
         let mut rows = Vec::new();
         for &callers in &arguments.callers {
             let connections = callers.min(arguments.connections) as usize;
             let client = ground.callers().client(|| cluster::consumer(&socket, connections))?;
-            first_answer(ground, &client, &records, cluster.control.position()).await?;
-            for way in WAYS {
-                rows.push(outside(ground, arguments, (&client, &socket), &records, (way, callers)).await?);
+            wait_for_first_answer(ground, &client, &records, cluster.control.position()).await?;
+            for transport in TRANSPORTS {
+                rows.push(measure_transport(ground, arguments, (&client, &socket), &records, (transport, callers)).await?);
                 bar.inc(1);
             }
         }
         let edge = cluster.edges.first().and_then(Option::as_ref).context("the edge is down")?;
-        let inside = Inside::new(edge.lookup(), &records, arguments.secrets, &token, cluster.prepared().account, ground.clock)?;
+        let inside = DirectLookups::new(edge.lookup(), &records, arguments.secrets, &token, cluster.prepared().account, ground.clock)?;
         rows.extend(tokio::task::spawn_blocking(move || inside.measure()).await??);
         bar.inc(1);
         measured.push(rows);
@@ -101,7 +101,7 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
 
 /// The transport that a caller uses.
 #[derive(Clone, Copy)]
-enum Way {
+enum Transport {
     Unary,
     Http,
     Frames,
@@ -109,13 +109,13 @@ enum Way {
     Many,
 }
 
-const WAYS: [Way; 5] = [Way::Unary, Way::Http, Way::Frames, Way::Stream, Way::Many];
+const TRANSPORTS: [Transport; 5] = [Transport::Unary, Transport::Http, Transport::Frames, Transport::Stream, Transport::Many];
 /// A lookup in frames fails if it gets no answer for this long.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Opens the connections, and waits for the edge's first checkpoint, before which the edge does not know how old its copy is. A lookup that
 /// demands a position waits for that.
-async fn first_answer(ground: &Ground, client: &Client, records: &Records, position: types::Position) -> Result<()> {
+async fn wait_for_first_answer(ground: &Ground, client: &Client, records: &Records, position: types::Position) -> Result<()> {
     let (client, records) = (client.clone(), records.clone());
     let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
     let ask = move |_| {
@@ -130,16 +130,16 @@ fn request(records: &Records, number: u32) -> v1::GetRequest {
 }
 
 /// Runs all callers for one span.
-async fn outside(
+async fn measure_transport(
     ground: &Ground,
     arguments: &BenchLookup,
     (client, socket): (&Client, &Path),
     records: &Records,
-    (way, callers): (Way, u32),
-) -> Result<Row> {
+    (transport, callers): (Transport, u32),
+) -> Result<Measurement> {
     let requests: Arc<[v1::GetRequest]> = (0..arguments.secrets).map(|number| request(records, number)).collect();
     let span = Span::starting(ground.clock.monotonic(), arguments.duration);
-    let asking = |number: u32| Asking {
+    let asking = |number: u32| SocketCaller {
         client: client.clone(),
         socket: socket.into(),
         requests: requests.clone(),
@@ -150,26 +150,26 @@ async fn outside(
         span,
     };
     let (depth, batch) = (arguments.depth as usize, arguments.batch as usize);
-    let all = match way {
-        Way::Unary => ground.callers().tally(callers, |number| asking(number).unary()).await?,
-        Way::Http => ground.callers().tally(callers, |number| asking(number).http()).await?,
-        Way::Frames => ground.callers().tally(callers, |number| asking(number).frames()).await?,
-        Way::Stream => ground.callers().tally(callers, |number| asking(number).stream(depth)).await?,
-        Way::Many => ground.callers().tally(callers, |number| asking(number).many(batch)).await?,
+    let all = match transport {
+        Transport::Unary => ground.callers().tally(callers, |number| asking(number).unary()).await?,
+        Transport::Http => ground.callers().tally(callers, |number| asking(number).http()).await?,
+        Transport::Frames => ground.callers().tally(callers, |number| asking(number).frames()).await?,
+        Transport::Stream => ground.callers().tally(callers, |number| asking(number).stream(depth)).await?,
+        Transport::Many => ground.callers().tally(callers, |number| asking(number).many(batch)).await?,
     };
-    let (what, each) = match way {
-        Way::Unary => ("a call each".to_owned(), 1),
-        Way::Http => ("plain HTTP, a connection each".to_owned(), 1),
-        Way::Frames => ("in frames, a connection each".to_owned(), 1),
-        Way::Stream => (format!("pipelined stream, depth {depth}"), 1),
-        Way::Many => (format!("a call for {batch}; times of the call"), batch as u64),
+    let (what, each) = match transport {
+        Transport::Unary => ("a call each".to_owned(), 1),
+        Transport::Http => ("plain HTTP, a connection each".to_owned(), 1),
+        Transport::Frames => ("in frames, a connection each".to_owned(), 1),
+        Transport::Stream => (format!("pipelined stream, depth {depth}"), 1),
+        Transport::Many => (format!("a call for {batch}; times of the call"), batch as u64),
     };
-    let row = Row::of_calls(what, callers, &all.latencies, each, span.length());
+    let row = Measurement::from_calls(what, callers, &all.latencies, each, span.length());
     Ok(row.also("cpu us", all.processor_us / each as f64))
 }
 
 /// A caller and its requests, which it repeats in turn.
-struct Asking {
+struct SocketCaller {
     client: Client,
     socket: Arc<Path>,
     requests: Arc<[v1::GetRequest]>,
@@ -180,8 +180,8 @@ struct Asking {
     span: Span,
 }
 
-impl Asking {
-    fn turn(&mut self) -> v1::GetRequest {
+impl SocketCaller {
+    fn next_request(&mut self) -> v1::GetRequest {
         self.next = (self.next + 1) % self.requests.len();
         self.requests[self.next].clone()
     }
@@ -189,7 +189,7 @@ impl Asking {
     async fn unary(mut self) -> Result<Tally> {
         let mut tally = Tally::new(self.span, self.clock)?;
         loop {
-            let request = self.turn();
+            let request = self.next_request();
             let began = self.clock.monotonic();
             self.client.get(request).await.context("a lookup failed")?;
             if !tally.ended(began) {
@@ -204,7 +204,7 @@ impl Asking {
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
         loop {
-            let request = self.turn();
+            let request = self.next_request();
             let (reader, wanted) = (request.consumer.unwrap_or_default(), request.wanted.unwrap_or_default());
             let path = format!("/v1/consumers/worker/{}/secrets/{}", reader.name, wanted.binding);
             let request = Request::get(path).header(HOST, "edge").body(Empty::<Bytes>::new())?;
@@ -222,7 +222,7 @@ impl Asking {
         let mut tally = Tally::new(self.span, self.clock)?;
         let mut frames = Frames::open(&self.socket, None, FRAME_TIMEOUT).await?;
         loop {
-            let request = self.turn();
+            let request = self.next_request();
             let began = self.clock.monotonic();
             frames.get(request).await.context("a lookup in frames failed")?;
             if !tally.ended(began) {
@@ -234,7 +234,7 @@ impl Asking {
     async fn many(mut self, batch: usize) -> Result<Tally> {
         let mut tally = Tally::new(self.span, self.clock)?;
         loop {
-            let consumer = self.turn().consumer;
+            let consumer = self.next_request().consumer;
             let of_consumer = self.requests.iter().skip(self.next % self.consumers).step_by(self.consumers).cycle();
             let wanted = of_consumer.skip(self.next / self.consumers).take(batch).filter_map(|request| request.wanted.clone()).collect();
             self.next = (self.next + batch) % self.requests.len();
@@ -258,7 +258,7 @@ impl Asking {
         loop {
             while sent.len() < depth {
                 sent.push_back((tag, self.clock.monotonic()));
-                requests.send(tag, self.turn()).await?;
+                requests.send(tag, self.next_request()).await?;
                 tag += 1;
             }
             let (answered, outcome) = replies.next().await?.context("the stream ended early")?;
@@ -276,7 +276,7 @@ impl Asking {
 const STAGES: [&str; 4] = ["find the prepared lookup", "prepare it, if there is none", "check position and age", "open"];
 
 /// The lookup path without a transport.
-struct Inside {
+struct DirectLookups {
     lookup: Arc<Lookup>,
     /// Each secret with the caller who reads it.
     by_uid: Vec<(Caller, WantedTarget)>,
@@ -285,7 +285,7 @@ struct Inside {
     clock: RealClock,
 }
 
-impl Inside {
+impl DirectLookups {
     fn new(
         lookup: &Arc<Lookup>,
         records: &Records,
@@ -310,25 +310,25 @@ impl Inside {
         Ok(Self { lookup: lookup.clone(), by_uid, by_token, clock })
     }
 
-    fn measure(&self) -> Result<Vec<Row>> {
-        let mut rows = vec![self.clock_row()?, self.whole("inside: a lookup, by uid", &self.by_uid)?];
-        rows.push(self.whole("inside: a lookup, by token", &self.by_token)?);
-        rows.extend(self.stages()?);
+    fn measure(&self) -> Result<Vec<Measurement>> {
+        let mut rows = vec![self.measure_clock()?, self.measure_lookups("inside: a lookup, by uid", &self.by_uid)?];
+        rows.push(self.measure_lookups("inside: a lookup, by token", &self.by_token)?);
+        rows.extend(self.measure_stages()?);
         Ok(rows)
     }
 
     /// Measures a reading of the clock. Every other figure from inside the edge contains one.
-    fn clock_row(&self) -> Result<Row> {
+    fn measure_clock(&self) -> Result<Measurement> {
         let mut latencies = Latencies::new()?;
         for _ in 0..INSIDE {
             let began = self.clock.monotonic();
             latencies.record(self.clock.monotonic() - began);
         }
-        Ok(Row::new("inside: reading the clock", 1, &latencies, None))
+        Ok(Measurement::new("inside: reading the clock", 1, &latencies, None))
     }
 
     /// Times each of many lookups, one after the other. The rate comes from a second run without these readings of the clock.
-    fn whole(&self, what: &str, lookups: &[(Caller, WantedTarget)]) -> Result<Row> {
+    fn measure_lookups(&self, what: &str, lookups: &[(Caller, WantedTarget)]) -> Result<Measurement> {
         let freshness = FreshnessTarget::default();
         let mut latencies = Latencies::new()?;
         for (caller, wanted) in lookups.iter().cycle().take(INSIDE as usize) {
@@ -341,10 +341,10 @@ impl Inside {
         for (caller, wanted) in lookups.iter().cycle().take(INSIDE as usize) {
             self.lookup.get(caller, wanted, freshness)?;
         }
-        Ok(Row::new(what, 1, &latencies, Some(self.clock.monotonic() - began)))
+        Ok(Measurement::new(what, 1, &latencies, Some(self.clock.monotonic() - began)))
     }
 
-    fn stages(&self) -> Result<Vec<Row>> {
+    fn measure_stages(&self) -> Result<Vec<Measurement>> {
         let mut all = STAGES.iter().map(|_| Latencies::new()).collect::<Result<Vec<_>, _>>()?;
         for (caller, wanted) in self.by_uid.iter().cycle().take(INSIDE as usize) {
             // The first moment is the start of the lookup, and the others are the ends of its stages.
@@ -355,6 +355,6 @@ impl Inside {
                 latencies.record(pair[1].saturating_sub(pair[0]));
             }
         }
-        Ok(STAGES.iter().zip(&all).map(|(name, latencies)| Row::new(format!("stage: {name}"), 1, latencies, None)).collect())
+        Ok(STAGES.iter().zip(&all).map(|(name, latencies)| Measurement::new(format!("stage: {name}"), 1, latencies, None)).collect())
     }
 }

@@ -51,7 +51,7 @@ impl Process {
     }
 
     /// Waits until a path of the node's health port answers 200. Returns how long that was after the start.
-    pub(super) async fn until(&mut self, path: &str) -> Result<Duration> {
+    pub(super) async fn wait_for_ok(&mut self, path: &str) -> Result<Duration> {
         let deadline = self.clock.monotonic() + PATIENCE;
         loop {
             let answer = self.health(path).await;
@@ -79,7 +79,6 @@ impl Process {
         Ok(())
     }
 
-    /// Reads the node's metrics.
     pub(super) async fn metrics(&self) -> Result<Metrics> {
         let (status, text) = self.health("/metrics").await.context("cannot ask a node for its metrics")?;
         ensure!(status == 200, "a node answers {status} when asked for its metrics");

@@ -18,7 +18,7 @@ use super::{
     machine,
     milestones::{Mark, Milestones},
     records::Records,
-    report::{Latencies, Report, Row},
+    report::{Latencies, Measurement, Report},
 };
 use crate::cluster::Watchers;
 
@@ -44,7 +44,7 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<R
         ("readable", "the edge's new root is published; by then the change is durable in the edge's log".to_owned()),
     ])?;
     for &edges in &arguments.edges {
-        one(ground, arguments, edges, &mut report).await.with_context(|| format!("with {edges} edges"))?;
+        measure_cluster(ground, arguments, edges, &mut report).await.with_context(|| format!("with {edges} edges"))?;
     }
     Ok(report)
 }
@@ -56,7 +56,7 @@ struct Write {
     number: u64,
 }
 
-async fn one(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &mut Report) -> Result<()> {
+async fn measure_cluster(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &mut Report) -> Result<()> {
     let changes = (ground.rounds * (arguments.writes + RECEIPTS) + WARM_UP) as usize;
     let milestones = Milestones::new(ground.clock, edges, changes);
     let before = machine::resident_bytes();
@@ -64,15 +64,15 @@ async fn one(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &m
     let cluster = ground.cluster(edges, watchers).await?;
     let bar = ground.bar("making records", u64::from(arguments.secrets));
     let records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
-    records.live_at(cluster.control.position()).await?;
+    records.wait_live(cluster.control.position()).await?;
     bar.finish_and_clear();
     let resident = machine::resident_bytes().saturating_sub(before);
 
     let client = ground.callers().client(|| cluster.operator(1))?;
     milestones.begin(cluster.control.position());
     let bar = ground.bar(format!("writing, {edges} edges"), changes as u64);
-    let sending = Sending { ground, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };
-    sending.one_by_one(0..WARM_UP).await?;
+    let writer = Writer { ground, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };
+    writer.one_by_one(0..WARM_UP).await?;
     bar.inc(u64::from(WARM_UP));
     let mut measured = Vec::new();
     let mut processor = Duration::ZERO;
@@ -83,14 +83,19 @@ async fn one(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &m
         ground.disk.take()?;
         let (started, worked) = (ground.clock.monotonic(), machine::processor_time());
         let writes = match arguments.rate {
-            None => sending.one_by_one(numbers).await?,
-            Some(rate) => sending.at_rate(numbers, rate).await?,
+            None => writer.one_by_one(numbers).await?,
+            Some(rate) => writer.at_rate(numbers, rate).await?,
         };
         processor += machine::processor_time() - worked;
         let elapsed = ground.clock.monotonic() - started;
         let syncs = disk::rows(&ground.disk.take()?, elapsed);
-        let mut rows = rows(edges, &writes, &milestones)?;
-        rows.push(Row::new("sent to receipt: live on every edge", u32::from(edges), &sending.receipts(receipts).await?, None));
+        let mut rows = summarise_round(edges, &writes, &milestones)?;
+        rows.push(Measurement::new(
+            "sent to receipt: live on every edge",
+            u32::from(edges),
+            &writer.measure_receipts(receipts).await?,
+            None,
+        ));
         rows.extend(syncs.into_iter().map(|row| row.part_of(u32::from(edges))));
         measured.push(rows);
         bar.inc(u64::from(arguments.writes + RECEIPTS));
@@ -108,8 +113,7 @@ async fn one(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &m
     ground.end(cluster).await
 }
 
-/// The things that are needed to send a write.
-struct Sending<'a> {
+struct Writer<'a> {
     ground: &'a Ground,
     records: &'a Records,
     client: &'a Client,
@@ -117,7 +121,7 @@ struct Sending<'a> {
     secrets: u32,
 }
 
-impl Sending<'_> {
+impl Writer<'_> {
     /// Sends each write only after every edge has acknowledged the one before.
     async fn one_by_one(&self, numbers: std::ops::Range<u32>) -> Result<Vec<Write>> {
         let mut writes = Vec::new();
@@ -151,7 +155,7 @@ impl Sending<'_> {
     }
 
     /// Times each write with the wait for its receipt. Like `--wait`, this makes two calls.
-    async fn receipts(&self, numbers: std::ops::Range<u32>) -> Result<Latencies> {
+    async fn measure_receipts(&self, numbers: std::ops::Range<u32>) -> Result<Latencies> {
         let mut latencies = Latencies::new()?;
         for number in numbers {
             let secret = number % self.secrets;
@@ -159,7 +163,7 @@ impl Sending<'_> {
                 let (records, client, clock) = (self.records.clone(), self.client.clone(), self.ground.clock);
                 async move {
                     let sent = clock.monotonic();
-                    let position = records.set_by(&client, secret).await?;
+                    let position = records.set_through(&client, secret).await?;
                     let live = client.wait_live(position, LIVE_WITHIN).await.context("waiting for a receipt failed")?;
                     ensure!(live.edges_live == live.edges_known, "a write did not reach every edge in time");
                     Ok(clock.monotonic() - sent)
@@ -175,7 +179,7 @@ impl Sending<'_> {
         let secret = number % self.secrets;
         async move {
             let sent = clock.monotonic();
-            let position = records.set_by(&client, secret).await?;
+            let position = records.set_through(&client, secret).await?;
             let answered = clock.monotonic();
             let number = milestones.number(position).context("a write before the measurement")?;
             Ok(Write { sent, answered, number })
@@ -184,7 +188,7 @@ impl Sending<'_> {
 }
 
 /// Makes the rows of one round.
-fn rows(edges: u16, writes: &[Write], milestones: &Milestones) -> Result<Vec<Row>> {
+fn summarise_round(edges: u16, writes: &[Write], milestones: &Milestones) -> Result<Vec<Measurement>> {
     let mut answered = Latencies::new()?;
     let mut committed = Latencies::new()?;
     let mut each = [Latencies::new()?, Latencies::new()?, Latencies::new()?];
@@ -206,7 +210,7 @@ fn rows(edges: u16, writes: &[Write], milestones: &Milestones) -> Result<Vec<Row
         }
     }
     ensure!(answered.count() == writes.len() as u64, "writes were lost");
-    let row = |what: &str, latencies: &Latencies| Row::new(what, u32::from(edges), latencies, None);
+    let row = |what: &str, latencies: &Latencies| Measurement::new(what, u32::from(edges), latencies, None);
     Ok(vec![
         row("write: sent to answered", &answered),
         row("write: sent to committed", &committed),

@@ -75,18 +75,18 @@ impl Records {
 
     /// Gives a new value to each of the first `secrets` secrets.
     pub(super) async fn rewrite(&self, secrets: u32, bar: &ProgressBar) -> Result<()> {
-        self.each(secrets, bar, |records, number| async move { records.set(number).await.map(drop) }).await
+        self.run_for_each(secrets, bar, |records, number| async move { records.set(number).await.map(drop) }).await
     }
 
     /// Binds the first `secrets` secrets to `consumers` consumers in turn, each under its own name. Returns the first consumer's token.
     pub(super) async fn bind(&mut self, secrets: u32, consumers: u32, bar: &ProgressBar) -> Result<zeroize::Zeroizing<String>> {
         self.consumers = consumers;
-        self.each(consumers, &ProgressBar::hidden(), |records, number| async move {
+        self.run_for_each(consumers, &ProgressBar::hidden(), |records, number| async move {
             let request = v1::CreateConsumerRequest { consumer: Some(records.reader(number)), ..Default::default() };
             records.operator.create_consumer(request).await.map(drop).context("cannot create a consumer")
         })
         .await?;
-        self.each(secrets, bar, |records, number| async move {
+        self.run_for_each(secrets, bar, |records, number| async move {
             let target = Some(v1::bind_request::Target::Secret(records.secret(number)));
             let request = v1::BindRequest { consumer: Some(records.reader(number)), name: name(number), target, ..Default::default() };
             records.operator.bind(request).await.map(drop).context("cannot bind")
@@ -98,7 +98,7 @@ impl Records {
     }
 
     /// Waits until every edge holds `position`.
-    pub(super) async fn live_at(&self, position: Position) -> Result<()> {
+    pub(super) async fn wait_live(&self, position: Position) -> Result<()> {
         let live = self.operator.wait_live(position, LIVE_WITHIN).await.context("waiting for the edges failed")?;
         ensure!(live.edges_live == live.edges_known, "only {} of {} edges hold the records", live.edges_live, live.edges_known);
         Ok(())
@@ -106,11 +106,11 @@ impl Records {
 
     /// Gives a secret a new value. Returns the position of the change.
     pub(super) async fn set(&self, number: u32) -> Result<Position> {
-        self.set_by(&self.operator, number).await
+        self.set_through(&self.operator, number).await
     }
 
     /// Gives a secret a new value as [`Records::set`] does, but through another client.
-    pub(super) async fn set_by(&self, client: &Client, number: u32) -> Result<Position> {
+    pub(super) async fn set_through(&self, client: &Client, number: u32) -> Result<Position> {
         let request =
             v1::SetValueRequest { secret: Some(self.secret(number)), value: random_bytes(self.value_bytes as usize), ..Default::default() };
         let reply = client.set_value(request).await.context("a write failed")?;
@@ -148,14 +148,14 @@ impl Records {
         v1::SecretRef { account: self.account.to_string(), store: STORE.into(), secret: name(number) }
     }
 
-    /// Runs `one` for each of the first `secrets` secrets, several at the same time.
-    async fn each<F>(&self, secrets: u32, bar: &ProgressBar, one: impl Fn(Self, u32) -> F) -> Result<()>
+    /// Runs `work` for each of the first `secrets` secrets, several at the same time.
+    async fn run_for_each<F>(&self, secrets: u32, bar: &ProgressBar, work: impl Fn(Self, u32) -> F) -> Result<()>
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
         let mut running = tokio::task::JoinSet::new();
         for number in 0..secrets {
-            running.spawn(one(self.clone(), number));
+            running.spawn(work(self.clone(), number));
             if running.len() >= AT_ONCE
                 && let Some(done) = running.join_next().await
             {

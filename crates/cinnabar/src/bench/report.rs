@@ -44,7 +44,7 @@ impl Latencies {
 
 /// One line of a report.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Row {
+pub(super) struct Measurement {
     /// The name of the measurement.
     pub(super) what: String,
     /// The number of operations at the same time.
@@ -65,7 +65,7 @@ pub(super) struct Row {
     pub(super) also: BTreeMap<&'static str, f64>,
 }
 
-impl Row {
+impl Measurement {
     /// Makes a row of these latencies, which took `elapsed` in all.
     pub(super) fn new(what: impl Into<String>, concurrency: u32, latencies: &Latencies, elapsed: Option<Duration>) -> Self {
         Self {
@@ -83,12 +83,12 @@ impl Row {
     }
 
     /// Makes a row for calls that each did `each` operations. It counts the operations, but the times are those of a call.
-    pub(super) fn of_calls(what: impl Into<String>, concurrency: u32, latencies: &Latencies, each: u64, elapsed: Duration) -> Self {
+    pub(super) fn from_calls(what: impl Into<String>, concurrency: u32, latencies: &Latencies, each: u64, elapsed: Duration) -> Self {
         let row = Self::new(what, concurrency, latencies, Some(elapsed));
         Self { count: row.count * each, per_second: row.per_second.map(|rate| rate * each as f64), ..row }
     }
 
-    /// Makes a row without latencies. All its figures are in [`Row::also`].
+    /// Makes a row without latencies. All its figures are in [`Measurement::also`].
     pub(super) fn state(what: impl Into<String>) -> Result<Self, Failure> {
         Ok(Self::new(what, 1, &Latencies::new()?, None))
     }
@@ -99,7 +99,6 @@ impl Row {
         Self { part: true, concurrency, ..self }
     }
 
-    /// Adds a further figure.
     #[must_use]
     pub(super) fn also(mut self, name: &'static str, value: f64) -> Self {
         self.also.insert(name, value);
@@ -109,17 +108,17 @@ impl Row {
     /// Makes one row from the rounds of a measurement. Each figure is the median, but counts are summed. Returns `None` without rounds.
     pub(super) fn median(rounds: &[Self]) -> Option<Self> {
         let first = rounds.first()?;
-        let of = |figure: &dyn Fn(&Self) -> f64| middle(rounds.iter().map(figure).collect());
-        let also = |name: &'static str| (name, of(&|row| row.also.get(name).copied().unwrap_or_default()));
+        let median_of = |figure: &dyn Fn(&Self) -> f64| median(rounds.iter().map(figure).collect());
+        let also = |name: &'static str| (name, median_of(&|row| row.also.get(name).copied().unwrap_or_default()));
         Some(Self {
             what: first.what.clone(),
             concurrency: first.concurrency,
             count: rounds.iter().map(|row| row.count).sum(),
-            per_second: first.per_second.map(|_| of(&|row| row.per_second.unwrap_or_default())),
-            p50_us: of(&|row| row.p50_us),
-            p99_us: of(&|row| row.p99_us),
-            p99_9_us: of(&|row| row.p99_9_us),
-            max_us: of(&|row| row.max_us),
+            per_second: first.per_second.map(|_| median_of(&|row| row.per_second.unwrap_or_default())),
+            p50_us: median_of(&|row| row.p50_us),
+            p99_us: median_of(&|row| row.p99_us),
+            p99_9_us: median_of(&|row| row.p99_9_us),
+            max_us: median_of(&|row| row.max_us),
             part: first.part,
             also: first.also.keys().map(|name| also(name)).collect(),
         })
@@ -127,7 +126,7 @@ impl Row {
 }
 
 /// Returns the median. For an even number of figures, this is the mean of the two in the middle.
-fn middle(mut figures: Vec<f64>) -> f64 {
+fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     let at = figures.len() / 2;
     match (figures.get(at.wrapping_sub(1)), figures.get(at)) {
@@ -149,7 +148,7 @@ pub(super) struct Fact {
 pub(super) struct Report {
     /// The facts about the machine and the bench.
     pub(super) setup: Vec<Fact>,
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<Measurement>,
 }
 
 impl Report {
@@ -173,12 +172,13 @@ impl Report {
 
     /// Adds the rows of a measurement. Rows from different rounds become one if they have the same name and the same concurrency. They keep
     /// the order of the rounds. A row may be missing in a round in which nothing of its kind happened.
-    pub(super) fn rounds(&mut self, rounds: &[Vec<Row>]) {
-        let mut measured: Vec<Vec<Row>> = Vec::new();
+    pub(super) fn rounds(&mut self, rounds: &[Vec<Measurement>]) {
+        let mut measured: Vec<Vec<Measurement>> = Vec::new();
         for round in rounds {
             let mut at = 0;
             for row in round {
-                let same = |others: &Vec<Row>| others.iter().any(|other| (&other.what, other.concurrency) == (&row.what, row.concurrency));
+                let same =
+                    |others: &Vec<Measurement>| others.iter().any(|other| (&other.what, other.concurrency) == (&row.what, row.concurrency));
                 match measured.iter().position(same) {
                     Some(place) => {
                         measured[place].push(row.clone());
@@ -191,7 +191,7 @@ impl Report {
                 }
             }
         }
-        self.rows.extend(measured.iter().filter_map(|rows| Row::median(rows)));
+        self.rows.extend(measured.iter().filter_map(|rows| Measurement::median(rows)));
     }
 
     pub(super) fn print(&self, output: Output) -> Result<(), Failure> {
@@ -246,7 +246,7 @@ mod tests {
         for us in 1..=1000 {
             latencies.record(Duration::from_micros(us));
         }
-        let row = Row::new("x", 1, &latencies, Some(Duration::from_secs(2)));
+        let row = Measurement::new("x", 1, &latencies, Some(Duration::from_secs(2)));
         assert_eq!(row.per_second, Some(500.0));
         assert!((row.p50_us - 500.0).abs() < 2.0 && (row.p99_us - 990.0).abs() < 2.0, "{row:?}");
     }
@@ -256,21 +256,21 @@ mod tests {
         let round = |us: u64, also: f64| {
             let mut latencies = Latencies::new().unwrap();
             latencies.record(Duration::from_micros(us));
-            Row::new("x", 1, &latencies, Some(Duration::from_micros(us))).also("entries/fsync", also)
+            Measurement::new("x", 1, &latencies, Some(Duration::from_micros(us))).also("entries/fsync", also)
         };
-        let row = Row::median(&[round(100, 3.0), round(900, 1.0), round(200, 2.0)]).unwrap();
+        let row = Measurement::median(&[round(100, 3.0), round(900, 1.0), round(200, 2.0)]).unwrap();
         assert_eq!((row.count, row.also["entries/fsync"]), (3, 2.0));
         assert!((row.p50_us - 200.0).abs() < 1.0 && (row.max_us - 200.0).abs() < 1.0, "{row:?}");
         assert_eq!(row.per_second, Some(5000.0));
-        assert_eq!([vec![], vec![4.0], vec![1.0, 2.0]].map(middle), [0.0, 4.0, 1.5]);
-        assert!(Row::median(&[]).is_none());
+        assert_eq!([vec![], vec![4.0], vec![1.0, 2.0]].map(median), [0.0, 4.0, 1.5]);
+        assert!(Measurement::median(&[]).is_none());
     }
 
     #[test]
     fn report_joins_rows_of_rounds_by_what_they_are_also_when_one_is_missing() {
         let mut latencies = Latencies::new().unwrap();
         latencies.record(Duration::from_micros(10));
-        let row = |what: &str, concurrency| Row::new(what, concurrency, &latencies, None);
+        let row = |what: &str, concurrency| Measurement::new(what, concurrency, &latencies, None);
         let mut report = Report { setup: Vec::new(), rows: Vec::new() };
         report.rounds(&[vec![row("a", 1), row("a", 2)], vec![row("a", 1), row("b", 1), row("a", 2)]]);
         let rows: Vec<_> = report.rows.iter().map(|row| (row.what.as_str(), row.concurrency, row.count)).collect();
@@ -281,7 +281,7 @@ mod tests {
     fn row_of_calls_counts_what_each_call_did() {
         let mut latencies = Latencies::new().unwrap();
         (0..10).for_each(|_| latencies.record(Duration::from_millis(1)));
-        let row = Row::of_calls("x", 1, &latencies, 64, Duration::from_secs(1));
+        let row = Measurement::from_calls("x", 1, &latencies, 64, Duration::from_secs(1));
         assert_eq!((row.count, row.per_second), (640, Some(640.0)));
     }
 }

@@ -17,7 +17,7 @@ use super::{
     ground::Ground,
     node::disk_bytes,
     records::{self, Records, SECRETS_A_CALL},
-    report::{Latencies, Report, Row},
+    report::{Latencies, Measurement, Report},
 };
 
 /// Make this many calls at the same time while filling.
@@ -45,57 +45,57 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Repor
     ])?;
     let mut fleet = Fleet::start(ground, voters).await?;
     fleet.grow_edges(ground, 1).await?;
-    let control = follower(&fleet).await?;
-    let empty = [&control, EDGE].map(|name| Figures::of(&fleet, name));
+    let control = find_follower(&fleet).await?;
+    let empty = [&control, EDGE].map(|name| Footprint::measure(&fleet, name));
 
     let (row, records, last) = fill(ground, &fleet, arguments).await?;
     let began = ground.clock.monotonic();
-    records.live_at(last).await?;
+    records.wait_live(last).await?;
     let behind = ground.clock.monotonic() - began;
     report.rows.push(row.also("s until the edge has it", behind.as_secs_f64()));
     for ((what, name), empty) in [("control node, filled", control.as_str()), ("edge, filled", EDGE)].into_iter().zip(empty) {
-        report.rows.push(Figures::of(&fleet, name)?.row(Row::state(what)?, secrets, Some(&empty?)));
+        report.rows.push(Footprint::measure(&fleet, name)?.add_to(Measurement::state(what)?, secrets, Some(&empty?)));
     }
 
     let bar = ground.bar("starting", u64::from(ground.rounds) * 3);
     let mut measured = Vec::new();
     for _ in 0..ground.rounds {
         let mut rows = Vec::new();
-        let restarted = follower(&fleet).await?;
+        let restarted = find_follower(&fleet).await?;
         for (what, name) in [("control node: start to ready", restarted.as_str()), ("edge: start to ready", EDGE)] {
             fleet.stop_node(name).await?;
-            rows.push(started(&mut fleet, what, name, secrets).await?);
+            rows.push(measure_start(&mut fleet, what, name, secrets).await?);
             bar.inc(1);
         }
         fleet.stop_node(EDGE).await?;
-        fleet.forget(EDGE)?;
+        fleet.wipe_data(EDGE)?;
         // A control node keeps recent changes in memory for edges that lag, and those could be all changes. After a restart it has none,
         // and must send a snapshot.
         for name in fleet.leader_first().await?.into_iter().filter(|name| *name != restarted) {
             fleet.stop_node(&name).await?;
             fleet.start_node(&name).await?;
         }
-        let sent = sent(&fleet).await?;
-        let row = started(&mut fleet, "edge with an empty disk: start to ready", EDGE, secrets).await?;
-        rows.push(row.also("MiB received", (self::sent(&fleet).await? - sent) / MIB));
+        let sent = count_snapshot_bytes(&fleet).await?;
+        let row = measure_start(&mut fleet, "edge with an empty disk: start to ready", EDGE, secrets).await?;
+        rows.push(row.also("MiB received", (count_snapshot_bytes(&fleet).await? - sent) / MIB));
         bar.inc(1);
         measured.push(rows);
     }
     bar.finish_and_clear();
     report.rounds(&measured);
     for (what, name) in [("control node's disk", control.as_str()), ("edge's disk", EDGE)] {
-        report.fact(what, folders(&fleet.data(name))?);
+        report.fact(what, describe_folders(&fleet.data(name))?);
     }
     Ok(report)
 }
 
 /// Returns a voter that does not lead, unless there is only one.
-async fn follower(fleet: &Fleet) -> Result<String> {
+async fn find_follower(fleet: &Fleet) -> Result<String> {
     fleet.leader_first().await?.pop().context("there is no voter")
 }
 
 /// Creates the secrets. Returns the figures, the records, and the position of the last change.
-async fn fill(ground: &Ground, fleet: &Fleet, arguments: &BenchScale) -> Result<(Row, Records, Position)> {
+async fn fill(ground: &Ground, fleet: &Fleet, arguments: &BenchScale) -> Result<(Measurement, Records, Position)> {
     let names = fleet.leader_first().await?;
     let client = ground.callers().client(|| fleet.client(&names, FILLERS as usize))?;
     let account = AccountId::from_bytes(OsEntropy.id()).to_string();
@@ -122,21 +122,21 @@ async fn fill(ground: &Ground, fleet: &Fleet, arguments: &BenchScale) -> Result<
     let mut latencies = Latencies::new()?;
     filled.iter().for_each(|(one, _)| latencies.add(one));
     let last = filled.into_iter().filter_map(|(_, last)| last).max_by_key(|position| position.revision);
-    let row = Row::new(format!("fill, {SECRETS_A_CALL} secrets a call"), FILLERS, &latencies, None);
+    let row = Measurement::new(format!("fill, {SECRETS_A_CALL} secrets a call"), FILLERS, &latencies, None);
     let rate = f64::from(arguments.secrets) / took.as_secs_f64();
-    let row = Row { count: u64::from(arguments.secrets), per_second: Some(rate), ..row };
+    let row = Measurement { count: u64::from(arguments.secrets), per_second: Some(rate), ..row };
     Ok((row.also("s", took.as_secs_f64()), records, last.context("nothing was filled")?))
 }
 
 /// Starts a stopped node, and measures it when it is ready.
-async fn started(fleet: &mut Fleet, what: &str, name: &str, secrets: u32) -> Result<Row> {
+async fn measure_start(fleet: &mut Fleet, what: &str, name: &str, secrets: u32) -> Result<Measurement> {
     let took: Duration = fleet.start_node(name).await?;
     let mut latencies = Latencies::new()?;
     latencies.record(took);
-    Ok(Figures::of(fleet, name)?.row(Row::new(what, 1, &latencies, None), secrets, None))
+    Ok(Footprint::measure(fleet, name)?.add_to(Measurement::new(what, 1, &latencies, None), secrets, None))
 }
 
-async fn sent(fleet: &Fleet) -> Result<f64> {
+async fn count_snapshot_bytes(fleet: &Fleet) -> Result<f64> {
     let mut sum = 0.0;
     for name in fleet.leader_first().await? {
         sum += fleet.process(&name)?.metrics().await?.value(SENT);
@@ -145,20 +145,20 @@ async fn sent(fleet: &Fleet) -> Result<f64> {
 }
 
 /// The memory and the disk that a node uses, in bytes.
-struct Figures {
+struct Footprint {
     resident: u64,
     peak: u64,
     disk: u64,
 }
 
-impl Figures {
-    fn of(fleet: &Fleet, name: &str) -> Result<Self> {
+impl Footprint {
+    fn measure(fleet: &Fleet, name: &str) -> Result<Self> {
         let (resident, peak) = fleet.process(name)?.memory();
         Ok(Self { resident, peak, disk: disk_bytes(&fleet.data(name)) })
     }
 
     /// Adds these figures to a row. If those of an empty node are given, it also adds the difference for each secret.
-    fn row(&self, row: Row, secrets: u32, empty: Option<&Self>) -> Row {
+    fn add_to(&self, row: Measurement, secrets: u32, empty: Option<&Self>) -> Measurement {
         let row = row
             .also("MiB resident", self.resident as f64 / MIB)
             .also("MiB at most", self.peak as f64 / MIB)
@@ -174,7 +174,7 @@ impl Figures {
 }
 
 /// Describes how much each folder of a node's data takes.
-fn folders(data: &Path) -> Result<String> {
+fn describe_folders(data: &Path) -> Result<String> {
     let mut sizes = BTreeMap::new();
     for entry in fs::read_dir(data)? {
         let entry = entry?;

@@ -15,8 +15,8 @@ use super::{
     fleet::Fleet,
     ground::{Ground, Span},
     records::{self, Records},
-    report::{Report, Row},
-    write::{over_tls, run_rounds, with_edges},
+    report::{Measurement, Report},
+    write::{run_rounds, with_edges, write_over_tls},
 };
 
 /// Create the records over this many connections.
@@ -51,32 +51,39 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchWrite, voters: u8) -> 
     for edges in edges {
         fleet.grow_edges(ground, edges).await?;
         let what = with_edges("write", edges);
-        let measure = async |writers| Ok(vec![spanned(ground, &fleet, &records, arguments, (&what, writers)).await?]);
+        let measure = async |writers| Ok(vec![measure_span(ground, &fleet, &records, arguments, (&what, writers)).await?]);
         report.rounds(&run_rounds(ground, arguments, &format!("writing, {edges} edges"), measure).await?);
     }
     Ok(report)
 }
 
 /// Runs all writers for one span, and measures what the voters do meanwhile.
-async fn spanned(ground: &Ground, fleet: &Fleet, records: &Records, arguments: &BenchWrite, (what, writers): (&str, u32)) -> Result<Row> {
+async fn measure_span(
+    ground: &Ground,
+    fleet: &Fleet,
+    records: &Records,
+    arguments: &BenchWrite,
+    (what, writers): (&str, u32),
+) -> Result<Measurement> {
     let voters = fleet.leader_first().await?;
     let asked = if arguments.spread { voters.as_slice() } else { &voters[..1] };
     let connections = writers.min(arguments.connections) as usize;
     let clients = asked.iter().map(|name| ground.callers().client(|| fleet.client(std::slice::from_ref(name), connections)));
     let clients = clients.collect::<Result<Vec<_>>>()?;
-    let before = Counts::of(fleet, &voters).await?;
+    let before = Counts::read_all(fleet, &voters).await?;
     let span = Span::starting(ground.clock.monotonic(), arguments.duration);
     let tally = ground.callers().tally(writers, |number| {
         let client = clients[number as usize % clients.len()].clone();
-        over_tls(client, records.clone(), number, ground.clock, span)
+        write_over_tls(client, records.clone(), number, ground.clock, span)
     });
     let all = tally.await?;
-    let did: Vec<Counts> = Counts::of(fleet, &voters).await?.into_iter().zip(before).map(|(after, before)| after.since(&before)).collect();
+    let did: Vec<Counts> =
+        Counts::read_all(fleet, &voters).await?.into_iter().zip(before).map(|(after, before)| after.since(&before)).collect();
 
     let (leader, followers) = did.split_first().context("there is no voter")?;
     let writes = all.all.max(1) as f64;
     let mean = |figure: fn(&Counts) -> f64| followers.iter().map(figure).sum::<f64>() / followers.len().max(1) as f64;
-    let row = Row::new(what, writers, &all.latencies, Some(span.length()))
+    let row = Measurement::new(what, writers, &all.latencies, Some(span.length()))
         .also("leader commit us", leader.commit_seconds / leader.commits.max(1.0) * 1e6)
         .also("entries/fsync", writes / leader.raft_syncs.max(1.0))
         .also("leader fsyncs/write", leader.raft_syncs / writes)
@@ -103,7 +110,7 @@ struct Counts {
 }
 
 impl Counts {
-    async fn of(fleet: &Fleet, voters: &[String]) -> Result<Vec<Self>> {
+    async fn read_all(fleet: &Fleet, voters: &[String]) -> Result<Vec<Self>> {
         let mut counts = Vec::with_capacity(voters.len());
         for name in voters {
             let process = fleet.process(name)?;

@@ -12,11 +12,11 @@ use runtime::RealClock;
 use seams::Clock;
 
 use super::{
-    bare::Bare,
-    disk::{self, Use},
+    bare::BareVoter,
+    disk::{self, FilePurpose},
     ground::{Ground, Span, Tally},
     records::Records,
-    report::{Report, Row},
+    report::{Measurement, Report},
 };
 use crate::cluster::Watchers;
 
@@ -43,16 +43,16 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchWrite) -> Result<Repor
         let what = with_edges("write over TLS", edges);
         let measure = async |writers: u32| {
             let client = ground.callers().client(|| cluster.operator(writers.min(arguments.connections) as usize))?;
-            let writer = |number, span| over_tls(client.clone(), records.clone(), number, ground.clock, span);
-            spanned(ground, &what, arguments, writers, writer).await
+            let writer = |number, span| write_over_tls(client.clone(), records.clone(), number, ground.clock, span);
+            measure_span(ground, &what, arguments, writers, writer).await
         };
         report.rounds(&run_rounds(ground, arguments, "writing", measure).await?);
         ground.end(cluster).await?;
     }
 
-    let bare = Bare::start(ground, most, arguments.value_bytes).await?;
-    let writer = |number, span| proposed(bare.clone(), number, ground.clock, span);
-    let measure = async |writers| spanned(ground, "bare: propose, apply", arguments, writers, writer).await;
+    let bare = BareVoter::start(ground, most, arguments.value_bytes).await?;
+    let writer = |number, span| write_bare(bare.clone(), number, ground.clock, span);
+    let measure = async |writers| measure_span(ground, "bare: propose, apply", arguments, writers, writer).await;
     report.rounds(&run_rounds(ground, arguments, "writing to the log alone", measure).await?);
     bare.stop().await;
     Ok(report)
@@ -63,8 +63,8 @@ pub(super) async fn run_rounds(
     ground: &Ground,
     arguments: &BenchWrite,
     title: &str,
-    measure: impl AsyncFn(u32) -> Result<Vec<Row>>,
-) -> Result<Vec<Vec<Row>>> {
+    measure: impl AsyncFn(u32) -> Result<Vec<Measurement>>,
+) -> Result<Vec<Vec<Measurement>>> {
     let bar = ground.bar(title, u64::from(ground.rounds) * arguments.writers.len() as u64);
     let mut rounds = vec![Vec::new(); ground.rounds as usize];
     for rows in &mut rounds {
@@ -78,7 +78,13 @@ pub(super) async fn run_rounds(
 }
 
 /// Runs all writers for one span, and counts the fdatasyncs meanwhile.
-async fn spanned<F>(ground: &Ground, what: &str, arguments: &BenchWrite, writers: u32, writer: impl Fn(u32, Span) -> F) -> Result<Vec<Row>>
+async fn measure_span<F>(
+    ground: &Ground,
+    what: &str,
+    arguments: &BenchWrite,
+    writers: u32,
+    writer: impl Fn(u32, Span) -> F,
+) -> Result<Vec<Measurement>>
 where
     F: Future<Output = Result<Tally>> + Send + 'static,
 {
@@ -88,8 +94,8 @@ where
     let all = ground.callers().tally(writers, |number| writer(number, span)).await?;
     let syncs = ground.disk.take()?;
     let elapsed = ground.clock.monotonic() - started;
-    let groups = syncs.iter().find(|(what, _)| *what == Use::RaftLog).map_or(0, |(_, latencies)| latencies.count());
-    let row = Row::new(what, writers, &all.latencies, Some(span.length()));
+    let groups = syncs.iter().find(|(what, _)| *what == FilePurpose::RaftLog).map_or(0, |(_, latencies)| latencies.count());
+    let row = Measurement::new(what, writers, &all.latencies, Some(span.length()));
     let row = row.also("entries/fsync", all.all as f64 / groups.max(1) as f64).also("cpu us", all.processor_us);
     let mut rows = vec![row];
     rows.extend(disk::rows(&syncs, elapsed).into_iter().map(|row| row.part_of(writers)));
@@ -101,16 +107,16 @@ pub(super) fn with_edges(what: &str, edges: u16) -> String {
     if edges == 0 { what.to_owned() } else { format!("{what}, {edges} edges") }
 }
 
-pub(super) async fn over_tls(client: Client, records: Records, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
-    writing(clock, span, || async { records.set_by(&client, number).await.map(drop) }).await
+pub(super) async fn write_over_tls(client: Client, records: Records, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
+    repeat_writes(clock, span, || async { records.set_through(&client, number).await.map(drop) }).await
 }
 
-async fn proposed(bare: Arc<Bare>, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
-    writing(clock, span, || bare.set(number)).await
+async fn write_bare(bare: Arc<BareVoter>, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
+    repeat_writes(clock, span, || bare.set(number)).await
 }
 
 /// Writes until the span is over.
-async fn writing<F: Future<Output = Result<()>>>(clock: RealClock, span: Span, write: impl Fn() -> F) -> Result<Tally> {
+async fn repeat_writes<F: Future<Output = Result<()>>>(clock: RealClock, span: Span, write: impl Fn() -> F) -> Result<Tally> {
     let mut tally = Tally::new(span, clock)?;
     loop {
         let began = clock.monotonic();

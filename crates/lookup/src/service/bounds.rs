@@ -30,7 +30,7 @@ use super::{
     Service,
     places::{Place, hold_until_sent},
 };
-use crate::{Connection, Credential, LookupError, credential::Label};
+use crate::{Connection, Credential, LookupError, credential::CallId};
 
 /// This is enough for 256 of the longest names.
 const MANY_NAMES_BYTES_MAX: usize = 256 << 10;
@@ -119,8 +119,8 @@ where
         let (answer, permit) = match self.0.choose_server(&request) {
             Ok((server, permit)) => (server.clone().call(request), permit),
             Err(error) => {
-                let label = Label::from_headers(request.headers()).text();
-                let refusal = self.0.service.status("head", label, &self.0.service.lookup.count_refusal(error)).into_http();
+                let call_id = CallId::from_headers(request.headers()).text();
+                let refusal = self.0.service.report_error("head", call_id, &self.0.service.lookup.count_refusal(error)).into_http();
                 return Box::pin(async move { Ok(refusal) });
             }
         };

@@ -18,7 +18,7 @@ use zeroize::Zeroize;
 
 use super::{
     Service,
-    pipeline::{Asking, Decided},
+    pipeline::{Decided, StreamLookups},
 };
 use crate::{Connection, Credential, LookupError};
 
@@ -43,7 +43,7 @@ enum End {
     /// The other side has closed or broken the connection, or does not read. Nobody would receive a reason.
     Silent,
     /// The other side gets this error.
-    Told(LookupError),
+    WithError(LookupError),
 }
 
 impl From<io::Error> for End {
@@ -54,7 +54,7 @@ impl From<io::Error> for End {
 
 impl From<FrameError> for End {
     fn from(error: FrameError) -> Self {
-        Self::Told(LookupError::BadFrame { reason: error })
+        Self::WithError(LookupError::BadFrame { reason: error })
     }
 }
 
@@ -69,19 +69,18 @@ impl Service {
         known: impl FnOnce(),
     ) {
         let mut out = Vec::new();
-        let end = match self.clone().session(&mut io, (connection, known), limits, &mut out).await {
+        let end = match self.clone().run_session(&mut io, (connection, known), limits, &mut out).await {
             Ok(()) | Err(End::Silent) => return,
-            Err(End::Told(error)) => error,
+            Err(End::WithError(error)) => error,
         };
         tracing::debug!(node = %self.node, error = %end, "a connection in frames ends");
-        let reply = v1::StreamReply { tag: frames::TAG_OF_CONNECTION, outcome: Some(self.outcome(Err(end))) };
+        let reply = v1::StreamReply { tag: frames::TAG_OF_CONNECTION, outcome: Some(self.encode_outcome(Err(end))) };
         frames::append(&reply, &mut out);
         // If the other side no longer reads, it does not get the error.
         let _ = self.flush(&mut io, &mut out, limits.write_timeout).await;
     }
 
-    /// Serves the requests of one connection.
-    async fn session<S>(
+    async fn run_session<S>(
         self,
         io: &mut S,
         (connection, known): (Connection, impl FnOnce()),
@@ -97,31 +96,31 @@ impl Service {
         let mut received = BytesMut::new();
         let credential = tokio::select! {
             biased;
-            () = &mut stop => return Err(End::Told(LookupError::Stopping)),
+            () = &mut stop => return Err(End::WithError(LookupError::Stopping)),
             () = clock.sleep(limits.hello_timeout) => return Err(End::Silent),
-            hello = hello(io, &mut received, connection) => hello?,
+            hello = read_hello(io, &mut received, connection) => hello?,
         };
-        let _place = self.stream_place(&credential).map_err(End::Told)?;
+        let _place = self.take_stream_place(&credential).map_err(End::WithError)?;
         known();
-        let mut asking = Asking::new(self.clone(), credential);
+        let mut lookups = StreamLookups::new(self.clone(), credential);
         let mut found = v1::Found { edge: self.node.to_string(), ..Default::default() };
         let mut ended = false;
         loop {
-            let answered = answer(&mut asking, &mut received, &mut found, out);
+            let answered = answer_frames(&mut lookups, &mut received, &mut found, out);
             self.flush(io, out, limits.write_timeout).await?;
             if matches!(answered?, Answered::Some) {
                 continue;
             }
-            if ended && asking.waiting.is_empty() {
+            if ended && lookups.waiting.is_empty() {
                 return Ok(());
             }
-            let reading = !ended && asking.has_room();
+            let reading = !ended && lookups.has_room();
             received.reserve(if reading { READ_BYTES } else { 0 });
             tokio::select! {
                 biased;
-                () = &mut stop => return Err(End::Told(LookupError::Stopping)),
-                () = &mut old => return Err(End::Told(LookupError::ConnectionOld)),
-                Some(decided) = asking.waiting.next() => reply(&self, decided, &mut found, out),
+                () = &mut stop => return Err(End::WithError(LookupError::Stopping)),
+                () = &mut old => return Err(End::WithError(LookupError::ConnectionOld)),
+                Some(decided) = lookups.waiting.next() => write_reply(&self, decided, &mut found, out),
                 read = io.read_buf(&mut received), if reading => ended = read? == 0,
             }
         }
@@ -148,7 +147,7 @@ impl Service {
 }
 
 /// Reads the first frame, which says who calls.
-async fn hello<S: AsyncRead + Unpin>(io: &mut S, received: &mut BytesMut, connection: Connection) -> Result<Credential, End> {
+async fn read_hello<S: AsyncRead + Unpin>(io: &mut S, received: &mut BytesMut, connection: Connection) -> Result<Credential, End> {
     loop {
         if let Some((hello, rest)) = frames::split(received, frames::REQUEST_BYTES_MAX)? {
             let (credential, used) = (Credential::in_frames(connection, hello), received.len() - rest.len());
@@ -172,31 +171,36 @@ enum Answered {
 }
 
 /// Answers complete frames until there is none left, too many lookups wait, or the replies should be written.
-fn answer(asking: &mut Asking, received: &mut BytesMut, found: &mut v1::Found, out: &mut Vec<u8>) -> Result<Answered, FrameError> {
-    while asking.has_room() {
+fn answer_frames(
+    lookups: &mut StreamLookups,
+    received: &mut BytesMut,
+    found: &mut v1::Found,
+    out: &mut Vec<u8>,
+) -> Result<Answered, FrameError> {
+    while lookups.has_room() {
         if out.len() >= WRITE_AT {
             return Ok(Answered::Some);
         }
         let Some((frame, rest)) = frames::split(received, frames::REQUEST_BYTES_MAX)? else { break };
         let used = received.len() - rest.len();
         let plain = PlainRequest::read(frame).filter(|request| request.tag != frames::TAG_OF_CONNECTION);
-        let decided = match plain.and_then(|request| asking.repeat(request)) {
+        let decided = match plain.and_then(|request| lookups.repeat(request)) {
             Some(decided) => Some(decided),
             None => match frames::decode::<v1::StreamRequest>(frame)? {
                 request if request.tag == frames::TAG_OF_CONNECTION => return Err(FrameError::Malformed),
-                request => asking.begin(request, plain.map(|request| request.consumer)),
+                request => lookups.begin(request, plain.map(|request| request.consumer)),
             },
         };
         received.advance(used);
         if let Some(decided) = decided {
-            reply(&asking.service, decided, found, out);
+            write_reply(&lookups.service, decided, found, out);
         }
     }
     Ok(Answered::All)
 }
 
 /// Writes a reply. `found` has the name of this node already. The value is opened where it is sent from.
-fn reply(service: &Service, (tag, outcome): Decided, found: &mut v1::Found, out: &mut Vec<u8>) {
+fn write_reply(service: &Service, (tag, outcome): Decided, found: &mut v1::Found, out: &mut Vec<u8>) {
     let begin = out.len();
     let opened = outcome.and_then(|allowed| {
         allowed.describe(found);
@@ -204,6 +208,6 @@ fn reply(service: &Service, (tag, outcome): Decided, found: &mut v1::Found, out:
     });
     if let Err(error) = opened {
         out.truncate(begin);
-        frames::append(&v1::StreamReply { tag, outcome: Some(service.outcome(Err(error))) }, out);
+        frames::append(&v1::StreamReply { tag, outcome: Some(service.encode_outcome(Err(error))) }, out);
     }
 }

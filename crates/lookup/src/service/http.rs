@@ -36,7 +36,7 @@ use super::{
     Service,
     places::{Holder, Place, hold_until_sent},
 };
-use crate::{Caller, Credential, Found, LookupError, Tag, credential::Label, listing::Bound, prepare::Query};
+use crate::{Caller, Credential, Found, LookupError, Tag, credential::CallId, listing::BoundName, prepare::Query};
 
 /// The longest time that a request may wait for another value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
@@ -45,7 +45,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// The parsed path and query of a request.
 #[derive(Debug, Default)]
-struct Asked {
+struct UrlTarget {
     consumer: Option<ConsumerTarget>,
     /// The secret to read. None asks for the list of names.
     wanted: Option<WantedTarget>,
@@ -53,7 +53,7 @@ struct Asked {
     wait: Option<Duration>,
 }
 
-impl Asked {
+impl UrlTarget {
     fn set_version(&mut self, which: Which) -> Result<(), FieldError> {
         let Some(wanted) = &mut self.wanted else { return Ok(()) };
         if wanted.which != Which::Current {
@@ -68,26 +68,26 @@ impl Service {
     /// Answers a request. It does not read the body. `proven` is called when a known caller begins to wait for another value.
     pub async fn answer_http<B>(&self, request: &http::Request<B>, proven: &(dyn Fn() + Sync)) -> http::Response<Body> {
         let credential = Credential::from_head(request.headers(), request.extensions());
-        let label = Label::from_headers(request.headers()).text();
+        let call_id = CallId::from_headers(request.headers()).text();
         let limit = self.options.patience_max;
         let answer = tokio::select! {
             biased;
             answer = self.try_answer(request.method(), request.uri(), request.headers(), credential, proven) => answer,
             () = self.lookup.serving().clock().sleep(limit) => {
-                Err(Refused::Request(PublicError::new(ErrorKind::DeadlineExceeded, format!("this node has no answer within {limit:?}"))))
+                Err(Refusal::Request(PublicError::new(ErrorKind::DeadlineExceeded, format!("this node has no answer within {limit:?}"))))
             }
         };
         let mut response = match answer {
             Ok(response) => response,
-            Err(Refused::Request(error)) => refusal(&error.with_request_id(label.unwrap_or_default())),
-            Err(Refused::Method) => {
+            Err(Refusal::Request(error)) => refusal(&error.with_request_id(call_id.unwrap_or_default())),
+            Err(Refusal::Method) => {
                 let message = "only GET works here: to change a secret, use `cinnabar secret set STORE/NAME`";
-                let mut response = refusal(&PublicError::new(ErrorKind::Unsupported, message).with_request_id(label.unwrap_or_default()));
+                let mut response = refusal(&PublicError::new(ErrorKind::Unsupported, message).with_request_id(call_id.unwrap_or_default()));
                 *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
                 response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
                 response
             }
-            Err(Refused::Lookup(error)) => refusal(&PublicError::from_status(&self.status("http", label, &error))),
+            Err(Refusal::Lookup(error)) => refusal(&PublicError::from_status(&self.report_error("http", call_id, &error))),
         };
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -102,76 +102,76 @@ impl Service {
         headers: &HeaderMap,
         credential: Credential,
         proven: &(dyn Fn() + Sync),
-    ) -> Result<http::Response<Body>, Refused> {
-        let mut asked = read_path(uri.path())?;
+    ) -> Result<http::Response<Body>, Refusal> {
+        let mut target = read_path(uri.path())?;
         if method != Method::GET && method != Method::HEAD {
-            return Err(Refused::Method);
+            return Err(Refusal::Method);
         }
-        read_query(&mut asked, uri.query().unwrap_or_default())?;
+        read_query(&mut target, uri.query().unwrap_or_default())?;
         let as_json = headers.get(header::ACCEPT).is_some_and(|accept| wants_json(accept.as_bytes()));
-        let Some(wanted) = asked.wanted else { return self.list_names(&credential, asked.consumer, asked.freshness).await };
-        let caller = self.http_caller(&credential, asked.consumer, Some(&wanted.binding), asked.freshness).await?;
+        let Some(wanted) = target.wanted else { return self.list_names(&credential, target.consumer, target.freshness).await };
+        let caller = self.find_http_caller(&credential, target.consumer, Some(&wanted.binding), target.freshness).await?;
         let known = headers.get(header::IF_NONE_MATCH).map(HeaderValue::as_bytes);
-        if let Some(wait) = asked.wait.filter(|_| known.is_some()) {
+        if let Some(wait) = target.wait.filter(|_| known.is_some()) {
             // Leave time to wait for the position before, and to read the value after.
             let limit = self.options.patience_max;
             let wait = wait.min(limit - self.options.patience.min(limit / 10));
-            let reader = self.lookup.reader(&caller, asked.freshness)?;
+            let reader = self.lookup.identify_reader(&caller, target.freshness)?;
             // The answer may take long. Until then the caller would count as a stranger, and lose its connection to others.
             proven();
             let _place = self.watches.take(|| Holder::Consumer(reader), 1)?;
-            let query = Query { caller: &caller, wanted: &wanted, freshness: asked.freshness };
-            self.wait_while(wait, LOOK_EVERY, || self.lookup.peek(&query).map(|(.., tag)| is_known(known, tag))).await?;
+            let query = Query { caller: &caller, wanted: &wanted, freshness: target.freshness };
+            self.wait_while(wait, LOOK_EVERY, || self.lookup.peek(&query).map(|(.., tag)| matches_etag(known, tag))).await?;
         }
-        let found = self.lookup.fetch(&caller, &wanted, asked.freshness).await?;
-        if is_known(known, found.tag) {
-            return Ok(with_head(&found, StatusCode::NOT_MODIFIED, Body::empty()));
+        let found = self.lookup.fetch(&caller, &wanted, target.freshness).await?;
+        if matches_etag(known, found.tag) {
+            return Ok(build_value_response(&found, StatusCode::NOT_MODIFIED, Body::empty()));
         }
-        let place = self.reply_place(&caller, found.value.expose().len())?;
+        let place = self.take_reply_place(&caller, found.value.expose().len())?;
         let (kind, bytes) = if as_json {
-            ("application/json", json_of(&wanted, &found))
+            ("application/json", encode_json(&wanted, &found))
         } else {
             ("application/octet-stream", Bytes::copy_from_slice(found.value.expose()))
         };
-        let mut response = with_head(&found, StatusCode::OK, held_body(bytes, place));
+        let mut response = build_value_response(&found, StatusCode::OK, held_body(bytes, place));
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
         Ok(response)
     }
 
     /// Finds the caller, and waits for the position that `freshness` demands. If a user may act as several consumers and names none, the
     /// caller is the only one of them that has the binding, or any binding if `binding` is none.
-    async fn http_caller(
+    async fn find_http_caller(
         &self,
         credential: &Credential,
         consumer: Option<ConsumerTarget>,
         binding: Option<&BindingName>,
         freshness: FreshnessTarget,
-    ) -> Result<Caller, Refused> {
+    ) -> Result<Caller, Refusal> {
         let proven = match credential.caller(&self.authenticator, consumer) {
             Err(LookupError::PeerAmbiguous { uid }) => Err(uid),
             other => Ok(other.map_err(|error| self.lookup.count_refusal(error))?),
         };
-        self.lookup.ready(freshness, credential.patience(&self.options)).await;
+        self.lookup.wait_for_position(freshness, credential.patience(&self.options)).await;
         let uid = match proven {
             Ok(caller) => return Ok(caller),
             Err(uid) => uid,
         };
         let may = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);
-        let readers = self.lookup.readers(&self.authenticator.accounts_of(uid), binding, may, freshness);
+        let readers = self.lookup.list_readers(&self.authenticator.list_accounts(uid), binding, may, freshness);
         let readers = readers.map_err(|error| self.lookup.count_refusal(error))?;
         let Some(first) = readers.first() else {
             let what = binding.map_or_else(|| "any binding".to_owned(), |binding| format!("a binding {binding}"));
             let message =
                 format!("no consumer that uid {uid} may read as has {what}: bind the secret with `cinnabar bind KIND/NAME VAR=STORE/NAME`");
-            return Err(Refused::Request(PublicError::new(ErrorKind::NotBound, message)));
+            return Err(Refusal::Request(PublicError::new(ErrorKind::NotBound, message)));
         };
         if readers.len() > 1 {
             let ConsumerRef { kind, name, .. } = first;
             let message = format!("uid {uid} may act as several consumers: name one, as in /v1/consumers/{kind}/{name}/secrets");
-            return Err(Refused::Request(PublicError::new(ErrorKind::InvalidArgument, message)));
+            return Err(Refusal::Request(PublicError::new(ErrorKind::InvalidArgument, message)));
         }
         let account = Some(IdOrName { id: Some(first.account), name: None });
-        Ok(self.caller(credential, Some(ConsumerTarget { account, kind: first.kind, name: first.name.clone() }))?)
+        Ok(self.verify_caller(credential, Some(ConsumerTarget { account, kind: first.kind, name: first.name.clone() }))?)
     }
 
     async fn list_names(
@@ -179,10 +179,10 @@ impl Service {
         credential: &Credential,
         consumer: Option<ConsumerTarget>,
         freshness: FreshnessTarget,
-    ) -> Result<http::Response<Body>, Refused> {
-        let caller = self.http_caller(credential, consumer, None, freshness).await?;
+    ) -> Result<http::Response<Body>, Refusal> {
+        let caller = self.find_http_caller(credential, consumer, None, freshness).await?;
         let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.count_refusal(error))?;
-        let row = |bound: &Bound| {
+        let row = |bound: &BoundName| {
             let name = join_name(&bound.binding, bound.secret.as_ref());
             // Names have no characters that need escaping in JSON.
             format!("{{\"name\":\"{name}\",\"version\":{},\"etag\":\"{:016x}\"}}", bound.version, bound.tag.0)
@@ -190,13 +190,13 @@ impl Service {
         let rows: Vec<String> = listed.bound.iter().map(row).collect();
         let ConsumerRef { kind, name, .. } = &listed.consumer;
         let text = format!("{{\"consumer\":\"{kind}/{name}\",\"position\":\"{}\",\"secrets\":[{}]}}\n", listed.position, rows.join(","));
-        let place = self.reply_place(&caller, text.len())?;
+        let place = self.take_reply_place(&caller, text.len())?;
         Ok(json_response(StatusCode::OK, held_body(text.into(), place)))
     }
 }
 
 /// The reason why there is no value.
-enum Refused {
+enum Refusal {
     /// The request itself is wrong.
     Request(PublicError),
     /// The method would change something, which is not possible here.
@@ -204,22 +204,22 @@ enum Refused {
     Lookup(LookupError),
 }
 
-impl From<FieldError> for Refused {
+impl From<FieldError> for Refusal {
     fn from(error: FieldError) -> Self {
         Self::Request(error.into())
     }
 }
 
-impl From<LookupError> for Refused {
+impl From<LookupError> for Refusal {
     fn from(error: LookupError) -> Self {
         Self::Lookup(error)
     }
 }
 
-fn read_path(path: &str) -> Result<Asked, Refused> {
+fn read_path(path: &str) -> Result<UrlTarget, Refusal> {
     let unknown = || {
         let message = "this path does not exist: read a secret at /v1/secrets/NAME, or list all names at /v1/secrets";
-        Refused::Request(PublicError::new(ErrorKind::NotFound, message))
+        Refusal::Request(PublicError::new(ErrorKind::NotFound, message))
     };
     // Some clients send `STORE%2FNAME` for a name with two parts.
     let path = percent_decode_str(path).decode_utf8().map_err(|_| unknown())?;
@@ -238,31 +238,31 @@ fn read_path(path: &str) -> Result<Asked, Refused> {
         rest => (None, rest),
     };
     let (binding, secret) = match rest {
-        ["secrets"] => return Ok(Asked { consumer, ..Asked::default() }),
+        ["secrets"] => return Ok(UrlTarget { consumer, ..UrlTarget::default() }),
         ["secrets", binding] => ((*binding).to_owned(), None),
         // The binding to a store has the name of the store, with `_` for each `-`.
         ["secrets", store, secret] => (store.replace('-', "_"), Some(parse::name("secret", (*secret).to_owned())?)),
         _ => return Err(unknown()),
     };
     let wanted = WantedTarget { binding: parse::name("binding", binding)?, secret, which: Which::Current };
-    Ok(Asked { consumer, wanted: Some(wanted), ..Asked::default() })
+    Ok(UrlTarget { consumer, wanted: Some(wanted), ..UrlTarget::default() })
 }
 
-fn read_query(asked: &mut Asked, query: &str) -> Result<(), Refused> {
+fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), Refusal> {
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         let duration = || {
             humantime::parse_duration(&value).map_err(|_| FieldError::new(&*name, "is not a duration: write for example 500ms, 25s or 2m"))
         };
         match &*name {
-            "previous" if matches!(&*value, "" | "true" | "1") => asked.set_version(Which::Previous)?,
+            "previous" if matches!(&*value, "" | "true" | "1") => target.set_version(Which::Previous)?,
             "previous" if matches!(&*value, "false" | "0") => {}
             "version" => {
                 let number = value.parse().map_err(|_| FieldError::new("version", "is not a number"))?;
-                asked.set_version(Which::Exact(Version::new(number)))?;
+                target.set_version(Which::Exact(Version::new(number)))?;
             }
-            "max_age" => asked.freshness.max_age = Some(duration()?),
-            "min_position" => asked.freshness.min_position = Some(value.parse().map_err(|error| FieldError::new("min_position", error))?),
-            "wait" => asked.wait = Some(duration()?.min(WAIT_MAX)),
+            "max_age" => target.freshness.max_age = Some(duration()?),
+            "min_position" => target.freshness.min_position = Some(value.parse().map_err(|error| FieldError::new("min_position", error))?),
+            "wait" => target.wait = Some(duration()?.min(WAIT_MAX)),
             _ => {
                 let reason = "has an unknown parameter: use previous, version, max_age, min_position or wait";
                 return Err(FieldError::new("query", reason).into());
@@ -278,13 +278,13 @@ fn wants_json(accept: &[u8]) -> bool {
 }
 
 /// Tells if the caller already has the value with this tag.
-fn is_known(sent: Option<&[u8]>, tag: Tag) -> bool {
+fn matches_etag(sent: Option<&[u8]>, tag: Tag) -> bool {
     let own = format!("\"{:016x}\"", tag.0);
     let sent = sent.and_then(|sent| std::str::from_utf8(sent).ok()).unwrap_or_default();
     sent.split(',').any(|one| one.trim().trim_start_matches("W/") == own)
 }
 
-fn with_head(found: &Found, status: StatusCode, body: Body) -> http::Response<Body> {
+fn build_value_response(found: &Found, status: StatusCode, body: Body) -> http::Response<Body> {
     let mut response = http::Response::new(body);
     *response.status_mut() = status;
     let mut put = |name: HeaderName, text: String| {
@@ -306,7 +306,7 @@ fn join_name(binding: &BindingName, secret: Option<&SecretName>) -> String {
 }
 
 /// Writes the value as JSON. The field is `text` if the value is valid UTF-8, and `base64` otherwise.
-fn json_of(wanted: &WantedTarget, found: &Found) -> Bytes {
+fn encode_json(wanted: &WantedTarget, found: &Found) -> Bytes {
     let name = join_name(&wanted.binding, wanted.secret.as_ref());
     let value = found.value.expose();
     let (field, text) = match std::str::from_utf8(value) {
@@ -335,12 +335,12 @@ fn json_response(status: StatusCode, body: Body) -> http::Response<Body> {
 /// Shows an error as JSON, with the status and headers that belong to it.
 pub fn refusal(error: &PublicError) -> http::Response<Body> {
     let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut told = serde_json::json!({ "kind": error.kind.name(), "message": error.message, "next": error.kind.advice() });
+    let mut json = serde_json::json!({ "kind": error.kind.name(), "message": error.message, "next": error.kind.advice() });
     if !error.request_id.is_empty() {
-        told["request_id"] = error.request_id.as_str().into();
+        json["request_id"] = error.request_id.as_str().into();
     }
-    let told = serde_json::json!({ "error": told });
-    let mut response = json_response(status, Body::new(Full::new(Bytes::from(format!("{told}\n")))));
+    let json = serde_json::json!({ "error": json });
+    let mut response = json_response(status, Body::new(Full::new(Bytes::from(format!("{json}\n")))));
     if error.kind.retryable() {
         response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     }

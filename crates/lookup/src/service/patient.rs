@@ -13,9 +13,6 @@ const TRY_EVERY: Duration = Duration::from_secs(1);
 
 impl Service {
     /// Returns the current value for a consumer that the transport has proved. It waits at most `patience` while the error is temporary.
-    ///
-    /// # Errors
-    /// Returns [`LookupError`] if waiting does not help, if the time is over, or if this node stops.
     pub async fn fetch_patiently(&self, consumer: ConsumerRef, wanted: &WantedTarget, patience: Duration) -> Result<Found, LookupError> {
         let connection = Connection { identity: Some(consumer), ..Connection::default() };
         let caller = self.authenticator.caller(&connection, None, None)?;

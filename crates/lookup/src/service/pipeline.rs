@@ -9,10 +9,10 @@ use wire::{
 };
 
 use super::{Service, places::Place};
-use crate::{Caller, Credential, LookupError, path::Allowed, prepare::Query, prepared::Asked};
+use crate::{Caller, Credential, LookupError, path::Allowed, prepare::Query, prepared::RawTarget};
 
 pub(super) struct Pipeline {
-    pub(super) asking: Asking,
+    pub(super) lookups: StreamLookups,
     pub(super) requests: Streaming<v1::StreamRequest>,
     /// The caller has sent its last request.
     pub(super) ended: bool,
@@ -20,9 +20,9 @@ pub(super) struct Pipeline {
 }
 
 /// The lookups of one stream. Both gRPC and frames use this.
-pub(super) struct Asking {
+pub(super) struct StreamLookups {
     pub(super) service: Service,
-    callers: Callers,
+    callers: CallerCache,
     /// The lookups that wait for a position or for the disk.
     pub(super) waiting: FuturesUnordered<BoxFuture<'static, Decided>>,
 }
@@ -34,42 +34,42 @@ impl Pipeline {
     /// Returns the next reply, and the stream for the one after it.
     pub(super) async fn step(mut self) -> Option<(Result<v1::StreamReply, Status>, Self)> {
         loop {
-            let reading = self.asking.has_room() && !self.ended;
+            let reading = self.lookups.has_room() && !self.ended;
             let (tag, outcome) = tokio::select! {
                 biased;
-                () = self.asking.service.stop.cancelled() => return self.last(LookupError::Stopping.public().into()),
-                Some(decided) = self.asking.waiting.next() => decided,
+                () = self.lookups.service.stop.cancelled() => return self.end_with(LookupError::Stopping.public().into()),
+                Some(decided) = self.lookups.waiting.next() => decided,
                 request = self.requests.message(), if reading => match request {
-                    Ok(Some(request)) => match self.asking.begin(request, None) {
+                    Ok(Some(request)) => match self.lookups.begin(request, None) {
                         Some(decided) => decided,
                         None => continue,
                     },
-                    Ok(None) if self.asking.waiting.is_empty() => return None,
+                    Ok(None) if self.lookups.waiting.is_empty() => return None,
                     Ok(None) => {
                         self.ended = true;
                         continue;
                     }
-                    Err(status) => return self.last(status),
+                    Err(status) => return self.end_with(status),
                 },
             };
-            let service = &self.asking.service;
+            let service = &self.lookups.service;
             let outcome = outcome.and_then(|allowed| service.lookup.open(&allowed));
-            let reply = v1::StreamReply { tag, outcome: Some(service.outcome(outcome)) };
+            let reply = v1::StreamReply { tag, outcome: Some(service.encode_outcome(outcome)) };
             return Some((Ok(reply), self));
         }
     }
 
     /// Sends `status` as the last item of the stream.
-    fn last(mut self, status: Status) -> Option<(Result<v1::StreamReply, Status>, Self)> {
+    fn end_with(mut self, status: Status) -> Option<(Result<v1::StreamReply, Status>, Self)> {
         self.ended = true;
-        self.asking.waiting.clear();
+        self.lookups.waiting.clear();
         Some((Err(status), self))
     }
 }
 
-impl Asking {
+impl StreamLookups {
     pub(super) fn new(service: Service, credential: Credential) -> Self {
-        Self { service, callers: Callers { credential, last: None }, waiting: FuturesUnordered::new() }
+        Self { service, callers: CallerCache { credential, last: None }, waiting: FuturesUnordered::new() }
     }
 
     /// Tells if one more lookup may wait.
@@ -89,35 +89,35 @@ impl Asking {
             Err(error) => return Some((tag, Err(service.lookup.count_refusal(error)))),
         };
         let lookup = &service.lookup;
-        if freshness.min_position.is_none_or(|position| lookup.serving().answers_at(position))
+        if freshness.min_position.is_none_or(|position| lookup.serving().can_answer_at(position))
             && let Some(outcome) = lookup.allow_in_memory(lookup.serving().view().as_deref(), &Query { caller, wanted: &wanted, freshness })
         {
             return Some((tag, outcome));
         }
         let (lookup, caller, patience) = (lookup.clone(), caller.clone(), service.options.patience);
         let wait = async move {
-            lookup.ready(freshness, patience).await;
+            lookup.wait_for_position(freshness, patience).await;
             (tag, lookup.allow(&Query { caller: &caller, wanted: &wanted, freshness }).await)
         };
         waiting.push(wait.boxed());
         None
     }
 
-    /// Answers a request that was answered before, without decoding it. Returns none if [`Asking::begin`] has to look at it.
+    /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to look at it.
     pub(super) fn repeat(&self, request: PlainRequest<'_>) -> Option<Decided> {
         let known = self.callers.last.as_ref().filter(|known| known.encoded.as_deref() == Some(request.consumer))?;
-        let asked = Asked { binding: request.binding, secret: request.secret, which: Which::Current };
-        Some((request.tag, Ok(self.service.lookup.allow_again(&known.caller, asked)?)))
+        let target = RawTarget { binding: request.binding, secret: request.secret, which: Which::Current };
+        Some((request.tag, Ok(self.service.lookup.allow_again(&known.caller, target)?)))
     }
 }
 
 /// Remembers the last caller. Nearly all requests of a stream name the same consumer.
-struct Callers {
+struct CallerCache {
     credential: Credential,
-    last: Option<Known>,
+    last: Option<LastCaller>,
 }
 
-struct Known {
+struct LastCaller {
     /// The consumer that the request named.
     named: Option<ConsumerTarget>,
     /// The same, as it was sent.
@@ -125,13 +125,13 @@ struct Known {
     caller: Caller,
 }
 
-impl Callers {
+impl CallerCache {
     fn caller(&mut self, service: &Service, named: Option<ConsumerTarget>, encoded: Option<&[u8]>) -> Result<&Caller, LookupError> {
         let mut last = match self.last.take().filter(|last| last.named == named) {
             Some(last) => last,
             None => {
                 let caller = self.credential.caller(&service.authenticator, named.clone())?;
-                Known { named, encoded: None, caller }
+                LastCaller { named, encoded: None, caller }
             }
         };
         if last.encoded.as_deref() != encoded {

@@ -33,11 +33,11 @@ pub(super) struct Places {
     what: &'static str,
     max: usize,
     each_max: usize,
-    /// While all callers together hold no more than this, nobody asks whose the places are.
+    /// While all callers together hold no more than this, places are not counted by holder.
     free_for_all: usize,
     taken: AtomicUsize,
     /// The places of each holder. Only holders with at least one place are in the map.
-    by: Mutex<HashMap<Holder, usize>>,
+    holders: Mutex<HashMap<Holder, usize>>,
 }
 
 /// A number of places, which are free again when this is dropped.
@@ -53,13 +53,10 @@ impl Places {
     pub(super) fn new(what: &'static str, max: usize) -> Arc<Self> {
         let each_max = max.div_ceil(SHARE);
         let free_for_all = each_max / FREE_FOR_ALL;
-        Arc::new(Self { what, max, each_max, free_for_all, taken: AtomicUsize::new(0), by: Mutex::default() })
+        Arc::new(Self { what, max, each_max, free_for_all, taken: AtomicUsize::new(0), holders: Mutex::default() })
     }
 
     /// Takes `weight` places for the holder.
-    ///
-    /// # Errors
-    /// Returns [`LookupError::Busy`] if fewer are free, in total or for this holder.
     pub(super) fn take(self: &Arc<Self>, holder: impl FnOnce() -> Holder, weight: usize) -> Result<Place, LookupError> {
         let busy = |whose, max| LookupError::Busy { what: self.what, whose, max };
         let sum = |taken: usize| taken.checked_add(weight).filter(|sum| *sum <= self.max);
@@ -68,19 +65,19 @@ impl Places {
             return Ok(Place { places: Arc::clone(self), holder: None, weight });
         }
         let holder = holder();
-        let mut by = self.by();
-        let mine = by.get(&holder).copied().unwrap_or_default() + weight;
+        let mut holders = self.lock_holders();
+        let mine = holders.get(&holder).copied().unwrap_or_default() + weight;
         if mine > self.each_max {
             self.taken.fetch_sub(weight, Ordering::Relaxed);
             return Err(busy("for one caller", self.each_max));
         }
-        by.insert(holder.clone(), mine);
-        drop(by);
+        holders.insert(holder.clone(), mine);
+        drop(holders);
         Ok(Place { places: Arc::clone(self), holder: Some(holder), weight })
     }
 
-    fn by(&self) -> MutexGuard<'_, HashMap<Holder, usize>> {
-        self.by.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_holders(&self) -> MutexGuard<'_, HashMap<Holder, usize>> {
+        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -97,11 +94,11 @@ impl Drop for Place {
     fn drop(&mut self) {
         self.places.taken.fetch_sub(self.weight, Ordering::Relaxed);
         let Some(holder) = &self.holder else { return };
-        let mut by = self.places.by();
-        if let Some(mine) = by.get_mut(holder) {
+        let mut holders = self.places.lock_holders();
+        if let Some(mine) = holders.get_mut(holder) {
             *mine = mine.saturating_sub(self.weight);
             if *mine == 0 {
-                by.remove(holder);
+                holders.remove(holder);
             }
         }
     }
@@ -122,7 +119,7 @@ mod tests {
         drop(first);
         take(1, 2).unwrap();
         drop(others);
-        assert!(places.by().is_empty() && places.taken.load(Ordering::Relaxed) == 0);
+        assert!(places.lock_holders().is_empty() && places.taken.load(Ordering::Relaxed) == 0);
         assert!(take(1, usize::MAX).is_err());
     }
 
@@ -131,9 +128,9 @@ mod tests {
         let places = Places::new("bytes", 320);
         let free: Vec<_> = (0..10).map(|_| places.take(|| unreachable!("nobody asks"), 1).unwrap()).collect();
         let own = places.take(|| Holder::Uid(1), 80).unwrap();
-        assert!(places.take(|| Holder::Uid(1), 1).is_err() && places.by().len() == 1);
+        assert!(places.take(|| Holder::Uid(1), 1).is_err() && places.lock_holders().len() == 1);
         assert!(places.take(|| Holder::Uid(2), 231).is_err(), "more than there is");
         drop((free, own));
-        assert!(places.by().is_empty() && places.taken.load(Ordering::Relaxed) == 0);
+        assert!(places.lock_holders().is_empty() && places.taken.load(Ordering::Relaxed) == 0);
     }
 }

@@ -132,7 +132,7 @@ async fn lookup_that_waits_for_a_position_also_waits_for_the_first_checkpoint() 
     let freshness = crate::FreshnessTarget { min_position: Some(at(2)), max_age: None };
     let waiting = tokio::spawn({
         let lookup = lookup.clone();
-        async move { lookup.ready(freshness, Duration::from_secs(5)).await }
+        async move { lookup.wait_for_position(freshness, Duration::from_secs(5)).await }
     });
     tokio::task::yield_now().await;
     serving.publish(root);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, Fault, Never, within};
+use super::{ByteSize, Fault, Never, check_range};
 
 /// Limits for the audit log on this node's disk. When old entries are removed, a record stays that says where the chain of hashes
 /// continues.
@@ -34,7 +34,7 @@ impl Default for AuditConfig {
 
 impl AuditConfig {
     pub(super) fn check(&self) -> Result<(), Fault> {
-        within("audit.bytes_max", self.bytes_max, BYTES_MAX_LEAST, ByteSize::from_bytes(1 << 50))?;
+        check_range("audit.bytes_max", self.bytes_max, BYTES_MAX_LEAST, ByteSize::from_bytes(1 << 50))?;
         match self.age_max.duration() {
             Some(age) if age < AGE_MAX_LEAST => Err(("audit.age_max", "must be at least \"1h\", or \"never\"".into())),
             _ => Ok(()),

@@ -12,10 +12,9 @@ use types::{NodeId, NodeName};
 
 use super::{
     AuditConfig, ByteSize, Checks, ConnectionLimits, Fault, HostPort, Join, LogConfig, Never, Node, PeerRule, Rates, Shutdown,
-    SnapshotsConfig, TlsFiles, UnixListen,
-    sections::{below, check_names, identity},
+    SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
+    sections::{check_names, identity_path, resolve_paths},
     units::duration,
-    within, within_ms,
 };
 
 /// `control.toml`.
@@ -94,8 +93,8 @@ impl ControlLookups {
             return Err(("peer.consumers", format!("is empty for uid {}; list what this user may read as, or remove the rule", rule.uid)));
         }
         self.unix.as_ref().map_or(Ok(()), |unix| unix.check("lookups.unix.path"))?;
-        within("lookups.pipelined_max", self.pipelined_max, 1, 4096)?;
-        within("lookups.watches_max", self.watches_max, 1, 1 << 20)?;
+        check_range("lookups.pipelined_max", self.pipelined_max, 1, 4096)?;
+        check_range("lookups.watches_max", self.watches_max, 1, 1 << 20)?;
         super::edge::check_reads_every("lookups.reads_every", self.reads_every)
     }
 }
@@ -222,9 +221,7 @@ const HEARTBEAT: Duration = Duration::from_millis(400);
 const LEASE: Duration = Duration::from_secs(60);
 /// 24 hours. That covers a night without any control node, and a stolen key is soon useless.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(86_400);
-/// The gRPC port of a control node.
 pub(super) const GRPC_PORT: u16 = 7400;
-/// The health port of a control node.
 const HEALTH_PORT: u16 = 7401;
 
 impl Default for ControlConfig {
@@ -295,7 +292,7 @@ impl Default for ControlListen {
 
 impl Default for ControlKeys {
     fn default() -> Self {
-        Self { root: identity("root.key"), signing: identity("signing.key"), node: identity("envelope.key") }
+        Self { root: identity_path("root.key"), signing: identity_path("signing.key"), node: identity_path("envelope.key") }
     }
 }
 
@@ -354,7 +351,7 @@ impl Checks for ControlConfig {
         self.node.resolve();
         let data = &self.node.data_dir;
         self.tls.resolve(data);
-        below(data, [&mut self.keys.root, &mut self.keys.signing, &mut self.keys.node]);
+        resolve_paths(data, [&mut self.keys.root, &mut self.keys.signing, &mut self.keys.node]);
         self
     }
 
@@ -369,23 +366,28 @@ impl Checks for ControlConfig {
                 "is needed because listen.grpc is not one address: set it to the HOST:PORT at which others reach this node".into(),
             ));
         }
-        within_ms("certificates.lifetime", self.certificates.lifetime, 1000, 365 * 86_400_000)?;
+        check_range_ms("certificates.lifetime", self.certificates.lifetime, 1000, 365 * 86_400_000)?;
         check_names("certificates.names", &self.certificates.names)?;
-        within_ms("voters.heartbeat", self.voters.heartbeat, 50, 10_000)?;
-        within_ms("cluster.lease", self.cluster.lease, 3000, 86_400_000)?;
+        check_range_ms("voters.heartbeat", self.voters.heartbeat, 50, 10_000)?;
+        check_range_ms("cluster.lease", self.cluster.lease, 3000, 86_400_000)?;
         if let Some(offline) = self.cluster.edge_offline_max.duration()
             && offline < self.cluster.lease
         {
             return Err(("cluster.edge_offline_max", "is shorter than cluster.lease; it must be at least as long".into()));
         }
         let limits = &self.limits;
-        within("limits.proposals_queued_max", limits.proposals_queued_max, 1, 1 << 20)?;
-        within("limits.window_bytes", limits.window_bytes, ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX), ByteSize::from_bytes(1 << 40))?;
-        within("limits.subscribers_max", limits.subscribers_max, 1, 1 << 20)?;
-        within("limits.snapshots_sent_max", limits.snapshots_sent_max, 1, 1 << 10)?;
-        within("limits.log_segment_bytes", limits.log_segment_bytes, ByteSize::from_mib(1), LOG_SEGMENT_BYTES_MAX)?;
-        within("limits.snapshot_entries", limits.snapshot_entries, 100, 1 << 32)?;
-        within("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;
+        check_range("limits.proposals_queued_max", limits.proposals_queued_max, 1, 1 << 20)?;
+        check_range(
+            "limits.window_bytes",
+            limits.window_bytes,
+            ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX),
+            ByteSize::from_bytes(1 << 40),
+        )?;
+        check_range("limits.subscribers_max", limits.subscribers_max, 1, 1 << 20)?;
+        check_range("limits.snapshots_sent_max", limits.snapshots_sent_max, 1, 1 << 10)?;
+        check_range("limits.log_segment_bytes", limits.log_segment_bytes, ByteSize::from_mib(1), LOG_SEGMENT_BYTES_MAX)?;
+        check_range("limits.snapshot_entries", limits.snapshot_entries, 100, 1 << 32)?;
+        check_range("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;
         for node in &self.register {
             if (node.role == RegisteredRole::Edge) != node.envelope_key.is_some() {
                 return Err((

@@ -10,11 +10,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ByteSize, Checks, ConnectionLimits, ConsumerPattern, Fault, FileMode, HostPort, Join, LogConfig, Never, Node, PeerRule, Shutdown,
-    TlsFiles, UnitRule, UnixListen,
+    TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
     control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, without_last_dot},
-    sections::{MAX_WAIT_MS, below, check_names, identity, socket_mode},
+    sections::{MAX_WAIT_MS, check_names, identity_path, resolve_paths, socket_mode},
     units::duration,
-    within, within_ms,
 };
 
 /// `edge.toml`.
@@ -125,9 +124,7 @@ pub(super) const READS_EVERY: Never = Never::after(Duration::from_secs(60));
 const READS_EVERY_MIN_MS: u128 = 100;
 /// Checkpoints come once a second, so the edge must wait longer than that.
 const SILENCE_MIN_MS: u128 = 1500;
-/// The gRPC port of an edge.
 const GRPC_PORT: u16 = 7500;
-/// The health port of an edge.
 const HEALTH_PORT: u16 = 7501;
 
 impl Default for EdgeConfig {
@@ -193,7 +190,7 @@ impl Default for EdgeListen {
 
 impl Default for EdgeKeys {
     fn default() -> Self {
-        Self { node: identity("envelope.key"), signers: identity("signers") }
+        Self { node: identity_path("envelope.key"), signers: identity_path("signers") }
     }
 }
 
@@ -234,7 +231,7 @@ impl Checks for EdgeConfig {
         self.node.resolve();
         let data = &self.node.data_dir;
         self.tls.resolve(data);
-        below(data, [&mut self.keys.node, &mut self.keys.signers]);
+        resolve_paths(data, [&mut self.keys.node, &mut self.keys.signers]);
         self
     }
 
@@ -269,7 +266,7 @@ impl Checks for EdgeConfig {
 
 /// Checks how often a node reports who read which secrets.
 pub(super) fn check_reads_every(key: &'static str, every: Never) -> Result<(), Fault> {
-    every.duration().map_or(Ok(()), |every| within_ms(key, every, READS_EVERY_MIN_MS, MAX_WAIT_MS))
+    every.duration().map_or(Ok(()), |every| check_range_ms(key, every, READS_EVERY_MIN_MS, MAX_WAIT_MS))
 }
 
 impl EdgeConfig {
@@ -278,27 +275,27 @@ impl EdgeConfig {
         if control.endpoints.is_empty() {
             return Err(("control.endpoints", "is empty; name at least one control node, such as \"control-1.example:7400\"".into()));
         }
-        within_ms("control.reconnect_min", control.reconnect_min, 1, MAX_WAIT_MS)?;
+        check_range_ms("control.reconnect_min", control.reconnect_min, 1, MAX_WAIT_MS)?;
         if control.reconnect_max < control.reconnect_min {
             return Err(("control.reconnect_max", "is shorter than control.reconnect_min".into()));
         }
-        within_ms("control.reconnect_max", control.reconnect_max, 1, MAX_WAIT_MS)?;
-        within_ms("control.silence_max", control.silence_max, SILENCE_MIN_MS, MAX_WAIT_MS)?;
+        check_range_ms("control.reconnect_max", control.reconnect_max, 1, MAX_WAIT_MS)?;
+        check_range_ms("control.silence_max", control.silence_max, SILENCE_MIN_MS, MAX_WAIT_MS)?;
         check_reads_every("control.reads_every", control.reads_every)
     }
 
     fn check_limits(&self) -> Result<(), Fault> {
         let limits = &self.limits;
         let (mib, most) = (ByteSize::from_mib(1), ByteSize::from_bytes(1 << 40));
-        within("limits.index_bytes_max", limits.index_bytes_max, mib, most)?;
-        within("limits.received_bytes_max", limits.received_bytes_max, ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX), most)?;
-        within("limits.log_segment_bytes", limits.log_segment_bytes, mib, LOG_SEGMENT_BYTES_MAX)?;
+        check_range("limits.index_bytes_max", limits.index_bytes_max, mib, most)?;
+        check_range("limits.received_bytes_max", limits.received_bytes_max, ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX), most)?;
+        check_range("limits.log_segment_bytes", limits.log_segment_bytes, mib, LOG_SEGMENT_BYTES_MAX)?;
         if limits.log_bytes_max < limits.log_segment_bytes {
             return Err(("limits.log_bytes_max", "is smaller than limits.log_segment_bytes; give it room for at least one segment".into()));
         }
-        within("limits.table_cache_bytes", limits.table_cache_bytes, mib, most)?;
-        within("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;
-        within("limits.lookups_pipelined_max", limits.lookups_pipelined_max, 1, 1 << 16)?;
-        within("limits.watches_max", limits.watches_max, 1, 1 << 20)
+        check_range("limits.table_cache_bytes", limits.table_cache_bytes, mib, most)?;
+        check_range("limits.deks_cached_max", limits.deks_cached_max, 1, 1 << 24)?;
+        check_range("limits.lookups_pipelined_max", limits.lookups_pipelined_max, 1, 1 << 16)?;
+        check_range("limits.watches_max", limits.watches_max, 1, 1 << 20)
     }
 }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, within};
+use super::{Fault, check_range};
 
 /// Rate limits of this node. Each node counts separately, in memory, so a token that uses three nodes may do three times as much. 0 turns a
 /// limit off.
@@ -42,9 +42,9 @@ impl Default for Rates {
 
 impl Rates {
     pub(super) fn check(&self) -> Result<(), Fault> {
-        within("rates.writes_per_second", self.writes_per_second, 0, MOST)?;
-        within("rates.writes_burst", self.writes_burst, 1, MOST)?;
-        within("rates.failed_logins_per_minute", self.failed_logins_per_minute, 0, MOST)?;
-        within("rates.failed_logins_in_all_per_minute", self.failed_logins_in_all_per_minute, 0, MOST)
+        check_range("rates.writes_per_second", self.writes_per_second, 0, MOST)?;
+        check_range("rates.writes_burst", self.writes_burst, 1, MOST)?;
+        check_range("rates.failed_logins_per_minute", self.failed_logins_per_minute, 0, MOST)?;
+        check_range("rates.failed_logins_in_all_per_minute", self.failed_logins_in_all_per_minute, 0, MOST)
     }
 }

@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 use types::{ClusterId, NodeId, NodeName};
 
 use super::{
-    Fault,
+    Fault, check_range, check_range_ms,
     units::{FileMode, HostPort, duration, is_host},
-    within, within_ms,
 };
 use crate::tls::CERTIFICATE_NAMES_MAX;
 
@@ -46,7 +45,7 @@ impl Node {
             return Err(("node.data_dir", "is empty: name the folder for everything that the node stores".into()));
         }
         match self.id {
-            Some(id) => within("node.id", id.get(), 1, u64::MAX),
+            Some(id) => check_range("node.id", id.get(), 1, u64::MAX),
             None => Ok(()),
         }
     }
@@ -83,23 +82,23 @@ pub struct TlsFiles {
 
 impl Default for TlsFiles {
     fn default() -> Self {
-        Self { cert: identity("node.pem"), key: identity("node.key"), ca: identity("ca.pem") }
+        Self { cert: identity_path("node.pem"), key: identity_path("node.key"), ca: identity_path("ca.pem") }
     }
 }
 
 impl TlsFiles {
     pub(super) fn resolve(&mut self, data_dir: &Path) {
-        below(data_dir, [&mut self.cert, &mut self.key, &mut self.ca]);
+        resolve_paths(data_dir, [&mut self.cert, &mut self.key, &mut self.ca]);
     }
 }
 
 /// The relative path of a file in the identity folder.
-pub(super) fn identity(file: &str) -> PathBuf {
+pub(super) fn identity_path(file: &str) -> PathBuf {
     Path::new(IDENTITY_FOLDER).join(file)
 }
 
 /// Makes relative paths absolute, starting at the data folder.
-pub(super) fn below<'a>(data_dir: &Path, paths: impl IntoIterator<Item = &'a mut PathBuf>) {
+pub(super) fn resolve_paths<'a>(data_dir: &Path, paths: impl IntoIterator<Item = &'a mut PathBuf>) {
     for path in paths {
         *path = data_dir.join(&*path);
     }
@@ -118,7 +117,7 @@ pub struct Join {
 
 /// Checks that the names fit into a certificate.
 pub(super) fn check_names(key: &'static str, names: &[String]) -> Result<(), Fault> {
-    within(key, names.len(), 0, CERTIFICATE_NAMES_MAX - 8)?;
+    check_range(key, names.len(), 0, CERTIFICATE_NAMES_MAX - 8)?;
     match names.iter().find(|name| !is_host(name)) {
         Some(wrong) => Err((key, format!("holds {wrong:?}, which is neither a DNS name nor an address"))),
         None => Ok(()),
@@ -198,12 +197,12 @@ impl Default for ConnectionLimits {
 
 impl ConnectionLimits {
     pub(super) fn check(&self) -> Result<(), Fault> {
-        within("connections.connections_max", self.connections_max, 1, 1 << 20)?;
-        within("connections.handshakes_max", self.handshakes_max, 1, 1 << 16)?;
-        within("connections.streams_max", self.streams_max, 1, 1 << 16)?;
-        within_ms("connections.handshake_timeout", self.handshake_timeout, 1, MAX_WAIT_MS)?;
-        within_ms("connections.request_timeout", self.request_timeout, 1, MAX_WAIT_MS)?;
-        within_ms("connections.connection_age_max", self.connection_age_max, 1, MAX_WAIT_MS)
+        check_range("connections.connections_max", self.connections_max, 1, 1 << 20)?;
+        check_range("connections.handshakes_max", self.handshakes_max, 1, 1 << 16)?;
+        check_range("connections.streams_max", self.streams_max, 1, 1 << 16)?;
+        check_range_ms("connections.handshake_timeout", self.handshake_timeout, 1, MAX_WAIT_MS)?;
+        check_range_ms("connections.request_timeout", self.request_timeout, 1, MAX_WAIT_MS)?;
+        check_range_ms("connections.connection_age_max", self.connection_age_max, 1, MAX_WAIT_MS)
     }
 }
 
@@ -263,6 +262,6 @@ impl Default for Shutdown {
 
 impl Shutdown {
     pub(super) fn check(&self) -> Result<(), Fault> {
-        within_ms("shutdown.deadline", self.deadline, 100, 600_000)
+        check_range_ms("shutdown.deadline", self.deadline, 100, 600_000)
     }
 }

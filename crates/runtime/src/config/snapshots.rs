@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, Never, within, within_ms};
+use super::{Fault, Never, check_range, check_range_ms};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -32,12 +32,12 @@ impl Default for SnapshotsConfig {
 impl SnapshotsConfig {
     pub(super) fn check(&self) -> Result<(), Fault> {
         if let Some(every) = self.every.duration() {
-            within_ms("snapshots.every", every, EVERY_MIN_MS, EVERY_MAX_MS)?;
+            check_range_ms("snapshots.every", every, EVERY_MIN_MS, EVERY_MAX_MS)?;
             if !self.folder.is_absolute() {
                 return Err(("snapshots.folder", "must be an absolute path, such as \"/var/backups/cinnabar\"".into()));
             }
         }
-        within("snapshots.keep", self.keep, 1, 10_000)
+        check_range("snapshots.keep", self.keep, 1, 10_000)
     }
 }
 

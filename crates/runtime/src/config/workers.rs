@@ -32,7 +32,6 @@ pub struct WorkersEdge {
     pub socket: PathBuf,
 }
 
-/// The addresses at which `cinnabar worker run` listens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersListen {
@@ -61,7 +60,6 @@ pub struct Workerd {
 pub struct WorkerRoute {
     /// Such as `shop.example.com/*`.
     pub pattern: String,
-    /// The name of the worker.
     pub worker: String,
 }
 

@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use super::places::{Keep, Place};
+use super::places::{Place, PlaceHandle};
 use crate::tls::{PeerCertificate, PeerIdentity};
 
 pub type TlsConnection = Connection<tokio_rustls::server::TlsStream<TcpStream>>;
@@ -27,7 +27,7 @@ pub type UnixConnection = Connection<UnixStream>;
 /// The peer of a connection, as the transport has established it. A tonic service gets it with `request.extensions().get::<Peer>()`. Clones
 /// are cheap.
 #[derive(Clone, Debug)]
-pub struct Peer(Arc<(Transport, Keep)>);
+pub struct Peer(Arc<(Transport, PlaceHandle)>);
 
 #[derive(Debug)]
 pub(super) enum Transport {
@@ -54,7 +54,7 @@ impl Peer {
 
     /// Like [`Peer::keep_place`], for a call with a token. The token identifies the caller. Without one, the certificate does.
     pub fn keep_place_of(&self, token: Option<&[u8]>) {
-        self.0.1.keep(|| {
+        self.0.1.keep_place(|| {
             let shown = token.or_else(|| self.certificate().map(|certificate| certificate.public_key.as_slice()))?;
             Some(Sha256::digest(shown).into())
         });
@@ -123,7 +123,7 @@ impl<S> Connection<S> {
     pub(super) fn new(stream: S, transport: Transport, place: Place, dropped: Option<CancellationToken>) -> Self {
         let displaced = Some(Box::pin(place.cut().clone().cancelled_owned()));
         let dropped = dropped.map(|token| Box::pin(token.cancelled_owned()));
-        Self { stream, peer: Peer(Arc::new((transport, place.keep()))), _place: place, displaced, cut: None, dropped }
+        Self { stream, peer: Peer(Arc::new((transport, place.handle()))), _place: place, displaced, cut: None, dropped }
     }
 
     /// Makes the connection break when `token` is cancelled. This also ends a stream that its client leaves open.

@@ -1,7 +1,7 @@
 //! The places of a listener, and the rules for who loses one when all are taken.
 //!
 //! Anyone may connect. So a client keeps its place only after it has proved useful. Until it has made a successful call, it is a
-//! *stranger*. A [`Peer`](super::Peer) that [made one](Keep::keep) keeps its place. When all places are taken, the stranger that has waited
+//! *stranger*. A [`Peer`](super::Peer) that [made one](PlaceHandle::keep_place) keeps its place. When all places are taken, the stranger that has waited
 //! longest loses its place to the newcomer, but not before it has had [`GRACE`]. So an attacker who opens thousands of silent connections
 //! only displaces itself. An honest client only has to be faster than that.
 //!
@@ -39,7 +39,7 @@ const GRACE: Duration = if cfg!(test) { Duration::from_millis(100) } else { Dura
 const GRACE_IN_A_CROWD: Duration = Duration::from_millis(GRACE.as_millis() as u64 / 20);
 
 /// How long `/readyz` reports that callers were turned away. While they are, the log mentions one of them in each such time.
-const TOLD_FOR: Duration = Duration::from_secs(60);
+const REPORT_FOR: Duration = Duration::from_secs(60);
 
 /// An address or caller may hold one in this many places. Above that share, it has to give one up when all places are taken.
 const SHARES: usize = 4;
@@ -71,7 +71,7 @@ impl Crowded {
     /// Records that a client is turned away. Returns true if the log should mention it.
     fn record(&mut self, now: Instant) -> bool {
         self.last = Some(now);
-        let is_due = self.logged.is_none_or(|logged| now.duration_since(logged) >= TOLD_FOR);
+        let is_due = self.logged.is_none_or(|logged| now.duration_since(logged) >= REPORT_FOR);
         if is_due {
             self.logged = Some(now);
         }
@@ -85,8 +85,8 @@ impl Entrance {
         self.lost.load(Ordering::Relaxed) > 0
     }
 
-    /// Records a look at the file of a socket: if it was lost before, and if it is now.
-    pub(super) fn looked(&self, was_lost: bool, is_lost: bool) {
+    /// Updates the number of lost sockets after a check of one socket's file.
+    pub(super) fn record_socket_check(&self, was_lost: bool, is_lost: bool) {
         match (was_lost, is_lost) {
             (false, true) => drop(self.lost.fetch_add(1, Ordering::Relaxed)),
             (true, false) => drop(self.lost.fetch_sub(1, Ordering::Relaxed)),
@@ -97,11 +97,11 @@ impl Entrance {
     /// Returns advice for people if callers were turned away within the last minute.
     pub fn lately(&self) -> Option<&'static str> {
         let last = self.crowded.lock().unwrap_or_else(PoisonError::into_inner).last;
-        last.is_some_and(|last| last.elapsed() < TOLD_FOR)
+        last.is_some_and(|last| last.elapsed() < REPORT_FOR)
             .then_some("callers were turned away in the last minute, because all connections are in use. Look for a service that leaks connections, or raise `connections_max`")
     }
 
-    fn happened(&self, from: Holder) {
+    fn record_refusal(&self, from: Holder) {
         if self.crowded.lock().unwrap_or_else(PoisonError::into_inner).record(Instant::now()) {
             tracing::warn!(%from, "all connections are in use, so connections of this caller are refused or closed. If it holds many, look for a leak; otherwise raise connections_max");
         }
@@ -155,7 +155,7 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-struct Row {
+struct Occupant {
     since: Instant,
     /// Ends the connection when it is cancelled.
     cut: CancellationToken,
@@ -168,7 +168,7 @@ struct Row {
 struct Table {
     next: u64,
     /// Connections in the order in which they came, so the first one is the oldest. The same is true for the sets below.
-    rows: BTreeMap<u64, Row>,
+    rows: BTreeMap<u64, Occupant>,
     handshakes: BTreeSet<u64>,
     strangers: BTreeSet<u64>,
     /// The kept places of each address, user and caller.
@@ -178,7 +178,7 @@ struct Table {
 impl Places {
     pub(super) fn new(limits: &AcceptLimits) -> Self {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        let connections_max = fitting(limits.connections_max, files);
+        let connections_max = limit_to_descriptors(limits.connections_max, files);
         if connections_max < limits.connections_max {
             tracing::warn!(
                 configured = limits.connections_max,
@@ -218,15 +218,15 @@ impl Places {
                 Some(oldest) => {
                     let stranger = table.rows.get(&oldest).map_or(from, |row| row.from);
                     table.displace_after_grace(oldest)?;
-                    self.0.entrance.happened(stranger);
+                    self.0.entrance.record_refusal(stranger);
                 }
-                None => match table.most_held((self.0.connections_max / SHARES).max(1), from) {
+                None => match table.find_largest_holder((self.0.connections_max / SHARES).max(1), from) {
                     Some((holder, oldest)) => {
-                        self.0.entrance.happened(holder);
+                        self.0.entrance.record_refusal(holder);
                         table.displace(oldest, "share");
                     }
                     None => {
-                        self.0.entrance.happened(from);
+                        self.0.entrance.record_refusal(from);
                         return Ok(None);
                     }
                 },
@@ -234,9 +234,9 @@ impl Places {
         }
         table.next += 1;
         let (number, since, cut) = (table.next, Instant::now(), CancellationToken::new());
-        table.rows.insert(number, Row { since, cut: cut.clone(), from, caller: None });
+        table.rows.insert(number, Occupant { since, cut: cut.clone(), from, caller: None });
         table.strangers.insert(number);
-        Ok(Some(Place(Arc::new(Held { shared: self.0.clone(), number, since, cut, kept: AtomicBool::new(false) }))))
+        Ok(Some(Place(Arc::new(PlaceState { shared: self.0.clone(), number, since, cut, kept: AtomicBool::new(false) }))))
     }
 
     /// Called when the process has no free file descriptor. The oldest stranger loses its connection.
@@ -249,7 +249,7 @@ impl Places {
 }
 
 /// Limits `wanted` connections to the available file descriptors.
-fn fitting(wanted: usize, files: Option<u64>) -> usize {
+fn limit_to_descriptors(wanted: usize, files: Option<u64>) -> usize {
     let Some(files) = files else { return wanted };
     let room = files.saturating_sub(DESCRIPTORS_RESERVED) / LISTENERS;
     wanted.min(usize::try_from(room).unwrap_or(usize::MAX).max(CONNECTIONS_LEAST))
@@ -283,14 +283,14 @@ impl Table {
 
     /// Finds somebody with more than `share` places: the newcomer's own address, or else whoever holds the most. Returns the owner and its
     /// oldest place, or `None` if nobody has that many.
-    fn most_held(&self, share: usize, newcomer: Holder) -> Option<(Holder, u64)> {
+    fn find_largest_holder(&self, share: usize, newcomer: Holder) -> Option<(Holder, u64)> {
         let too_many = |(_, places): &(&Holder, &BTreeSet<u64>)| places.len() > share;
         let own = self.kept.get_key_value(&newcomer).filter(too_many);
         let (holder, places) = own.or_else(|| self.kept.iter().max_by_key(|(_, places)| places.len()).filter(too_many))?;
         Some((*holder, places.first().copied()?))
     }
 
-    fn keep(&mut self, number: u64, caller: Option<Holder>) {
+    fn keep_place(&mut self, number: u64, caller: Option<Holder>) {
         let Some(row) = self.rows.get_mut(&number) else { return };
         row.caller = caller;
         for holder in [Some(row.from), caller].into_iter().flatten() {
@@ -306,7 +306,7 @@ impl Table {
         }
     }
 
-    fn remove(&mut self, number: u64) -> Option<Row> {
+    fn remove(&mut self, number: u64) -> Option<Occupant> {
         self.handshakes.remove(&number);
         self.strangers.remove(&number);
         let row = self.rows.remove(&number)?;
@@ -323,9 +323,9 @@ impl Table {
 }
 
 /// The place of a connection. Dropping it frees the place.
-pub(super) struct Place(Arc<Held>);
+pub(super) struct Place(Arc<PlaceState>);
 
-struct Held {
+struct PlaceState {
     shared: Arc<Shared>,
     number: u64,
     since: Instant,
@@ -341,7 +341,7 @@ impl Place {
 
     /// Waits until this connection may start its handshake. Call it when the client has sent its first bytes, so that silent clients use up
     /// no handshakes.
-    pub(super) async fn begin(&self) {
+    pub(super) async fn begin_handshake(&self) {
         loop {
             let freed = self.0.shared.freed.notified();
             let then = {
@@ -364,14 +364,14 @@ impl Place {
     }
 
     /// Records that the handshake has succeeded.
-    pub(super) fn greeted(&self) {
+    pub(super) fn finish_handshake(&self) {
         self.0.shared.lock().handshakes.remove(&self.0.number);
         self.0.shared.freed.notify_waiters();
     }
 
     /// Returns a handle that lets the client keep the place.
-    pub(super) fn keep(&self) -> Keep {
-        Keep(self.0.clone())
+    pub(super) fn handle(&self) -> PlaceHandle {
+        PlaceHandle(self.0.clone())
     }
 }
 
@@ -384,9 +384,9 @@ impl Drop for Place {
 
 /// Lets a client keep its place. It does not hold the place itself.
 #[derive(Clone)]
-pub(super) struct Keep(Arc<Held>);
+pub(super) struct PlaceHandle(Arc<PlaceState>);
 
-impl Keep {
+impl PlaceHandle {
     pub(super) fn age(&self) -> Duration {
         self.0.since.elapsed()
     }
@@ -397,16 +397,16 @@ impl Keep {
 
     /// Keeps the place, so that it can be lost only for holding more than a share. The first successful call decides who the caller is, so
     /// `caller` runs only for that one.
-    pub(super) fn keep(&self, caller: impl FnOnce() -> Option<[u8; 32]>) {
+    pub(super) fn keep_place(&self, caller: impl FnOnce() -> Option<[u8; 32]>) {
         if !self.0.kept.swap(true, Ordering::Relaxed) {
-            self.0.shared.lock().keep(self.0.number, caller().map(Holder::Caller));
+            self.0.shared.lock().keep_place(self.0.number, caller().map(Holder::Caller));
         }
     }
 }
 
-impl std::fmt::Debug for Keep {
+impl std::fmt::Debug for PlaceHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Keep({})", self.0.number)
+        write!(f, "PlaceHandle({})", self.0.number)
     }
 }
 
@@ -434,8 +434,8 @@ mod tests {
     /// A connection that has made a successful call.
     async fn caller(places: &Places, from: u32, caller: u8) -> Option<Place> {
         let place = admit_from(places, from).await?;
-        place.greeted();
-        place.keep().keep(|| Some([caller; 32]));
+        place.finish_handshake();
+        place.handle().keep_place(|| Some([caller; 32]));
         Some(place)
     }
 
@@ -443,7 +443,7 @@ mod tests {
     async fn place_of_the_oldest_stranger_is_given_to_the_next_after_its_grace() {
         let places = places(2, 2);
         let (first, second) = (admit(&places).await.unwrap(), admit(&places).await.unwrap());
-        first.greeted();
+        first.finish_handshake();
         let began = Instant::now();
         let third = admit(&places).await.unwrap();
         assert!(began.elapsed() + TICK >= GRACE, "the grace of the first");
@@ -473,8 +473,8 @@ mod tests {
         let places = places(2, 2);
         let held = [admit(&places).await.unwrap(), admit(&places).await.unwrap()];
         for place in &held {
-            place.greeted();
-            place.keep().keep(|| None);
+            place.finish_handshake();
+            place.handle().keep_place(|| None);
         }
         assert!(admit(&places).await.is_none());
         let [first, second] = held;
@@ -525,13 +525,13 @@ mod tests {
     async fn handshake_that_goes_on_loses_its_place_to_the_next_but_who_is_silent_or_has_ended_it_does_not() {
         let places = places(100, 1);
         let (greeted, silent) = (admit(&places).await.unwrap(), admit(&places).await.unwrap());
-        greeted.begin().await;
-        greeted.greeted();
+        greeted.begin_handshake().await;
+        greeted.finish_handshake();
         let slow = admit(&places).await.unwrap();
-        slow.begin().await;
+        slow.begin_handshake().await;
         let began = Instant::now();
         let next = admit(&places).await.unwrap();
-        next.begin().await;
+        next.begin_handshake().await;
         assert!(began.elapsed() + TICK >= GRACE);
         assert!(slow.cut().is_cancelled());
         assert!([&greeted, &silent, &next].iter().all(|place| !place.cut().is_cancelled()));
@@ -541,7 +541,7 @@ mod tests {
     async fn stranger_gives_its_descriptor_at_once_when_the_process_has_none() {
         let places = places(100, 100);
         let (kept, stranger) = (admit(&places).await.unwrap(), admit(&places).await.unwrap());
-        kept.keep().keep(|| None);
+        kept.handle().keep_place(|| None);
         places.make_room();
         assert!(stranger.cut().is_cancelled() && !kept.cut().is_cancelled());
         places.make_room();
@@ -560,7 +560,7 @@ mod tests {
         for (wanted, files, got) in
             [(4096, None, 4096), (4096, Some(1 << 20), 4096), (4096, Some(1024), 256), (4096, Some(64), 16), (8, Some(64), 8)]
         {
-            assert_eq!(fitting(wanted, files), got, "{files:?}");
+            assert_eq!(limit_to_descriptors(wanted, files), got, "{files:?}");
         }
     }
 }

@@ -17,9 +17,8 @@ use tokio::{net::UnixListener, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    AcceptLimits, Connection, READY_MAX, Transport, UnixConnection, count_refusal,
+    AcceptLimits, Connection, READY_MAX, Transport, UnixConnection, accept_with_retries, count_refusal,
     places::{Holder, Places},
-    retried,
 };
 use crate::{TokioSpawn, config::UnixListen};
 
@@ -150,14 +149,14 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
         // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.
         let mut socket = socket;
         loop {
-            let next = tokio::time::timeout(LOOK_EVERY, retried(&cancel, &places, || socket.listener.accept())).await;
+            let next = tokio::time::timeout(LOOK_EVERY, accept_with_retries(&cancel, &places, || socket.listener.accept())).await;
             let stream = match next {
                 Ok(Some((stream, _))) => stream,
                 Ok(None) => break,
                 Err(_) => {
                     let was_lost = socket.is_lost;
                     let is_lost = !socket.restore();
-                    entrance.looked(was_lost, is_lost);
+                    entrance.record_socket_check(was_lost, is_lost);
                     continue;
                 }
             };
@@ -168,7 +167,7 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
                 count_refusal("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all places are taken"));
                 continue;
             };
-            place.greeted();
+            place.finish_handshake();
             let transport = Transport::Unix { uid: credentials.uid(), pid: credentials.pid() };
             let sending = ready.send(Ok(Connection::new(stream, transport, place, None)));
             if !matches!(cancel.run_until_cancelled(sending).await, Some(Ok(()))) {

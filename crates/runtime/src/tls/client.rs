@@ -83,24 +83,12 @@ pub enum Expect {
 pub enum ConnectError {
     /// No server answers at the address.
     #[error("cannot connect to {address}")]
-    Tcp {
-        address: String,
-        #[source]
-        source: io::Error,
-    },
+    Tcp { address: String, source: io::Error },
     /// A server answers, but one side does not accept the other.
     #[error("the TLS handshake with {address} failed")]
-    Handshake {
-        address: String,
-        #[source]
-        source: io::Error,
-    },
+    Handshake { address: String, source: io::Error },
     #[error("no connection to {address} within {limit:?}")]
-    Timeout {
-        address: String,
-        /// The time limit.
-        limit: Duration,
-    },
+    Timeout { address: String, limit: Duration },
 }
 
 /// The configuration of a TLS client. Clones share the certificate, even after it was reloaded.
@@ -111,37 +99,28 @@ pub struct ClientTls {
 }
 
 struct Material {
-    own: Option<material::Own>,
+    own: Option<material::OwnCertificate>,
     roots: Arc<RootCertStore>,
 }
 
 impl Material {
     fn load(files: &TlsFiles) -> Result<Self, TlsError> {
-        Ok(Self { own: Some(material::own(files, &client_provider())?), roots: material::roots(&files.ca)? })
+        Ok(Self { own: Some(material::load_own(files, &client_provider())?), roots: material::load_roots(&files.ca)? })
     }
 }
 
 impl ClientTls {
     /// Creates a client with its own certificate, for a node or a consumer.
-    ///
-    /// # Errors
-    /// [`TlsError`], which names the file.
     pub fn load(files: &TlsFiles, expect: Expect) -> Result<Self, TlsError> {
         Self::build(Material::load(files)?, &files.ca, expect)
     }
 
     /// Creates a client that uses a token instead of a certificate, and trusts this CA.
-    ///
-    /// # Errors
-    /// [`TlsError`], which names the file.
     pub fn without_certificate(ca: &Path, expect: Expect) -> Result<Self, TlsError> {
-        Self::build(Material { own: None, roots: material::roots(ca)? }, ca, expect)
+        Self::build(Material { own: None, roots: material::load_roots(ca)? }, ca, expect)
     }
 
     /// Creates a client for a node with a join token. It has no certificate, and knows only the fingerprint of the CA.
-    ///
-    /// # Errors
-    /// [`TlsError`] if the TLS library refuses the configuration. No input of the caller can cause this.
     pub fn joining(cluster: ClusterId, fingerprint: Hash) -> Result<Self, TlsError> {
         let roots = Arc::new(RootCertStore::empty());
         Self::build(Material { own: None, roots }, Path::new("(the join token)"), Expect::Authority { cluster, fingerprint })
@@ -161,18 +140,13 @@ impl ClientTls {
     }
 
     /// Reads the files again. New connections use them.
-    ///
-    /// # Errors
-    /// [`TlsError`]. The old files then stay in use.
+    /// After an error, the old files stay in use.
     pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
         self.current.store(Arc::new(Material::load(files)?));
         Ok(())
     }
 
     /// Opens a connection, within 5 s.
-    ///
-    /// # Errors
-    /// [`ConnectError`].
     pub async fn connect(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
         let timed_out = |_| ConnectError::Timeout { address: to.to_string(), limit: CONNECT_TIMEOUT };
         tokio::time::timeout(CONNECT_TIMEOUT, self.dial(to)).await.map_err(timed_out)?
@@ -268,7 +242,7 @@ impl Handshaker {
     }
 
     /// Finds the CA with the expected fingerprint among the certificates that the server shows in addition to its own.
-    fn shown_authority(&self, between: &[CertificateDer<'_>]) -> Result<Option<Arc<RootCertStore>>, Error> {
+    fn find_pinned_authority(&self, between: &[CertificateDer<'_>]) -> Result<Option<Arc<RootCertStore>>, Error> {
         let Expect::Authority { fingerprint, .. } = &self.expect else { return Ok(None) };
         let authority = between.iter().find(|shown| authority_fingerprint(shown) == Some(*fingerprint));
         let authority = authority.ok_or_else(|| Error::General("the server has no CA with the join token's fingerprint: it belongs to another cluster, or its CA was replaced after the token was created. Create a new token in the context of that cluster: `cinnabar -c CONTEXT node token create`".into()))?;
@@ -297,7 +271,7 @@ impl ServerCertVerifier for Handshaker {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let roots = self.shown_authority(between)?.unwrap_or_else(|| self.current.load().roots.clone());
+        let roots = self.find_pinned_authority(between)?.unwrap_or_else(|| self.current.load().roots.clone());
         let parsed = ParsedCertificate::try_from(end)?;
         let peer =
             PeerCertificate::read(end).map_err(|error| Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error)))))?;

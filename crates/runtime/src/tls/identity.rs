@@ -46,7 +46,7 @@ impl CertifiedRole {
         }
     }
 
-    pub fn of_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         [Self::Control, Self::Edge, Self::Relay].into_iter().find(|role| role.name() == name)
     }
 }
@@ -74,17 +74,13 @@ pub enum IdentityError {
     NotX509,
     /// The certificate must have exactly one URI among its alternative names.
     #[error("the certificate has {got} URI names; exactly one, a SPIFFE id, is needed")]
-    UriNames {
-        /// The number of URI names in the certificate.
-        got: usize,
-    },
+    UriNames { got: usize },
     /// The organizational unit is not one of the roles that the CA writes.
     #[error("the certificate's organizational unit is {got:?}; it must be control, edge or relay")]
     Role {
         /// The text of the unit, cut after 200 characters.
         got: String,
     },
-    /// The URI is not an identity.
     #[error("{got:?} is not an identity; it must look like spiffe://CLUSTER/node/ID or spiffe://CLUSTER/account/ACCOUNT/KIND/NAME")]
     Form {
         /// The URI, cut after 200 characters.
@@ -108,9 +104,6 @@ impl PeerIdentity {
     }
 
     /// Parses a SPIFFE id. It accepts only the exact form that [`fmt::Display`] writes, so that ids can be compared as text.
-    ///
-    /// # Errors
-    /// [`IdentityError::Form`].
     pub fn parse(uri: &str) -> Result<Self, IdentityError> {
         let refuse = || IdentityError::Form { got: uri.chars().take(200).collect() };
         let parts: Vec<&str> = uri.strip_prefix("spiffe://").ok_or_else(refuse)?.split('/').collect();
@@ -155,17 +148,11 @@ impl PeerCertificate {
     }
 
     /// Reads the first certificate of a PEM file.
-    ///
-    /// # Errors
-    /// Those of the disk, and `Other` if the file contains no certificate of a node or consumer.
     pub fn read_pem(path: &std::path::Path) -> std::io::Result<Self> {
         Self::read(&super::first_certificate(path)?).map_err(std::io::Error::other)
     }
 
     /// Reads a DER certificate. This proves nothing by itself: the handshake checks signature and validity.
-    ///
-    /// # Errors
-    /// [`IdentityError`].
     pub fn read(der: &[u8]) -> Result<Self, IdentityError> {
         let (rest, certificate) = X509Certificate::from_der(der).map_err(|_| IdentityError::NotX509)?;
         if !rest.is_empty() {
@@ -178,7 +165,7 @@ impl PeerCertificate {
             return Err(IdentityError::UriNames { got: uris.len() });
         };
         let identity = PeerIdentity::parse(uri)?;
-        let role = role(&identity, &certificate)?;
+        let role = read_role(&identity, &certificate)?;
         let millis = |time: x509_parser::time::ASN1Time| UnixMillis::new(u64::try_from(time.timestamp()).unwrap_or(0).saturating_mul(1000));
         Ok(Self {
             identity,
@@ -192,14 +179,14 @@ impl PeerCertificate {
 }
 
 /// Reads the role from a node's certificate. The subject of a consumer's certificate is ignored.
-fn role(identity: &PeerIdentity, certificate: &X509Certificate<'_>) -> Result<Option<CertifiedRole>, IdentityError> {
+fn read_role(identity: &PeerIdentity, certificate: &X509Certificate<'_>) -> Result<Option<CertifiedRole>, IdentityError> {
     if identity.node().is_none() {
         return Ok(None);
     }
     let units: Vec<&str> = certificate.subject().iter_organizational_unit().map(|unit| unit.as_str().unwrap_or_default()).collect();
     match units.as_slice() {
         [] => Ok(None),
-        [unit] if CertifiedRole::of_name(unit).is_some() => Ok(CertifiedRole::of_name(unit)),
+        [unit] if CertifiedRole::from_name(unit).is_some() => Ok(CertifiedRole::from_name(unit)),
         units => Err(IdentityError::Role { got: units.join(", ").chars().take(200).collect() }),
     }
 }

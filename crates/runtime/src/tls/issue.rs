@@ -24,16 +24,9 @@ pub const CERTIFICATE_NAMES_MAX: usize = 32;
 pub enum IssueError {
     /// The certificate library reports an error.
     #[error("cannot make the certificate of {whom}")]
-    Make {
-        /// The owner of the certificate.
-        whom: String,
-        #[source]
-        source: rcgen::Error,
-    },
-    /// The bytes are not the certificate of a CA.
+    Make { whom: String, source: rcgen::Error },
     #[error("this is not the certificate of a CA")]
     NoAuthority,
-    /// The key does not belong to the CA's certificate.
     #[error("the CA's key does not belong to the CA's certificate")]
     OtherKey,
 }
@@ -81,9 +74,6 @@ pub struct Issuer {
 
 impl Issuer {
     /// Creates an authority with this name. Also returns its private key as PKCS#8 DER, which the caller must wipe.
-    ///
-    /// # Errors
-    /// [`IssueError::Make`].
     pub fn create(name: &str, validity: Validity) -> Result<(Self, Vec<u8>), IssueError> {
         let failed = |source| IssueError::Make { whom: name.to_owned(), source };
         let key = KeyPair::generate().map_err(failed)?;
@@ -95,20 +85,17 @@ impl Issuer {
     pub(crate) fn self_signed(name: &str, validity: Validity, key: KeyPair) -> Result<Self, IssueError> {
         let failed = |source| IssueError::Make { whom: name.to_owned(), source };
         let certificate = authority_params(name, validity).self_signed(&key).map_err(failed)?.der().clone();
-        Self::with(certificate, key)
+        Self::from_parts(certificate, key)
     }
 
     /// Opens an authority from its certificate (DER) and key (PKCS#8 DER).
-    ///
-    /// # Errors
-    /// [`IssueError`] if they are damaged or do not belong together.
     pub fn open(certificate: &[u8], key: &[u8]) -> Result<Self, IssueError> {
         let failed = |source| IssueError::Make { whom: "the CA's key".to_owned(), source };
         let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key)).map_err(failed)?;
-        Self::with(certificate.to_vec().into(), key)
+        Self::from_parts(certificate.to_vec().into(), key)
     }
 
-    fn with(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self, IssueError> {
+    fn from_parts(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self, IssueError> {
         let fingerprint = authority_fingerprint(&certificate).ok_or(IssueError::NoAuthority)?;
         if fingerprint != sha256(&rcgen::PublicKeyData::subject_public_key_info(&key)) {
             return Err(IssueError::OtherKey);
@@ -129,9 +116,6 @@ impl Issuer {
 
     /// Returns a DER certificate by which this authority vouches for its successor. So a node that trusts this authority also trusts the
     /// next one.
-    ///
-    /// # Errors
-    /// [`IssueError`] if the certificate of `next` cannot be used.
     pub fn cross(&self, next: &Self, validity: Validity) -> Result<Vec<u8>, IssueError> {
         let (_, certificate) = X509Certificate::from_der(&next.certificate).map_err(|_| IssueError::NoAuthority)?;
         let name = read_common_name(&certificate).ok_or(IssueError::NoAuthority)?;
@@ -148,9 +132,6 @@ impl Issuer {
     }
 
     /// Issues a DER certificate that works for both sides of a connection.
-    ///
-    /// # Errors
-    /// [`IssueError::Make`] if the public key or a name is invalid.
     pub fn issue(&self, leaf: &Leaf<'_>) -> Result<Vec<u8>, IssueError> {
         let failed = |source| IssueError::Make { whom: leaf.identity.to_string(), source };
         let key = SubjectPublicKeyInfo::from_der(leaf.public_key).map_err(failed)?;
@@ -201,9 +182,6 @@ pub fn trust_version(text: &str) -> u32 {
 }
 
 /// The first certificate of a PEM file, in DER form.
-///
-/// # Errors
-/// Those of the disk, and `Other` if the file contains no certificate.
 pub fn first_certificate(path: &std::path::Path) -> std::io::Result<Vec<u8>> {
     use rustls::pki_types::pem::PemObject;
     CertificateDer::from_pem_slice(&crate::read_checked_file(path)?).map(|der| der.to_vec()).map_err(std::io::Error::other)

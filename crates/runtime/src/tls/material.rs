@@ -21,34 +21,20 @@ use crate::{SecretFileError, config::TlsFiles, read_checked_file, read_secret_fi
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     #[error("cannot read the certificates in {path}")]
-    Read {
-        path: PathBuf,
-        #[source]
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The file with the private key cannot be used.
     #[error(transparent)]
     KeyFile(#[from] SecretFileError),
     /// The file does not contain the expected kind of PEM data.
     #[error("{path} holds no {what} in PEM form: put it back as it was, or revoke the node and let it join anew")]
-    NoPem {
-        path: PathBuf,
-        /// The expected kind of data.
-        what: &'static str,
-    },
-    /// The certificate contains no identity.
+    NoPem { path: PathBuf, what: &'static str },
     #[error("the certificate in {path} names no node or consumer: put it back as it was, or revoke the node and let it join anew")]
-    Identity {
-        path: PathBuf,
-        #[source]
-        source: IdentityError,
-    },
+    Identity { path: PathBuf, source: IdentityError },
     /// Key, certificate and CA do not match, or the TLS library refuses them.
     #[error("the certificate, key or CA at {path} is not usable: put it back as it was, or revoke the node and let it join anew")]
     Unusable {
         /// The file that was read last.
         path: PathBuf,
-        #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }
@@ -61,27 +47,27 @@ impl TlsError {
 
 /// A node's certificate with its key, and the identity in it.
 #[derive(Debug)]
-pub(super) struct Own {
+pub(super) struct OwnCertificate {
     pub(super) key: Arc<CertifiedKey>,
     pub(super) certificate: PeerCertificate,
 }
 
 /// Reads the certificate and its key, and checks that they belong together.
-pub(super) fn own(files: &TlsFiles, provider: &CryptoProvider) -> Result<Own, TlsError> {
-    let chain = certificates(&files.cert)?;
+pub(super) fn load_own(files: &TlsFiles, provider: &CryptoProvider) -> Result<OwnCertificate, TlsError> {
+    let chain = load_certificates(&files.cert)?;
     let certificate = PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
     let pem = read_secret_file(&files.key)?;
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| TlsError::NoPem { path: files.key.clone(), what: "private key" })?;
     let key = CertifiedKey::from_der(chain, key, provider).map_err(TlsError::unusable(&files.key))?;
-    Ok(Own { key: Arc::new(key), certificate })
+    Ok(OwnCertificate { key: Arc::new(key), certificate })
 }
 
-/// Like [`own`], but the chain includes the CA. A joining node knows only the fingerprint of the CA, so the server has to show it the
+/// Like [`load_own`], but the chain includes the CA. A joining node knows only the fingerprint of the CA, so the server has to show it the
 /// certificate.
-pub(super) fn own_with_authority(files: &TlsFiles, provider: &CryptoProvider) -> Result<Own, TlsError> {
-    let mut own = own(files, provider)?;
+pub(super) fn load_own_with_authority(files: &TlsFiles, provider: &CryptoProvider) -> Result<OwnCertificate, TlsError> {
+    let mut own = load_own(files, provider)?;
     let last = own.key.cert.last().cloned();
-    let authorities = certificates(&files.ca)?;
+    let authorities = load_certificates(&files.ca)?;
     let above = last.and_then(|last| authorities.into_iter().find(|authority| authority != &last && signed_by(&last, authority)));
     if let Some(authority) = above {
         let mut key = CertifiedKey::clone(&own.key);
@@ -98,8 +84,8 @@ fn signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -
     matches!((certificate, authority), (Ok((_, one)), Ok((_, other))) if one.issuer() == other.subject() && one.subject() != one.issuer())
 }
 
-pub(super) fn roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
-    build_root_store(certificates(path)?, path)
+pub(super) fn load_roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
+    build_root_store(load_certificates(path)?, path)
 }
 
 /// `path` appears only in errors.
@@ -112,7 +98,7 @@ pub(super) fn build_root_store(authorities: Vec<CertificateDer<'_>>, path: &Path
 }
 
 /// Reads all certificates of a file, which must contain at least one.
-pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+pub(super) fn load_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
     let pem = read_checked_file(path).map_err(|source| TlsError::Read { path: path.to_owned(), source })?;
     let found = CertificateDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>();
     match found {

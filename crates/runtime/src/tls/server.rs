@@ -44,7 +44,7 @@ pub trait Registered: Send + Sync {
 }
 
 /// A client that has connected with a certificate.
-pub(crate) struct Met {
+pub(crate) struct VerifiedClient {
     pub(crate) certificate: PeerCertificate,
     /// Cancelled when the CA behind the certificate is no longer trusted. `None` if the registry vouches for the client instead.
     pub(crate) dropped: Option<CancellationToken>,
@@ -53,18 +53,15 @@ pub(crate) struct Met {
 /// The configuration of a TLS listener. Clones share the certificate, even after it was reloaded.
 #[derive(Clone)]
 pub struct ServerTls {
-    current: Arc<Current>,
+    current: Arc<Handshaker>,
     config: Arc<ServerConfig>,
 }
 
 impl ServerTls {
     /// Reads the files and builds the configuration. It opens no port.
-    ///
-    /// # Errors
-    /// [`TlsError`], which names the file.
     pub fn load(files: &TlsFiles, clients: ClientCertificates) -> Result<Self, TlsError> {
         let current =
-            Arc::new(Current { material: ArcSwap::from_pointee(Material::load(files, &[])?), clients, registered: OnceLock::new() });
+            Arc::new(Handshaker { material: ArcSwap::from_pointee(Material::load(files, &[])?), clients, registered: OnceLock::new() });
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(&files.cert))?;
         let mut config = builder.with_client_cert_verifier(current.clone()).with_cert_resolver(current.clone());
@@ -90,9 +87,7 @@ impl ServerTls {
 
     /// Reads the files again. New handshakes use them. Open connections continue, except those for which only a CA vouched that is no
     /// longer in the files. These are cut.
-    ///
-    /// # Errors
-    /// [`TlsError`]. The old files then stay in use.
+    /// After an error, the old files stay in use.
     pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
         let before = self.current.material.load_full();
         let material = Arc::new(Material::load(files, &before.authorities)?);
@@ -105,7 +100,7 @@ impl ServerTls {
     }
 
     /// Returns the client after its handshake, or `None` if it has no certificate.
-    pub(crate) fn met(&self, shown: &[CertificateDer<'_>]) -> Result<Option<Met>, Error> {
+    pub(crate) fn identify_client(&self, shown: &[CertificateDer<'_>]) -> Result<Option<VerifiedClient>, Error> {
         let Some((end, between)) = shown.split_first() else { return Ok(None) };
         let peer = PeerCertificate::read(end).map_err(|error| Error::Other(OtherError(Arc::new(error))))?;
         let material = self.current.material.load();
@@ -113,9 +108,9 @@ impl ServerTls {
         let at = last_moment(&peer);
         let vouches = |authority: &&Authority| authority.verifier.verify_client_cert(end, between, at).is_ok();
         match material.authorities.iter().find(vouches) {
-            Some(authority) => Ok(Some(Met { certificate: peer, dropped: Some(authority.dropped.clone()) })),
-            None if self.current.knows(&peer, &material) => {
-                Ok(Some(Met { certificate: PeerCertificate { not_after: UnixMillis::new(0), ..peer }, dropped: None }))
+            Some(authority) => Ok(Some(VerifiedClient { certificate: peer, dropped: Some(authority.dropped.clone()) })),
+            None if self.current.is_in_registry(&peer, &material) => {
+                Ok(Some(VerifiedClient { certificate: PeerCertificate { not_after: UnixMillis::new(0), ..peer }, dropped: None }))
             }
             None => Err(Error::General("the CA that signed the client's certificate is no longer trusted".into())),
         }
@@ -139,7 +134,7 @@ impl fmt::Debug for ServerTls {
 
 /// The content of one set of files.
 struct Material {
-    own: material::Own,
+    own: material::OwnCertificate,
     /// Trusts all authorities.
     verifier: Arc<dyn ClientCertVerifier>,
     /// Each authority with its own verifier. The one that issues new certificates comes first.
@@ -155,11 +150,11 @@ struct Authority {
 
 impl Material {
     fn load(files: &TlsFiles, before: &[Authority]) -> Result<Self, TlsError> {
-        let own = material::own_with_authority(files, &provider())?;
+        let own = material::load_own_with_authority(files, &provider())?;
         let verifier =
             |roots| WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(TlsError::unusable(&files.ca));
         let mut authorities: Vec<Authority> = Vec::new();
-        for certificate in material::certificates(&files.ca)? {
+        for certificate in material::load_certificates(&files.ca)? {
             let roots = material::build_root_store(vec![certificate.clone()], &files.ca)?;
             let Some(fingerprint) = authority_fingerprint(&certificate) else { continue };
             if authorities.iter().all(|known| known.fingerprint != fingerprint) {
@@ -168,7 +163,7 @@ impl Material {
                 authorities.push(Authority { fingerprint, verifier: verifier(roots)?, dropped });
             }
         }
-        Ok(Self { own, verifier: verifier(material::roots(&files.ca)?)?, authorities })
+        Ok(Self { own, verifier: verifier(material::load_roots(&files.ca)?)?, authorities })
     }
 
     fn authority(&self, fingerprint: &Hash) -> Option<&Authority> {
@@ -177,34 +172,34 @@ impl Material {
 }
 
 /// Resolves and verifies certificates. Each handshake uses the files that were loaded last.
-struct Current {
+struct Handshaker {
     material: ArcSwap<Material>,
     clients: ClientCertificates,
     registered: OnceLock<Arc<dyn Registered>>,
 }
 
-impl Current {
+impl Handshaker {
     /// True if the registry vouches for a node of this cluster. The handshake proves that the node holds the key.
-    fn knows(&self, peer: &PeerCertificate, material: &Material) -> bool {
+    fn is_in_registry(&self, peer: &PeerCertificate, material: &Material) -> bool {
         peer.identity.node().is_some()
             && peer.identity.cluster() == material.own.certificate.identity.cluster()
             && self.registered.get().is_some_and(|registered| registered.is_registered(peer))
     }
 }
 
-impl fmt::Debug for Current {
+impl fmt::Debug for Handshaker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Current").field("clients", &self.clients).finish_non_exhaustive()
+        f.debug_struct("Handshaker").field("clients", &self.clients).finish_non_exhaustive()
     }
 }
 
-impl ResolvesServerCert for Current {
+impl ResolvesServerCert for Handshaker {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         Some(self.material.load().own.key.clone())
     }
 }
 
-impl ClientCertVerifier for Current {
+impl ClientCertVerifier for Handshaker {
     fn client_auth_mandatory(&self) -> bool {
         self.clients == ClientCertificates::Required
     }
@@ -230,7 +225,7 @@ impl ClientCertVerifier for Current {
             peer.identity.node().is_some() && has_expired(error) && once()
         };
         let verified = match checked {
-            Err(error) if ended(&error) || self.knows(&peer, &material) => ClientCertVerified::assertion(),
+            Err(error) if ended(&error) || self.is_in_registry(&peer, &material) => ClientCertVerified::assertion(),
             checked => checked?,
         };
         // A CA may sign for several clusters, but this server belongs to only one.

@@ -1,4 +1,4 @@
-//! Tells `/readyz` how the workers of all accounts are.
+//! Sums up the health of all accounts' workers for `/readyz`.
 
 use std::{
     collections::BTreeMap,
@@ -9,38 +9,38 @@ use runtime::health::Check;
 
 /// The state of an account's workers. Anyone can read the reasons.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Standing {
-    Run,
+pub(crate) enum AccountHealth {
+    Running,
     /// Requests are answered, but a person should look.
-    RunWithout(String),
-    DoNotRun(String),
+    Degraded(String),
+    Down(String),
 }
 
 /// The states of all accounts, of which `/readyz` gets a summary.
-pub(crate) struct Standings {
+pub(crate) struct HealthSummary {
     check: Check,
-    accounts: Mutex<BTreeMap<String, Standing>>,
+    accounts: Mutex<BTreeMap<String, AccountHealth>>,
 }
 
-impl Standings {
+impl HealthSummary {
     pub(crate) fn new(check: Check) -> Self {
         Self { check, accounts: Mutex::default() }
     }
 
-    pub(crate) fn set(&self, account: &str, standing: Standing) {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner).insert(account.to_owned(), standing);
-        self.tell();
+    pub(crate) fn set(&self, account: &str, health: AccountHealth) {
+        self.accounts.lock().unwrap_or_else(PoisonError::into_inner).insert(account.to_owned(), health);
+        self.update_check();
     }
 
     /// Updates the check. Before the first call nobody knows which accounts there are, and the check is not ready.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn update_check(&self) {
         let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut missing, mut down) = (Vec::new(), Vec::new());
-        for standing in accounts.values() {
-            match standing {
-                Standing::Run => {}
-                Standing::RunWithout(reason) => missing.push(reason.as_str()),
-                Standing::DoNotRun(reason) => down.push(reason.as_str()),
+        for health in accounts.values() {
+            match health {
+                AccountHealth::Running => {}
+                AccountHealth::Degraded(reason) => missing.push(reason.as_str()),
+                AccountHealth::Down(reason) => down.push(reason.as_str()),
             }
         }
         match (down.is_empty(), missing.is_empty()) {
@@ -60,15 +60,15 @@ mod tests {
     #[test]
     fn workers_are_ready_when_each_account_has_them_running() {
         let readiness = Readiness::new();
-        let standings = Standings::new(readiness.check("workers"));
+        let summary = HealthSummary::new(readiness.check("workers"));
         assert!(!readiness.is_ready(), "nobody knows yet which accounts there are");
-        standings.tell();
+        summary.update_check();
         assert!(readiness.is_ready(), "there are none");
-        standings.set("a", Standing::DoNotRun("workerd is missing".to_owned()));
-        standings.set("b", Standing::RunWithout("shop does not start".to_owned()));
+        summary.set("a", AccountHealth::Down("workerd is missing".to_owned()));
+        summary.set("b", AccountHealth::Degraded("shop does not start".to_owned()));
         assert!(!readiness.is_ready());
         assert_eq!(readiness.report(), "[-] workers not ready: workerd is missing\n");
-        standings.set("a", Standing::Run);
+        summary.set("a", AccountHealth::Running);
         assert!(readiness.is_ready());
         assert_eq!(readiness.report(), "[!] workers ready, but shop does not start\n");
     }
