@@ -8,7 +8,7 @@ use crate::Failure;
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
         let public = &error.error;
-        let mut text = public.message.clone();
+        let mut text = reword_field(&public.message);
         let advice = choose_advice(&error);
         if !advice.is_empty() {
             text = format!("{text}\n  {advice}");
@@ -64,7 +64,81 @@ fn choose_advice(error: &ClientError) -> &'static str {
         }
         ErrorKind::QuotaExceeded if public.message.contains(", the most that ") => "No quota raises this.",
         ErrorKind::InvalidArgument if public.message.starts_with("field `wanted.secret`") => "In this command that is `--secret NAME`.",
+        ErrorKind::InvalidArgument => "Add --help to the command to see what it takes.",
         ErrorKind::Precondition if public.message.ends_with("or use force") => "Add --force to do it all the same.",
         kind => kind.advice(),
+    }
+}
+
+/// Servers name a wrong field by its path in the protocol, such as `secrets[0].name`. This names what the person typed instead. Other
+/// messages stay as they are.
+pub(crate) fn reword_field(message: &str) -> String {
+    let parts = message.strip_prefix("field `").and_then(|rest| rest.split_once("`: "));
+    let Some((Some(argument), reason)) = parts.map(|(path, reason)| (name_argument(path), reason)) else { return message.to_owned() };
+    let lacks_subject = ["is ", "has ", "holds ", "must ", "cannot be "].iter().any(|verb| reason.starts_with(verb));
+    if lacks_subject { format!("{argument} {reason}") } else { format!("cannot use {argument}: {reason}") }
+}
+
+/// Returns the option that fills a field, or a description where commands fill it in several ways.
+fn name_argument(path: &str) -> Option<&'static str> {
+    // Leave out places in lists, which are written `[0]` or `.0`.
+    let names: Vec<&str> = path.split(['.', '[']).filter(|part| part.starts_with(char::is_alphabetic)).collect();
+    Some(match names[..] {
+        ["filter", "actions"] => "--action",
+        ["filter", "outcome"] => "--outcome",
+        ["filter", "request_id"] => "--request",
+        ["filter", "token_id"] => "--token",
+        ["cursor"] => "--cursor",
+        ["expires_in_ms" | "lifetime_ms"] => "--expires-in",
+        ["grace_ms"] => "--grace",
+        ["wanted", "version"] => "--exact",
+        ["grants", "role"] => "the role in --grant",
+        ["grants", "account"] => "the account in --grant",
+        ["grants", "store"] => "the store in --grant",
+        ["reach", "account"] => "the account in --reach",
+        ["reach", "store"] => "the store in --reach",
+        ["secrets", "name"] | [.., "secret"] => "the secret's name",
+        ["member", "name"] => "the member's name",
+        [.., "binding"] => "the binding's name",
+        [.., "name"] => "the name",
+        [.., "account"] => "the account",
+        [.., "store"] => "the store",
+        [.., "role"] => "the role",
+        [.., "scopes"] => "the scope",
+        [.., "comment"] => "the comment",
+        [.., "value"] => "the value",
+        ["token_id"] => "the token's id",
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use wire::{parse, v1};
+
+    use super::*;
+
+    #[test]
+    fn wrong_field_is_named_as_the_person_typed_it() {
+        for (path, reason, expected) in [
+            ("grants.1.role", "must be admin", "the role in --grant must be admin"),
+            ("secrets[12].scopes[0]", "unknown scope", "cannot use the scope: unknown scope"),
+            ("filter.token_id", "not an id", "cannot use --token: not an id"),
+            ("lifetime_ms", "is longer than 100 years", "--expires-in is longer than 100 years"),
+            ("of.a.newer.server", "is missing", "field `of.a.newer.server`: is missing"),
+        ] {
+            assert_eq!(reword_field(&parse::FieldError::new(path, reason).to_string()), expected);
+        }
+        assert_eq!(reword_field("there is no store"), "there is no store");
+    }
+
+    #[test]
+    fn refused_name_keeps_its_exit_code_and_shows_no_field() {
+        let refusal = parse::new_secret(v1::NewSecret { name: "no.dots".into(), ..Default::default() }).unwrap_err();
+        let error = refusal.under("secrets[0]").into();
+        let failure = Failure::from(ClientError { call: "secrets.create", server: "node:1".into(), error, attempts: 1, is_change: true });
+        let text = failure.to_string();
+        assert!(text.starts_with("cannot use the secret's name: ") && !text.contains("field"), "{text}");
+        assert_eq!(failure.code(), 2);
     }
 }

@@ -16,6 +16,7 @@ mod imports;
 mod levels;
 mod login;
 mod lookups;
+mod names;
 mod nodes;
 mod readers;
 mod render;

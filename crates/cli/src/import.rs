@@ -148,13 +148,13 @@ fn check_entries(entries: &[Entry], faults: &mut Vec<Fault>) {
             fault(format!("the value of {name} is longer than {} bytes", types::VALUE_BYTES_MAX));
         }
         if let Some(error) = scopes.as_deref().and_then(|scopes| wire::parse::scopes("scopes", scopes).err()) {
-            fault(format!("{name}: {}; all are in small letters", error.reason));
+            fault(format!("{name}: {}; scopes are written in lower case", error.reason));
         }
         if let Some(error) = comment.as_deref().and_then(|comment| types::Comment::new(comment).err()) {
             fault(format!("{name}: {error}"));
         }
         if let Some(before) = seen.insert(name, *line) {
-            fault(format!("{name} stands in line {before} already"));
+            fault(format!("{name} is already defined in line {before}"));
         }
     }
     match without.as_slice() {
@@ -233,15 +233,18 @@ mod tests {
     #[test]
     fn file_refused_names_all_faults_in_order_and_never_a_value() {
         for (text, wanted) in [
-            ("A=s3cret\nA=s3cret2", &[(2, "A stands in line 1 already")][..]),
+            ("A=s3cret\nA=s3cret2", &[(2, "A is already defined in line 1")][..]),
             ("A=s3cret\n\nB=", &[(3, "B has no value")]),
             ("A=\nB=s3cret\nC= # later", &[(1, "A (line 1), C (line 3)")]),
             ("a.b=s3cret", &[(1, "a.b: names have only letters, digits, `-` and `_`. a_b would do")]),
-            ("A=1\nH=s3#cret\nE=\napp.key=s3cret\nA=2", &[(2, "H='…'"), (3, "E has no value"), (4, "app_key"), (5, "line 1 already")]),
+            (
+                "A=1\nH=s3#cret\nE=\napp.key=s3cret\nA=2",
+                &[(2, "H='…'"), (3, "E has no value"), (4, "app_key"), (5, "already defined in line 1")],
+            ),
             ("", &[(0, "no secret")]),
             ("# nothing\n", &[(0, "no secret")]),
-            ("{\"A\": \"s3cret\",\n \"A\": \"s3cret\"}", &[(2, "line 1 already")]),
-            ("[{\"name\":\"A\",\"value\":\"s3cret\"},\n{\"name\":\"A\",\"value\":\"x\"}]", &[(2, "line 1 already")]),
+            ("{\"A\": \"s3cret\",\n \"A\": \"s3cret\"}", &[(2, "already defined in line 1")]),
+            ("[{\"name\":\"A\",\"value\":\"s3cret\"},\n{\"name\":\"A\",\"value\":\"x\"}]", &[(2, "already defined in line 1")]),
             ("{\"A\": {\"value\": \"s3cret\", \"scopes\": [\"Workers\"]}}", &[(1, "A: unknown scope: use one of workers")]),
             ("{\"A\": {\"value\": \"s3cret\", \"comment\": \"\\u0000\"}}", &[(1, "A: a comment")]),
         ] {

@@ -185,7 +185,7 @@ pub(crate) fn find_hidden_part(value: &[u8]) -> Option<String> {
         return Some("the key has Windows line breaks, which some programs refuse. Save the file with Unix ones".to_owned());
     }
     if text.starts_with(CURLY) && text.trim_end().ends_with(CURLY) {
-        return Some("typographic quotes stand around the value. Leave them out".to_owned());
+        return Some("typographic quotes surround the value. Leave them out".to_owned());
     }
     // macOS writes some texts like this. To a service, they are another password.
     let (at, accent) = text.chars().enumerate().find(|(_, c)| ('\u{300}'..='\u{36f}').contains(c))?;

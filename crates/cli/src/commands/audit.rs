@@ -26,8 +26,9 @@ fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
     if let Ok(ago) = humantime::parse_duration(text) {
         return Ok(RealClock::wall_millis().saturating_sub(to_millis(ago)));
     }
-    parse_time(text)
-        .ok_or_else(|| Failure::usage(format!("{option} is no time: write 2026-11-22, 2026-11-22T09:30:00Z, or how long ago, such as 2h")))
+    parse_time(text).ok_or_else(|| {
+        Failure::usage(format!("{option} is not a time: write 2026-11-22, 2026-11-22T09:30:00Z, or how long ago, such as 2h"))
+    })
 }
 
 fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFilter, Failure> {
@@ -234,7 +235,7 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
     if let Some(pending) = pending {
         snapshots::finish_file(pending, &to).await?;
     }
-    let Some(end) = end else { return Err(Failure::failed("the server's stream lacks its end")) };
+    let Some(end) = end else { return Err(Failure::failed("the export ended too early: run the command again")) };
     session.out.say(&format!("{} entries up to {}, {}", end.entries, end.sequence, end.hash));
     if whole {
         session.out.say(&format!("check it where it will be kept: cinnabar audit verify {to} --head {}:{}", end.sequence, end.hash));

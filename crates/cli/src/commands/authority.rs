@@ -95,7 +95,7 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
     if report.exposed {
         session.out.line("this certificate authority is being replaced, because a revoked node could open its key")?;
     }
-    session.out.rows(&["ca", "state", "since", "believed until", "fingerprint"], &report.authorities, |row| {
+    session.out.rows(&["ca", "state", "since", "trusted until", "fingerprint"], &report.authorities, |row| {
         let state = if row.issuing { "issues" } else { "former" };
         let until = match (&row.keep_until, &row.drop_by) {
             (_, Some(by)) => format!("at most {by}"),
@@ -106,7 +106,7 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
     })?;
     let former = report.authorities.len() > 1;
     if former && report.behind.is_empty() {
-        session.out.say(&format!("all {} nodes have certificates by the one that issues", report.nodes));
+        session.out.say(&format!("all {} nodes have certificates from the current authority", report.nodes));
     } else if !report.behind.is_empty() {
         let (count, names) = (report.behind.len(), join_first(&report.behind, NAMED_MAX));
         session.out.say(&format!("{count} of {} nodes still need a certificate from the new authority: {names}", report.nodes));

@@ -115,7 +115,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
         JoinTokenCommand::Create { role, name, label, uses, expires_in, out } => {
             let labels = label.iter().map(|label| match label.split_once('=') {
                 Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-                _ => Err(Failure::usage(format!("not a label: expected KEY=VALUE, got {label:?}"))),
+                _ => Err(Failure::usage("--label is written KEY=VALUE")),
             });
             let request = v1::CreateJoinTokenRequest {
                 role: match role {
@@ -169,7 +169,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
         }
         JoinTokenCommand::Revoke { token } => {
             client.revoke_join_token(v1::RevokeJoinTokenRequest { token_id: token.clone(), ..Default::default() }).await?;
-            session.out.say(&format!("revoked {token}; nodes that joined by it stay"));
+            session.out.say(&format!("revoked {token}; nodes that joined with it stay"));
             Ok(())
         }
     }

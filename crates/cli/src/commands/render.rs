@@ -26,7 +26,7 @@ use super::{
     template::{self, TemplateSecret, Values},
     variables,
 };
-use crate::{Failure, RenderArgs, replace::replace_file};
+use crate::{Failure, RenderArgs, advice::reword_field, replace::replace_file};
 
 pub(super) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     if !arguments.watch {
@@ -96,7 +96,7 @@ async fn read_values(edge: &EdgeReader, wanted: &[TemplateSecret]) -> Result<Val
     let values = wanted.iter().zip(outcomes).map(|(one, outcome)| match outcome {
         Ok(found) => Ok((one.clone(), Some(Zeroizing::new(found.value)))),
         Err(error) if one.previous && error.kind == wire::ErrorKind::Absent => Ok((one.clone(), None)),
-        Err(error) => Err(Failure::with_kind(error.kind, format!("{}: {}", one.name, error.message))),
+        Err(error) => Err(Failure::with_kind(error.kind, format!("{}: {}", one.name, reword_field(&error.message)))),
     });
     values.collect()
 }

@@ -4,7 +4,7 @@ use client::Client;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Session, fetch};
+use super::{Session, fetch, names};
 use crate::{
     Failure, RoleCommand,
     words::{format_time, or_dash},
@@ -78,7 +78,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
     match command {
         RoleCommand::List { member: Some(name) } => {
             let request = v1::ShowMemberRequest { member: Some(make_member_ref(session, name)) };
-            MemberRow::from(client.show_member(request).await?).print(session)
+            print_member(session, &client, client.show_member(request).await?).await
         }
         RoleCommand::List { member: None } => {
             let account = session.global.account.clone().unwrap_or_default();
@@ -86,7 +86,9 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 let request = v1::ListMembersRequest { account: account.clone(), page: Some(page) };
                 async { client.list_members(request).await.map(|reply| (reply.members, reply.next_page)) }
             });
-            let rows: Vec<MemberRow> = members.await?.into_iter().map(MemberRow::from).collect();
+            let mut members = members.await?;
+            names::replace_in_members(session, &client, &mut members).await;
+            let rows: Vec<MemberRow> = members.into_iter().map(MemberRow::from).collect();
             session.out.rows(&["member", "home", "roles", "tokens", "modified"], &rows, |row| {
                 vec![row.member.clone(), row.home(), or_dash(&row.roles.join(",")), row.token_ids.len().to_string(), row.modified.clone()]
             })
@@ -99,7 +101,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 ..Default::default()
             };
             let reply = client.revoke_role(request).await?;
-            MemberRow::from(reply.member.unwrap_or_default()).print(session)
+            print_member(session, &client, reply.member.unwrap_or_default()).await
         }
         RoleCommand::Revoke { member: name, role: None, yes, .. } => {
             session.confirm(&format!("deleting member {name} with its tokens"), yes)?;
@@ -124,5 +126,10 @@ async fn grant_role(session: &Session, client: &Client, member: v1::MemberRef, r
         }
         reply => reply?,
     };
-    MemberRow::from(reply.member.unwrap_or_default()).print(session)
+    print_member(session, client, reply.member.unwrap_or_default()).await
+}
+
+async fn print_member(session: &Session, client: &Client, mut member: v1::RoleMember) -> Result<(), Failure> {
+    names::replace_in_members(session, client, std::slice::from_mut(&mut member)).await;
+    MemberRow::from(member).print(session)
 }

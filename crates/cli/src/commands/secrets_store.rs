@@ -145,7 +145,7 @@ fn parse_copy_names(secret_id: Option<String>, name: Option<String>, new_name: O
     match (secret_id, name, new_name) {
         (Some(id), Some(new), None) | (Some(id), None, Some(new)) => Ok((SecretArgs { secret_id: Some(id), name: None }, new)),
         (None, Some(old), Some(new)) => Ok((SecretArgs { secret_id: None, name: Some(old) }, new)),
-        _ => Err(Failure::usage("say what to copy and how to call it: `--secret-id ID --name NEW`, or `--name OLD --new-name NEW`")),
+        _ => Err(Failure::usage("say what to copy and what to call it: `--secret-id ID --name NEW`, or `--name OLD --new-name NEW`")),
     }
 }
 
@@ -174,7 +174,7 @@ async fn update(
 fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
     if let Some(value) = &arguments.value {
         session.out.say(
-            "warning: the value stands in the shell's history and in the list of processes; pipe it in instead: `printf %s \"$VALUE\" | cinnabar secrets-store …`",
+            "warning: the value is now in the shell's history and in the list of processes; pipe it in instead: `printf %s \"$VALUE\" | cinnabar secrets-store …`",
         );
         if value.is_empty() {
             return Err(Failure::usage("the value is empty"));

@@ -54,7 +54,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     };
     let bytes = file.written();
     if bytes != end.bytes {
-        return Err(Failure::failed(format!("{bytes} bytes came where the server sent {}; nothing was saved", end.bytes)));
+        return Err(Failure::failed(format!("received {bytes} bytes, but the server sent {}; nothing was saved", end.bytes)));
     }
     finish_file(file, &shown.to_string()).await?;
     let saved = SnapshotRow {

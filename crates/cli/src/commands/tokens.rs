@@ -6,7 +6,7 @@ use client::{Client, Config, Tls};
 use serde::Serialize;
 use wire::{internal, v1};
 
-use super::{Session, fetch, roles};
+use super::{Session, fetch, names, roles};
 use crate::{
     Failure, Global, Permission, TokenCommand, value,
     words::{format_time, or_dash, some_or_dash, time_or_none, to_millis},
@@ -81,7 +81,9 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
                 Ok((reply.tokens, reply.next_page))
             });
-            let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
+            let mut tokens = tokens.await?;
+            names::replace_in_tokens(session, &client, &mut tokens).await;
+            let rows: Vec<TokenRow> = tokens.into_iter().map(TokenRow::from).collect();
             session.out.rows(&["token id", "name", "grants", "permits", "within", "created", "expires"], &rows, |row| {
                 vec![
                     row.token_id.clone(),

@@ -153,7 +153,7 @@ fn parse_share(text: &str, known: &[v1::WorkerVersion], count: usize) -> Result<
     match found[..] {
         [id] => Ok(v1::WorkerShare { version_id: id.to_owned(), basis_points }),
         [] => Err(Failure::usage("no version has this number or id: `cinnabar worker versions NAME` lists them")),
-        _ => Err(Failure::usage("several versions fit: give more digits of the id")),
+        _ => Err(Failure::usage("several versions match: give more digits of the id")),
     }
 }
 

@@ -42,10 +42,10 @@ pub enum WorkerCommand {
     },
     /// Show how much the account may upload, or change it
     Limits {
-        /// Allow a version so many bytes
+        /// Allow versions of up to this many bytes
         #[arg(long, value_name = "N")]
         version_bytes: Option<u64>,
-        /// Keep so many versions of each worker
+        /// Keep this many versions of each worker
         #[arg(long, value_name = "N")]
         versions: Option<u32>,
     },

@@ -97,7 +97,9 @@ impl Api {
     /// # Errors
     /// [`Failure`] with exit code 2 for a URL that is not `https`, and for certificates that cannot be read.
     pub(crate) fn new(url: &str, ca: Option<&Path>, token: Zeroizing<String>) -> Result<Self, Failure> {
-        let refuse = || Failure::usage(format!("not an API's address: expected https://HOST[:PORT]/client/v4, got {url:?}"));
+        let refuse = || {
+            Failure::usage("--from-api is not an API's address: expected https://HOST[:PORT]/client/v4, without user, password or query")
+        };
         let uri: Uri = url.parse().map_err(|_| refuse())?;
         let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(refuse)?;
         if uri.scheme_str() != Some("https") || uri.query().is_some() {
@@ -116,7 +118,7 @@ impl Api {
     pub(crate) async fn secrets(&self, account: &str, store: &str, timeout: Duration) -> Result<Vec<RemoteSecret>, Failure> {
         for (what, id) in [("account", account), ("store", store)] {
             if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_')) {
-                return Err(Failure::usage(format!("not the id of {what}: {id:?}; an API takes ids, of letters and digits, not names")));
+                return Err(Failure::usage(format!("--from-{what} takes an id of letters and digits, not a name")));
             }
         }
         let all = tokio::time::timeout(timeout, self.fetch_pages(account, store)).await;
@@ -143,12 +145,15 @@ impl Api {
         let (status, body) = self.send_request(path).await?;
         if status.is_redirection() {
             return Err(Failure::failed(format!(
-                "{} answers with a redirection ({status}), which is not followed: is the address whole?",
+                "{} answers with a redirection ({status}), which is not followed: check the address in --from-api",
                 self.host
             )));
         }
         let envelope: Envelope = serde_json::from_slice(&body).map_err(|_| {
-            self.make_failure(status, "it is not what such an API answers; the address ends with the version, as in https://HOST/client/v4")
+            self.make_failure(
+                status,
+                "it is not what such an API answers; the address must end with the version, as in https://HOST/client/v4",
+            )
         })?;
         match envelope.result {
             Some(result) if envelope.success && status.is_success() => {
@@ -234,7 +239,7 @@ fn make_tls_config(ca: Option<&Path>) -> Result<ClientConfig, Failure> {
         }
     }
     if roots.is_empty() {
-        return Err(Failure::usage("no certificate authority to believe: install the system's, or name a file with --ca"));
+        return Err(Failure::usage("no certificate authority to trust: install the system's, or name a file with --ca"));
     }
     let builder = ClientConfig::builder_with_provider(runtime::tls::provider()).with_protocol_versions(&[&rustls::version::TLS13]);
     let builder = builder.map_err(|error| Failure::failed(format!("cannot set up TLS: {error}")))?;

@@ -141,7 +141,7 @@ fn explain_stray_line(line: &str, form: FileForm) -> String {
         _ if line.split_once('=').is_some_and(is_too_long) => {
             return format!("A name has at most {} characters", types::SecretName::BYTES_MAX);
         }
-        _ => "A value over several lines stands in quotes",
+        _ => "A value over several lines must be in quotes",
     };
     hint.to_owned()
 }
@@ -224,7 +224,7 @@ fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<Str
         // The following lines belong to it, and must not be taken for others.
         let end = rest.text.find("-----END ").unwrap_or(rest.text.len());
         rest.advance(end);
-        return Err("a value over several lines stands in quotes".to_owned());
+        return Err("a value over several lines must be in quotes".to_owned());
     }
     rest.advance(text.len());
     let end = text.find('#').unwrap_or(text.len());
@@ -254,7 +254,7 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
     rest.advance(1);
     let Some(end) = rest.text.find(quote) else {
         rest.advance(rest.text.len());
-        return Err(format!("the quote {quote} that opens here is closed nowhere, so the lines after it were not checked"));
+        return Err(format!("the quote {quote} that opens here is never closed, so the lines after it were not checked"));
     };
     let inner = &rest.text[..end];
     if inner.ends_with('\\') {
@@ -401,7 +401,7 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
         }
     }
     if quote.is_some() {
-        return Err("a quote is closed nowhere, so the lines after it were not checked".to_owned());
+        return Err("a quote is never closed, so the lines after it were not checked".to_owned());
     }
     rest.skip_blanks();
     if !matches!(rest.peek(), None | Some('\n' | '#')) {
@@ -440,7 +440,7 @@ fn read_dollar_quoted(rest: &mut Cursor<'_>, value: &mut Vec<u8>) -> Result<(), 
                 _ => return Err(UNCERTAIN.to_owned()),
             },
             Some(character) => character,
-            None => return Err("a quote is closed nowhere, so the lines after it were not checked".to_owned()),
+            None => return Err("a quote is never closed, so the lines after it were not checked".to_owned()),
         };
         push(value, character);
     }

@@ -160,6 +160,12 @@ async fn authority_that_is_not_believed_sees_no_token() {
 }
 
 #[test]
+fn refused_address_is_not_repeated() {
+    let failure = Api::new("https://user:s3cret@localhost/client/v4", None, Zeroizing::default()).err().unwrap().to_string();
+    assert!(failure.contains("--from-api") && !failure.contains("s3cret"), "{failure}");
+}
+
+#[test]
 fn address_or_id_that_is_none_is_refused() {
     let api = |url: &str| Api::new(url, None, Zeroizing::default()).map(|_| ());
     for url in ["http://h/client/v4", "h/client/v4", "https://u@h/client/v4", "https://h/client/v4?a=b", "https:///x", "ftp://h"] {
