@@ -295,7 +295,7 @@ async fn refusals(dev: &Dev, cli: &Cli) {
     let full = cli.expect(5, &["store", "delete", "default"]).await;
     assert!(full.stderr.contains("so nothing was deleted"), "{full:?}");
     let named = cli.pipe(b"v", &["secret", "create", "default/no.dots"]).await;
-    assert!(named.code == 2 && named.stderr.contains("secrets[0].name"), "{named:?}");
+    assert!(named.code == 2 && named.stderr.contains("cannot use the secret's name"), "{named:?}");
     // Exit code 3 means not found, 4 refused and 5 conflict. The error also names its kind, and the request id that finds it in the log.
     let missing = cli.expect(3, &["secret", "show", "default/NOPE"]).await;
     assert!(missing.stderr.contains("[not_found, ") && missing.stderr.contains("request "), "{missing:?}");
