@@ -123,12 +123,16 @@ impl Core {
         Ok(content)
     }
 
-    /// Fetches the files that versions name and this node lacks, and removes those that no version names any more.
-    async fn compare_scripts(&self) -> Result<(), PublicError> {
+    /// Fetches the files that versions name and this node lacks, and removes those that no version names any more. `reported` holds the
+    /// missing files that the log has named already.
+    async fn compare_scripts(&self, reported: &mut BTreeSet<Hash>) -> Result<(), PublicError> {
         let named = self.consensus.local().worker_scripts().map_err(damaged)?;
         let held: BTreeSet<Hash> = self.scripts.files.run(ScriptFiles::list).await.map_err(unusable)?.into_iter().collect();
+        reported.retain(|hash| named.contains(hash) && !held.contains(hash));
         for hash in named.difference(&held) {
-            if let Err(error) = self.script(*hash).await {
+            if let Err(error) = self.script(*hash).await
+                && reported.insert(*hash)
+            {
                 tracing::warn!(%hash, reason = error.message, "the script of a worker is missing");
             }
         }
@@ -150,15 +154,10 @@ impl Core {
 
 /// Keeps the folder of scripts in step with the state until the node stops.
 pub(crate) async fn follow_state(core: Arc<Core>) {
-    let mut compared = None;
+    let mut reported = BTreeSet::new();
     loop {
-        // Most changes are not about workers, but comparing is cheap.
-        let position = core.consensus.local().position();
-        if compared != Some(position) {
-            match core.compare_scripts().await {
-                Ok(()) => compared = Some(position),
-                Err(error) => tracing::debug!(reason = error.message, "scripts were not compared with the state; this is tried again"),
-            }
+        if let Err(error) = core.compare_scripts(&mut reported).await {
+            tracing::debug!(reason = error.message, "scripts were not compared with the state; this is tried again");
         }
         if !core.pause(COMPARE_EVERY).await {
             return;

@@ -168,11 +168,12 @@ pub(crate) async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorke
     core.find(&call, |state, caller| write::authorize_command(&core, state, caller, &plan(state, caller)?)).await?;
     core.replicate_scripts(contents).await?;
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::WorkerUploaded { .. } = reply.body else { return Err(unexpected()) };
+    let ReplyBody::WorkerUploaded { number } = reply.body else { return Err(unexpected()) };
     let uploaded = match body {
-        Some(CommandBody::UploadWorker { account, worker, version, .. }) => {
-            let record = core.consensus.local().worker_version(account, &worker, version).map_err(damaged)?;
-            record.map(|record| show_version(version, &record))
+        // Find the version by its number. For a repeated request the plan has another id if it builds on a version that came since.
+        Some(CommandBody::UploadWorker { account, worker, .. }) => {
+            let versions = list_versions(&core.consensus.local(), account, &worker)?;
+            versions.iter().find(|(_, record)| record.number == number).map(|(id, record)| show_version(*id, record))
         }
         _ => None,
     };

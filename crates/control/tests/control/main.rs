@@ -23,4 +23,5 @@ mod rest;
 mod rest_bindings;
 mod snapshots;
 mod tokens;
+mod workers;
 mod writes;

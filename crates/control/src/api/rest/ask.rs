@@ -49,6 +49,7 @@ impl Ask {
     {
         if let Some(id) = self.retry.id {
             *message.request_id() = id.to_string();
+            self.retry.advance_id();
         }
         let call = self.call.clone();
         run_change(&self.core, operation, call, message, run).await.map_err(|mut error| {
