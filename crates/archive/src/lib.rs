@@ -78,7 +78,7 @@ pub use format::Header;
 pub use read::{ArchiveReader, Chunk};
 pub use seal::Recipient;
 use seal::SealError;
-pub use verify::{Checked, Contents, KeyEpochs, Opened, Origin, check, key_epochs, open};
+pub use verify::{CheckedArchive, Contents, KeyEpochs, OpenedArchive, Origin, check, key_epochs, open};
 pub use write::{Draft, Identity, Sink};
 
 /// The reason why an archive was not written, or must not be used.

@@ -194,8 +194,8 @@ fn archive_of_many_records_has_many_chunks_in_order() {
 fn draft_before_the_cluster_or_without_a_signer_is_refused() {
     let entropy = SimEntropy::new(1);
     let identity = Identity { node: NodeId::new(1), now: UnixMillis::new(1) };
-    assert!(matches!(Draft::of(State::empty(), identity, &entropy, &|_| None), Err(ArchiveError::Empty)));
-    assert!(matches!(Draft::of(World::new(0).state, identity, &entropy, &|_| None), Err(ArchiveError::NoSigner)));
+    assert!(matches!(Draft::prepare(State::empty(), identity, &entropy, &|_| None), Err(ArchiveError::Empty)));
+    assert!(matches!(Draft::prepare(World::new(0).state, identity, &entropy, &|_| None), Err(ArchiveError::NoSigner)));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use super::{
 
 /// An archive whose bytes are undamaged. Nobody has opened it, so neither its header nor its signature is verified.
 #[derive(Clone, Debug)]
-pub struct Checked {
+pub struct CheckedArchive {
     pub header: Header,
     pub length: u64,
     pub chunks: u32,
@@ -29,13 +29,13 @@ pub struct Checked {
 ///
 /// # Errors
 /// [`ArchiveError::Damaged`] with the place, and the errors of [`ArchiveReader::open`].
-pub fn check(source: impl Read) -> Result<Checked, ArchiveError> {
+pub fn check(source: impl Read) -> Result<CheckedArchive, ArchiveError> {
     let mut reader = ArchiveReader::open(source)?;
     let mut chunks = 0;
     while reader.next_chunk()?.is_some() {
         chunks += 1;
     }
-    Ok(Checked { header: reader.header().clone(), length: reader.length().unwrap_or_default(), chunks })
+    Ok(CheckedArchive { header: reader.header().clone(), length: reader.length().unwrap_or_default(), chunks })
 }
 
 /// The number of records of each kind in an archive.
@@ -64,9 +64,9 @@ pub enum Origin {
     Unproven,
 }
 
-pub struct Opened {
+pub struct OpenedArchive {
     /// The header and the length, which are verified now.
-    pub checked: Checked,
+    pub checked: CheckedArchive,
     pub state: State,
     pub contents: Contents,
     /// The recipient whose envelope opened the archive.
@@ -83,7 +83,7 @@ pub struct Opened {
 ///
 /// # Errors
 /// [`ArchiveError`]: every variant except [`ArchiveError::NoSigner`] is possible.
-pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Opened, ArchiveError> {
+pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<OpenedArchive, ArchiveError> {
     let mut reader = ArchiveReader::open(source)?;
     let header = reader.header().clone();
     let (opened_as, archive_key) = unwrap_archive_key(&header, key)?;
@@ -124,8 +124,8 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
     };
     let anchor = feed::verify_signed(state.propagated(), header.cluster, anchor, "archive", reader.signed())
         .map_err(|fault| ArchiveError::Unsigned(Box::new(fault)))?;
-    let checked = Checked { length: reader.length().unwrap_or_default(), chunks, header };
-    Ok(Opened { checked, state, contents, opened_as, anchor, origin })
+    let checked = CheckedArchive { length: reader.length().unwrap_or_default(), chunks, header };
+    Ok(OpenedArchive { checked, state, contents, opened_as, anchor, origin })
 }
 
 /// Finds the envelope that this key opens, and returns the archive's key.
@@ -150,13 +150,13 @@ pub struct KeyEpochs {
 }
 
 /// Counts the key epochs that can be opened with the key that opened the archive. Without them, its values are useless.
-pub fn key_epochs(opened: &Opened, key: &NodeKeyPair) -> Result<KeyEpochs, ArchiveError> {
+pub fn key_epochs(opened: &OpenedArchive, key: &NodeKeyPair) -> Result<KeyEpochs, ArchiveError> {
     let (cluster, mut found) = (opened.checked.header.cluster, KeyEpochs::default());
     let recipient = match opened.opened_as {
         Recipient::Node(node) => state::Recipient::Node(node),
         Recipient::Recovery => state::Recipient::Recovery,
     };
-    for epoch in state::each(|after| opened.state.all_kek_epochs(after, PAGE_MAX)) {
+    for epoch in state::read_all_pages(|after| opened.state.all_kek_epochs(after, PAGE_MAX)) {
         let epoch = epoch?;
         if epoch.state == KekState::Destroyed {
             continue;

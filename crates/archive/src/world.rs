@@ -57,7 +57,7 @@ impl World {
     }
 
     pub fn anchor(&self) -> feed::Anchor {
-        feed::Anchor::of(CLUSTER, &self.set())
+        feed::Anchor::from_signer_set(CLUSTER, &self.set())
     }
 
     fn set(&self) -> SignerSetRecord {
@@ -160,7 +160,7 @@ impl World {
     /// Makes the archive, signed by this key for this version of the signer set.
     pub fn archive_signed(&self, key: &SigningKey, set: u32) -> Vec<u8> {
         let draft = self.draft(key, set);
-        let about = draft.bytes_about();
+        let about = draft.estimate_length();
         let mut bytes = Vec::new();
         let length = draft.write(&mut |part| {
             bytes.extend_from_slice(&part);
@@ -173,6 +173,6 @@ impl World {
 
     pub fn draft(&self, key: &SigningKey, set: u32) -> Draft {
         let identity = Identity { node: NODE, now: UnixMillis::new(1_763_826_300_000) };
-        Draft::of(self.state.clone(), identity, &SimEntropy::new(5), &|statement| Some(key.sign(statement, NODE, set))).unwrap()
+        Draft::prepare(self.state.clone(), identity, &SimEntropy::new(5), &|statement| Some(key.sign(statement, NODE, set))).unwrap()
     }
 }

@@ -35,7 +35,7 @@ impl Draft {
     ///
     /// # Errors
     /// [`ArchiveError::Empty`], [`ArchiveError::NoSigner`], or a record or key that cannot be read.
-    pub fn of(
+    pub fn prepare(
         state: State,
         identity: Identity,
         entropy: &dyn Entropy,
@@ -86,7 +86,7 @@ impl Draft {
     }
 
     /// Estimates the length of the archive.
-    pub fn bytes_about(&self) -> u64 {
+    pub fn estimate_length(&self) -> u64 {
         let content = self.header.bytes + self.header.records * format::RECORD_HEADER_BYTES as u64;
         let around = format::CHUNK_HEADER_BYTES + seal::ARCHIVE_CHUNK_EXTRA_BYTES + format::CRC_BYTES;
         content + content.div_ceil(CHUNK_BYTES as u64) * around as u64 + (self.beginning.len() + FOOTER_BYTES) as u64

@@ -55,12 +55,12 @@ struct Report {
 }
 
 /// Parses SEQUENCE:HASH, which says that the entry with this number has this hash.
-fn head(text: &str) -> Result<(u64, Hash), Failure> {
+fn parse_head(text: &str) -> Result<(u64, Hash), Failure> {
     let parsed = text.split_once(':').and_then(|(sequence, hash)| Some((sequence.parse().ok()?, hash.parse().ok()?)));
     parsed.ok_or_else(|| Failure::usage(format!("--head {text:?}: expected SEQUENCE:HASH, such as 40:9f86…, with 64 hex digits")))
 }
 
-fn signer(text: &str) -> Result<(NodeId, [u8; 32]), Failure> {
+fn parse_signer(text: &str) -> Result<(NodeId, [u8; 32]), Failure> {
     let parsed = text.split_once(':').and_then(|(node, key)| Some((NodeId::new(node.parse().ok()?), check::hex(key)?)));
     parsed.ok_or_else(|| Failure::usage(format!("--signer {text:?}: expected NODE:KEY, with 64 hex digits")))
 }
@@ -76,20 +76,20 @@ fn verify(global: &Global, arguments: &AuditVerify) -> Result<(), Failure> {
         })?;
         Box::new(BufReader::with_capacity(1 << 20, file))
     };
-    let noted = arguments.head.as_deref().map(head).transpose()?;
-    let pinned = arguments.signers.iter().map(|text| signer(text)).collect::<Result<Vec<_>, _>>()?;
-    let checked = read(reader, Checker::new(noted, pinned), &shown)?;
+    let noted = arguments.head.as_deref().map(parse_head).transpose()?;
+    let pinned = arguments.signers.iter().map(|text| parse_signer(text)).collect::<Result<Vec<_>, _>>()?;
+    let checked = check_lines(reader, Checker::new(noted, pinned), &shown)?;
     print(global, shown, checked)
 }
 
-fn read(mut reader: impl BufRead, mut checker: Checker, shown: &str) -> Result<Checked, Failure> {
+fn check_lines(mut reader: impl BufRead, mut checker: Checker, shown: &str) -> Result<Checked, Failure> {
     let mut line = Vec::new();
     loop {
         line.clear();
         let read = io::Read::take(&mut reader, LINE_BYTES_MAX).read_until(b'\n', &mut line);
         match read.map_err(|error| Failure::failed(format!("cannot read {shown}: {error}")))? {
             0 => return checker.end(),
-            _ => checker.line(line.trim_ascii())?,
+            _ => checker.check_line(line.trim_ascii())?,
         }
     }
 }

@@ -142,7 +142,7 @@ async fn watch(cluster: &mut Cluster, clock: &RealClock, out: Output, keyboard: 
     loop {
         let key = async {
             match keyboard {
-                Some(keyboard) => keyboard.key().await,
+                Some(keyboard) => keyboard.next_key().await,
                 None => std::future::pending().await,
             }
         };

@@ -34,7 +34,7 @@ pub(crate) fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
     layout.make_folders(&RealDisk)?;
     open_or_create_root_key(&config.keys.root)?;
 
-    let key = NodeKey::kept_or_new(&layout.tls.key)?;
+    let key = NodeKey::read_or_create(&layout.tls.key)?;
     enrol::envelope_key(&layout.envelope_key, &OsEntropy)?;
     let signing_key = SigningKey::generate(&OsEntropy);
     runtime::write_secret_file(&config.keys.signing, &signing_key.to_file_bytes())?;

@@ -141,7 +141,7 @@ impl Folder<'_> {
         let file = self.path.join(CA);
         if std::fs::read(&file).is_ok_and(|text| text.starts_with(b"-----BEGIN")) {
             let issuer = self.open_authority()?;
-            let prolonged = issuer.cross(&issuer, Validity::lease(RealClock::new().wall(), AUTHORITY_LIFETIME))?;
+            let prolonged = issuer.cross_sign(&issuer, Validity::lease(RealClock::new().wall(), AUTHORITY_LIFETIME))?;
             write_checked_file(&file, certificates_pem([prolonged.as_slice()]).as_bytes())?;
         }
         Ok(())
@@ -200,7 +200,7 @@ impl Folder<'_> {
             let certificate = self.open_authority()?.issue(&Leaf {
                 identity: &PeerIdentity::Node { cluster: self.cluster, node: id },
                 role: Some(CertifiedRole::Edge),
-                public_key: &NodeKey::kept_or_new(&edge.tls.key)?.public_key(),
+                public_key: &NodeKey::read_or_create(&edge.tls.key)?.public_key(),
                 names: &edge.certificate_names(),
                 validity: Validity::lease(RealClock::new().wall(), CERTIFICATE_LIFETIME),
             })?;

@@ -27,11 +27,15 @@ const LIVE_WITHIN: Duration = Duration::from_secs(30);
 pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl FnMut(String)) -> Result<()> {
     let operator = cluster.operator(1)?;
     let account = cluster.prepared().account.to_string();
-    first_records(&operator, &account).await?;
+    create_first_records(&operator, &account).await?;
 
     let started = clock.monotonic();
     let (version, position) = write(&operator, &account, cluster.control.position()).await.context("the write failed")?;
-    say(step(&format!("wrote {SECRET} v{version}"), &format!("durable at revision {}", position.revision), &took(clock, started)));
+    say(format_step(
+        &format!("wrote {SECRET} v{version}"),
+        &format!("durable at revision {}", position.revision),
+        &format_time_since(clock, started),
+    ));
 
     let live = operator.wait_live(position, LIVE_WITHIN).await.context("waiting for the edges failed")?;
     ensure!(
@@ -41,7 +45,11 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
         live.edges_known,
         live.behind.join(", ")
     );
-    say(step(&format!("live on {}/{} edges", live.edges_live, live.edges_known), "since the write was sent", &took(clock, started)));
+    say(format_step(
+        &format!("live on {}/{} edges", live.edges_live, live.edges_known),
+        "since the write was sent",
+        &format_time_since(clock, started),
+    ));
 
     bind(&operator, &account).await?;
     let head = cluster.control.position();
@@ -70,21 +78,25 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
         }
         read_at.push(name);
     }
-    say(step(&format!("{READER} read it at {}", some_of(&read_at)), &format!("age {oldest} ms"), &human_us(slowest.as_secs_f64() * 1e6)));
-    say(step(&format!("{STRANGER} refused"), "not bound", ""));
+    say(format_step(
+        &format!("{READER} read it at {}", list_some_names(&read_at)),
+        &format!("age {oldest} ms"),
+        &human_us(slowest.as_secs_f64() * 1e6),
+    ));
+    say(format_step(&format!("{STRANGER} refused"), "not bound", ""));
     Ok(())
 }
 
 /// Formats one step of the proof in columns.
-fn step(what: &str, detail: &str, measured: &str) -> String {
+fn format_step(what: &str, detail: &str, measured: &str) -> String {
     format!("✓ {what:<32} {detail:<28} {measured:>9}").trim_end().to_owned()
 }
 
-fn some_of(names: &[String]) -> String {
+fn list_some_names(names: &[String]) -> String {
     if names.len() <= 3 { names.join(", ") } else { format!("{} and {} more", names[..2].join(", "), names.len() - 2) }
 }
 
-fn took(clock: &dyn Clock, since: Duration) -> String {
+fn format_time_since(clock: &dyn Clock, since: Duration) -> String {
     human_us((clock.monotonic() - since).as_secs_f64() * 1e6)
 }
 
@@ -93,7 +105,7 @@ fn reference(account: &str, name: &str) -> v1::ConsumerRef {
 }
 
 /// Creates the account, the store and the consumers, unless an earlier run has made them.
-async fn first_records(operator: &Client, account: &str) -> Result<()> {
+async fn create_first_records(operator: &Client, account: &str) -> Result<()> {
     let existing_is_fine = |result: Result<(), client::ClientError>| match result {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),

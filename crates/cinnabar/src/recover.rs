@@ -14,13 +14,13 @@ use state::{AccessStatement, Statement};
 use types::{Hash, TokenId};
 use wire::{internal, v1};
 
-use crate::snapshot::recovery_key;
+use crate::snapshot::read_recovery_key;
 
 /// The token works for a day, which is enough to create a permanent one.
 const LIFETIME: Duration = Duration::from_secs(86_400);
 
 pub(crate) async fn run(global: &Global, key: Option<&Path>, at: Option<(String, PathBuf)>) -> Result<(), Failure> {
-    let (key, entropy, now) = (recovery_key(key, global)?, OsEntropy, RealClock::default().wall());
+    let (key, entropy, now) = (read_recovery_key(key, global)?, OsEntropy, RealClock::default().wall());
     let token = OperatorToken::generate(&entropy);
     let (id, hash, expires) = (TokenId::from_bytes(entropy.id()), Hash::from_bytes(token.hash()), now.plus(LIFETIME));
     let statement = AccessStatement { token: id, hash, expires, signed: now };

@@ -5,7 +5,7 @@ mod way_in;
 
 use std::{fs::File, io, path::Path};
 
-use archive::{ArchiveError, Checked, Opened, Origin};
+use archive::{ArchiveError, CheckedArchive, OpenedArchive, Origin};
 use cli::{Command, Failure, Global, Output, SnapshotCommand, SnapshotVerify};
 use runtime::SecretFileError;
 use seal::{NodeKeyPair, RecoveryKey};
@@ -65,7 +65,7 @@ struct ContentsReport {
 fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     let path = &arguments.file;
     let key = match (&arguments.recovery_key_file, &arguments.key_file) {
-        (Some(file), _) => Some(Opening::Recovery(recovery_key(Some(file), global)?.into())),
+        (Some(file), _) => Some(Opening::Recovery(read_recovery_key(Some(file), global)?.into())),
         (None, Some(file)) => Some(Opening::Node(node_key(file)?.into())),
         (None, None) if arguments.signers.is_some() => {
             return Err(Failure::usage("--signers needs a key that opens the archive: add --recovery-key-file or --key-file"));
@@ -74,13 +74,13 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     };
     let out = Output::new(global);
     let Some(key) = key else {
-        let checked = archive::check(source(path)?).map_err(|error| refused(path, &error))?;
+        let checked = archive::check(open_archive(path)?).map_err(|error| explain_refusal(path, &error))?;
         return print(out, &report(path, checked, None, Origin::Unproven));
     };
-    let origin = origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery())?;
-    let opened = archive::open(source(path)?, key.pair(), origin).map_err(|error| refused(path, &error))?;
-    let epochs = archive::key_epochs(&opened, key.pair()).map_err(|error| refused(path, &error))?;
-    let Opened { checked, contents, opened_as, anchor, .. } = opened;
+    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery())?;
+    let opened = archive::open(open_archive(path)?, key.pair(), origin).map_err(|error| explain_refusal(path, &error))?;
+    let epochs = archive::key_epochs(&opened, key.pair()).map_err(|error| explain_refusal(path, &error))?;
+    let OpenedArchive { checked, contents, opened_as, anchor, .. } = opened;
     let contents = ContentsReport {
         accounts: contents.accounts,
         stores: contents.stores,
@@ -105,8 +105,8 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     Ok(())
 }
 
-fn report(path: &Path, checked: Checked, contents: Option<ContentsReport>, origin: Origin) -> Report {
-    let Checked { header, length, .. } = checked;
+fn report(path: &Path, checked: CheckedArchive, contents: Option<ContentsReport>, origin: Origin) -> Report {
+    let CheckedArchive { header, length, .. } = checked;
     let (done, left): (&[_], &[_]) = match &contents {
         None => (
             &["every checksum, and the SHA-256 over the whole file"],
@@ -199,12 +199,12 @@ impl Opening {
 }
 
 /// Opens the archive for reading.
-fn source(path: &Path) -> Result<io::BufReader<File>, Failure> {
+fn open_archive(path: &Path) -> Result<io::BufReader<File>, Failure> {
     let file = File::open(path).map_err(|error| Failure::usage(format!("cannot open {}: {error}", path.display())))?;
     Ok(io::BufReader::with_capacity(1 << 20, file))
 }
 
-fn refused(path: &Path, error: &ArchiveError) -> Failure {
+fn explain_refusal(path: &Path, error: &ArchiveError) -> Failure {
     let hint = match error {
         ArchiveError::Origin(_) => {
             ". Add --signers with the hash that `cluster init` or `snapshot save` showed. If you do not have it, but trust the file, add --trust-archive"
@@ -215,7 +215,7 @@ fn refused(path: &Path, error: &ArchiveError) -> Failure {
 }
 
 /// Reads the recovery key from a file of mode 0600, from stdin, or from a hidden prompt.
-pub(crate) fn recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
+pub(crate) fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
     let text = match file.filter(|file| *file != Path::new("-")) {
         Some(file) => key_file("the recovery key", file)?,
         None => cli::value::read(None, "recovery key", global.timeout)?,
@@ -227,7 +227,7 @@ pub(crate) fn recovery_key(file: Option<&Path>, global: &Global) -> Result<Recov
 /// Reads a file that only its owner may read.
 fn key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let read = runtime::read_secret_file(file).map_err(|error| match &error {
-        SecretFileError::Io { source, .. } => cli::unreadable(what, file, source),
+        SecretFileError::Io { source, .. } => cli::explain_unreadable(what, file, source),
         _ => Failure::usage(types::with_causes(&error)),
     });
     read.map(Zeroizing::new)
@@ -240,7 +240,7 @@ fn node_key(file: &Path) -> Result<NodeKeyPair, Failure> {
 
 /// Chooses what must prove whose archive this is. It is the hash of the first signer set if that was given, or else the recovery key. No
 /// proof is needed if the caller trusts the file, or if there is nothing to prove it with.
-fn origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
+fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
     let bad = |_| Failure::usage("--signers: not a hash of 64 hex digits, as `cluster init` and `snapshot save` show it");
     match (signers, recovery) {
         // Trust nothing else in this case, and above all no recovery key that the file itself names.

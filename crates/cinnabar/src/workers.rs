@@ -47,5 +47,5 @@ pub(crate) async fn config(global: &Global, consumer: &str, edge: &Path) -> Resu
     let names = listed["secrets"].as_array().into_iter().flatten().filter_map(|secret| secret["name"].as_str());
     // If a store is bound as a whole, its secrets have a `/` in their names here. They have no names of their own in `env`.
     let names: Vec<String> = names.filter(|name| !name.contains('/')).map(str::to_owned).collect();
-    Output::new(global).line(workers::config_of(&consumer, &names, &edge).trim_end())
+    Output::new(global).line(workers::render_consumer_config(&consumer, &names, &edge).trim_end())
 }

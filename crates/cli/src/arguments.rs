@@ -192,7 +192,7 @@ const FILE_ENDINGS: [&str; 11] = ["cbsnap", "cer", "crt", "env", "json", "key", 
 
 /// Reports that a file cannot be read. If neither the file nor a folder for it exists, the text may be a value in the wrong place, so the
 /// error leaves it out.
-pub fn unreadable(what: &str, path: &Path, error: &io::Error) -> Failure {
+pub fn explain_unreadable(what: &str, path: &Path, error: &io::Error) -> Failure {
     let has_folder = path.parent().is_some_and(|folder| !folder.as_os_str().is_empty() && folder.is_dir());
     let is_file_name = has_folder || path.extension().is_some_and(|ending| FILE_ENDINGS.iter().any(|known| ending == *known));
     match error.kind() {

@@ -42,7 +42,7 @@ impl Failure {
 
     /// Makes the failure of a write to stdout. The reader of a pipe may stop early, as `head` does. Then the failure is silent and has the
     /// exit code of any tool in a pipe.
-    pub fn unwritten(error: &io::Error) -> Self {
+    pub fn from_stdout_error(error: &io::Error) -> Self {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Self { code: READER_GONE, message: "nobody reads stdout any more".to_owned() },
             _ => Self::failed(format!("cannot write to stdout: {error}")),
@@ -50,7 +50,7 @@ impl Failure {
     }
 
     /// Makes a silent failure with the exit code of a command that this process ran. That command has already said why it failed.
-    pub fn ended(code: u8) -> Self {
+    pub fn from_child_exit(code: u8) -> Self {
         Self { code, message: String::new() }
     }
 

@@ -95,7 +95,7 @@ fn refuse_file(file: &str, faults: &[Fault]) -> Failure {
 ///
 /// # Errors
 /// Returns the faults with their lines, which are 0 if they are unknown, but never the text of a line.
-pub fn imported(bytes: &[u8], form: Option<FileForm>) -> Result<Vec<(String, usize)>, String> {
+pub fn list_import_names(bytes: &[u8], form: Option<FileForm>) -> Result<Vec<(String, usize)>, String> {
     match parse(bytes, ReadOptions { form, skip_empty: false }) {
         Ok(entries) => Ok(entries.into_iter().map(|entry| (entry.name, entry.value.len())).collect()),
         Err(faults) => Err(faults.into_iter().map(|fault| format!("line {}: {}", fault.line, fault.what)).collect::<Vec<_>>().join("; ")),

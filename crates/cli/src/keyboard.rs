@@ -43,7 +43,7 @@ impl Keyboard {
     }
 
     /// Waits for the next key. If the terminal is gone, it waits for ever.
-    pub async fn key(&mut self) -> char {
+    pub async fn next_key(&mut self) -> char {
         match self.keys.recv().await {
             Some(key) => key,
             None => std::future::pending().await,

@@ -26,7 +26,7 @@ mod replace;
 pub mod value;
 mod words;
 
-pub use arguments::unreadable;
+pub use arguments::explain_unreadable;
 pub use commands::{recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use failure::Failure;
@@ -38,6 +38,6 @@ pub use grammar::{
     RenderArgs, RoleCommand, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotVerify,
     SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRun,
 };
-pub use import::imported;
+pub use import::list_import_names;
 pub use keyboard::Keyboard;
 pub use output::Output;

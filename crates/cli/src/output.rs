@@ -81,7 +81,7 @@ impl Output {
         let mut stdout = io::stdout().lock();
         let written =
             stdout.write_all(bytes).and_then(|()| if line_break { stdout.write_all(b"\n") } else { Ok(()) }).and_then(|()| stdout.flush());
-        written.map_err(|error| Failure::unwritten(&error))
+        written.map_err(|error| Failure::from_stdout_error(&error))
     }
 
     /// Returns the bar that `make` builds if a person watches stderr, and otherwise one that draws nothing.

@@ -12,7 +12,7 @@ use runtime::OsEntropy;
 use types::{is_visible, prefixes};
 use zeroize::Zeroizing;
 
-use crate::{Failure, SourceArgs, arguments::unreadable};
+use crate::{Failure, SourceArgs, arguments::explain_unreadable};
 
 /// Read at most this many bytes: the longest value, a line break of two bytes, and one byte more. So a value that is too long is refused,
 /// never cut.
@@ -149,7 +149,7 @@ fn read_within(timeout: Duration, path: &Path, bytes_max: usize, what: &str) -> 
         read = receiver.recv_timeout(timeout - silent);
     }
     match read {
-        Ok(read) => read.map_err(|error| unreadable(&format!("the {what}"), path, &error)),
+        Ok(read) => read.map_err(|error| explain_unreadable(&format!("the {what}"), path, &error)),
         Err(_) => Err(Failure::deadline(format!(
             "{shown} was still open after {}, so nothing was done: pipe the {what} in, or give more time with --timeout",
             humantime::format_duration(timeout)

@@ -38,7 +38,7 @@ use store::LogError;
 use types::{Hash, LogIndex, UnixMillis};
 
 use crate::lock;
-use parts::{Lent, Parts};
+use parts::{LentPart, Parts};
 pub use proof::{AuditFault, CutSignature, CutSigner, audit_head_signing_bytes, verify_entries};
 
 /// Takes the audit entries that `apply` emits, from the applying task and in the order of their sequence.
@@ -180,7 +180,7 @@ impl AuditLog {
     pub fn read(&self, sequences: std::ops::Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let (mut entries, mut bytes, mut at) = (Vec::new(), 0, sequences.start);
         while at < sequences.end && (bytes < bytes_max || entries.is_empty()) {
-            let Some(Lent { from, end, reader }) = lock(&self.parts).holding(at)? else { break };
+            let Some(LentPart { from, end, reader }) = lock(&self.parts).lend_part_from(at)? else { break };
             let range = at.saturating_sub(from)..reader.next_index().min(sequences.end.saturating_sub(from));
             let mut missing = range.clone();
             for (place, entry) in reader.read(range, bytes_max - bytes.min(bytes_max))? {
@@ -202,7 +202,7 @@ impl AuditLog {
     pub fn read_last(&self, sequences: std::ops::Range<u64>, count_max: u64) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let mut high = sequences.end;
         while sequences.start < high {
-            let Some(Lent { from, reader, .. }) = lock(&self.parts).before(high)? else { break };
+            let Some(LentPart { from, reader, .. }) = lock(&self.parts).lend_part_before(high)? else { break };
             let end = (from + reader.next_index()).min(high);
             let start = end.saturating_sub(count_max).max(from).max(sequences.start);
             if start < end {
@@ -215,9 +215,9 @@ impl AuditLog {
     }
 
     /// Writes the entries that are only in memory, so that [`AuditLog::read`] returns everything that was emitted. Blocks.
-    pub fn settle(&self) -> io::Result<()> {
+    pub fn store_waiting(&self) -> io::Result<()> {
         // Another call may have taken the entries out already. It writes them under the lock of the parts, and readers wait for that lock.
-        if lock(&self.waiting).entries.is_empty() { self.failed() } else { self.sync() }
+        if lock(&self.waiting).entries.is_empty() { self.check_not_failed() } else { self.sync() }
     }
 
     /// Returns the first stored sequence and the one that comes next. Entries between them may be missing.
@@ -230,7 +230,7 @@ impl AuditLog {
     pub fn seek(&self, time: UnixMillis) -> Result<u64, Arc<LogError>> {
         // These are two statements, so that the lock is not held while the disk is read.
         let part = lock(&self.parts).begun_before(time)?;
-        let Some(Lent { from, reader, .. }) = part else { return Ok(lock(&self.parts).first()) };
+        let Some(LentPart { from, reader, .. }) = part else { return Ok(lock(&self.parts).first()) };
         let (mut low, mut high) = (0, reader.next_index());
         while low < high {
             let middle = low.midpoint(high);
@@ -251,14 +251,14 @@ impl AuditLog {
         lock(&self.parts).bytes()
     }
 
-    fn failed(&self) -> io::Result<()> {
+    fn check_not_failed(&self) -> io::Result<()> {
         lock(&self.waiting).failed.clone().map_or(Ok(()), |failed| Err(io::Error::other(failed)))
     }
 }
 
 impl AuditSink for AuditLog {
     fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool> {
-        self.failed()?;
+        self.check_not_failed()?;
         let mut waiting = lock(&self.waiting);
         waiting.now = waiting.now.max(now);
         for entry in entries {
@@ -284,7 +284,7 @@ impl AuditSink for AuditLog {
     fn sync(&self) -> io::Result<()> {
         // Hold this lock to the end, so that entries are stored in the order in which they are taken out.
         let mut parts = lock(&self.parts);
-        self.failed()?;
+        self.check_not_failed()?;
         let (entries, now) = {
             let mut waiting = lock(&self.waiting);
             waiting.weight = 0;

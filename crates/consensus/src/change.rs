@@ -22,7 +22,7 @@ use crate::{
     Runtime,
     error::ReadError,
     members::{ChangeError, Membership, Overview, Progress},
-    network::{self, Answered, Change, Timed, encode_forward},
+    network::{self, Change, LeaderAnswer, Timed, encode_forward},
     options::{ADDRESS_BYTES_MAX, MEMBERS_MAX},
     peer::PeerRpc,
     voter::{Backoff, Voter},
@@ -41,24 +41,24 @@ const LAST_TRANSFER_WITHIN: Duration = Duration::from_secs(1);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// An answer that ends a change before it is done.
-type Unfinished = Answered<u64>;
+type Unfinished = LeaderAnswer<u64>;
 
 impl<R: Runtime> Voter<R> {
     /// Tells whether the newest membership in this node's log is applied, and so committed.
-    fn is_settled(&self) -> bool {
+    fn is_membership_committed(&self) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         *metrics.membership_config.log_id() <= metrics.last_applied
     }
 
     /// Waits until the newest membership is committed.
-    async fn settled(&self, deadline: R::Instant) -> Result<(), Unfinished> {
-        while !self.is_settled() {
+    async fn await_membership_committed(&self, deadline: R::Instant) -> Result<(), Unfinished> {
+        while !self.is_membership_committed() {
             if !self.leads() {
-                return Err(Answered::NotLeader(None));
+                return Err(LeaderAnswer::NotLeader(None));
             }
             if R::Instant::now() + ANSWER_MARGIN >= deadline {
-                return Err(Answered::Unknown("a majority has not confirmed the previous membership change yet".to_owned()));
+                return Err(LeaderAnswer::Unknown("a majority has not confirmed the previous membership change yet".to_owned()));
             }
             R::sleep(LOOK_EVERY).await;
         }
@@ -70,32 +70,32 @@ impl<R: Runtime> Voter<R> {
         let deadline = R::Instant::now() + self.timing.deadline;
         let (mut backoff, mut unknown, mut attempts) = (Backoff::new(), false, 0);
         loop {
-            self.running().map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
+            self.check_running().map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
             let left = deadline - R::Instant::now();
-            let mut answer = match self.leader_elsewhere().or_else(|| self.somebody(attempts)) {
+            let mut answer = match self.leader_elsewhere().or_else(|| self.pick_member_to_ask(attempts)) {
                 Some(leader) => self.ask_for_change(leader, &change, left).await,
                 None => self.change_tracked(change.clone(), left).await,
             };
             // This may be a leader that this node does not hear from, for example because the leader looks for it at an old address.
-            if let Answered::NotLeader(Some((leader, address))) = &answer
+            if let LeaderAnswer::NotLeader(Some((leader, address))) = &answer
                 && *leader != self.node.get()
             {
                 answer = self.ask_for_change((NodeId::new(*leader), address.clone()), &change, deadline - R::Instant::now()).await;
             }
             attempts += 1;
             let reason = match answer {
-                Answered::Done(node) => return Ok(NodeId::new(node)),
+                LeaderAnswer::Done(node) => return Ok(NodeId::new(node)),
                 // An earlier attempt whose answer was lost may have made the change.
-                Answered::Refused(_) if unknown && self.is_done(&change) => return Ok(self.node),
-                Answered::Refused(reason) => return Err(ChangeError::Refused { reason }),
-                Answered::Behind { matched, last } => {
+                LeaderAnswer::Refused(_) if unknown && self.is_done(&change) => return Ok(self.node),
+                LeaderAnswer::Refused(reason) => return Err(ChangeError::Refused { reason }),
+                LeaderAnswer::Behind { matched, last } => {
                     return Err(ChangeError::Behind { matched: matched.map(LogIndex::new), last: last.map(LogIndex::new) });
                 }
-                Answered::Unknown(reason) => {
+                LeaderAnswer::Unknown(reason) => {
                     unknown = true;
                     reason
                 }
-                other @ (Answered::NotLeader(_) | Answered::NotDone(_)) => other.problem(),
+                other @ (LeaderAnswer::NotLeader(_) | LeaderAnswer::NotDone(_)) => other.into_reason(),
             };
             if R::Instant::now() + LOOK_EVERY * 4 >= deadline || self.gives_up() {
                 return Err(if unknown { ChangeError::Unknown { reason } } else { ChangeError::Unavailable { reason } });
@@ -105,7 +105,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Picks a member to ask while no leader is known: first this node itself, then another voter each time.
-    fn somebody(&self, attempts: usize) -> Option<(NodeId, String)> {
+    fn pick_member_to_ask(&self, attempts: usize) -> Option<(NodeId, String)> {
         let members = self.members();
         let others = members.voters.into_iter().filter(|(node, _)| *node != self.node);
         let turns: Vec<_> = std::iter::once(None).chain(others.map(Some)).collect();
@@ -115,7 +115,7 @@ impl<R: Runtime> Voter<R> {
     fn is_done(&self, change: &Change) -> bool {
         // Read the members first. If the newest membership is settled afterwards, the one that was read is committed too.
         let members = self.members();
-        if !self.is_settled() {
+        if !self.is_membership_committed() {
             return false;
         }
         match change {
@@ -126,18 +126,18 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    async fn ask_for_change(&self, leader: (NodeId, String), change: &Change, within: Duration) -> Answered<u64> {
+    async fn ask_for_change(&self, leader: (NodeId, String), change: &Change, within: Duration) -> LeaderAnswer<u64> {
         self.ask_leader(&leader, PeerRpc::Change, encode_forward(&Timed::new(within, change.clone())), within).await
     }
 
     /// Makes the change in a task of its own, so that a caller that goes away does not leave it halfway.
-    pub(crate) async fn change_tracked(self: &Arc<Self>, change: Change, within: Duration) -> Answered<u64> {
+    pub(crate) async fn change_tracked(self: &Arc<Self>, change: Change, within: Duration) -> LeaderAnswer<u64> {
         let voter = self.clone();
         let work = async move {
             let deadline = R::Instant::now() + within;
-            voter.change_here(change, deadline).await.map_or_else(|answer| answer, Answered::Done)
+            voter.change_here(change, deadline).await.map_or_else(|answer| answer, LeaderAnswer::Done)
         };
-        self.tracked(0, within, work).await
+        self.run_tracked(0, within, work).await
     }
 
     /// Makes the change if this node leads, and otherwise says who leads.
@@ -145,33 +145,33 @@ impl<R: Runtime> Voter<R> {
         if !self.leads() {
             return Err(self.point_to_leader());
         }
-        let busy = |_| Answered::NotDone("another membership change is running".to_owned());
+        let busy = |_| LeaderAnswer::NotDone("another membership change is running".to_owned());
         let _alone = R::timeout(deadline - R::Instant::now(), self.changing.lock()).await.map_err(busy)?;
-        self.settled(deadline).await?;
+        self.await_membership_committed(deadline).await?;
         let interrupted = self.members().joint;
         if interrupted {
             tracing::info!("finishing a change of the membership that was interrupted");
             self.commit_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false, deadline).await?;
         }
         match change {
-            Change::Add { node, address } => self.add(node, address, deadline).await,
+            Change::Add { node, address } => self.add_learner(node, address, deadline).await,
             Change::Promote { node } => self.make_voter(node, deadline).await,
-            Change::Remove { node, force } => self.take_out(node, force, interrupted, deadline).await,
+            Change::Remove { node, force } => self.remove_member(node, force, interrupted, deadline).await,
             Change::Transfer { to } => self.hand_over(to.map(NodeId::new), deadline).await,
         }
     }
 
-    async fn add(&self, node: u64, address: String, deadline: R::Instant) -> Result<u64, Unfinished> {
+    async fn add_learner(&self, node: u64, address: String, deadline: R::Instant) -> Result<u64, Unfinished> {
         let members = self.members();
         let known = members.address(NodeId::new(node));
         if known == Some(address.as_str()) {
             return Ok(node);
         }
         if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
-            return Err(Answered::Refused(format!("give the address as HOST:PORT, with at most {ADDRESS_BYTES_MAX} bytes")));
+            return Err(LeaderAnswer::Refused(format!("give the address as HOST:PORT, with at most {ADDRESS_BYTES_MAX} bytes")));
         }
         if known.is_none() && members.voters.len() + members.learners.len() >= MEMBERS_MAX {
-            return Err(Answered::Refused(format!("a cluster has at most {MEMBERS_MAX} members")));
+            return Err(LeaderAnswer::Refused(format!("a cluster has at most {MEMBERS_MAX} members")));
         }
         let moved = known.is_some();
         let rows = [(node, BasicNode { addr: address })].into();
@@ -188,7 +188,9 @@ impl<R: Runtime> Voter<R> {
             return Ok(node);
         }
         if !members.holds(NodeId::new(node)) {
-            return Err(Answered::Refused(format!("node {node} is not a member of the cluster. Add it first with `cinnabar cluster add`")));
+            return Err(LeaderAnswer::Refused(format!(
+                "node {node} is not a member of the cluster. Add it first with `cinnabar cluster add`"
+            )));
         }
         self.await_caught_up(node, deadline).await?;
         self.commit_membership(ChangeMembers::AddVoterIds([node].into()), true, deadline).await?;
@@ -200,7 +202,7 @@ impl<R: Runtime> Voter<R> {
         let target = self.raft.metrics().borrow_watched().last_log_index;
         loop {
             if !self.leads() {
-                return Err(Answered::NotLeader(None));
+                return Err(LeaderAnswer::NotLeader(None));
             }
             let found = self.progress().into_iter().find(|row| row.node.get() == node);
             let matched = found.and_then(|row| row.matched).map(LogIndex::get);
@@ -208,20 +210,20 @@ impl<R: Runtime> Voter<R> {
                 return Ok(());
             }
             if R::Instant::now() + ANSWER_MARGIN >= deadline {
-                return Err(Answered::Behind { matched, last: target });
+                return Err(LeaderAnswer::Behind { matched, last: target });
             }
             R::sleep(LOOK_EVERY).await;
         }
     }
 
-    async fn take_out(&self, node: u64, force: bool, interrupted: bool, deadline: R::Instant) -> Result<u64, Unfinished> {
+    async fn remove_member(&self, node: u64, force: bool, interrupted: bool, deadline: R::Instant) -> Result<u64, Unfinished> {
         let (members, id) = (self.members(), NodeId::new(node));
         if !members.holds(id) {
             // The interrupted change may have been this removal.
             return if interrupted {
                 Ok(node)
             } else {
-                Err(Answered::Refused(format!("node {node} is not a member of the cluster: `cinnabar cluster members` lists them")))
+                Err(LeaderAnswer::Refused(format!("node {node} is not a member of the cluster: `cinnabar cluster members` lists them")))
             };
         }
         if !members.votes(id) {
@@ -232,7 +234,7 @@ impl<R: Runtime> Voter<R> {
         self.check_quorum_without(id, &members, force, deadline).await?;
         if id == self.node {
             let leader = self.hand_over(None, deadline).await?;
-            return Err(Answered::NotLeader(members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned()))));
+            return Err(LeaderAnswer::NotLeader(members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned()))));
         }
         self.commit_membership(ChangeMembers::RemoveVoters([node].into()), false, deadline).await?;
         tracing::info!(node, force, "a voter was removed");
@@ -242,7 +244,7 @@ impl<R: Runtime> Voter<R> {
     async fn check_quorum_without(&self, id: NodeId, members: &Membership, force: bool, deadline: R::Instant) -> Result<(), Unfinished> {
         let left: Vec<NodeId> = members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != id).collect();
         if left.is_empty() {
-            return Err(Answered::Refused(format!(
+            return Err(LeaderAnswer::Refused(format!(
                 "node {id} is the last voter. Make another node a voter first, with `cinnabar cluster promote`"
             )));
         }
@@ -250,10 +252,10 @@ impl<R: Runtime> Voter<R> {
             return Ok(());
         }
         let is_majority = |reachable: &BTreeSet<NodeId>| left.iter().filter(|voter| reachable.contains(voter)).count() > left.len() / 2;
-        let reachable = self.reachable(deadline, is_majority).await?;
+        let reachable = self.find_reachable(deadline, is_majority).await?;
         if !is_majority(&reachable) {
             let dead: Vec<String> = left.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
-            return Err(Answered::Refused(format!(
+            return Err(LeaderAnswer::Refused(format!(
                 "without node {id} no majority would be reachable: {} of the other {} voters do not answer (nodes {}). \
                  Bring them back or remove them first, or use --force",
                 dead.len(),
@@ -266,12 +268,16 @@ impl<R: Runtime> Voter<R> {
 
     /// Returns the members that have answered lately, including this node. A leader that was just elected has heard nobody yet. So while
     /// these members are not `enough`, this waits for those that have never answered, but not until the deadline.
-    async fn reachable(&self, deadline: R::Instant, enough: impl Fn(&BTreeSet<NodeId>) -> bool) -> Result<BTreeSet<NodeId>, Unfinished> {
+    async fn find_reachable(
+        &self,
+        deadline: R::Instant,
+        enough: impl Fn(&BTreeSet<NodeId>) -> bool,
+    ) -> Result<BTreeSet<NodeId>, Unfinished> {
         let begun = R::Instant::now();
         loop {
             let rows = self.progress();
             if rows.is_empty() {
-                return Err(Answered::NotLeader(None));
+                return Err(LeaderAnswer::NotLeader(None));
             }
             let is_new = rows.iter().any(|row| row.contact.is_none());
             let answered = rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= REACHABLE_WITHIN));
@@ -288,19 +294,19 @@ impl<R: Runtime> Voter<R> {
         let members = self.members();
         let able: Vec<NodeId> = match to {
             Some(to) if to == self.node => return Ok(to.get()),
-            Some(to) if !members.votes(to) => return Err(Answered::Refused(format!("node {to} does not vote, so it cannot lead"))),
+            Some(to) if !members.votes(to) => return Err(LeaderAnswer::Refused(format!("node {to} does not vote, so it cannot lead"))),
             Some(to) => vec![to],
             None => members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != self.node).collect(),
         };
-        let reachable = self.reachable(deadline, |reachable| able.iter().any(|voter| reachable.contains(voter))).await?;
+        let reachable = self.find_reachable(deadline, |reachable| able.iter().any(|voter| reachable.contains(voter))).await?;
         let rows = self.progress().into_iter().filter(|row| able.contains(&row.node) && reachable.contains(&row.node));
         let best = rows.max_by_key(|row| (row.matched, std::cmp::Reverse(row.node)));
         let nobody = || match to {
-            Some(to) => Answered::Refused(format!("node {to} does not answer")),
-            None => Answered::Refused("no other voter answers, so none can lead".to_owned()),
+            Some(to) => LeaderAnswer::Refused(format!("node {to} does not answer")),
+            None => LeaderAnswer::Refused("no other voter answers, so none can lead".to_owned()),
         };
         let to = best.ok_or_else(nobody)?.node;
-        let failed = |fatal: crate::raft::Fatal<R>| Answered::NotDone(fatal.to_string());
+        let failed = |fatal: crate::raft::Fatal<R>| LeaderAnswer::NotDone(fatal.to_string());
         self.raft.trigger().transfer_leader(to.get()).await.map_err(failed)?;
         let wait = self.raft.wait(Some(TRANSFER_WITHIN));
         let node = self.node.get();
@@ -310,7 +316,7 @@ impl<R: Runtime> Voter<R> {
                 tracing::info!(leader, "leadership was handed over");
                 Ok(leader)
             }
-            None => Err(Answered::NotDone(format!("node {to} has not taken leadership within {TRANSFER_WITHIN:?}"))),
+            None => Err(LeaderAnswer::NotDone(format!("node {to} has not taken leadership within {TRANSFER_WITHIN:?}"))),
         }
     }
 
@@ -322,7 +328,7 @@ impl<R: Runtime> Voter<R> {
         let deadline = R::Instant::now() + LAST_TRANSFER_WITHIN;
         let failure = match R::timeout(LAST_TRANSFER_WITHIN, self.hand_over(None, deadline)).await {
             Ok(Ok(_)) => None,
-            Ok(Err(stopped)) => Some(stopped.problem()),
+            Ok(Err(stopped)) => Some(stopped.into_reason()),
             Err(_) => Some(format!("no other voter has taken leadership within {LAST_TRANSFER_WITHIN:?}")),
         };
         if let Some(reason) = failure {
@@ -333,21 +339,21 @@ impl<R: Runtime> Voter<R> {
     /// Commits a new membership before the deadline. With `retain`, a voter that loses its vote stays as a learner.
     async fn commit_membership(&self, change: ChangeMembers<u64, BasicNode>, retain: bool, deadline: R::Instant) -> Result<(), Unfinished> {
         match R::timeout(deadline - R::Instant::now(), self.raft.change_membership(change, retain)).await {
-            Err(_) => Err(Answered::Unknown("no majority has confirmed the change in time".to_owned())),
+            Err(_) => Err(LeaderAnswer::Unknown("no majority has confirmed the change in time".to_owned())),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::Fatal(fatal))) => {
-                self.fatal(&fatal);
-                Err(Answered::Unknown(fatal.to_string()))
+                self.record_fatal(&fatal);
+                Err(LeaderAnswer::Unknown(fatal.to_string()))
             }
             Ok(Err(RaftError::APIError(error))) => Err(match error {
-                ClientWriteError::ForwardToLeader(_) => Answered::NotLeader(None),
-                ClientWriteError::LogEntryDiscarded(_) => Answered::Unknown("the leader changed".to_owned()),
+                ClientWriteError::ForwardToLeader(_) => LeaderAnswer::NotLeader(None),
+                ClientWriteError::LogEntryDiscarded(_) => LeaderAnswer::Unknown("the leader changed".to_owned()),
                 ClientWriteError::ChangeMembershipError(
                     error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
-                ) => Answered::NotDone(error.to_string()),
-                ClientWriteError::ChangeMembershipError(error) => Answered::Refused(error.to_string()),
+                ) => LeaderAnswer::NotDone(error.to_string()),
+                ClientWriteError::ChangeMembershipError(error) => LeaderAnswer::Refused(error.to_string()),
                 // The second step was refused. The joint membership is in force, and the next attempt finishes the change.
-                ClientWriteError::PreconditionFailed(error) => Answered::Unknown(error.to_string()),
+                ClientWriteError::PreconditionFailed(error) => LeaderAnswer::Unknown(error.to_string()),
             }),
         }
     }
@@ -357,7 +363,7 @@ impl<R: Runtime> Voter<R> {
         let deadline = R::Instant::now() + self.timing.deadline;
         let mut backoff = Backoff::new();
         loop {
-            self.running().map_err(ReadError::Stopped)?;
+            self.check_running().map_err(ReadError::Stopped)?;
             let left = deadline - R::Instant::now();
             let found = match self.leader_elsewhere() {
                 Some(leader) => {
@@ -367,7 +373,7 @@ impl<R: Runtime> Voter<R> {
                 None => self.overview_here(),
             };
             let reason = match found {
-                Answered::Done(network::Overview { leader, term, last_log, progress }) => {
+                LeaderAnswer::Done(network::EncodedOverview { leader, term, last_log, progress }) => {
                     let row = |(node, matched, contact): (u64, Option<u64>, Option<u64>)| Progress {
                         node: NodeId::new(node),
                         matched: matched.map(LogIndex::new),
@@ -376,7 +382,7 @@ impl<R: Runtime> Voter<R> {
                     let progress = progress.into_iter().map(row).collect();
                     return Ok(Overview { leader: NodeId::new(leader), term, last_log: last_log.map(LogIndex::new), progress });
                 }
-                other => other.problem(),
+                other => other.into_reason(),
             };
             if R::Instant::now() + LOOK_EVERY * 4 >= deadline || self.gives_up() {
                 return Err(ReadError::Unavailable { reason });
@@ -386,7 +392,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Answers [`PeerRpc::Progress`].
-    pub(crate) fn overview_here(&self) -> Answered<network::Overview> {
+    pub(crate) fn overview_here(&self) -> LeaderAnswer<network::EncodedOverview> {
         let (term, last_log) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -398,6 +404,11 @@ impl<R: Runtime> Voter<R> {
         }
         let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let row = |row: Progress| (row.node.get(), row.matched.map(LogIndex::get), row.contact.map(millis));
-        Answered::Done(network::Overview { leader: self.node.get(), term, last_log, progress: progress.into_iter().map(row).collect() })
+        LeaderAnswer::Done(network::EncodedOverview {
+            leader: self.node.get(),
+            term,
+            last_log,
+            progress: progress.into_iter().map(row).collect(),
+        })
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `apply` takes the later of a command's stamp and log time, and knows nothing but the log. A stamp that is an hour ahead would therefore
 //! stay for good, so no node may give one. Once a second, every node asks the voters what their wall clocks show ([`PeerRpc::Clock`]), and
-//! judges its own clock by a majority of them ([`judge::judge`]). The leader, or a node that has become the leader since, stamps a command
+//! judges its own clock by a majority of them ([`judge::judge_clock`]). The leader, or a node that has become the leader since, stamps a command
 //! in one of three ways ([`Voter::stamp`]):
 //!
 //! | the node's own clock | the stamp |
@@ -33,9 +33,9 @@ pub(crate) mod readings;
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use judge::{Reading, Stamps, Verdict, middle, offset, shown};
+use judge::{Reading, Stamps, Verdict, median_offset, offset, wall_time};
 use openraft::{Instant as _, async_runtime::Select2};
-use readings::Known;
+use readings::ClockReadings;
 use seams::mutation::{self, Mutation};
 use types::{NodeId, UnixMillis};
 
@@ -97,7 +97,7 @@ impl<R: Runtime> Voter<R> {
     /// Returns none if the deadline passes meanwhile.
     pub(crate) async fn stamp(&self, deadline: R::Instant) -> Option<UnixMillis> {
         let mut backoff = Backoff::new();
-        while self.verdict() == Verdict::Unknown && self.leads() && self.is_new() {
+        while self.verdict() == Verdict::Unknown && self.leads() && self.has_just_started() {
             if R::Instant::now() >= deadline {
                 return None;
             }
@@ -119,28 +119,28 @@ impl<R: Runtime> Voter<R> {
         self.next_stamp(&lock(&self.clocks), log_time).0
     }
 
-    fn next_stamp(&self, known: &Known, log_time: UnixMillis) -> (UnixMillis, Stamps) {
+    fn next_stamp(&self, known: &ClockReadings, log_time: UnixMillis) -> (UnixMillis, Stamps) {
         let (wall, now, mut stamps) = (self.clock.wall(), self.clock.monotonic(), known.stamps);
-        stamps.saw(log_time, now);
-        let agreed = match known.judge(offset(wall, now)) {
+        stamps.note_log_time(log_time, now);
+        let agreed = match known.judge_own_clock(offset(wall, now)) {
             Verdict::Agrees => Some(wall),
-            Verdict::Differs { majority } => Some(shown(majority, now)),
+            Verdict::Differs { majority } => Some(wall_time(majority, now)),
             // The log is empty, so it has no time to go on from.
             Verdict::Split | Verdict::Unknown => Some(wall).filter(|_| stamps.is_empty()),
         };
         (stamps.next(agreed, now), stamps)
     }
 
-    fn is_new(&self) -> bool {
+    fn has_just_started(&self) -> bool {
         let begun = lock(&self.clocks).begun;
-        self.clock.monotonic().saturating_sub(begun) < KNOWN_WITHIN && self.running().is_ok() && !self.gives_up()
+        self.clock.monotonic().saturating_sub(begun) < KNOWN_WITHIN && self.check_running().is_ok() && !self.gives_up()
     }
 
     fn verdict(&self) -> Verdict {
         let (own, _) = self.own_offset();
         let (verdict, alone) = {
             let known = lock(&self.clocks);
-            (known.judge(own), known.nodes.is_empty())
+            (known.judge_own_clock(own), known.nodes.is_empty())
         };
         if !alone {
             return verdict;
@@ -149,9 +149,9 @@ impl<R: Runtime> Voter<R> {
         let members = self.members();
         let mut known = lock(&self.clocks);
         if known.nodes.is_empty() {
-            known.take(self.node, &members, &[]);
+            known.store(self.node, &members, &[]);
         }
-        known.judge(own)
+        known.judge_own_clock(own)
     }
 
     fn own_offset(&self) -> (i64, Duration) {
@@ -164,7 +164,7 @@ impl<R: Runtime> Voter<R> {
         let (own, _) = self.own_offset();
         let known = lock(&self.clocks);
         let (standing, base) = match verdict {
-            Verdict::Agrees => (ClockStanding::Agrees, middle(own, &known.others)),
+            Verdict::Agrees => (ClockStanding::Agrees, median_offset(own, &known.others)),
             Verdict::Differs { majority } => (ClockStanding::Differs { ahead_ms: own.saturating_sub(majority) }, majority),
             Verdict::Split => (ClockStanding::Split, own),
             Verdict::Unknown => (ClockStanding::Unknown, own),
@@ -175,12 +175,12 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Reads the clocks of the other voters, reports a wrong clock, and gives up leadership because of it. Ends with the voter.
-    pub(crate) async fn keep_clocks(self: Arc<Self>) {
+    pub(crate) async fn watch_clocks(self: Arc<Self>) {
         let mut pause = EVERY_FIRST;
         loop {
             self.read_clocks().await;
             let verdict = self.verdict();
-            self.tell(verdict);
+            self.report_verdict(verdict);
             if let Verdict::Differs { majority } = verdict {
                 self.give_way(majority).await;
             }
@@ -194,15 +194,15 @@ impl<R: Runtime> Voter<R> {
     async fn read_clocks(&self) {
         let (members, (own, _)) = (self.members(), self.own_offset());
         let others = members.voters.iter().filter(|(node, _)| *node != self.node);
-        let read = join_all(others.map(async |(node, address)| (*node, self.clock_of(*node, address).await))).await;
+        let read = join_all(others.map(async |(node, address)| (*node, self.read_clock(*node, address).await))).await;
         let (now, log_time) = (self.clock.monotonic(), lock(&self.core.shown).last_time());
         let mut known = lock(&self.clocks);
-        known.take(self.node, &members, &read);
+        known.store(self.node, &members, &read);
         known.own_then = Some(own);
-        known.stamps.saw(log_time, now);
+        known.stamps.note_log_time(log_time, now);
     }
 
-    async fn clock_of(&self, node: NodeId, address: &str) -> Option<Reading> {
+    async fn read_clock(&self, node: NodeId, address: &str) -> Option<Reading> {
         let asked = self.clock.monotonic();
         let call = self.transport.call(node, address, PeerRpc::Clock, encode_forward(&()), ASK_WITHIN);
         let answer = R::timeout(ASK_WITHIN, call).await.ok()?.ok()?;
@@ -211,11 +211,11 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Reports the verdict in the metrics, and a lasting change of it once in the log.
-    fn tell(&self, verdict: Verdict) {
+    fn report_verdict(&self, verdict: Verdict) {
         let (own, now) = self.own_offset();
         let mut known = lock(&self.clocks);
         let wrong = matches!(verdict, Verdict::Differs { .. } | Verdict::Split);
-        let base = if let Verdict::Differs { majority } = verdict { majority } else { middle(own, &known.others) };
+        let base = if let Verdict::Differs { majority } = verdict { majority } else { median_offset(own, &known.others) };
         metrics::gauge!("cinnabar_consensus_clock_agrees").set(if wrong { 0.0 } else { 1.0 });
         metrics::gauge!("cinnabar_consensus_clock_ahead_seconds").set(own.saturating_sub(base) as f64 / 1e3);
         if wrong {
@@ -258,7 +258,7 @@ impl<R: Runtime> Voter<R> {
                 return;
             }
             known.handed_over_at = Some(now);
-            known.agreeing(majority)
+            known.agreeing_voters(majority)
         };
         // Skip this round while a membership change is running, and retry after the next reading.
         let Ok(_alone) = self.changing.try_lock() else { return };
@@ -267,7 +267,7 @@ impl<R: Runtime> Voter<R> {
         match self.hand_over(Some(to.node), R::Instant::now()).await {
             Ok(_) => tracing::warn!(to = %to.node, "gave up leadership, because this node's clock is wrong"),
             Err(error) => {
-                tracing::warn!(to = %to.node, reason = error.problem(), "this node's clock is wrong, but it could not hand over leadership. It will try again");
+                tracing::warn!(to = %to.node, reason = error.into_reason(), "this node's clock is wrong, but it could not hand over leadership. It will try again");
             }
         }
     }

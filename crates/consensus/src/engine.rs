@@ -130,7 +130,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     }
 
     fn local(&self) -> State {
-        self.core.local()
+        self.core.shown_state()
     }
 
     fn recovered(&self) -> BoxFuture<'_, Result<(), ReadError>> {
@@ -198,14 +198,14 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
 
     fn snapshot(&self) -> BoxFuture<'_, Result<(), ReadError>> {
         Box::pin(async move {
-            self.running().map_err(ReadError::Stopped)?;
+            self.check_running().map_err(ReadError::Stopped)?;
             let applied = self.raft.metrics().borrow_watched().last_applied;
             self.core.file_wanted.store(true, Ordering::Relaxed);
             *lock(&self.core.file_trouble) = None;
             self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
             let deadline = R::Instant::now() + self.timing.deadline;
             while self.raft.metrics().borrow_watched().snapshot < applied {
-                self.running().map_err(ReadError::Stopped)?;
+                self.check_running().map_err(ReadError::Stopped)?;
                 if let Some(reason) = lock(&self.core.file_trouble).clone() {
                     return Err(ReadError::Unavailable { reason });
                 }
@@ -249,7 +249,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     }
 
     fn confirmed_leader(&self) -> BoxFuture<'_, Option<NodeId>> {
-        Box::pin(self.confirmed())
+        Box::pin(self.confirm_leader())
     }
 
     fn stopped(&self) -> BoxFuture<'_, StopReason> {

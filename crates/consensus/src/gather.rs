@@ -16,7 +16,7 @@ use futures::channel::oneshot;
 
 use crate::{
     Runtime, lock,
-    network::{Answered, Applied},
+    network::{AppliedEntry, LeaderAnswer},
 };
 
 /// How many groups may be on their way. While one is on the disks, the other is encoded, sent or applied.
@@ -36,7 +36,7 @@ struct Inner<R: Runtime> {
 pub(crate) struct Waiting<R: Runtime> {
     pub(crate) command: Bytes,
     pub(crate) until: R::Instant,
-    pub(crate) answer: oneshot::Sender<Answered<Applied>>,
+    pub(crate) answer: oneshot::Sender<LeaderAnswer<AppliedEntry>>,
 }
 
 impl<R: Runtime> Gather<R> {

@@ -12,8 +12,8 @@ use crate::{Runtime, voter::Voter};
 impl<R: Runtime> Voter<R> {
     /// Returns the leader if its last contact is at most `election_max` ago, the longest time that a follower waits before it asks for
     /// votes. If this node leads, the contact is an answer from a majority. Otherwise it is a call from the leader.
-    pub(crate) async fn confirmed(&self) -> Option<NodeId> {
-        self.running().ok()?;
+    pub(crate) async fn confirm_leader(&self) -> Option<NodeId> {
+        self.check_running().ok()?;
         let (leader, alone, acknowledged) = {
             // Release the lock of the watch at once, because the Raft core waits for it.
             let metrics = self.raft.metrics();

@@ -100,7 +100,7 @@ fn malformed(error: format::FormatError) -> io::Error {
 }
 
 /// Splits records into appends of bounded size.
-fn parts(records: Vec<Bytes>) -> Vec<Vec<Bytes>> {
+fn split_into_appends(records: Vec<Bytes>) -> Vec<Vec<Bytes>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
     for record in records {
@@ -154,7 +154,7 @@ impl<R: Runtime> RaftLog<R> {
         if start >= end {
             return Ok(Vec::new());
         }
-        let records = match self.reader.cached(start..end, READ_BYTES_MAX).map_err(failed)? {
+        let records = match self.reader.read_cached(start..end, READ_BYTES_MAX).map_err(failed)? {
             Some(records) => records,
             None => {
                 let reader = self.reader.clone();
@@ -287,7 +287,7 @@ impl<R: Runtime> RaftLogStorage<Types<R>> for RaftLog<R> {
             let before = format::encode_log_id(&log_id(0, first - 1));
             self.writer.purge_before(first, before, Box::new(|_| ())).await.map_err(failed)?;
         }
-        let mut parts = parts(records);
+        let mut parts = split_into_appends(records);
         let last = parts.pop().unwrap_or_default();
         for part in parts {
             let count = part.len() as u64;

@@ -1,7 +1,7 @@
 //! Implements openraft's state machine on [`State`].
 //!
 //! The machine applies a batch of committed entries to a working copy. Then it hands the audit entries to the audit log, shows the new
-//! state ([`Core::local`]), sends the replies to the proposers, and reports the change sets to the listener, in this order. The state lives
+//! state ([`Shared::shown_state`]), sends the replies to the proposers, and reports the change sets to the listener, in this order. The state lives
 //! in memory. On disk are the log and, now and then, a new snapshot file. The next start rebuilds the state from them.
 //!
 //! **Invariants**
@@ -39,7 +39,7 @@ use crate::{
     offload::Offload,
     options::Applied,
     raft::{Answer, EntryResponder, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types},
-    snapshot::{SnapshotFile, Snapshots, Standing},
+    snapshot::{LogPlace, SnapshotFile, Snapshots},
 };
 
 /// How many entries may be applied before their changes are shown. This bounds the wait of the first one.
@@ -55,7 +55,7 @@ const STATE_PART: u64 = 4;
 const ENTRIES_TIMES: u64 = 8;
 
 /// The parts of a voter that its handle and its state machine share.
-pub(crate) struct Core {
+pub(crate) struct Shared {
     pub(crate) shown: Mutex<State>,
     pub(crate) applied: Arc<dyn Applied>,
     pub(crate) audit: Arc<dyn AuditSink>,
@@ -71,19 +71,19 @@ pub(crate) struct Core {
     pub(crate) file_trouble: Mutex<Option<String>>,
 }
 
-impl Core {
+impl Shared {
     /// Stops the voter. If it has stopped already, the first reason stays.
     pub(crate) fn stop(&self, reason: StopReason) {
         let _ = self.stopped.set(reason);
     }
 
     /// Returns the state as applied here.
-    pub(crate) fn local(&self) -> State {
+    pub(crate) fn shown_state(&self) -> State {
         lock(&self.shown).clone()
     }
 
     /// Checks that this voter supports the feature level of a state that others made.
-    pub(crate) fn may_hold(&self, state: &State) -> Result<(), StopReason> {
+    pub(crate) fn check_feature_level(&self, state: &State) -> Result<(), StopReason> {
         let level = state.feature_level().map_err(|error| StopReason(types::with_causes(&error)))?;
         if level > self.level_max {
             let known = self.level_max;
@@ -95,13 +95,13 @@ impl Core {
 
 /// The state machine, which a task of openraft owns.
 pub(crate) struct Machine<R> {
-    core: Arc<Core>,
-    standing: Standing,
+    core: Arc<Shared>,
+    standing: LogPlace,
     state: State,
     snapshots: Arc<Snapshots>,
     offload: Offload<R>,
     /// Measures the log above the newest snapshot file.
-    above: Above,
+    above: LogSinceSnapshot,
     /// Completes when the running sync of the audit log has ended.
     auditing: Option<oneshot::Receiver<io::Result<()>>>,
     entries_between_files: u64,
@@ -109,7 +109,7 @@ pub(crate) struct Machine<R> {
 
 /// Counts what was applied since the state was last copied for a snapshot file. A start has to apply it again.
 #[derive(Clone, Copy, Default)]
-struct Above {
+struct LogSinceSnapshot {
     entries: u64,
     bytes: u64,
 }
@@ -133,18 +133,18 @@ impl<R: Runtime> Batch<R> {
 
 impl<R: Runtime> Machine<R> {
     pub(crate) fn new(
-        core: Arc<Core>,
-        standing: Standing,
+        core: Arc<Shared>,
+        standing: LogPlace,
         snapshots: Arc<Snapshots>,
         offload: Offload<R>,
         entries_between_files: u64,
     ) -> Self {
-        let state = core.local();
-        Self { core, standing, state, snapshots, offload, above: Above::default(), auditing: None, entries_between_files }
+        let state = core.shown_state();
+        Self { core, standing, state, snapshots, offload, above: LogSinceSnapshot::default(), auditing: None, entries_between_files }
     }
 
     /// Applies one entry to the working copy.
-    fn take(&mut self, (entry, responder): EntryResponder<R>, batch: &mut Batch<R>) -> Result<(), StopReason> {
+    fn apply_entry(&mut self, (entry, responder): EntryResponder<R>, batch: &mut Batch<R>) -> Result<(), StopReason> {
         let answer = match entry.payload {
             EntryPayload::Blank => Answer(None),
             EntryPayload::Membership(membership) => {
@@ -153,9 +153,9 @@ impl<R: Runtime> Machine<R> {
             }
             EntryPayload::Normal(command) => {
                 if mutation::is_on(Mutation::AppliedTwice) {
-                    self.judge(entry.log_id.index, &command, batch)?;
+                    self.apply_command(entry.log_id.index, &command, batch)?;
                 }
-                self.judge(entry.log_id.index, &command, batch)?
+                self.apply_command(entry.log_id.index, &command, batch)?
             }
         };
         self.standing.applied = Some(entry.log_id);
@@ -166,11 +166,11 @@ impl<R: Runtime> Machine<R> {
         Ok(())
     }
 
-    fn judge(&mut self, index: u64, Proposal(bytes): &Proposal, batch: &mut Batch<R>) -> Result<Answer, StopReason> {
+    fn apply_command(&mut self, index: u64, Proposal(bytes): &Proposal, batch: &mut Batch<R>) -> Result<Answer, StopReason> {
         let stop = |error: &dyn std::error::Error| StopReason(format!("cannot apply log entry {index}: {error}"));
         let command = Command::decode(bytes).map_err(|error| stop(&error))?;
         let index = LogIndex::new(index);
-        self.state.may_follow(index, &command, self.core.level_max).map_err(|halt| stop(&halt))?;
+        self.state.check_level(index, &command, self.core.level_max).map_err(|halt| stop(&halt))?;
         let outcome = self.state.apply(index, &command).map_err(|halt| stop(&halt))?;
         batch.commands += 1;
         batch.bytes += bytes.len();
@@ -189,9 +189,9 @@ impl<R: Runtime> Machine<R> {
         }
         if batch.commands > 0 {
             // Hash the changes once for the whole batch, before others can see the state.
-            self.state.settle();
+            self.state.update_hashes();
         }
-        self.audit(batch.audit)
+        self.emit_audit(batch.audit)
             .await
             .map_err(|error| StopReason(format!("could not write to the audit log: {}", types::with_causes(&error))))?;
         *lock(&self.core.shown) = self.state.clone();
@@ -216,7 +216,7 @@ impl<R: Runtime> Machine<R> {
 
     /// Hands audit entries to the sink. A background task stores them, one group at a time. If the next group is due before that, this
     /// waits for the task.
-    async fn audit(&mut self, entries: Vec<AuditEntry>) -> io::Result<()> {
+    async fn emit_audit(&mut self, entries: Vec<AuditEntry>) -> io::Result<()> {
         if !self.core.audit.emit(entries, self.state.last_time())? {
             return Ok(());
         }
@@ -236,7 +236,7 @@ impl<R: Runtime> Machine<R> {
         self.above.bytes >= self.state.stored_bytes() / STATE_PART || self.above.entries >= ENTRIES_TIMES * self.entries_between_files
     }
 
-    fn stopped(&self, reason: StopReason) -> io::Error {
+    fn stop_voter(&self, reason: StopReason) -> io::Error {
         tracing::error!(%reason, "the voter stops");
         self.core.stop(reason.clone());
         io::Error::other(reason)
@@ -245,7 +245,7 @@ impl<R: Runtime> Machine<R> {
 
 impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
     type SnapshotData = SnapshotFile;
-    type SnapshotBuilder = Builder<R>;
+    type SnapshotBuilder = SnapshotBuilder<R>;
 
     async fn applied_state(&mut self) -> io::Result<(Option<crate::raft::LogId>, StoredMembership)> {
         Ok((self.standing.applied, self.standing.membership.clone()))
@@ -257,29 +257,29 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
     {
         let mut batch = Batch::new();
         while let Some(entry) = entries.try_next().await? {
-            if let Err(reason) = self.take(entry, &mut batch) {
+            if let Err(reason) = self.apply_entry(entry, &mut batch) {
                 // The entries before this one are committed and applied. Show and answer them before the voter stops.
-                self.publish(batch).await.map_err(|reason| self.stopped(reason))?;
-                return Err(self.stopped(reason));
+                self.publish(batch).await.map_err(|reason| self.stop_voter(reason))?;
+                return Err(self.stop_voter(reason));
             }
             if batch.entries >= BATCH_ENTRIES_MAX || batch.bytes >= BATCH_BYTES_MAX {
                 let full = std::mem::replace(&mut batch, Batch::new());
-                self.publish(full).await.map_err(|reason| self.stopped(reason))?;
+                self.publish(full).await.map_err(|reason| self.stop_voter(reason))?;
             }
         }
-        self.publish(batch).await.map_err(|reason| self.stopped(reason))
+        self.publish(batch).await.map_err(|reason| self.stop_voter(reason))
     }
 
-    /// openraft calls this after every `snapshot_entries` entries, and when somebody has asked for a file ([`Core::file_wanted`]).
-    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<Builder<R>> {
+    /// openraft calls this after every `snapshot_entries` entries, and when somebody has asked for a file ([`Shared::file_wanted`]).
+    async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder<R>> {
         let wanted = self.core.file_wanted.swap(false, Ordering::Relaxed);
         if force || wanted || self.file_pays() { Some(self.get_snapshot_builder().await) } else { None }
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder<R> {
-        self.above = Above::default();
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<R> {
+        self.above = LogSinceSnapshot::default();
         self.core.file_due.store(false, Ordering::Relaxed);
-        Builder {
+        SnapshotBuilder {
             core: self.core.clone(),
             standing: self.standing.clone(),
             state: self.state.clone(),
@@ -294,11 +294,11 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
         if standing.applied != meta.last_log_id {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot file covers another log entry than the leader announced"));
         }
-        self.core.may_hold(&state).map_err(|reason| self.stopped(reason))?;
+        self.core.check_feature_level(&state).map_err(|reason| self.stop_voter(reason))?;
         let state = if mutation::is_on(Mutation::SnapshotMerged) { on_top(&self.state, state) } else { state };
         self.state = state;
         self.standing = standing;
-        self.above = Above::default();
+        self.above = LogSinceSnapshot::default();
         *lock(&self.core.shown) = self.state.clone();
         self.core.applied.replaced(&self.state);
         Ok(())
@@ -317,15 +317,15 @@ fn on_top(old: &State, snapshot: State) -> State {
 }
 
 /// Writes a snapshot file from an immutable copy of the state, while more entries are applied.
-pub(crate) struct Builder<R> {
-    core: Arc<Core>,
-    standing: Standing,
+pub(crate) struct SnapshotBuilder<R> {
+    core: Arc<Shared>,
+    standing: LogPlace,
     state: State,
     snapshots: Arc<Snapshots>,
     offload: Offload<R>,
 }
 
-impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for Builder<R> {
+impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for SnapshotBuilder<R> {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {

@@ -22,7 +22,7 @@ use std::{
 use bytes::Bytes;
 pub use forms::{Form, forms};
 pub use forwards::Change;
-pub(crate) use forwards::{Answered, Applied, Overview, ProposeCall, Timed, decode_forward, encode_forward};
+pub(crate) use forwards::{AppliedEntry, EncodedOverview, LeaderAnswer, ProposeCall, Timed, decode_forward, encode_forward};
 use futures::{
     Stream, StreamExt,
     future::BoxFuture,

@@ -16,7 +16,7 @@ use types::NodeId;
 use crate::{
     Runtime,
     error::ReadError,
-    network::{Answered, Timed, encode_forward},
+    network::{LeaderAnswer, Timed, encode_forward},
     peer::PeerRpc,
     voter::{ATTEMPT, Backoff, RETRY_MAX, Voter},
 };
@@ -25,19 +25,21 @@ impl<R: Runtime> Voter<R> {
     /// Returns the newest state.
     pub(crate) async fn read(&self) -> Result<State, ReadError> {
         if mutation::is_on(Mutation::ReadIndexSkipped) {
-            return Ok(self.core.local());
+            return Ok(self.core.shown_state());
         }
         let deadline = R::Instant::now() + self.timing.deadline;
         let mut backoff = Backoff::new();
         loop {
-            self.running().map_err(ReadError::Stopped)?;
+            self.check_running().map_err(ReadError::Stopped)?;
             let left = deadline - R::Instant::now();
             let reason = match self.read_index(left.min(ATTEMPT)).await {
-                Answered::Done(index) if self.await_applied(index, deadline - R::Instant::now()).await => return Ok(self.core.local()),
-                Answered::Done(index) => format!("this node has not applied entry {index} yet"),
-                other => other.problem(),
+                LeaderAnswer::Done(index) if self.await_applied(index, deadline - R::Instant::now()).await => {
+                    return Ok(self.core.shown_state());
+                }
+                LeaderAnswer::Done(index) => format!("this node has not applied entry {index} yet"),
+                other => other.into_reason(),
             };
-            if let Some(reason) = self.no_member(self.timing.deadline.saturating_sub(left)) {
+            if let Some(reason) = self.explain_if_no_member(self.timing.deadline.saturating_sub(left)) {
                 return Err(ReadError::Unavailable { reason });
             }
             if R::Instant::now() + RETRY_MAX >= deadline || self.gives_up() {
@@ -48,11 +50,11 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    async fn read_index(&self, within: Duration) -> Answered<u64> {
+    async fn read_index(&self, within: Duration) -> LeaderAnswer<u64> {
         let leader = match self.leader_elsewhere() {
             Some(leader) => leader,
             None => match self.read_index_here(within).await {
-                Answered::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
+                LeaderAnswer::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
                 answer => return answer,
             },
         };
@@ -61,27 +63,27 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Has a majority confirm that this node leads, and returns the index that a reader must wait for.
-    pub(crate) async fn read_index_here(&self, within: Duration) -> Answered<u64> {
+    pub(crate) async fn read_index_here(&self, within: Duration) -> LeaderAnswer<u64> {
         let deadline = R::Instant::now() + within;
         let mut backoff = Backoff::new();
         loop {
             let left = deadline - R::Instant::now();
             match R::timeout(left, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
-                Ok(Ok(linearizer)) => return Answered::Done(linearizer.read_log_id().index()),
+                Ok(Ok(linearizer)) => return LeaderAnswer::Done(linearizer.read_log_id().index()),
                 Ok(Err(RaftError::Fatal(fatal))) => {
-                    self.fatal(&fatal);
-                    return Answered::NotDone(fatal.to_string());
+                    self.record_fatal(&fatal);
+                    return LeaderAnswer::NotDone(fatal.to_string());
                 }
                 Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                     if let Some(leader) = self.leader_named_by(forward) {
-                        return Answered::NotLeader(Some(leader));
+                        return LeaderAnswer::NotLeader(Some(leader));
                     }
                     if !self.leads() {
-                        return Answered::NotLeader(None);
+                        return LeaderAnswer::NotLeader(None);
                     }
                 }
                 Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {}
-                Err(_) => return Answered::NotDone("no majority confirms the leader".to_owned()),
+                Err(_) => return LeaderAnswer::NotDone("no majority confirms the leader".to_owned()),
             }
             backoff.wait::<R>().await;
         }

@@ -15,7 +15,7 @@ use types::NodeId;
 use crate::{
     log::SnapshotMark,
     raft::{Membership, StoredMembership, log_id},
-    snapshot::{Snapshots, Standing},
+    snapshot::{LogPlace, Snapshots},
 };
 
 /// The term of the restored state. The first election gets a later one.
@@ -34,7 +34,7 @@ pub fn seed(disk: Arc<dyn Disk>, folder: &Path, voter: NodeId, address: &str, st
     let nodes = BTreeMap::from([(voter.get(), BasicNode { addr: address.to_owned() })]);
     let membership = Membership::new(vec![BTreeSet::from([voter.get()])], nodes).map_err(|error| io::Error::other(error.to_string()))?;
     let id = log_id(TERM, state.applied_index().get());
-    let standing = Standing { applied: Some(id), membership: StoredMembership::new(Some(id), membership) };
+    let standing = LogPlace { applied: Some(id), membership: StoredMembership::new(Some(id), membership) };
     let snapshots = Snapshots::open(disk.clone(), &folder.join("snapshots"), folder.join("incoming"), SnapshotMark::new())?;
     snapshots.write(&standing, state)?;
     disk.sync_dir(folder)

@@ -1,7 +1,7 @@
 //! Keeps snapshot files. Each file holds the state at one entry of the log. A voter starts from its newest file, and a leader sends its own
 //! to a voter that is far behind.
 //!
-//! A file is a snapshot of `store`. Its header carries a [`Standing`], and its records are those of the state. `store` writes the file
+//! A file is a snapshot of `store`. Its header carries a [`LogPlace`], and its records are those of the state. `store` writes the file
 //! under a temporary name, makes it durable and renames it. Only then may the log be purged ([`SnapshotMark`]). A file from the leader
 //! arrives in the folder `incoming`. There it is made durable and verified, and a new name then makes it this voter's own.
 
@@ -31,7 +31,7 @@ use crate::{
 ///
 /// The bytes after the format byte are an optional log id, a stored membership (see [`format`]), and the count of records as a u64.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct LogPlace {
     /// The last applied entry of any kind.
     pub(crate) applied: Option<LogId>,
     /// The last applied membership.
@@ -42,12 +42,12 @@ pub(crate) struct Standing {
 /// head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Label {
-    pub(crate) standing: Standing,
+    pub(crate) standing: LogPlace,
     pub(crate) records: u64,
 }
 
 impl Label {
-    pub(crate) fn of(standing: &Standing, state: &State) -> Self {
+    pub(crate) fn new(standing: &LogPlace, state: &State) -> Self {
         Self { standing: standing.clone(), records: state.record_count() as u64 }
     }
 
@@ -61,13 +61,13 @@ impl Label {
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, FormatError> {
         let mut reader = Reader::new("state label", bytes)?;
-        let standing = Standing { applied: reader.log_id_option()?, membership: reader.stored_membership()? };
+        let standing = LogPlace { applied: reader.log_id_option()?, membership: reader.stored_membership()? };
         let label = Self { standing, records: reader.u64()? };
         reader.end().map(|()| label)
     }
 
     /// Builds the state from these records, if none is missing.
-    pub(crate) fn check(&self, records: Vec<(Key, Bytes)>) -> Result<State, String> {
+    pub(crate) fn build_state(&self, records: Vec<(Key, Bytes)>) -> Result<State, String> {
         if records.len() as u64 != self.records {
             return Err(format!("it has {} records instead of {}", records.len(), self.records));
         }
@@ -112,7 +112,7 @@ pub(crate) struct Snapshots {
     writing: Mutex<()>,
 }
 
-fn meta_of(standing: &Standing) -> SnapshotMeta {
+fn meta_of(standing: &LogPlace) -> SnapshotMeta {
     SnapshotMeta { last_log_id: standing.applied, last_membership: standing.membership.clone() }
 }
 
@@ -121,7 +121,7 @@ fn failed(error: SnapshotError) -> io::Error {
 }
 
 /// Orders files by the entries that they cover. The empty state has order 0.
-fn order_of(standing: &Standing) -> u128 {
+fn order_of(standing: &LogPlace) -> u128 {
     standing.applied.map_or(0, |id| u128::from(id.index) + 1)
 }
 
@@ -147,7 +147,7 @@ impl Snapshots {
 
     /// Loads the state from which a voter starts, before openraft replays the log on it. That is the state of the newest file, or the empty
     /// state if there is no file. `purged` is the last entry that was purged from the log.
-    pub(crate) fn load_to_go_on_from(&self, purged: Option<LogId>) -> Result<(Standing, State), StartError> {
+    pub(crate) fn load_to_go_on_from(&self, purged: Option<LogId>) -> Result<(LogPlace, State), StartError> {
         let loaded = self.load_newest().map_err(|error| StartError::State { detail: types::with_causes(&error) })?;
         let (standing, state) = loaded.unwrap_or_default();
         let text = |id: Option<LogId>| id.map_or_else(|| "none".to_owned(), |id| id.index.to_string());
@@ -161,8 +161,8 @@ impl Snapshots {
     }
 
     /// Loads the newest file that is not damaged.
-    pub(crate) fn load_newest(&self) -> io::Result<Option<(Standing, State)>> {
-        let (newest, damaged) = self.folder.newest(Contents::read).map_err(failed)?;
+    pub(crate) fn load_newest(&self) -> io::Result<Option<(LogPlace, State)>> {
+        let (newest, damaged) = self.folder.read_newest(Contents::read).map_err(failed)?;
         for error in damaged {
             tracing::error!(error = %types::with_causes(&error), "a snapshot file is damaged. Trying the one before it");
             if let SnapshotError::Damaged { file, .. } = error {
@@ -177,18 +177,18 @@ impl Snapshots {
     }
 
     /// Writes the state as a file, which is durable on return. One older file is kept.
-    pub(crate) fn write(&self, standing: &Standing, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+    pub(crate) fn write(&self, standing: &LogPlace, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
         let _alone = lock(&self.writing);
         self.write_alone(standing, state)
     }
 
-    fn write_alone(&self, standing: &Standing, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+    fn write_alone(&self, standing: &LogPlace, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
         // A file that covers as much is as good. openraft never goes back below the newest one.
         if let Some(newest) = self.newest().filter(|(meta, _)| meta.last_log_id >= standing.applied) {
             return Ok(newest);
         }
         let order = order_of(standing);
-        let mut writer = self.folder.create(order, &Label::of(standing, state).encode()).map_err(failed)?;
+        let mut writer = self.folder.create(order, &Label::new(standing, state).encode()).map_err(failed)?;
         for (key, value) in state.records() {
             writer.put(key.as_bytes(), &value).map_err(failed)?;
         }
@@ -203,8 +203,8 @@ impl Snapshots {
         Ok(newest)
     }
 
-    fn remember(&self, standing: &Standing, path: &Path) -> io::Result<(SnapshotMeta, SnapshotFile)> {
-        let newest = (meta_of(standing), self.opened(path)?);
+    fn remember(&self, standing: &LogPlace, path: &Path) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+        let newest = (meta_of(standing), self.open_file(path)?);
         *lock(&self.newest) = Some(newest.clone());
         if let Some(id) = standing.applied {
             self.mark.raise(id);
@@ -212,7 +212,7 @@ impl Snapshots {
         Ok(newest)
     }
 
-    fn opened(&self, path: &Path) -> io::Result<SnapshotFile> {
+    fn open_file(&self, path: &Path) -> io::Result<SnapshotFile> {
         let file = self.disk.open(path, OpenMode::Read)?;
         Ok(SnapshotFile { path: path.to_owned(), bytes: file.len()?, file: Some(file.into()) })
     }
@@ -223,7 +223,7 @@ impl Snapshots {
     }
 
     /// Loads a file that openraft hands back for installation, and makes it this voter's own. The file is durable on return.
-    pub(crate) fn install(&self, file: &SnapshotFile) -> io::Result<(Standing, State)> {
+    pub(crate) fn install(&self, file: &SnapshotFile) -> io::Result<(LogPlace, State)> {
         let (standing, state) = SnapshotReader::open(self.disk.as_ref(), &file.path).and_then(Contents::read).map_err(failed)?.check()?;
         let _alone = lock(&self.writing);
         let is_newer = self.newest().is_none_or(|(meta, _)| meta.last_log_id < standing.applied);
@@ -288,7 +288,7 @@ impl Snapshots {
                 "the file covers another log entry or membership than the leader announced",
             ));
         }
-        self.opened(path)
+        self.open_file(path)
     }
 
     /// Removes a file if it is still there.
@@ -327,10 +327,10 @@ impl Contents {
     }
 
     /// Builds the state from the records, if none is missing.
-    fn check(self) -> io::Result<(Standing, State)> {
+    fn check(self) -> io::Result<(LogPlace, State)> {
         let invalid = |detail: String| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.path.display()));
         let label = Label::decode(self.label).map_err(|error| invalid(error.to_string()))?;
-        let state = label.check(self.records).map_err(invalid)?;
+        let state = label.build_state(self.records).map_err(invalid)?;
         Ok((label.standing, state))
     }
 }

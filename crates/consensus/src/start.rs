@@ -19,12 +19,12 @@ use types::NodeId;
 
 use crate::{
     Runtime,
-    clock::readings::Known,
+    clock::readings::ClockReadings,
     engine::Engine,
     error::{StartError, StopReason},
     gather::Gather,
     log::{RaftLog, SnapshotMark},
-    machine::{Core, Machine},
+    machine::{Machine, Shared},
     network::{Peers, Server},
     offload::Offload,
     options::{ADDRESS_BYTES_MAX, Bootstrap, Limits, MEMBERS_MAX, Options, Timing},
@@ -59,7 +59,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     let log_options = LogOptions { name: "raft", segment_bytes: limits.segment_bytes, ..LogOptions::new(log_folder) };
     let opened = offload.run(move || LogWriter::open(log_disk, log_options, drive).map_err(std::io::Error::other));
     let (writer, reader) = opened.await.map_err(log_failed)?;
-    if let Some(cut) = writer.cut() {
+    if let Some(cut) = writer.torn_end() {
         tracing::warn!(file = %cut.file.display(), offset = cut.offset, bytes = cut.bytes, "removed an incomplete write from the end of the Raft log. Nothing that was acknowledged is lost");
     }
     let log = RaftLog::new(writer.clone(), reader, mark.clone(), offload);
@@ -75,7 +75,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     });
     let (snapshots, standing, state) = load.await.map_err(|error| StartError::State { detail: types::with_causes(&error) })??;
 
-    let core = Arc::new(Core {
+    let core = Arc::new(Shared {
         shown: state.into(),
         applied,
         audit,
@@ -85,8 +85,8 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         file_due: AtomicBool::new(false),
         file_trouble: Mutex::default(),
     });
-    core.may_hold(&core.local()).map_err(StartError::Stopped)?;
-    core.applied.replaced(&core.local());
+    core.check_feature_level(&core.shown_state()).map_err(StartError::Stopped)?;
+    core.applied.replaced(&core.shown_state());
     let pumping = Arc::new(AtomicBool::new(true));
     if drive == Drive::Manual {
         drop(R::spawn(pump::<R>(writer.clone(), pumping.clone())));
@@ -109,7 +109,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         transport,
         closing: AtomicBool::new(false),
         changing: tokio::sync::Mutex::new(()),
-        clocks: Known::new(clock.monotonic()).into(),
+        clocks: ClockReadings::new(clock.monotonic()).into(),
         clock,
         timing,
         limits,
@@ -128,8 +128,8 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         voter.shutdown().await;
         return Err(StartError::Stopped(reason));
     }
-    drop(R::spawn(voter.clone().keep_clocks()));
-    drop(R::spawn(voter.clone().tick()));
+    drop(R::spawn(voter.clone().watch_clocks()));
+    drop(R::spawn(voter.clone().run_ticks()));
     Ok(Arc::new(voter))
 }
 

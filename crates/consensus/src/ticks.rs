@@ -17,7 +17,7 @@ const LOOKS_A_TICK: u32 = 10;
 impl<R: Runtime> Voter<R> {
     /// Proposes ticks, one a second by default, while this voter leads. The first tick comes soon after the election, because edges and
     /// lookups that have just started know no age before it. Ends with the voter.
-    pub(crate) async fn tick(self: Arc<Self>) {
+    pub(crate) async fn run_ticks(self: Arc<Self>) {
         let mut led = false;
         loop {
             if let Select2::First(_) = R::select2(self.core.stopped.wait(), Box::pin(self.until_tick(led))).await {
@@ -30,18 +30,18 @@ impl<R: Runtime> Voter<R> {
                 (metrics.current_leader == Some(self.node.get()), metrics.running_state.clone())
             };
             if let Err(fatal) = running {
-                self.fatal(&fatal);
+                self.record_fatal(&fatal);
                 return;
             }
             led = leads;
             if self.core.file_due.swap(false, Ordering::Relaxed)
                 && let Err(fatal) = self.raft.trigger().snapshot().await
             {
-                self.fatal(&fatal);
+                self.record_fatal(&fatal);
                 return;
             }
             if mutation::is_on(Mutation::TickUncommitted) {
-                self.core.applied.ticked(&self.core.local(), self.clock.wall());
+                self.core.applied.ticked(&self.core.shown_state(), self.clock.wall());
                 continue;
             }
             if !leads {
@@ -75,7 +75,7 @@ impl<R: Runtime> Voter<R> {
     /// Returns none while the state has no cluster, or does not know this node. A tick would be refused then, and would only fill the audit
     /// log.
     async fn tick_command(&self) -> Option<Command> {
-        let state = self.core.local();
+        let state = self.core.shown_state();
         let level = state.settings().ok()??.feature_level;
         let known = state.node(self.node).ok()?.is_some_and(|node| node.revoked.is_none());
         if !known {

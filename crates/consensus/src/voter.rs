@@ -21,12 +21,12 @@ use types::{LogIndex, NodeId};
 
 use crate::{
     Runtime,
-    clock::readings::Known,
+    clock::readings::ClockReadings,
     error::StopReason,
     gather::Gather,
-    machine::Core,
+    machine::Shared,
     members::{Membership, Progress},
-    network::{Answered, Server, call_within, decode_forward},
+    network::{LeaderAnswer, Server, call_within, decode_forward},
     offload::Offload,
     options::{Limits, Timing},
     peer::{PeerError, PeerRpc, PeerTransport},
@@ -43,7 +43,7 @@ pub(crate) const ATTEMPT: Duration = Duration::from_secs(2);
 pub(crate) struct Voter<R: Runtime> {
     pub(crate) node: NodeId,
     pub(crate) raft: Raft<R>,
-    pub(crate) core: Arc<Core>,
+    pub(crate) core: Arc<Shared>,
     pub(crate) server: Server<R>,
     pub(crate) transport: Arc<dyn PeerTransport>,
     /// Set when the node is about to end. Whatever waits for a leader then gives up.
@@ -52,7 +52,7 @@ pub(crate) struct Voter<R: Runtime> {
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) clock: Arc<dyn Clock>,
     /// The clocks of the other voters, as far as they are known.
-    pub(crate) clocks: Mutex<Known>,
+    pub(crate) clocks: Mutex<ClockReadings>,
     pub(crate) timing: Timing,
     pub(crate) limits: Limits,
     /// Proposals that wait to enter the log here.
@@ -68,7 +68,7 @@ pub(crate) struct Voter<R: Runtime> {
 }
 
 impl<R: Runtime> Voter<R> {
-    pub(crate) fn running(&self) -> Result<(), StopReason> {
+    pub(crate) fn check_running(&self) -> Result<(), StopReason> {
         self.core.stopped.get().cloned().map_or(Ok(()), Err)
     }
 
@@ -96,7 +96,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Returns a message if this node still has no membership after the time of an election. It then has nobody to ask.
-    pub(crate) fn no_member(&self, waited: Duration) -> Option<String> {
+    pub(crate) fn explain_if_no_member(&self, waited: Duration) -> Option<String> {
         let metrics = self.raft.metrics();
         let none = metrics.borrow_watched().membership_config.membership().nodes().next().is_none();
         (none && waited > self.timing.election_max)
@@ -138,7 +138,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Records why openraft has ended. An earlier cause stays, which may be one of our own.
-    pub(crate) fn fatal(&self, fatal: &crate::raft::Fatal<R>) {
+    pub(crate) fn record_fatal(&self, fatal: &crate::raft::Fatal<R>) {
         let ended = self.raft.metrics().borrow_watched().running_state.clone();
         match (fatal, ended) {
             (crate::raft::Fatal::<R>::Stopped, Err(cause)) => self.core.stop(StopReason(types::with_causes(&cause))),
@@ -150,8 +150,8 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Says that this node does not lead, and names the leader if it is known.
-    pub(crate) fn point_to_leader<T>(&self) -> Answered<T> {
-        Answered::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address)))
+    pub(crate) fn point_to_leader<T>(&self) -> LeaderAnswer<T> {
+        LeaderAnswer::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address)))
     }
 
     /// Returns the leader that openraft names in a refusal, unless it is this node.
@@ -166,42 +166,42 @@ impl<R: Runtime> Voter<R> {
         rpc: PeerRpc,
         request: Bytes,
         within: Duration,
-    ) -> Answered<T> {
+    ) -> LeaderAnswer<T> {
         metrics::counter!("cinnabar_consensus_forwards_total", "call" => rpc.name()).increment(1);
         match call_within::<R>(&*self.transport, *leader, address, rpc, request, within).await {
-            Ok(answer) => decode_forward("answer of the leader", answer).unwrap_or_else(|error| Answered::Unknown(error.to_string())),
-            Err(error @ PeerError::Unreachable { .. }) => Answered::NotDone(error.to_string()),
-            Err(error) => Answered::Unknown(error.to_string()),
+            Ok(answer) => decode_forward("answer of the leader", answer).unwrap_or_else(|error| LeaderAnswer::Unknown(error.to_string())),
+            Err(error @ PeerError::Unreachable { .. }) => LeaderAnswer::NotDone(error.to_string()),
+            Err(error) => LeaderAnswer::Unknown(error.to_string()),
         }
     }
 
     /// Waits for the answer to a request that may be repeated. This gives up as soon as this node hears of another leader, or of none.
-    pub(crate) async fn while_it_leads<T>(&self, leader: NodeId, answer: impl Future<Output = Answered<T>>) -> Answered<T> {
+    pub(crate) async fn while_it_leads<T>(&self, leader: NodeId, answer: impl Future<Output = LeaderAnswer<T>>) -> LeaderAnswer<T> {
         let deposed = async {
             let mut server = self.raft.server_metrics();
             while server.borrow_watched().current_leader == Some(leader.get()) && server.changed().await.is_ok() {}
-            Answered::Unknown(PeerError::Failed { to: leader, reason: "it no longer leads".to_owned() }.to_string())
+            LeaderAnswer::Unknown(PeerError::Failed { to: leader, reason: "it no longer leads".to_owned() }.to_string())
         };
         select(pin!(answer), pin!(deposed)).await.factor_first().0
     }
 
     /// Runs `work` as a task of its own, which counts as a proposal in flight. A voter that shuts down answers that it does not lead.
-    pub(crate) async fn tracked<T: Send + 'static>(
+    pub(crate) async fn run_tracked<T: Send + 'static>(
         &self,
         bytes: usize,
         within: Duration,
-        work: impl Future<Output = Answered<T>> + Send + 'static,
-    ) -> Answered<T> {
+        work: impl Future<Output = LeaderAnswer<T>> + Send + 'static,
+    ) -> LeaderAnswer<T> {
         let slot = match self.slots.clone().try_acquire_owned() {
             Ok(slot) => slot,
-            Err(tokio::sync::TryAcquireError::Closed) => return Answered::NotLeader(None),
+            Err(tokio::sync::TryAcquireError::Closed) => return LeaderAnswer::NotLeader(None),
             Err(tokio::sync::TryAcquireError::NoPermits) => {
-                return Answered::NotDone(format!("{} proposals are in flight", self.limits.proposals_max));
+                return LeaderAnswer::NotDone(format!("{} proposals are in flight", self.limits.proposals_max));
             }
         };
         let weight = bytes.min(self.limits.proposal_bytes_max) as u32;
         let Ok(room) = self.bytes.clone().try_acquire_many_owned(weight) else {
-            return Answered::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max));
+            return LeaderAnswer::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max));
         };
         let (answer, answered) = futures::channel::oneshot::channel();
         // Nobody joins this task. Its permits count it, and shutdown waits for them.
@@ -215,8 +215,8 @@ impl<R: Runtime> Voter<R> {
         let grace = if within + RETRY_MAX < self.timing.deadline { RETRY_MAX } else { Duration::from_secs(1) };
         match R::timeout(within + grace, answered).await {
             Ok(Ok(result)) => result,
-            Ok(Err(_)) => Answered::Unknown("this node is shutting down".to_owned()),
-            Err(_) => Answered::Unknown(format!("no majority has confirmed it within {within:?}")),
+            Ok(Err(_)) => LeaderAnswer::Unknown("this node is shutting down".to_owned()),
+            Err(_) => LeaderAnswer::Unknown(format!("no majority has confirmed it within {within:?}")),
         }
     }
 }

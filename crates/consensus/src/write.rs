@@ -22,7 +22,7 @@ use crate::{
     Runtime,
     error::{ProposeError, StopReason},
     gather::Waiting,
-    network::{Answered, Applied, ProposeCall},
+    network::{AppliedEntry, LeaderAnswer, ProposeCall},
     peer::{PeerError, PeerRpc},
     raft::Proposal,
     voter::{ATTEMPT, Backoff, RETRY_MAX, Voter},
@@ -34,18 +34,18 @@ const CLOCKS_UNKNOWN: &str = "the leader has just started, and does not know the
 
 impl<R: Runtime> Voter<R> {
     pub(crate) async fn propose(self: &Arc<Self>, command: Command, within: Duration) -> Result<Reply, ProposeError> {
-        self.running().map_err(ProposeError::Stopped)?;
+        self.check_running().map_err(ProposeError::Stopped)?;
         let deadline = R::Instant::now() + within.min(self.timing.deadline);
         let may_repeat = command.request.is_some();
         let stamp = self.stamp(deadline).await.ok_or_else(|| ProposeError::Unavailable { reason: CLOCKS_UNKNOWN.to_owned() })?;
         let bytes = encode(&Command { stamp, ..command })?;
         let (voter, length, within) = (self.clone(), bytes.len(), deadline - R::Instant::now());
-        let work = async move { Answered::Done(voter.send_until_applied(bytes, may_repeat, within).await) };
-        match self.tracked(length, within, work).await {
-            Answered::Done(result) => result,
-            Answered::NotDone(reason) => Err(ProposeError::Unavailable { reason }),
-            Answered::NotLeader(_) => Err(ProposeError::Stopped(StopReason("shutting down".to_owned()))),
-            other => Err(ProposeError::Unknown { reason: other.problem() }),
+        let work = async move { LeaderAnswer::Done(voter.send_until_applied(bytes, may_repeat, within).await) };
+        match self.run_tracked(length, within, work).await {
+            LeaderAnswer::Done(result) => result,
+            LeaderAnswer::NotDone(reason) => Err(ProposeError::Unavailable { reason }),
+            LeaderAnswer::NotLeader(_) => Err(ProposeError::Stopped(StopReason("shutting down".to_owned()))),
+            other => Err(ProposeError::Unknown { reason: other.into_reason() }),
         }
     }
 
@@ -60,25 +60,25 @@ impl<R: Runtime> Voter<R> {
         // After a lost attempt the command may be in the log. From then on only a reply or a refusal of `apply` tells the outcome.
         let (mut backoff, mut lost) = (Backoff::new(), false);
         let reason = loop {
-            match self.running() {
+            match self.check_running() {
                 Ok(()) => {}
                 Err(reason) if lost => break reason.0,
                 Err(reason) => return Err(ProposeError::Stopped(reason)),
             }
             let left = deadline - R::Instant::now();
             let reason = match self.send_to_leader(&bytes, may_repeat, left).await {
-                Answered::Done((_, result)) => return result.map_err(ProposeError::Refused),
-                Answered::Refused(reason) => break reason,
-                answer @ (Answered::NotLeader(_) | Answered::NotDone(_)) => answer.problem(),
-                answer @ (Answered::Unknown(_) | Answered::Behind { .. }) => {
+                LeaderAnswer::Done((_, result)) => return result.map_err(ProposeError::Refused),
+                LeaderAnswer::Refused(reason) => break reason,
+                answer @ (LeaderAnswer::NotLeader(_) | LeaderAnswer::NotDone(_)) => answer.into_reason(),
+                answer @ (LeaderAnswer::Unknown(_) | LeaderAnswer::Behind { .. }) => {
                     lost = true;
-                    answer.problem()
+                    answer.into_reason()
                 }
             };
             if lost && !may_repeat && !mutation::is_on(Mutation::LostProposalRepeated) {
                 break reason;
             }
-            if let Some(reason) = self.no_member(within.saturating_sub(left)) {
+            if let Some(reason) = self.explain_if_no_member(within.saturating_sub(left)) {
                 break reason;
             }
             if R::Instant::now() + RETRY_MAX >= deadline || self.gives_up() {
@@ -91,11 +91,11 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Makes one attempt. The leader may be this node.
-    async fn send_to_leader(self: &Arc<Self>, bytes: &Bytes, may_repeat: bool, left: Duration) -> Answered<Applied> {
+    async fn send_to_leader(self: &Arc<Self>, bytes: &Bytes, may_repeat: bool, left: Duration) -> LeaderAnswer<AppliedEntry> {
         let leader = match self.leader_elsewhere() {
             Some(leader) => leader,
             None => match self.append_command(bytes.clone(), R::Instant::now() + left).await {
-                Answered::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
+                LeaderAnswer::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
                 answer => return answer,
             },
         };
@@ -104,29 +104,29 @@ impl<R: Runtime> Voter<R> {
         let call = self.ask_leader(&leader, PeerRpc::Propose, ProposeCall { within, command: bytes.clone() }.encode(), within);
         let answer = if may_repeat { self.while_it_leads(leader.0, call).await } else { call.await };
         match answer {
-            Answered::Done((index, _)) => {
+            LeaderAnswer::Done((index, _)) => {
                 // The command is committed, even if this node does not have it yet, so its reply stands. The caller may read here next, so
                 // wait for the entry in the time that is left. A linearizable read asks the leader anyway.
                 self.await_applied(index, left.saturating_sub(R::Instant::now() - asked)).await;
                 answer
             }
-            Answered::NotLeader(_) => Answered::NotDone(format!("node {} no longer leads", leader.0)),
+            LeaderAnswer::NotLeader(_) => LeaderAnswer::NotDone(format!("node {} no longer leads", leader.0)),
             answer => answer,
         }
     }
 
     /// Answers [`PeerRpc::Propose`].
-    pub(crate) async fn answer_proposal(self: &Arc<Self>, call: ProposeCall) -> Result<Answered<Applied>, PeerError> {
+    pub(crate) async fn answer_proposal(self: &Arc<Self>, call: ProposeCall) -> Result<LeaderAnswer<AppliedEntry>, PeerError> {
         let deadline = R::Instant::now() + call.within.min(self.timing.deadline);
         // Decode the command before it enters the log. An entry that cannot be decoded would stop every voter.
         let command = match Command::decode(&call.command) {
             Ok(command) => command,
             Err(error) => {
                 let reason = format!("the leader cannot read this request, perhaps because it runs an older version: {error}");
-                return Ok(Answered::Refused(reason));
+                return Ok(LeaderAnswer::Refused(reason));
             }
         };
-        let Some(stamp) = self.stamp(deadline).await else { return Ok(Answered::NotDone(CLOCKS_UNKNOWN.to_owned())) };
+        let Some(stamp) = self.stamp(deadline).await else { return Ok(LeaderAnswer::NotDone(CLOCKS_UNKNOWN.to_owned())) };
         let malformed = |error: ProposeError| PeerError::Malformed { rpc: PeerRpc::Propose, detail: error.to_string() };
         let bytes = encode(&Command { stamp, ..command }).map_err(malformed)?;
         let (voter, length) = (self.clone(), bytes.len());
@@ -135,17 +135,17 @@ impl<R: Runtime> Voter<R> {
             loop {
                 match voter.append_command(bytes.clone(), deadline).await {
                     // No majority has confirmed this leader yet. That takes a few milliseconds after an election.
-                    Answered::NotLeader(None) if voter.leads() && R::Instant::now() < deadline && !voter.gives_up() => {}
+                    LeaderAnswer::NotLeader(None) if voter.leads() && R::Instant::now() < deadline && !voter.gives_up() => {}
                     answer => return answer,
                 }
                 backoff.wait::<R>().await;
             }
         };
-        Ok(self.tracked(length, deadline - R::Instant::now(), work).await)
+        Ok(self.run_tracked(length, deadline - R::Instant::now(), work).await)
     }
 
     /// Appends a command with the next group if this node leads, but not after `until`. Returns when it is applied.
-    async fn append_command(self: &Arc<Self>, command: Bytes, until: R::Instant) -> Answered<Applied> {
+    async fn append_command(self: &Arc<Self>, command: Bytes, until: R::Instant) -> LeaderAnswer<AppliedEntry> {
         let (answer, answered) = oneshot::channel();
         if self.gather.push(Waiting { command, until, answer }) {
             let voter = self.clone();
@@ -156,13 +156,13 @@ impl<R: Runtime> Voter<R> {
                 }
             }));
         }
-        answered.await.unwrap_or_else(|_| Answered::Unknown("this node is shutting down".to_owned()))
+        answered.await.unwrap_or_else(|_| LeaderAnswer::Unknown("this node is shutting down".to_owned()))
     }
 
     async fn append_group(&self, group: Vec<Waiting<R>>) {
         let now = R::Instant::now();
         let (group, late): (Vec<_>, Vec<_>) = group.into_iter().partition(|waiting| now < waiting.until);
-        late.into_iter().for_each(|waiting| drop(waiting.answer.send(Answered::NotDone(OVERLOADED.to_owned()))));
+        late.into_iter().for_each(|waiting| drop(waiting.answer.send(LeaderAnswer::NotDone(OVERLOADED.to_owned()))));
         if group.is_empty() {
             return;
         }
@@ -172,24 +172,24 @@ impl<R: Runtime> Voter<R> {
             // then.
             Ok(written) => written.fuse(),
             Err(fatal) => {
-                self.fatal(&fatal);
-                answers.into_iter().for_each(|answer| drop(answer.send(Answered::Unknown(format!("the voter stopped: {fatal}")))));
+                self.record_fatal(&fatal);
+                answers.into_iter().for_each(|answer| drop(answer.send(LeaderAnswer::Unknown(format!("the voter stopped: {fatal}")))));
                 return;
             }
         };
         for answer in answers {
             let outcome = match written.next().await {
                 Some(Ok(Ok(written))) => match written.response.0 {
-                    Some(judged) => Answered::Done((written.log_id.index, judged)),
-                    None => Answered::Unknown("the entry was applied without a reply".to_owned()),
+                    Some(judged) => LeaderAnswer::Done((written.log_id.index, judged)),
+                    None => LeaderAnswer::Unknown("the entry was applied without a reply".to_owned()),
                 },
-                Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => Answered::NotLeader(self.leader_named_by(forward)),
-                Some(Ok(Err(error))) => Answered::Unknown(format!("the leader changed: {error}")),
+                Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => LeaderAnswer::NotLeader(self.leader_named_by(forward)),
+                Some(Ok(Err(error))) => LeaderAnswer::Unknown(format!("the leader changed: {error}")),
                 Some(Err(fatal)) => {
-                    self.fatal(&fatal);
-                    Answered::Unknown(format!("the voter stopped: {fatal}"))
+                    self.record_fatal(&fatal);
+                    LeaderAnswer::Unknown(format!("the voter stopped: {fatal}"))
                 }
-                None => Answered::Unknown("this node is shutting down".to_owned()),
+                None => LeaderAnswer::Unknown("this node is shutting down".to_owned()),
             };
             // The caller may have gone.
             drop(answer.send(outcome));

@@ -156,7 +156,7 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
 }
 
 pub(crate) fn all_epochs(state: &State) -> Result<Vec<KekEpochRecord>, state::ReadError> {
-    state::each(|after| state.all_kek_epochs(after, PAGE_MAX)).collect()
+    state::read_all_pages(|after| state.all_kek_epochs(after, PAGE_MAX)).collect()
 }
 
 #[derive(Debug, thiserror::Error)]

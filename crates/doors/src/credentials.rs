@@ -20,7 +20,7 @@ use runtime::{
 use seams::Spawn;
 use tokio::io::AsyncWriteExt;
 use types::ConsumerRef;
-use wire::parse::{self, WantedTarget, Which};
+use wire::parse::{self, LookupTarget, VersionChoice};
 
 /// systemd accepts credentials of up to 1 MiB. A refusal is one byte longer.
 const REFUSAL_BYTES: usize = (1 << 20) + 1;
@@ -69,7 +69,11 @@ async fn answer_connection(mut connection: UnixConnection, service: &Service, ru
     }
 }
 
-async fn fetch_credential(request: Option<&CredentialRequest<'_>>, service: &Service, rules: &[UnitRule]) -> Result<lookup::Found, String> {
+async fn fetch_credential(
+    request: Option<&CredentialRequest<'_>>,
+    service: &Service,
+    rules: &[UnitRule],
+) -> Result<lookup::OpenedValue, String> {
     let request = request.ok_or("this socket only answers systemd")?;
     let rule = rules
         .iter()
@@ -92,13 +96,13 @@ fn parse_address(address: &[u8]) -> Option<CredentialRequest<'_>> {
 
 /// Parses the name of a credential. `DB` is a binding, and `STORE.NAME` is a secret of a bound store. Names of credentials cannot have a
 /// `/`.
-fn parse_credential(credential: &str) -> Result<WantedTarget, parse::FieldError> {
+fn parse_credential(credential: &str) -> Result<LookupTarget, parse::FieldError> {
     let (binding, secret) = match credential.split_once('.') {
         // The binding to a store has the name of the store, with `_` for each `-`.
         Some((store, secret)) => (store.replace('-', "_"), Some(parse::name("secret", secret.to_owned())?)),
         None => (credential.to_owned(), None),
     };
-    Ok(WantedTarget { binding: parse::name("binding", binding)?, secret, which: Which::Current })
+    Ok(LookupTarget { binding: parse::name("binding", binding)?, secret, which: VersionChoice::Current })
 }
 
 #[cfg(test)]

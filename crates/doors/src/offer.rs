@@ -58,7 +58,7 @@ impl Offer {
 
     /// Adds more services with `add`.
     #[must_use]
-    pub fn with(self, add: impl FnOnce(Routes) -> Routes) -> Self {
+    pub fn with_grpc(self, add: impl FnOnce(Routes) -> Routes) -> Self {
         Self { routes: add(self.routes), ..self }
     }
 

@@ -43,7 +43,7 @@ mod tests {
             let rule = config::PeerRule { uid: 1000, account: own, consumers: patterns.iter().map(|text| text.parse().unwrap()).collect() };
             let ConsumerRef { kind, name, .. } = ConsumerRef::parse(account, consumer).unwrap();
             let wanted = ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), kind, name };
-            let caller = authenticator(&[rule]).caller(&Connection { uid: Some(uid), ..Connection::default() }, None, Some(wanted));
+            let caller = authenticator(&[rule]).verify_caller(&Connection { uid: Some(uid), ..Connection::default() }, None, Some(wanted));
             assert_eq!(caller.is_ok(), allowed, "{patterns:?} {uid} {consumer}");
         }
     }

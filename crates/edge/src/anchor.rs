@@ -25,7 +25,7 @@ pub(crate) fn load_anchor(path: &Path, cluster: ClusterId) -> Result<Anchor, Edg
         return Ok(anchor);
     }
     let set = SignerSetRecord::decode(&bytes).map_err(|error| EdgeError::Signers { path: path.to_owned(), detail: error.to_string() })?;
-    Ok(Anchor::of(cluster, &set))
+    Ok(Anchor::from_signer_set(cluster, &set))
 }
 
 fn parse_hex(text: &str) -> Option<Anchor> {
@@ -53,7 +53,7 @@ mod tests {
         let set = SignerSetRecord { version: 1, threshold: 1, keys, signatures: Vec::new() };
         fs::write(&path, set.encode()).unwrap();
         let anchor = load_anchor(&path, cluster).unwrap();
-        assert_eq!(anchor, Anchor::of(cluster, &set));
+        assert_eq!(anchor, Anchor::from_signer_set(cluster, &set));
         fs::write(&path, format!("{}\n", anchor.first_signer_set)).unwrap();
         assert_eq!(load_anchor(&path, cluster).unwrap(), anchor);
         let recovery = Hash::from_bytes([7; 32]);

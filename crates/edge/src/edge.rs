@@ -12,7 +12,7 @@ use doors::{Doors, LookupLimits, Offer, bind_tcp};
 use enrol::{Layout, Peers, Remote, Renewal, Trust};
 use feed::{CoreOptions, FollowerOptions};
 use futures::{TryFutureExt, future::BoxFuture};
-use lookup::{Lookup, Served, Serving};
+use lookup::{Lookup, ReaderTable, Serving};
 use runtime::{
     TokioSpawn, Undrained,
     config::EdgeConfig,
@@ -99,10 +99,10 @@ impl Edge {
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
         let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)));
         let renewing = Upstream::renewal(cluster, Arc::clone(&serving), peers.clone());
-        let renewing_tls = ClientTls::load(&config.tls, Expect::Judge(Arc::new(renewing)))?;
+        let renewing_tls = ClientTls::load(&config.tls, Expect::AcceptedBy(Arc::new(renewing)))?;
         let judge = Upstream::feed(cluster, Arc::clone(&serving), peers);
-        let client_tls = ClientTls::load(&config.tls, Expect::Judge(Arc::new(judge)))?;
-        let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(Served::new(reads::ROWS_MAX)), &config.node.name));
+        let client_tls = ClientTls::load(&config.tls, Expect::AcceptedBy(Arc::new(judge)))?;
+        let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(ReaderTable::new(reads::ROWS_MAX)), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
         let mark = Arc::new(RevocationMark::new(Arc::clone(&disk), data));
         let glue = Glue { node, serving, keys: Arc::clone(&keys), mark: Arc::clone(&mark), observer };
@@ -224,7 +224,7 @@ fn renewal(
         ],
         trust: Some(Box::new(move || {
             let trust = serving.root()?.state.trust().ok().flatten()?;
-            Some(Trust::at(&trust, serving.clock().wall()))
+            Some(Trust::from_record(&trust, serving.clock().wall()))
         })),
         doubted,
     }
@@ -241,12 +241,12 @@ async fn make_offer(config: &EdgeConfig, lookup: &Arc<Lookup>, source: &Arc<Stat
     let (lookup, name) = (Arc::clone(lookup), config.node.name.clone());
     let offer = Offer::lookups(lookup, authenticator.clone(), name, limits, tasks.token().child_token()).await;
     let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });
-    offer.with(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
+    offer.with_grpc(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
 }
 
 /// Takes the cluster and the node id from the certificate. If the configuration names them too, they must be the same.
 fn own_identity(config: &EdgeConfig, tls: &ServerTls) -> Result<(ClusterId, NodeId), EdgeError> {
-    let own = tls.own().identity;
+    let own = tls.own_certificate().identity;
     let wanted = config.node.id.or(own.node()).unwrap_or_default();
     let cluster = match own {
         PeerIdentity::Node { cluster, node } if node == wanted => cluster,

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use feed::{Core, CoreOptions, CoreParts, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, SyncState};
+use feed::{CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, SyncState};
 use seams::{Clock, Dial, Disk, Entropy};
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
@@ -48,7 +48,7 @@ impl FollowerTask {
             publish: Arc::clone(&self.glue) as _,
             keys: Arc::clone(&self.glue.keys) as _,
         };
-        let opened = tokio::task::spawn_blocking(move || Core::open(options, parts)).await;
+        let opened = tokio::task::spawn_blocking(move || FollowerCore::open(options, parts)).await;
         let core = opened.map_err(|_| FeedError::Lost)??;
         let parts = FollowerParts {
             dial: Arc::clone(&self.dial),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use feed::{CheckpointSeen, Publish};
+use feed::{Publish, VerifiedCheckpoint};
 use lookup::{Checkpoint, Serving};
 use state::Root;
 use types::{NodeId, Position};
@@ -63,9 +63,9 @@ impl Publish for Glue {
         }
     }
 
-    fn checkpoint(&self, seen: CheckpointSeen) {
+    fn checkpoint(&self, seen: VerifiedCheckpoint) {
         let clock = &**self.serving.clock();
-        self.serving.checkpoint(match seen.restored_wall {
+        self.serving.record_checkpoint(match seen.restored_wall {
             None => Checkpoint::received(seen.time, clock),
             Some(mark) => Checkpoint::restored(seen.time, mark, seen.passed, clock),
         });

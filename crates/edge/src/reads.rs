@@ -5,7 +5,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use lookup::{Served, ServedRow};
+use lookup::{ReaderTable, SecretReader};
 use runtime::{config::HostPort, tls::ClientTls};
 use seams::Clock;
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,7 @@ pub(crate) const ROWS_MAX: usize = 10_000;
 const REPORTED_MAX: usize = 1000;
 
 pub(crate) struct Reporter {
-    pub(crate) served: Arc<Served>,
+    pub(crate) served: Arc<ReaderTable>,
     pub(crate) endpoints: Vec<HostPort>,
     pub(crate) tls: ClientTls,
     pub(crate) every: Duration,
@@ -46,7 +46,7 @@ impl Reporter {
     }
 
     /// Sends all rows, and removes those that the control node has taken.
-    async fn report(&self, endpoint: &HostPort, waiting: &mut Vec<ServedRow>) -> Result<(), PublicError> {
+    async fn report(&self, endpoint: &HostPort, waiting: &mut Vec<SecretReader>) -> Result<(), PublicError> {
         let mut client = ReadsClient::new(self.tls.channel(endpoint));
         while !waiting.is_empty() {
             let part = &waiting[..waiting.len().min(REPORTED_MAX)];
@@ -65,7 +65,7 @@ impl Reporter {
 }
 
 /// Adds new rows, which must be sorted, behind those that wait already. Each row is there once. If there are too many, the oldest go.
-fn add_rows(waiting: &mut Vec<ServedRow>, new: Vec<ServedRow>) {
+fn add_rows(waiting: &mut Vec<SecretReader>, new: Vec<SecretReader>) {
     waiting.retain(|row| new.binary_search(row).is_err());
     waiting.extend(new);
     waiting.drain(..waiting.len().saturating_sub(ROWS_MAX));
@@ -77,12 +77,12 @@ mod tests {
 
     use super::*;
 
-    fn rows(store: u8, count: usize) -> Vec<ServedRow> {
+    fn rows(store: u8, count: usize) -> Vec<SecretReader> {
         let reader = ConsumerRef::parse(AccountId::from_bytes([7; 16]), "worker/web").unwrap();
         let row = |number: usize| {
             let mut secret = [0; 16];
             secret[8..].copy_from_slice(&(number as u64).to_be_bytes());
-            ServedRow { store: StoreId::from_bytes([store; 16]), secret: SecretId::from_bytes(secret), reader: reader.clone() }
+            SecretReader { store: StoreId::from_bytes([store; 16]), secret: SecretId::from_bytes(secret), reader: reader.clone() }
         };
         (0..count).map(row).collect()
     }

@@ -85,7 +85,7 @@ impl StatusSource {
         if synced && !serving.fresh_enough() {
             problems.push("the copy is too old to serve: this edge has had no word of the control plane for too long".to_owned());
         }
-        let crowded = self.entrance.lately();
+        let crowded = self.entrance.describe_recent_refusals();
         problems.extend(crowded.map(str::to_owned));
         problems.extend(missing.iter().map(|(domain, epoch)| format!("this edge lacks KEK epoch {epoch} of key domain {domain}, so it cannot open the secrets under it: connect it to an unlocked control node")));
         EdgeStatus {
@@ -215,7 +215,7 @@ impl StatusService {
         if node || owner {
             return Ok(());
         }
-        let caller = Credential::of(request).caller(&self.authenticator, None)?;
+        let caller = Credential::from_request(request).verify_caller(&self.authenticator, None)?;
         self.source.lookup.whoami(&caller).map(|_| ())
     }
 }
@@ -245,7 +245,9 @@ impl v1::status_server::Status for StatusService {
     }
 
     async fn who_am_i(&self, request: Request<v1::WhoAmIRequest>) -> Result<Response<v1::WhoAmIReply>, Status> {
-        let who = Credential::of(&request).caller(&self.authenticator, None).and_then(|caller| self.source.lookup.whoami(&caller));
+        let who = Credential::from_request(&request)
+            .verify_caller(&self.authenticator, None)
+            .and_then(|caller| self.source.lookup.whoami(&caller));
         let (consumer, expires) = who.map_err(|error| error.public())?;
         Ok(Response::new(v1::WhoAmIReply {
             name: consumer.to_string(),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use enrol::{Peer, Peers};
 use lookup::Serving;
-use runtime::tls::{Judge, PeerCertificate};
+use runtime::tls::{PeerCertificate, ServerCheck};
 use state::record::{NodeRecord, NodeRole};
 use types::{ClusterId, NodeId};
 
@@ -37,8 +37,8 @@ impl Upstream {
     }
 }
 
-impl Judge for Upstream {
-    fn judge(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
+impl ServerCheck for Upstream {
+    fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         let node = match server.identity.node() {
             Some(node) if server.identity.cluster() == self.cluster => node,
             Some(_) => return Err(format!("the server belongs to cluster {}", server.identity.cluster())),
@@ -48,7 +48,7 @@ impl Judge for Upstream {
         let (record, told) = match root.map(|root| root.state.node(node)) {
             Some(Ok(record)) => (record, None),
             Some(Err(_)) => return Err(format!("this edge's record of node {node} cannot be read")),
-            None => (None, self.peers.of(node)),
+            None => (None, self.peers.find(node)),
         };
         self.check_certificate(node, server, record.as_ref(), told, expired)
     }
@@ -137,7 +137,7 @@ mod tests {
     fn upstream_is_judged_by_the_registry_and_an_expired_one_only_renews() {
         let judged = |record: Option<NodeRecord>, told: &[(u64, &[u8])], expired, renewing| {
             let (upstream, server) = (upstream(told, renewing), node(CLUSTER, 7));
-            upstream.check_certificate(NodeId::new(7), &server, record.as_ref(), upstream.peers.of(NodeId::new(7)), expired)
+            upstream.check_certificate(NodeId::new(7), &server, record.as_ref(), upstream.peers.find(NodeId::new(7)), expired)
         };
         let control = || Some(record(NodeRole::Control, KEY, false));
         let cases = [
@@ -169,10 +169,10 @@ mod tests {
     #[test]
     fn upstream_of_another_cluster_or_without_a_node_is_refused() {
         let judge = upstream(&[], false);
-        let other = judge.judge(&node(ClusterId::from_bytes([2; 16]), 7), false).unwrap_err();
+        let other = judge.check_server(&node(ClusterId::from_bytes([2; 16]), 7), false).unwrap_err();
         assert!(other.contains("belongs to cluster 0202"), "{other}");
         let consumer = types::ConsumerRef::parse(types::AccountId::from_bytes([9; 16]), "worker/web").unwrap();
-        let consumer = judge.judge(&certificate(PeerIdentity::Consumer { cluster: CLUSTER, consumer }), false).unwrap_err();
+        let consumer = judge.check_server(&certificate(PeerIdentity::Consumer { cluster: CLUSTER, consumer }), false).unwrap_err();
         assert!(consumer.contains("a consumer's"), "{consumer}");
     }
 }

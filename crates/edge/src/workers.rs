@@ -136,7 +136,7 @@ impl From<PublicError> for Refused {
 
 impl IntoResponse for Refused {
     fn into_response(self) -> Response {
-        lookup::refusal(&self.0).map(Body::new)
+        lookup::build_error_response(&self.0).map(Body::new)
     }
 }
 
@@ -224,7 +224,7 @@ fn worker_plan(state: &Propagated, account: AccountId, name: &WorkerName, record
 fn bound_by_hand(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, ReadError> {
     let consumer = ConsumerRef::worker(account, name);
     let mut bound = Vec::new();
-    for binding in state::each(|after| state.bindings(&consumer, after, PAGE_MAX, |_| true)) {
+    for binding in state::read_all_pages(|after| state.bindings(&consumer, after, PAGE_MAX, |_| true)) {
         let (name, record) = binding?;
         if let BindingTarget::Secret { store, name: secret_name, .. } = record.target {
             let path = secret_path(&consumer, name.as_str());

@@ -12,7 +12,7 @@ use wire::PublicError;
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(20);
 
 /// The reason why an endpoint did not do what it was asked.
-pub(crate) enum Failed {
+pub(crate) enum AttemptError {
     /// The same or another endpoint may do it later.
     Later(String),
     /// The endpoint and this node do not trust each other.
@@ -21,9 +21,9 @@ pub(crate) enum Failed {
     Refused(String),
 }
 
-impl Failed {
+impl AttemptError {
     /// Describes the failure, with the name of the endpoint.
-    pub(crate) fn at(&self, endpoint: &dyn Display) -> String {
+    pub(crate) fn describe(&self, endpoint: &dyn Display) -> String {
         match self {
             Self::Later(what) | Self::NotBelieved(what) | Self::Refused(what) => format!("{endpoint}: {what}"),
         }
@@ -31,34 +31,36 @@ impl Failed {
 }
 
 /// Waits for an endpoint's answer, and sorts its failure.
-pub(crate) async fn answer<T>(clock: &dyn Clock, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, Failed> {
+pub(crate) async fn await_answer<T>(clock: &dyn Clock, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, AttemptError> {
     match select(std::pin::pin!(call), clock.sleep(ATTEMPT_WITHIN)).await {
         Either::Left((Ok(response), _)) => Ok(response.into_inner()),
-        Either::Left((Err(status), _)) => Err(sorted(&status)),
-        Either::Right(_) => Err(Failed::Later(format!("no answer within {ATTEMPT_WITHIN:?}"))),
+        Either::Left((Err(status), _)) => Err(classify_failure(&status)),
+        Either::Right(_) => Err(AttemptError::Later(format!("no answer within {ATTEMPT_WITHIN:?}"))),
     }
 }
 
-fn sorted(status: &Status) -> Failed {
+fn classify_failure(status: &Status) -> AttemptError {
     let public = PublicError::from_status(status);
     let causes = std::iter::successors(Error::source(status), |cause: &&(dyn Error + 'static)| (**cause).source());
     if let Some(error) = causes.clone().find_map(|cause| cause.downcast_ref::<ConnectError>()) {
         let source = Error::source(error).map(|source| format!(": {source}")).unwrap_or_default();
         return match error {
-            ConnectError::Handshake { .. } => Failed::NotBelieved(format!("the TLS handshake failed{source}{}", clocks(&source))),
-            ConnectError::Tcp { .. } | ConnectError::Timeout { .. } => Failed::Later(format!("nobody answers there{source}")),
+            ConnectError::Handshake { .. } => {
+                AttemptError::NotBelieved(format!("the TLS handshake failed{source}{}", advise_on_clocks(&source)))
+            }
+            ConnectError::Tcp { .. } | ConnectError::Timeout { .. } => AttemptError::Later(format!("nobody answers there{source}")),
         };
     }
     if public.kind.retryable() {
-        return Failed::Later(causes.fold(public.message, |line, cause| format!("{line}: {cause}")));
+        return AttemptError::Later(causes.fold(public.message, |line, cause| format!("{line}: {cause}")));
     }
     // The message of a refusal says what to do next.
     let request = if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };
-    Failed::Refused(format!("{}{request}", public.message))
+    AttemptError::Refused(format!("{}{request}", public.message))
 }
 
 /// If a certificate is expired or not yet valid, usually a clock is wrong.
-fn clocks(cause: &str) -> &'static str {
+fn advise_on_clocks(cause: &str) -> &'static str {
     let cause = cause.to_lowercase();
     if cause.contains("expired") || cause.contains("not valid yet") || cause.contains("notvalidyet") {
         "; compare the clocks of both machines"

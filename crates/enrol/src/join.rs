@@ -22,7 +22,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     EnrolError, Layout, NodeKey, Peer, Peers,
-    attempt::{Failed, answer, jittered},
+    attempt::{AttemptError, await_answer, jittered},
 };
 
 /// The first wait when no endpoint could be reached. It doubles each time.
@@ -94,7 +94,7 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
 pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let layout = options.layout;
     layout.make_folders(options.disk)?;
-    let key = NodeKey::kept_or_new(&layout.tls.key)?;
+    let key = NodeKey::read_or_create(&layout.tls.key)?;
     let pair = envelope_key(&layout.envelope_key, options.entropy)?;
     let request = JoinRequest {
         token: options.token.expose_secret().to_vec(),
@@ -105,29 +105,33 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
         signing_key: options.signing_key.map(|key| key.to_vec()).unwrap_or_default(),
         address: options.address.map(ToString::to_string).unwrap_or_default(),
         software: env!("CARGO_PKG_VERSION").to_owned(),
-        role: told(options.role).into(),
+        role: encode_role(options.role).into(),
     };
     let tls = ClientTls::joining(options.token.cluster(), options.token.ca())?;
-    let (endpoint, reply) = anywhere(options, &tls, &request).await?;
-    let came = Came::check(options, &key, endpoint, &reply)?;
-    came.keep(layout)?;
+    let (endpoint, reply) = ask_until_admitted(options, &tls, &request).await?;
+    let came = CheckedReply::check(options, &key, endpoint, &reply)?;
+    came.write_files(layout)?;
     tracing::info!(cluster = %came.joined.cluster, node = %came.joined.node, name = reply.name, at = %endpoint, "joined the cluster");
     Ok(came.joined)
 }
 
 /// Asks each endpoint in turn until one admits the node.
-async fn anywhere<'a>(options: &JoinOptions<'a>, tls: &ClientTls, request: &JoinRequest) -> Result<(&'a HostPort, JoinReply), EnrolError> {
+async fn ask_until_admitted<'a>(
+    options: &JoinOptions<'a>,
+    tls: &ClientTls,
+    request: &JoinRequest,
+) -> Result<(&'a HostPort, JoinReply), EnrolError> {
     let mut wait = RETRY_MIN;
     loop {
         let (mut attempts, mut believed) = (Vec::new(), options.endpoints.is_empty());
         for endpoint in options.endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
-            match answer(options.clock, client.join(request.clone())).await {
+            match await_answer(options.clock, client.join(request.clone())).await {
                 Ok(reply) => return Ok((endpoint, reply)),
-                Err(Failed::Refused(message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
+                Err(AttemptError::Refused(message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
                 Err(failed) => {
-                    believed |= !matches!(failed, Failed::NotBelieved(_));
-                    attempts.push(failed.at(endpoint));
+                    believed |= !matches!(failed, AttemptError::NotBelieved(_));
+                    attempts.push(failed.describe(endpoint));
                 }
             }
         }
@@ -143,7 +147,7 @@ async fn anywhere<'a>(options: &JoinOptions<'a>, tls: &ClientTls, request: &Join
 }
 
 /// Converts the role for a message.
-const fn told(role: NodeRole) -> EnrolledRole {
+const fn encode_role(role: NodeRole) -> EnrolledRole {
     match role {
         NodeRole::Control => EnrolledRole::Control,
         NodeRole::Edge => EnrolledRole::Edge,
@@ -152,14 +156,14 @@ const fn told(role: NodeRole) -> EnrolledRole {
 }
 
 /// An answer that has passed every check.
-struct Came {
+struct CheckedReply {
     joined: Joined,
     authority: Vec<u8>,
     certificates: Vec<Vec<u8>>,
     signers: SignerSetRecord,
 }
 
-impl Came {
+impl CheckedReply {
     fn check(options: &JoinOptions<'_>, key: &NodeKey, endpoint: &HostPort, reply: &JoinReply) -> Result<Self, EnrolError> {
         let wrong = |detail: &str| EnrolError::Reply { endpoint: endpoint.to_string(), detail: detail.to_owned() };
         let token = options.token;
@@ -178,26 +182,26 @@ impl Came {
             return Err(wrong("its signer set is not the one that the token pins"));
         }
         // A control node that knows this server's role has already refused a token for another role. An older build does not check that.
-        if reply.role() != told(options.role) {
+        if reply.role() != encode_role(options.role) {
             return Err(wrong(&format!(
                 "the token makes node {node} {}, but this server has another role: make a token for its role",
-                said(reply.role())
+                describe_role(reply.role())
             )));
         }
-        let peers = Peers(reply.control_nodes.iter().map(peer).collect());
+        let peers = Peers(reply.control_nodes.iter().map(decode_peer).collect());
         Ok(Self { joined: Joined { cluster, node, peers }, authority, certificates, signers })
     }
 
     /// Writes all files, the certificate last.
-    fn keep(&self, layout: &Layout) -> Result<(), EnrolError> {
+    fn write_files(&self, layout: &Layout) -> Result<(), EnrolError> {
         write_checked_file(&layout.tls.ca, certificates_pem([self.authority.as_slice()]).as_bytes())?;
         write_checked_file(&layout.signers, &self.signers.encode())?;
         self.joined.peers.write(&layout.peers)?;
-        keep_certificates(layout, &self.certificates)
+        write_certificates(layout, &self.certificates)
     }
 }
 
-const fn said(role: EnrolledRole) -> &'static str {
+const fn describe_role(role: EnrolledRole) -> &'static str {
     match role {
         EnrolledRole::Control => "a control node",
         EnrolledRole::Edge => "an edge",
@@ -207,12 +211,12 @@ const fn said(role: EnrolledRole) -> &'static str {
 }
 
 /// Reads a control node from an answer.
-pub(crate) fn peer(node: &ControlNode) -> Peer {
+pub(crate) fn decode_peer(node: &ControlNode) -> Peer {
     Peer { node: NodeId::new(node.node), address: node.address.clone(), public_key: node.public_key.to_vec() }
 }
 
 /// Writes the node's certificate, and those that lead from it to the CA.
-pub(crate) fn keep_certificates(layout: &Layout, certificates: &[Vec<u8>]) -> Result<(), EnrolError> {
+pub(crate) fn write_certificates(layout: &Layout, certificates: &[Vec<u8>]) -> Result<(), EnrolError> {
     let pem = certificates_pem(certificates.iter().map(Vec::as_slice));
     Ok(write_checked_file(&layout.tls.cert, pem.as_bytes())?)
 }
@@ -313,15 +317,15 @@ mod tests {
             ("a clock that is ahead", reply(&issuer, &key, CLUSTER, 7, UnixMillis::new(0)), "clocks"),
         ];
         for (what, reply, expected) in wrong {
-            let error = Came::check(&options, &key, &endpoint, &reply).err().unwrap_or_else(|| panic!("{what} was believed"));
+            let error = CheckedReply::check(&options, &key, &endpoint, &reply).err().unwrap_or_else(|| panic!("{what} was believed"));
             assert!(error.to_string().contains(expected), "{what}: {error}");
         }
-        let came = Came::check(&options, &key, &endpoint, &good).unwrap();
+        let came = CheckedReply::check(&options, &key, &endpoint, &good).unwrap();
         layout.make_folders(&RealDisk).unwrap();
         assert!(!layout.is_enrolled());
-        came.keep(&layout).unwrap();
+        came.write_files(&layout).unwrap();
         assert!(layout.is_enrolled());
         assert_eq!(layout.certificate().unwrap().identity, PeerIdentity::Node { cluster: CLUSTER, node: NodeId::new(7) });
-        assert_eq!(Peers::read(&layout.peers).unwrap().of(NodeId::new(1)).unwrap().address, "c:1");
+        assert_eq!(Peers::read(&layout.peers).unwrap().find(NodeId::new(1)).unwrap().address, "c:1");
     }
 }

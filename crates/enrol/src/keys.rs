@@ -20,7 +20,7 @@ impl NodeKey {
 
     /// Reads the key from the file, or makes one if there is no file. A damaged or unreadable file is not replaced, because the registry
     /// may know its key.
-    pub fn kept_or_new(path: &Path) -> Result<Self, EnrolError> {
+    pub fn read_or_create(path: &Path) -> Result<Self, EnrolError> {
         match read_secret_file(path) {
             Ok(bytes) => Self::parse(path, bytes),
             Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
@@ -120,12 +120,12 @@ mod tests {
     fn node_key_is_kept_and_a_damaged_one_is_not_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("node.key");
-        let first = NodeKey::kept_or_new(&path).unwrap().public_key();
+        let first = NodeKey::read_or_create(&path).unwrap().public_key();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(NodeKey::kept_or_new(&path).unwrap().public_key(), first);
+        assert_eq!(NodeKey::read_or_create(&path).unwrap().public_key(), first);
         assert_eq!(NodeKey::read(&path).unwrap().public_key(), first);
         write_secret_file(&path, b"nonsense").unwrap();
-        assert!(matches!(NodeKey::kept_or_new(&path), Err(EnrolError::Damaged { .. })));
+        assert!(matches!(NodeKey::read_or_create(&path), Err(EnrolError::Damaged { .. })));
         assert_eq!(fs::read(&path).unwrap(), b"nonsense");
     }
 }

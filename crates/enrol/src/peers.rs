@@ -34,7 +34,7 @@ pub struct Peers(pub Vec<Peer>);
 
 impl Peers {
     /// Finds the control node with this number.
-    pub fn of(&self, node: NodeId) -> Option<&Peer> {
+    pub fn find(&self, node: NodeId) -> Option<&Peer> {
         self.0.iter().find(|peer| peer.node == node)
     }
 
@@ -79,7 +79,7 @@ mod tests {
         let peers = Peers(vec![Peer { node: NodeId::new(2), address: "control-2.example:7400".into(), public_key: vec![1, 2, 3] }]);
         peers.write(&path).unwrap();
         assert_eq!(Peers::read(&path).unwrap(), peers);
-        assert!(peers.of(NodeId::new(2)).is_some() && peers.of(NodeId::new(1)).is_none());
+        assert!(peers.find(NodeId::new(2)).is_some() && peers.find(NodeId::new(1)).is_none());
         for bytes in [&b""[..], b"\x02", b"\x01\x05"] {
             fs::write(&path, bytes).unwrap();
             assert!(matches!(Peers::read(&path), Err(EnrolError::Damaged { .. })));

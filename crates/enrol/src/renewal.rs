@@ -30,8 +30,8 @@ use wire::internal::{RenewRequest, enrol_client::EnrolClient};
 
 use crate::{
     EnrolError, Layout, NodeKey, Peers, Trust,
-    attempt::{Failed, answer, jittered},
-    join::{check_clock, keep_certificates, peer},
+    attempt::{AttemptError, await_answer, jittered},
+    join::{check_clock, decode_peer, write_certificates},
 };
 
 /// Read the certificate file this often, and before each renewal.
@@ -84,7 +84,7 @@ impl Remote {
         Self { channels: Box::new(channels), clock }
     }
 
-    async fn anywhere(&self, request: Vec<u8>) -> Result<Renewed, EnrolError> {
+    async fn ask_each_endpoint(&self, request: Vec<u8>) -> Result<Renewed, EnrolError> {
         let request = RenewRequest {
             certificate_request: request.into(),
             feature_level: crate::feature_level().get(),
@@ -93,16 +93,16 @@ impl Remote {
         let mut attempts = Vec::new();
         for (endpoint, channel) in (self.channels)() {
             let mut client = EnrolClient::new(channel);
-            match answer(&*self.clock, client.renew(request.clone())).await {
+            match await_answer(&*self.clock, client.renew(request.clone())).await {
                 Ok(reply) => {
                     let certificates = reply.certificates.iter().map(|der| der.to_vec()).collect();
-                    let peers = (!reply.control_nodes.is_empty()).then(|| Peers(reply.control_nodes.iter().map(peer).collect()));
+                    let peers = (!reply.control_nodes.is_empty()).then(|| Peers(reply.control_nodes.iter().map(decode_peer).collect()));
                     let authorities = reply.authorities.iter().map(|der| der.to_vec());
-                    let trust = Trust::told(reply.trust_version, authorities);
+                    let trust = Trust::from_reply(reply.trust_version, authorities);
                     return Ok(Renewed { certificates, peers, trust });
                 }
-                Err(Failed::Refused(message)) => return Err(EnrolError::Refused { endpoint, message }),
-                Err(failed) => attempts.push(failed.at(&endpoint)),
+                Err(AttemptError::Refused(message)) => return Err(EnrolError::Refused { endpoint, message }),
+                Err(failed) => attempts.push(failed.describe(&endpoint)),
             }
         }
         Err(EnrolError::Nowhere { what: "renewing the certificate", attempts: attempts.join("; ") })
@@ -111,7 +111,7 @@ impl Remote {
 
 impl Source for Remote {
     fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
-        Box::pin(self.anywhere(request))
+        Box::pin(self.ask_each_endpoint(request))
     }
 }
 
@@ -190,9 +190,9 @@ impl Renewal {
         let now = self.clock.monotonic();
         let tries_now = memory.held.is_some() && self.clock.wall() >= memory.due && now >= memory.retry_at;
         if tries_now || memory.looked_at.is_none_or(|at| now >= at + LOOK_EVERY) {
-            self.look(memory);
+            self.read_certificate(memory);
         }
-        self.believe(memory);
+        self.update_authorities(memory);
         self.heed_doubt(memory);
         let Some(held) = memory.held.clone() else { return LOOK_EVERY };
         let (now, life) = (self.clock.wall(), held.not_after.since(held.not_before));
@@ -206,7 +206,7 @@ impl Renewal {
             Ok(until) => {
                 tracing::info!(node = %self.name, until_ms = until.get(), "renewed this node's certificate");
                 memory.failures = 0;
-                self.look(memory);
+                self.read_certificate(memory);
                 memory.due.since(self.clock.wall()).clamp(RETRY_MIN, LOOK_EVERY)
             }
             Err(error) => {
@@ -214,21 +214,21 @@ impl Renewal {
                 let most = (life / 20).clamp(RETRY_MIN, RETRY_MAX);
                 let wait = jittered(&*self.entropy, (RETRY_MIN * 2u32.saturating_pow(memory.failures.min(12) - 1)).min(most));
                 memory.retry_at = self.clock.monotonic() + wait;
-                self.complain(&held, &error, wait);
+                self.log_failure(&held, &error, wait);
                 wait.min(LOOK_EVERY)
             }
         }
     }
 
     /// Reads the certificate file. If it has another certificate, its users load that one. The metric shows how long it lasts.
-    fn look(&self, memory: &mut Memory) {
+    fn read_certificate(&self, memory: &mut Memory) {
         memory.looked_at = Some(self.clock.monotonic());
         match self.layout.certificate() {
             Ok(found) if memory.held.as_ref() != Some(&found) => {
                 // In the first round, the users have only just loaded the file.
                 match if memory.held.is_some() { self.reload_users() } else { Ok(()) } {
                     Ok(()) => {
-                        memory.due = due(&found, &*self.entropy);
+                        memory.due = draw_renewal_time(&found, &*self.entropy);
                         self.compare_names(memory, &found);
                         memory.held = Some(found);
                     }
@@ -268,12 +268,12 @@ impl Renewal {
 
     /// Writes the CAs that the state names into the file, if the state is newer. If this node's certificate comes from a former CA, it is
     /// renewed soon, because former CAs are believed only for a while.
-    fn believe(&self, memory: &mut Memory) {
+    fn update_authorities(&self, memory: &mut Memory) {
         let Some(trust) = self.trust.as_ref().and_then(|trust| trust()) else { return };
         let path = &self.layout.tls.ca;
         let held = memory.trusted.get_or_insert_with(|| std::fs::read_to_string(path).unwrap_or_default());
-        if trust.follows(held) {
-            let kept = trust.keep(path).map_err(|error| error.to_string());
+        if trust.supersedes(held) {
+            let kept = trust.write_if_newer(path).map_err(|error| error.to_string());
             match kept.and_then(|_| self.reload_users().map_err(|error| error.to_string())) {
                 Ok(()) => {
                     tracing::info!(node = %self.name, version = trust.version, authorities = trust.certificates.len(), "this node now trusts a new list of certificate authorities");
@@ -286,7 +286,7 @@ impl Renewal {
             }
         }
         self.end_stray(memory, &trust);
-        let by_another = self.trust_version_is_ours(&trust) && trust.issued(&self.layout.tls.cert).is_ok_and(|issued| !issued);
+        let by_another = self.trust_version_is_ours(&trust) && trust.has_issued(&self.layout.tls.cert).is_ok_and(|issued| !issued);
         if by_another && !memory.hurried {
             memory.hurried = true;
             memory.due = memory.due.min(self.clock.wall().plus(jittered(&*self.entropy, REPLACED_SPREAD)));
@@ -355,13 +355,13 @@ impl Renewal {
             peers.write(&self.layout.peers)?;
         }
         if let Some(trust) = renewed.trust {
-            trust.keep(&self.layout.tls.ca)?;
+            trust.write_if_newer(&self.layout.tls.ca)?;
         }
-        keep_certificates(&self.layout, &renewed.certificates)?;
+        write_certificates(&self.layout, &renewed.certificates)?;
         Ok(leaf.not_after)
     }
 
-    fn complain(&self, held: &PeerCertificate, error: &EnrolError, again_in: Duration) {
+    fn log_failure(&self, held: &PeerCertificate, error: &EnrolError, again_in: Duration) {
         let (now, life) = (self.clock.wall(), held.not_after.since(held.not_before));
         let left = held.not_after.since(now);
         let error = types::with_causes(error);
@@ -385,7 +385,7 @@ fn has_name(certificate: &PeerCertificate, name: &str) -> bool {
 
 /// Returns the time of the next renewal: two thirds of the certificate's life, plus or minus a twentieth. So nodes that joined together do
 /// not renew together.
-fn due(certificate: &PeerCertificate, entropy: &dyn Entropy) -> UnixMillis {
+fn draw_renewal_time(certificate: &PeerCertificate, entropy: &dyn Entropy) -> UnixMillis {
     let life = certificate.not_after.since(certificate.not_before);
     let twentieth = life / 20;
     let share = u32::try_from(entropy.number() % 2001).unwrap_or_default();

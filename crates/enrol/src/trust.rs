@@ -8,7 +8,7 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. [`Trust::keep`] never replaces a newer version by an older one. A control node may have sent a list that is ahead of this node's own
+//! 1. [`Trust::write_if_newer`] never replaces a newer version by an older one. A control node may have sent a list that is ahead of this node's own
 //!    state.
 //! 2. The file is written as a whole, beside the old one, and then renamed. It is never empty.
 
@@ -34,14 +34,14 @@ pub struct Trust {
 impl Trust {
     /// Returns the CAs from the state that are still believed at `now`, by this node's own clock. So even a node without any contact stops
     /// believing a former CA in time.
-    pub fn at(record: &TrustRecord, now: UnixMillis) -> Self {
+    pub fn from_record(record: &TrustRecord, now: UnixMillis) -> Self {
         let former = record.former.iter().rev().filter(|former| former.drop_by.is_none_or(|by| now < by));
         let certificates = std::iter::once(&record.certificate).chain(former.map(|former| &former.certificate));
         Self { version: record.version, certificates: certificates.cloned().collect() }
     }
 
     /// Accepts a list from a control node. Returns none if no CA was replaced yet, or if the list holds no CA.
-    pub fn told(version: u32, certificates: impl IntoIterator<Item = Vec<u8>>) -> Option<Self> {
+    pub fn from_reply(version: u32, certificates: impl IntoIterator<Item = Vec<u8>>) -> Option<Self> {
         let certificates: Vec<_> = certificates.into_iter().filter(|der| authority_fingerprint(der).is_some()).collect();
         (version > 0 && !certificates.is_empty()).then_some(Self { version, certificates })
     }
@@ -57,14 +57,14 @@ impl Trust {
     }
 
     /// Returns true if this list should replace a file's content. It must have a later version, or the same version with fewer CAs left.
-    pub fn follows(&self, pem: &str) -> bool {
+    pub fn supersedes(&self, pem: &str) -> bool {
         let (version, count) = (trust_version(pem), pem.matches("-----BEGIN CERTIFICATE-----").count());
         !self.certificates.is_empty() && (self.version > version || self.version == version && self.certificates.len() < count)
     }
 
     /// Writes the file, unless its content is just as new. Returns true if it was written. It is on the disk then.
-    pub fn keep(&self, path: &Path) -> Result<bool, EnrolError> {
-        if !self.follows(&fs::read_to_string(path).unwrap_or_default()) {
+    pub fn write_if_newer(&self, path: &Path) -> Result<bool, EnrolError> {
+        if !self.supersedes(&fs::read_to_string(path).unwrap_or_default()) {
             return Ok(false);
         }
         write_checked_file(path, self.pem().as_bytes())?;
@@ -72,7 +72,7 @@ impl Trust {
     }
 
     /// Returns true if the first certificate in a file comes from the CA that issues now.
-    pub fn issued(&self, certificate: &Path) -> Result<bool, EnrolError> {
+    pub fn has_issued(&self, certificate: &Path) -> Result<bool, EnrolError> {
         let failed = |source| EnrolError::Io { operation: "read the certificate", path: certificate.to_owned(), source };
         let der = first_certificate(certificate).map_err(failed)?;
         Ok(self.certificates.first().is_some_and(|authority| issued_by(&der, authority)))
@@ -101,12 +101,12 @@ mod tests {
         let (old, new) = (authority("1"), authority("2"));
         write_secret_file(&path, certificates_pem([old.as_slice()]).as_bytes()).unwrap();
         assert_eq!(Trust::version_in(&path), 0);
-        let second = Trust::told(2, [new.clone(), b"no certificate".to_vec()]).unwrap();
+        let second = Trust::from_reply(2, [new.clone(), b"no certificate".to_vec()]).unwrap();
         assert_eq!(second.certificates, [new]);
-        assert!(second.keep(&path).unwrap());
+        assert!(second.write_if_newer(&path).unwrap());
         let first = Trust { version: 1, certificates: vec![old] };
         for stale in [&first, &second] {
-            assert!(!stale.keep(&path).unwrap());
+            assert!(!stale.write_if_newer(&path).unwrap());
             assert_eq!(read_checked_file(&path).unwrap(), second.pem().as_bytes());
         }
         let former = |number: u32, drop_by| FormerAuthority {
@@ -121,12 +121,14 @@ mod tests {
             former: vec![former(1, None), former(2, Some(UnixMillis::new(100)))],
             ..TrustRecord::first(second.certificates[0].clone())
         };
-        let left = |now: u64| Trust::at(&record, UnixMillis::new(now));
+        let left = |now: u64| Trust::from_record(&record, UnixMillis::new(now));
         assert_eq!([left(99), left(100)].map(|trust| trust.certificates.len()), [3, 2]);
-        assert!(left(99).keep(&path).unwrap() && left(100).keep(&path).unwrap(), "one ends by the clock alone");
-        assert!(!left(99).keep(&path).unwrap() && !left(100).keep(&path).unwrap());
+        assert!(left(99).write_if_newer(&path).unwrap() && left(100).write_if_newer(&path).unwrap(), "one ends by the clock alone");
+        assert!(!left(99).write_if_newer(&path).unwrap() && !left(100).write_if_newer(&path).unwrap());
         write_secret_file(&path, second.pem().as_bytes()).unwrap();
-        assert!(Trust::told(3, Vec::new()).is_none() && !Trust { version: 3, certificates: Vec::new() }.keep(&path).unwrap());
+        assert!(
+            Trust::from_reply(3, Vec::new()).is_none() && !Trust { version: 3, certificates: Vec::new() }.write_if_newer(&path).unwrap()
+        );
         assert_eq!(first_certificate(&path).unwrap(), second.certificates[0], "the line before it is no part of a certificate");
     }
 }

@@ -89,7 +89,7 @@ impl World {
         let clock = Arc::new(ManualClock::at(START));
         let (issuer, _) = Issuer::create("CA", Validity::lease(START, LIFETIME)).unwrap();
         let authority = Arc::new(Authority { issuer, clock: clock.clone(), away: AtomicBool::new(false), asked: AtomicUsize::new(0) });
-        let key = NodeKey::kept_or_new(&layout.tls.key).unwrap();
+        let key = NodeKey::read_or_create(&layout.tls.key).unwrap();
         keep(&layout.tls.cert, &authority.issue(&key.public_key()));
         Self { _folder: folder, clock, layout, authority, taken: Arc::default(), names: Vec::new(), readiness: Readiness::new() }
     }
@@ -263,7 +263,7 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
     let real = Trust { version: 2, certificates: vec![world.authority.issuer.certificate().to_vec()] };
     let (own, _) = Issuer::create("the thief's", Validity::lease(START, LIFETIME)).unwrap();
     let forged = |version| Trust { version, certificates: vec![own.certificate().to_vec()] };
-    assert!(real.keep(&ca).unwrap());
+    assert!(real.write_if_newer(&ca).unwrap());
     let thief = Arc::new(Thief(world.authority.clone(), Mutex::new(Some(forged(u32::MAX)))));
     let (named, taken) = (real.clone(), Arc::new(AtomicUsize::new(0)));
     let (taking, path) = (taken.clone(), ca.clone());
@@ -291,6 +291,6 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
 
     // The forged file may also claim the same version as the state.
     std::fs::remove_file(&ca).unwrap();
-    assert!(forged(2).keep(&ca).unwrap());
+    assert!(forged(2).write_if_newer(&ca).unwrap());
     world.until(Duration::from_secs(3), || std::fs::read_to_string(&ca).unwrap().ends_with(&real.pem())).await;
 }

@@ -11,8 +11,8 @@
 //! 2. The table has at most `nodes_max` rows, unless more nodes than that have an open stream. If it is full, a new node replaces the one
 //!    that was not seen for the longest time and has no stream. A row has at most one report from each control node.
 //! 3. A report from another control node stays valid when that node is lost, and ages from then on.
-//! 4. A process that has just started counts every node as just seen ([`Acks::expect`]). That ends when the node connects, when an older
-//!    process tells when the node was last seen ([`Acks::recall`]), or when the node has stayed away for `active_for`. So no receipt leaves
+//! 4. A process that has just started counts every node as just seen ([`Acks::expect_nodes`]). That ends when the node connects, when an older
+//!    process tells when the node was last seen ([`Acks::record_last_seen`]), or when the node has stayed away for `active_for`. So no receipt leaves
 //!    out an edge only because this process has no memory of it.
 //!
 //! **Concurrency**: one short lock, never held across an await.
@@ -58,7 +58,7 @@ pub struct Liveness {
 
 impl Liveness {
     /// Tells if at least one node counts, and all that count have the position.
-    pub const fn complete(self) -> bool {
+    pub const fn is_complete(self) -> bool {
         self.of > 0 && self.live == self.of
     }
 }
@@ -190,7 +190,7 @@ impl Acks {
     }
 
     /// Counts the nodes that have `position` on their disk. `counts` picks the nodes that matter, such as edges that are not revoked.
-    pub fn live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
+    pub fn count_live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
         let now = self.now();
         let inner = self.lock();
         let active = inner.rows.iter().filter(|(node, row)| self.is_active(row, now) && counts(**node));
@@ -202,7 +202,7 @@ impl Acks {
 
     /// Counts nodes as just seen if they have not connected since this process started. Nobody knows yet what they hold. So no change is
     /// live everywhere until they have connected or have stayed away for `active_for`.
-    pub fn expect(&self, nodes: impl IntoIterator<Item = NodeId>) {
+    pub fn expect_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) {
         let now = self.now();
         let mut inner = self.lock();
         for node in nodes {
@@ -222,7 +222,7 @@ impl Acks {
     }
 
     /// Tells another process that has just started when each of these nodes was last seen.
-    pub fn sights(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<Sight> {
+    pub fn list_last_seen(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<Sight> {
         let now = self.now();
         let inner = self.lock();
         let sight = |node: NodeId| {
@@ -235,7 +235,7 @@ impl Acks {
 
     /// Records when a node was last seen, as a process knows it that has run for longer; none means never. From now on the node counts only
     /// by that time.
-    pub fn recall(&self, node: NodeId, unseen_for: Option<Duration>) {
+    pub fn record_last_seen(&self, node: NodeId, unseen_for: Option<Duration>) {
         let now = self.now();
         if let Some(row) = self.lock().rows.get_mut(&node) {
             row.recalled = row.recalled.max(unseen_for.map(|unseen| ago(now, unseen)));
@@ -248,8 +248,8 @@ impl Acks {
     pub async fn wait_live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
         let mut changed = self.changed.changes();
         loop {
-            let now = self.live(position, &counts);
-            if now.complete() {
+            let now = self.count_live(position, &counts);
+            if now.is_complete() {
                 return now;
             }
             // Do not count again while this one node is behind. Otherwise each of a thousand acknowledgements would look at a thousand
@@ -365,7 +365,7 @@ impl Acks {
     }
 
     /// Marks another control node as lost. Its reports stay, but its subscribers no longer count as connected.
-    pub fn lost(&self, reporter: NodeId) {
+    pub fn disconnect_reporter(&self, reporter: NodeId) {
         let now = self.now();
         let changed = self.lock().rows.values_mut().filter_map(|row| row.disconnect_reporter(reporter, now).then_some(())).count();
         if changed > 0 {

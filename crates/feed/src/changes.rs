@@ -50,13 +50,13 @@ impl<T: Copy> Changing<T> {
 
 impl<T: Copy> Changes<T> {
     /// Returns the current value and marks it as seen, so that only a later change completes [`Changes::changed`].
-    pub fn look(&mut self) -> T {
+    pub fn read_latest(&mut self) -> T {
         let current = self.shared.lock();
         self.seen = current.0;
         current.1
     }
 
-    /// Completes when the value has changed since the last call of this function or of [`Changes::look`]. Safe to cancel.
+    /// Completes when the value has changed since the last call of this function or of [`Changes::read_latest`]. Safe to cancel.
     pub async fn changed(&mut self) {
         loop {
             // Create this before reading the version, so that a change in between is not missed.
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(changes.changed().now_or_never(), Some(()));
         assert_eq!(changes.changed().now_or_never(), None);
         changing.change(|value| *value = 4);
-        assert_eq!(changes.look(), 4);
+        assert_eq!(changes.read_latest(), 4);
         assert_eq!(changes.changed().now_or_never(), None);
         let mut waiting = Box::pin(changes.changed());
         assert_eq!(waiting.as_mut().now_or_never(), None);

@@ -1,6 +1,6 @@
 //! The edge half: follow the chain, verify everything, and publish only what is durable.
 //!
-//! A change passes through `run.rs` (the async loop, [`Follower`]), `core.rs` (the synchronous [`Core`]) and `verify.rs`. `recovery.rs` has
+//! A change passes through `run.rs` (the async loop, [`Follower`]), `core.rs` (the synchronous [`FollowerCore`]) and `verify.rs`. `recovery.rs` has
 //! the steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the edge.
 
 mod core;
@@ -26,9 +26,9 @@ use types::{ClusterId, FeatureLevel, Position, UnixMillis};
 use wire::internal as proto;
 
 pub use self::{
-    core::{Base, Core, Handled, Synced},
+    core::{Base, DurablePosition, FollowerCore, HandleOutcome},
     forms::{FORMS, Form},
-    mark::Mark,
+    mark::HighWaterMark,
     run::{Follower, FollowerOptions, FollowerParts, FollowerStatus, SyncState},
     snapshots::SnapshotJob,
     values::LARGE_VALUE_KEY,
@@ -94,7 +94,7 @@ pub trait Publish: Send + Sync + 'static {
     fn publish(&self, root: Arc<Root>);
 
     /// Takes a checkpoint, from which the age of the copy counts.
-    fn checkpoint(&self, seen: CheckpointSeen);
+    fn checkpoint(&self, seen: VerifiedCheckpoint);
 
     /// Takes a position that was verified in memory, for measuring. It is not durable yet, and readers do not see it.
     fn verified(&self, _position: Position) {}
@@ -102,7 +102,7 @@ pub trait Publish: Send + Sync + 'static {
 
 /// A verified checkpoint. At `time`, the control plane had nothing newer than the state held here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CheckpointSeen {
+pub struct VerifiedCheckpoint {
     /// The position that the checkpoint covers.
     pub position: Position,
     /// The time on the control plane's clock.

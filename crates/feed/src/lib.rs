@@ -8,7 +8,7 @@
 //! stream of one edge: a handshake, then the change sets that the edge lacks. If the window no longer has them, the edge gets a snapshot
 //! first ([`Cut`]). [`Acks`] keeps the position that each edge reports as durable, and receipts wait for it.
 //!
-//! **Edge half.** [`Core`] does the synchronous work: verify, append and fdatasync, swap the root, acknowledge. [`Follower`] is the async
+//! **Edge half.** [`FollowerCore`] does the synchronous work: verify, append and fdatasync, swap the root, acknowledge. [`Follower`] is the async
 //! loop around it. It dials a control node, presents what the edge has, hands waiting messages to the core on a thread that may block, and
 //! reconnects with jitter.
 //!
@@ -16,7 +16,7 @@
 //! 1. Only verified state is published (P4). The chain hash and state root of each published `Root` equal those of a seal, and the seal's
 //!    signer set descends from the pinned one.
 //! 2. A position is durable in the edge log or in a snapshot file before it is published or acknowledged (P8).
-//! 3. Published positions never go back, not even after a restart or damage (P3). See [`Mark`].
+//! 3. Published positions never go back, not even after a restart or damage (P3). See [`HighWaterMark`].
 //! 4. A batch that fails a check changes nothing and ends the stream (P5). [`Fault::name`] names the failed check.
 //! 5. `Publisher::applied` and `Publisher::ticked` never wait for an edge. A slow edge falls out of the window and gets a snapshot.
 //! 6. This crate has no keys, so it cannot open a record.
@@ -50,12 +50,15 @@ pub use blocking::{Inline, Offload};
 pub use changes::{Changes, Changing};
 pub use error::{Fault, FeedError};
 pub use follower::{
-    Base, CheckpointSeen, Core, CoreOptions, CoreParts, FORMS, Follower, FollowerOptions, FollowerParts, FollowerStatus, Form, Handled,
-    KeyReceiver, LARGE_VALUE_KEY, Mark, NoKeys, OpenTable, Publish, SnapshotJob, SyncState, Synced, Tables,
+    Base, CoreOptions, CoreParts, DurablePosition, FORMS, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Form,
+    HandleOutcome, HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, SnapshotJob, SyncState, Tables,
+    VerifiedCheckpoint,
 };
 pub use marks::{MarksError, decode_marks, encode_marks};
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
 pub use serve::{ServeEnd, Session, serve_subscriber};
-pub use sign::{Anchor, SigningKey, SigningKeyError, anchor_by_recovery_key, sign_signer_set, verifies, verify_signed, verify_successor};
+pub use sign::{
+    Anchor, SigningKey, SigningKeyError, anchor_by_recovery_key, is_valid_signature, sign_signer_set, verify_signed, verify_successor,
+};
 pub use snapshot::{Cut, SnapshotBuilder};
 pub use window::WindowLimits;

@@ -279,7 +279,7 @@ impl Publisher {
             return proto::Refused::default();
         };
         let first = state.first_signer_set().ok().flatten().map_or(signed.signer_set, |set| set.version);
-        let sets = (first..=signed.signer_set).filter_map(|version| state.signer_set_of(version).ok().flatten());
+        let sets = (first..=signed.signer_set).filter_map(|version| state.signer_set_by_version(version).ok().flatten());
         proto::Refused {
             revocation_encoded: signed.encode(),
             signer_sets_encoded: sets.map(|set| set.encode()).collect(),

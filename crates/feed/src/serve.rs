@@ -281,7 +281,7 @@ async fn stream_down(
     let (mut last_round, mut last_envelopes) = (None, Vec::new());
     let mut presented = false;
     loop {
-        let round = wake.look();
+        let round = wake.read_latest();
         if last_round.replace(round) != Some(round) {
             let envelopes = publisher.parts.handover.envelopes(&publisher.state(), claim.node).map_err(|error| {
                 tracing::error!(node = %claim.node, error = types::with_causes(&error), "cannot read the key envelopes of a subscriber");
@@ -408,7 +408,7 @@ async fn send_snapshot(
     let marks = marks_to_proto(&publisher.marks_until(cut.position()));
     sender.send(Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) })).await?;
     for index in first_chunk..cut.chunks() {
-        let chunk = cut.chunk(index).ok_or_else(|| refuse(RefusedKind::Unavailable, "a snapshot's chunk cannot be made"))?;
+        let chunk = cut.make_chunk(index).ok_or_else(|| refuse(RefusedKind::Unavailable, "a snapshot's chunk cannot be made"))?;
         metrics::counter!("cinnabar_feed_snapshot_sent_bytes_total").increment(chunk.records.len() as u64);
         sender.send(Message::SnapshotChunk(chunk)).await?;
     }

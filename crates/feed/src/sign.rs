@@ -118,7 +118,7 @@ pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &Signer
         return Err(refuse(format!("a threshold of {} with {} members", next.threshold, next.keys.len())));
     }
     let bytes = next.signing_bytes(cluster);
-    let is_valid = |signed: &&SetSignature| set.key_of(signed.signer).is_some_and(|key| verifies(key, &bytes, &signed.signature));
+    let is_valid = |signed: &&SetSignature| set.key_of(signed.signer).is_some_and(|key| is_valid_signature(key, &bytes, &signed.signature));
     let signers: BTreeSet<NodeId> = next.signatures.iter().filter(is_valid).map(|signed| signed.signer).collect();
     if signers.len() < set.threshold.max(1) as usize {
         return Err(refuse(format!("{} of the {} signatures that set {} demands", signers.len(), set.threshold, set.version)));
@@ -127,7 +127,7 @@ pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &Signer
 }
 
 /// Tells if `signature` is a valid Ed25519 signature of `bytes` by `key`.
-pub fn verifies(key: &[u8; 32], bytes: &[u8], signature: &[u8]) -> bool {
+pub fn is_valid_signature(key: &[u8; 32], bytes: &[u8], signature: &[u8]) -> bool {
     let Ok(signature) = Signature::from_slice(signature) else { return false };
     VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(bytes, &signature).is_ok())
 }
@@ -145,7 +145,7 @@ pub struct Anchor {
 
 impl Anchor {
     /// Pins `set`, and no recovery key.
-    pub fn of(cluster: ClusterId, set: &SignerSetRecord) -> Self {
+    pub fn from_signer_set(cluster: ClusterId, set: &SignerSetRecord) -> Self {
         Self { first_signer_set: set.hash(cluster), recovery: None }
     }
 }
@@ -160,7 +160,7 @@ fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGen
     if statement.chain != CHAIN {
         return refuse(format!("its statement is of chain {}", statement.chain));
     }
-    if !verifies(recovery, &statement.signing_bytes(), &signed.signature) {
+    if !is_valid_signature(recovery, &statement.signing_bytes(), &signed.signature) {
         return refuse("its statement is not signed by the recovery key that is pinned here".into());
     }
     Ok(())
@@ -174,7 +174,7 @@ pub(crate) fn level_in_force(state: &Propagated) -> FeatureLevel {
 /// Returns the signed statement that began `generation`, as the state keeps it. The first generation has none.
 pub(crate) fn read_generation_start(state: &Propagated, generation: Generation) -> Result<Option<SignedGeneration>, Fault> {
     let malformed = |detail: String| Fault::UntrustedGeneration { generation, detail };
-    let Some(record) = state.generation_begun(generation).map_err(|error| malformed(error.to_string()))? else { return Ok(None) };
+    let Some(record) = state.generation_record(generation).map_err(|error| malformed(error.to_string()))? else { return Ok(None) };
     let signed = SignedGeneration::decode(&record.signed).map_err(|error| malformed(error.to_string()))?;
     if signed.statement.generation() != generation {
         return Err(malformed("the state keeps another generation's statement for it".into()));
@@ -326,7 +326,7 @@ impl Trust {
         if self.revoked.contains(&signer) {
             return Err(Fault::RevokedSigner { what, at, signer });
         }
-        if verifies(key, &signed.statement.signing_bytes(), &signed.signature) || mutation::is_on(Mutation::SignatureUnchecked) {
+        if is_valid_signature(key, &signed.statement.signing_bytes(), &signed.signature) || mutation::is_on(Mutation::SignatureUnchecked) {
             Ok(())
         } else {
             Err(Fault::BadSignature { what, at, signer })
@@ -351,7 +351,7 @@ impl Trust {
         let good = signed.statement.cluster == self.cluster
             && signed.signer_set == set.version
             && !self.revoked.contains(&signed.signer)
-            && verifies(set.key_of(signed.signer)?, &signed.statement.signing_bytes(), &signed.signature);
+            && is_valid_signature(set.key_of(signed.signer)?, &signed.statement.signing_bytes(), &signed.signature);
         good.then_some(signed.statement.node)
     }
 }
@@ -364,13 +364,13 @@ impl Trust {
 pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: [u8; 32]) -> Result<Anchor, Fault> {
     let refuse = |detail: &str| Fault::UntrustedSignerSet { version: 1, detail: detail.into() };
     let first = first_set(state)?;
-    let anchor = Anchor { recovery: Some(recovery), ..Anchor::of(cluster, &first) };
+    let anchor = Anchor { recovery: Some(recovery), ..Anchor::from_signer_set(cluster, &first) };
     if let Some(signed) = read_generation_start(state, state.generation())? {
         // This does not compare the first set with the statement. Each later check with the anchor does that.
         return verify_generation(cluster, &recovery, &signed).map(|()| anchor);
     }
     let signature = state.recovery().ok().flatten().map(|record| record.first_set).unwrap_or_default();
-    if verifies(&recovery, &first.signing_bytes(cluster), &signature) {
+    if is_valid_signature(&recovery, &first.signing_bytes(cluster), &signature) {
         Ok(anchor)
     } else {
         Err(refuse("it is not signed by this recovery key"))
@@ -392,7 +392,7 @@ pub fn verify_signed<T: Statement>(
 ) -> Result<Anchor, Fault> {
     let first = first_set(state)?;
     let recovery = state.recovery().ok().flatten().map(|record| record.signing_key);
-    let anchor = anchor.unwrap_or_else(|| Anchor { recovery, ..Anchor::of(cluster, &first) });
+    let anchor = anchor.unwrap_or_else(|| Anchor { recovery, ..Anchor::from_signer_set(cluster, &first) });
     Trust::new(cluster, anchor).follow(state)?.verify(what, state.position(), signed)?;
     Ok(anchor)
 }
@@ -420,7 +420,7 @@ fn is_revoked(state: &Propagated, node: NodeId) -> bool {
 }
 
 fn signer_set_at(state: &Propagated, version: u32) -> Option<SignerSetRecord> {
-    state.signer_set_of(version).ok().flatten().filter(|record| record.version == version)
+    state.signer_set_by_version(version).ok().flatten().filter(|record| record.version == version)
 }
 
 #[cfg(test)]
@@ -460,7 +460,7 @@ mod tests {
     #[test]
     fn revocation_is_believed_by_the_signature_of_a_set_that_descends_from_the_one_known() {
         let (first, second) = (set(1, 1, &[1, 2]), signed_by(set(2, 1, &[2, 3]), &[1]));
-        let mut trust = Trust::new(CLUSTER, Anchor::of(CLUSTER, &first));
+        let mut trust = Trust::new(CLUSTER, Anchor::from_signer_set(CLUSTER, &first));
         trust.set = Some(Arc::new(first.clone()));
         let refused = |cluster: ClusterId, signer: u64, version: u32, sets: &[&SignerSetRecord]| proto::Refused {
             revocation_encoded: key(signer)
@@ -484,7 +484,11 @@ mod tests {
         }
         trust.revoked = [NodeId::new(1)].into();
         assert_eq!(trust.verify_revocation(&cases[0].1), None, "of a member that was revoked itself");
-        assert_eq!(Trust::new(CLUSTER, Anchor::of(CLUSTER, &first)).verify_revocation(&cases[0].1), None, "before anything is known");
+        assert_eq!(
+            Trust::new(CLUSTER, Anchor::from_signer_set(CLUSTER, &first)).verify_revocation(&cases[0].1),
+            None,
+            "before anything is known"
+        );
     }
 
     #[test]

@@ -122,7 +122,7 @@ impl Cut {
     }
 
     /// Makes one chunk. Returns none after the last chunk, or if a value cannot be read.
-    pub fn chunk(&self, index: u32) -> Option<proto::SnapshotChunk> {
+    pub fn make_chunk(&self, index: u32) -> Option<proto::SnapshotChunk> {
         let buckets = self.chunks.get(index as usize)?;
         let mut records = BytesMut::new();
         let mut proof = BytesMut::with_capacity(2 * buckets.len());
@@ -247,7 +247,7 @@ impl SnapshotBuilder {
     ///
     /// # Errors
     /// [`Fault`] if the first message contradicts itself or belongs to another cluster.
-    pub fn apart(cluster: ClusterId, begin: &proto::SnapshotBegin, bytes_max: u64) -> Result<Self, Fault> {
+    pub fn begin_untrusted(cluster: ClusterId, begin: &proto::SnapshotBegin, bytes_max: u64) -> Result<Self, Fault> {
         let anchor = Anchor { first_signer_set: Hash::ZERO, recovery: None };
         Self::begin(begin, &Propagated::empty(), &Trust::new(cluster, anchor), bytes_max, None)
     }
@@ -275,7 +275,7 @@ impl SnapshotBuilder {
     ///
     /// # Errors
     /// [`Fault::SnapshotChunk`] if it is not the next chunk, is cut off, or has a bucket with a wrong hash. [`Fault::IndexFull`].
-    pub fn chunk(&mut self, chunk: &proto::SnapshotChunk) -> Result<(), Fault> {
+    pub fn add_chunk(&mut self, chunk: &proto::SnapshotChunk) -> Result<(), Fault> {
         let refuse = |detail: String| Fault::SnapshotChunk { at: self.head.position, chunk: chunk.index, detail };
         if chunk.index != self.next || chunk.index >= self.chunks {
             return Err(refuse(format!("expected chunk {} of {}", self.next, self.chunks)));

@@ -1,7 +1,7 @@
 //! A caller proves who it is with a token, a certificate or its uid. This module finds the consumer that the proof stands for in a given
 //! root.
 //!
-//! Only [`Authenticator::caller`] creates a [`Caller`]. It holds the proof and not the consumer. Each lookup asks its own root who the
+//! Only [`Authenticator::verify_caller`] creates a [`Caller`]. It holds the proof and not the consumer. Each lookup asks its own root who the
 //! proof stands for. So a token stops working with the next root after it was revoked or its consumer was deleted, and at once when it
 //! expires.
 //!
@@ -66,7 +66,7 @@ pub struct Authenticator {
     peers: Vec<PeerRule>,
 }
 
-/// A verified caller. Only [`Authenticator::caller`] creates it.
+/// A verified caller. Only [`Authenticator::verify_caller`] creates it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Caller {
     /// A hash of the other fields.
@@ -101,7 +101,12 @@ impl Authenticator {
     /// Verifies who calls, by the strongest proof that there is: a token, a certificate, or a uid. `bearer` is the text after `Bearer `. If
     /// there is a token, only the token counts, even if it is invalid. Falling back to another identity would hide a mistake.
     /// Each lookup checks later if the proof stands for `wanted`.
-    pub fn caller(&self, connection: &Connection, bearer: Option<&str>, wanted: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
+    pub fn verify_caller(
+        &self,
+        connection: &Connection,
+        bearer: Option<&str>,
+        wanted: Option<ConsumerTarget>,
+    ) -> Result<Caller, LookupError> {
         let proof = match (bearer, &connection.identity, connection.uid) {
             (Some(text), _, _) => Proof::Token(hash_token(text)?),
             (None, Some(identity), _) => Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after },

@@ -22,7 +22,7 @@ pub struct Credential {
 
 impl Credential {
     /// Reads the credential from the extensions and metadata of a request. It verifies nothing yet.
-    pub fn of<T>(request: &Request<T>) -> Self {
+    pub fn from_request<T>(request: &Request<T>) -> Self {
         Self::from_head(request.metadata().as_ref(), request.extensions())
     }
 
@@ -43,9 +43,9 @@ impl Credential {
     }
 
     /// Verifies who calls. If the request names a consumer, the caller acts as that one.
-    pub fn caller(&self, authenticator: &Authenticator, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
+    pub fn verify_caller(&self, authenticator: &Authenticator, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
         let bearer = self.bearer.as_ref().map(|bearer| bearer.as_ref().map_err(LookupError::clone)).transpose()?;
-        authenticator.caller(&self.connection, bearer.map(|text| text.as_str()), consumer)
+        authenticator.verify_caller(&self.connection, bearer.map(|text| text.as_str()), consumer)
     }
 
     /// Returns how long the call may wait for a position. If the call has a

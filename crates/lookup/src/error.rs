@@ -18,7 +18,7 @@ use types::{BindingName, ConsumerRef, KekEpoch, KeyDomain, Position, Scope, Secr
 use wire::{
     ErrorKind, PublicError,
     frames::FrameError,
-    parse::{FieldError, Which},
+    parse::{FieldError, VersionChoice},
 };
 
 use crate::Age;
@@ -89,7 +89,7 @@ pub enum LookupError {
         binding: BindingName,
         /// The name that the caller chose in a bound store.
         secret: Option<SecretName>,
-        wanted: Which,
+        wanted: VersionChoice,
     },
     /// The consumer may read more secrets than a list can have.
     #[error(
@@ -205,10 +205,10 @@ impl From<ReadError> for LookupError {
 }
 
 /// Names the requested version in words.
-fn describe_version(which: &Which) -> String {
+fn describe_version(which: &VersionChoice) -> String {
     match which {
-        Which::Current => "current value".to_owned(),
-        Which::Previous => "previous value".to_owned(),
-        Which::Exact(version) => format!("version {version}: it was never made, is no longer kept, or is not live yet"),
+        VersionChoice::Current => "current value".to_owned(),
+        VersionChoice::Previous => "previous value".to_owned(),
+        VersionChoice::Exact(version) => format!("version {version}: it was never made, is no longer kept, or is not live yet"),
     }
 }

@@ -6,7 +6,7 @@ use types::{Position, SecretId, ValueId, Version};
 use crate::Age;
 
 /// The result of a lookup. It holds a plaintext, so it cannot be printed.
-pub struct Found {
+pub struct OpenedValue {
     pub value: Plaintext,
     pub version: Version,
     /// The position of the root that had the value.

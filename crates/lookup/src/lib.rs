@@ -38,13 +38,13 @@ pub use age::{Age, Checkpoint};
 pub use caller::{Authenticator, Caller, Connection, PeerPattern, PeerRule};
 pub use credential::Credential;
 pub use error::LookupError;
-pub use found::{Found, Tag};
+pub use found::{OpenedValue, Tag};
 pub use path::{Lookup, Stage};
-pub use served::{Served, ServedRow};
-pub use service::{BoundedRequests, FrameLimits, Service, ServiceOptions, refusal};
+pub use served::{ReaderTable, SecretReader};
+pub use service::{BoundedRequests, FrameLimits, Service, ServiceOptions, build_error_response};
 pub use serving::Serving;
 pub use watch::Watch;
-pub use wire::parse::{ConsumerTarget, FreshnessTarget, WantedTarget, Which};
+pub use wire::parse::{ConsumerTarget, FreshnessTarget, LookupTarget, VersionChoice};
 
 #[cfg(test)]
 mod tests;

@@ -80,7 +80,7 @@ impl Lookup {
         let state = &view.state;
         let mut readers = BTreeSet::new();
         for account in accounts {
-            for found in state::each(|after| state.bindings_of_account(*account, after, PAGE_MAX, |_| true)) {
+            for found in state::read_all_pages(|after| state.bindings_of_account(*account, after, PAGE_MAX, |_| true)) {
                 let (consumer, name, _) = found?;
                 if binding.is_none_or(|binding| name == *binding) && may(&consumer) {
                     readers.insert(consumer);
@@ -107,7 +107,7 @@ fn list_readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<Boun
         found.push(BoundName { binding: binding.clone(), secret, version: entry.version, tag: entry.value_id.into() });
         Ok(true)
     };
-    for binding in state::each(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {
+    for binding in state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {
         let (name, record) = binding?;
         match record.target {
             BindingTarget::Secret { store, secret, .. } => {
@@ -120,7 +120,7 @@ fn list_readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<Boun
                 unreadable.push((name, reason));
             }
             BindingTarget::Store { store, .. } => {
-                for secret in state::each(|after| state.secrets(store, after, PAGE_MAX)) {
+                for secret in state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {
                     let (_, record) = secret?;
                     add(&name, Some(record.name.clone()), &record)?;
                 }

@@ -11,12 +11,12 @@ use seal::SealError;
 use tokio::sync::Semaphore;
 use types::{ConsumerRef, Generation, NodeName, Position, SecretId, UnixMillis, Version};
 use wire::{
-    parse::{FreshnessTarget, WantedTarget},
+    parse::{FreshnessTarget, LookupTarget},
     v1,
 };
 
 use crate::{
-    Age, Caller, Found, LookupError, Served, Serving, Tag,
+    Age, Caller, LookupError, OpenedValue, ReaderTable, Serving, Tag,
     counters::Counters,
     prepare::{Disk, Query, check_freshness, check_permission, choose_version, convert_seal_error, identify_caller, prepare, require_view},
     prepared::{Prepared, RawTarget},
@@ -43,7 +43,7 @@ pub enum Stage {
 /// Answers callers from the root in [`Serving`].
 pub struct Lookup {
     serving: Arc<Serving>,
-    served: Arc<Served>,
+    served: Arc<ReaderTable>,
     counters: Counters,
     disk_reads: Arc<Semaphore>,
 }
@@ -51,7 +51,7 @@ pub struct Lookup {
 impl Lookup {
     /// Reads from `serving`, and notes each reader in `served`. The metrics have the label `node`, and their recorder must be installed
     /// before.
-    pub fn new(serving: Arc<Serving>, served: Arc<Served>, node: &NodeName) -> Self {
+    pub fn new(serving: Arc<Serving>, served: Arc<ReaderTable>, node: &NodeName) -> Self {
         Self { serving, served, counters: Counters::new(node), disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)) }
     }
 
@@ -60,18 +60,23 @@ impl Lookup {
     }
 
     /// Returns the table of readers since the last report.
-    pub fn served(&self) -> &Arc<Served> {
+    pub fn served(&self) -> &Arc<ReaderTable> {
         &self.served
     }
 
     /// Looks up one value in the current root. It never waits for `min_position`, but refuses an older root. It may wait for the disk if
     /// the value is large.
-    pub fn get(&self, caller: &Caller, wanted: &WantedTarget, freshness: FreshnessTarget) -> Result<Found, LookupError> {
+    pub fn get(&self, caller: &Caller, wanted: &LookupTarget, freshness: FreshnessTarget) -> Result<OpenedValue, LookupError> {
         self.open(&self.allow_blocking(self.serving.view().as_deref(), &Query { caller, wanted, freshness }, |_| ())?)
     }
 
     /// Looks up one value as [`Lookup::get`] does, but reads a large value on another thread.
-    pub async fn fetch(self: &Arc<Self>, caller: &Caller, wanted: &WantedTarget, freshness: FreshnessTarget) -> Result<Found, LookupError> {
+    pub async fn fetch(
+        self: &Arc<Self>,
+        caller: &Caller,
+        wanted: &LookupTarget,
+        freshness: FreshnessTarget,
+    ) -> Result<OpenedValue, LookupError> {
         let allowed = self.allow(&Query { caller, wanted, freshness }).await?;
         self.open(&allowed)
     }
@@ -139,13 +144,13 @@ impl Lookup {
     pub async fn fetch_many(
         self: &Arc<Self>,
         caller: &Caller,
-        wanted: &[WantedTarget],
+        wanted: &[LookupTarget],
         freshness: FreshnessTarget,
-    ) -> Vec<Result<Found, LookupError>> {
+    ) -> Vec<Result<OpenedValue, LookupError>> {
         let mut on_disk = Vec::new();
         let (outcomes, view) = {
             let view = self.serving.view();
-            let get_from_memory = |wanted: &WantedTarget| {
+            let get_from_memory = |wanted: &LookupTarget| {
                 let decided = self.allow_in_memory(view.as_deref(), &Query { caller, wanted, freshness });
                 if decided.is_none() {
                     on_disk.push(wanted.clone());
@@ -162,7 +167,7 @@ impl Lookup {
             Ok(Vec::new())
         } else {
             let caller = caller.clone();
-            let get = move |lookup: &Self, wanted: &WantedTarget| {
+            let get = move |lookup: &Self, wanted: &LookupTarget| {
                 lookup.open(&lookup.allow_blocking(view.as_deref(), &Query { caller: &caller, wanted, freshness }, |_| ())?)
             };
             self.run_blocking(count, move |lookup| on_disk.iter().map(|wanted| get(lookup, wanted)).collect::<Vec<_>>()).await
@@ -172,11 +177,11 @@ impl Lookup {
     }
 
     /// Opens the value of a lookup that was allowed.
-    pub(crate) fn open(&self, allowed: &Allowed) -> Result<Found, LookupError> {
+    pub(crate) fn open(&self, allowed: &Allowed) -> Result<OpenedValue, LookupError> {
         let Allowed { prepared, position, age } = allowed;
         let value = self.count_opened(prepared, prepared.value.open())?;
         let (version, tag, secret) = (prepared.version, prepared.tag, prepared.read.secret);
-        Ok(Found { value, version, position: *position, age: *age, tag, secret })
+        Ok(OpenedValue { value, version, position: *position, age: *age, tag, secret })
     }
 
     /// Opens the value into its place in a reply, which has [`Allowed::value_bytes`].
@@ -229,10 +234,10 @@ impl Lookup {
     pub fn get_staged(
         &self,
         caller: &Caller,
-        wanted: &WantedTarget,
+        wanted: &LookupTarget,
         freshness: FreshnessTarget,
         end_stage: &mut dyn FnMut(Stage),
-    ) -> Result<Found, LookupError> {
+    ) -> Result<OpenedValue, LookupError> {
         let view = self.serving.view();
         let found = self.open(&self.allow_blocking(view.as_deref(), &Query { caller, wanted, freshness }, &mut *end_stage)?);
         end_stage(Stage::Open);

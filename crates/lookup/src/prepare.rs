@@ -14,7 +14,7 @@ use state::{
     record::{BindingTarget, DekRecord, SecretRecord, ValueRecord},
 };
 use types::{BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, ValueId, Version};
-use wire::parse::{FieldError, FreshnessTarget, WantedTarget, Which};
+use wire::parse::{FieldError, FreshnessTarget, LookupTarget, VersionChoice};
 
 use crate::{
     Age, Caller, LookupError, Serving,
@@ -25,7 +25,7 @@ use crate::{
 /// The arguments of one lookup.
 pub(crate) struct Query<'a> {
     pub(crate) caller: &'a Caller,
-    pub(crate) wanted: &'a WantedTarget,
+    pub(crate) wanted: &'a LookupTarget,
     pub(crate) freshness: FreshnessTarget,
 }
 
@@ -95,7 +95,7 @@ pub(crate) fn check_permission<'a>(serving: &Serving, view: &'a View, query: &Qu
 }
 
 /// The error before the first root. The node knows nothing yet, so it must not say that anything is absent.
-fn not_synced(caller: &Caller, wanted: &WantedTarget) -> LookupError {
+fn not_synced(caller: &Caller, wanted: &LookupTarget) -> LookupError {
     match caller.named() {
         Some(consumer) if mutation::is_on(Mutation::AbsentWhenNotSynced) => {
             LookupError::NotBound { consumer, binding: wanted.binding.clone(), position: Position::default() }
@@ -149,7 +149,7 @@ fn find_binding(state: &Propagated, consumer: &ConsumerRef, binding: &BindingNam
 fn resolve_secret(
     state: &Propagated,
     consumer: &ConsumerRef,
-    wanted: &WantedTarget,
+    wanted: &LookupTarget,
     target: BindingTarget,
 ) -> Result<(StoreId, SecretId, SecretRecord), LookupError> {
     let deleted = || LookupError::Deleted { consumer: consumer.clone(), binding: wanted.binding.clone() };
@@ -180,7 +180,7 @@ fn resolve_secret(
 
 /// Checks that the secret has the scope of the consumer's kind. This is
 /// the second of the two permission checks, on the node's own copy (P6).
-fn check_scope(state: &Propagated, consumer: &ConsumerRef, wanted: &WantedTarget, secret: &SecretRecord) -> Result<(), LookupError> {
+fn check_scope(state: &Propagated, consumer: &ConsumerRef, wanted: &LookupTarget, secret: &SecretRecord) -> Result<(), LookupError> {
     let scope = Scope::of_kind(consumer.kind);
     if state.scopes_of(secret)?.contains(scope) {
         return Ok(());
@@ -192,18 +192,18 @@ fn check_scope(state: &Propagated, consumer: &ConsumerRef, wanted: &WantedTarget
     })
 }
 
-fn no_such_secret(consumer: &ConsumerRef, wanted: &WantedTarget, name: &SecretName) -> LookupError {
+fn no_such_secret(consumer: &ConsumerRef, wanted: &LookupTarget, name: &SecretName) -> LookupError {
     LookupError::NoSuchSecret { binding: wanted.binding.clone(), secret: name.clone(), scope: Scope::of_kind(consumer.kind) }
 }
 
 /// Finds the requested version and the id of its value.
-pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &WantedTarget) -> Result<(Version, ValueId), LookupError> {
+pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -> Result<(Version, ValueId), LookupError> {
     let secret = &permitted.secret;
     let version = match wanted.which {
-        Which::Current => Some(secret.current),
-        Which::Previous => secret.previous,
+        VersionChoice::Current => Some(secret.current),
+        VersionChoice::Previous => secret.previous,
         // A candidate version is not live yet, so lookups do not see it.
-        Which::Exact(version) => Some(version).filter(|version| secret.candidate != Some(*version)),
+        VersionChoice::Exact(version) => Some(version).filter(|version| secret.candidate != Some(*version)),
     };
     let entry = version.and_then(|version| secret.version(version));
     let entry = entry.ok_or_else(|| LookupError::NoSuchVersion {

@@ -23,7 +23,7 @@ use arc_swap::ArcSwapOption;
 use seal::ReadyValue;
 use state::Basis;
 use types::{ConsumerRef, SecretId, StoreId, UnixMillis, Version};
-use wire::parse::{WantedTarget, Which};
+use wire::parse::{LookupTarget, VersionChoice};
 
 use crate::{Caller, Serving, Tag, serving::View};
 
@@ -38,7 +38,7 @@ const SWEEPS: usize = 32;
 /// All that is needed to repeat a lookup.
 pub(crate) struct Prepared {
     pub(crate) caller: Caller,
-    pub(crate) wanted: WantedTarget,
+    pub(crate) wanted: LookupTarget,
     /// The records behind the decision. It is none if it cannot be kept.
     pub(crate) basis: Option<Basis>,
     /// The key ring's count of removed keys when this was prepared.
@@ -65,7 +65,7 @@ pub(crate) struct ReadBy {
 impl Prepared {
     /// Tells if preparing the lookup again in this root would have the same result.
     fn is_still_valid(&self, serving: &Serving, view: &View) -> bool {
-        self.basis.as_ref().is_some_and(|basis| view.state.has_same(basis))
+        self.basis.as_ref().is_some_and(|basis| view.state.is_unchanged_since(basis))
             && self.removals == serving.keys().removals()
             && self.expires.is_none_or(|end| end > serving.now())
     }
@@ -81,11 +81,11 @@ pub(crate) struct RawTarget<'a> {
     pub(crate) binding: &'a [u8],
     /// Empty if the request names none.
     pub(crate) secret: &'a [u8],
-    pub(crate) which: Which,
+    pub(crate) which: VersionChoice,
 }
 
-impl<'a> From<&'a WantedTarget> for RawTarget<'a> {
-    fn from(wanted: &'a WantedTarget) -> Self {
+impl<'a> From<&'a LookupTarget> for RawTarget<'a> {
+    fn from(wanted: &'a LookupTarget) -> Self {
         let secret = wanted.secret.as_ref().map_or(&b""[..], |secret| secret.as_str().as_bytes());
         Self { binding: wanted.binding.as_str().as_bytes(), secret, which: wanted.which }
     }

@@ -18,7 +18,7 @@ const SHARDS: usize = 16;
 
 /// One consumer that read one secret.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ServedRow {
+pub struct SecretReader {
     pub store: StoreId,
     pub secret: SecretId,
     pub reader: ConsumerRef,
@@ -28,7 +28,7 @@ pub struct ServedRow {
 ///
 /// **Concurrency**: the first lookup of a reader after each report takes the lock of one shard for a short time.
 #[derive(Debug)]
-pub struct Served {
+pub struct ReaderTable {
     shards: Vec<Mutex<Shard>>,
     rows_per_shard: usize,
     /// The number of the report that the rows are for.
@@ -42,7 +42,7 @@ struct Shard {
     rows: usize,
 }
 
-impl Served {
+impl ReaderTable {
     /// Creates a table for about `rows_max` rows.
     pub fn new(rows_max: usize) -> Self {
         Self {
@@ -82,12 +82,12 @@ impl Served {
     }
 
     /// Removes and returns all rows, in order.
-    pub fn take(&self) -> Vec<ServedRow> {
+    pub fn take(&self) -> Vec<SecretReader> {
         let mut taken = Vec::new();
         for shard in &self.shards {
             let Shard { secrets, .. } = std::mem::take(&mut *shard.lock().unwrap_or_else(PoisonError::into_inner));
             for (secret, (store, readers)) in secrets {
-                taken.extend(readers.into_iter().map(|reader| ServedRow { store, secret, reader }));
+                taken.extend(readers.into_iter().map(|reader| SecretReader { store, secret, reader }));
             }
         }
         // From now on, readers look into the table again.
@@ -111,19 +111,19 @@ mod tests {
 
     #[test]
     fn readers_of_a_secret_stand_there_once_until_they_are_taken() {
-        let served = Served::new(100);
+        let served = ReaderTable::new(100);
         let (a, b) = (SecretId::from_bytes([1; 16]), SecretId::from_bytes([2; 16]));
         for (secret, name) in [(b, "worker/web"), (a, "worker/web"), (b, "worker/web"), (b, "worker/jobs")] {
             assert!(served.add(STORE, secret, &reader(name)));
         }
-        let row = |secret, name| ServedRow { store: STORE, secret, reader: reader(name) };
+        let row = |secret, name| SecretReader { store: STORE, secret, reader: reader(name) };
         assert_eq!(served.take(), [row(a, "worker/web"), row(b, "worker/jobs"), row(b, "worker/web")]);
         assert!(served.take().is_empty());
     }
 
     #[test]
     fn full_table_says_what_it_leaves_out_and_has_room_again_once_it_was_taken() {
-        let served = Served::new(SHARDS);
+        let served = ReaderTable::new(SHARDS);
         let (a, b) = (SecretId::from_bytes([0; 16]), SecretId::from_bytes([SHARDS as u8; 16]));
         assert_eq!([a, b, a].map(|secret| served.add(STORE, secret, &reader("worker/web"))), [true, false, true]);
         assert_eq!(served.take().len(), 1);

@@ -34,16 +34,16 @@ use tonic::{Request, Response, Status, Streaming};
 use types::{ConsumerRef, NodeName};
 use wire::{
     ErrorKind,
-    parse::{ConsumerTarget, FieldError, FreshnessTarget, GetManyTarget, GetTarget, WantedTarget},
+    parse::{ConsumerTarget, FieldError, FreshnessTarget, GetManyTarget, GetTarget, LookupTarget},
     v1,
 };
 
-pub use self::{bounds::BoundedRequests, frames::FrameLimits, http::refusal};
+pub use self::{bounds::BoundedRequests, frames::FrameLimits, http::build_error_response};
 use self::{
     pipeline::{Pipeline, StreamLookups},
     places::{Holder, Place, Places},
 };
-use crate::{Authenticator, Caller, Credential, Found, Lookup, LookupError, Watch, credential::CallId, prepare::Query};
+use crate::{Authenticator, Caller, Credential, Lookup, LookupError, OpenedValue, Watch, credential::CallId, prepare::Query};
 
 /// The bytes that a reply counts in addition to its values.
 const REPLY_WEIGHT: usize = 1024;
@@ -123,7 +123,7 @@ impl Service {
 
     /// Verifies who calls, and counts a refusal.
     fn verify_caller(&self, credential: &Credential, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
-        credential.caller(&self.authenticator, consumer).map_err(|error| self.lookup.count_refusal(error))
+        credential.verify_caller(&self.authenticator, consumer).map_err(|error| self.lookup.count_refusal(error))
     }
 
     /// Creates the error of a call. It has the id that the caller sent, or a new one, which finds the call in the log.
@@ -145,7 +145,7 @@ impl Service {
         self.reply_bytes.take(|| Holder::Consumer(reader), REPLY_WEIGHT + bytes)
     }
 
-    fn encode_found(&self, found: &Found) -> v1::Found {
+    fn encode_found(&self, found: &OpenedValue) -> v1::Found {
         v1::Found {
             // This is the only copy of the plaintext. The message owns it until prost has encoded it. P2 names this exception.
             value: found.value.expose().to_vec(),
@@ -157,7 +157,7 @@ impl Service {
         }
     }
 
-    fn encode_outcome(&self, outcome: Result<Found, LookupError>) -> v1::Outcome {
+    fn encode_outcome(&self, outcome: Result<OpenedValue, LookupError>) -> v1::Outcome {
         outcome.map(|found| self.encode_found(&found)).map_err(|error| error.public()).into()
     }
 
@@ -192,7 +192,11 @@ impl Service {
     }
 
     /// Puts the outcomes in the order of the request. `found` has one for each entry of `wanted` that was valid.
-    fn order_outcomes(&self, wanted: Vec<Result<WantedTarget, FieldError>>, found: Vec<Result<Found, LookupError>>) -> v1::GetManyReply {
+    fn order_outcomes(
+        &self,
+        wanted: Vec<Result<LookupTarget, FieldError>>,
+        found: Vec<Result<OpenedValue, LookupError>>,
+    ) -> v1::GetManyReply {
         let mut found = found.into_iter();
         let outcomes = wanted.into_iter().filter_map(|wanted| match wanted {
             Ok(_) => found.next().map(|outcome| self.encode_outcome(outcome)),
@@ -239,7 +243,7 @@ impl Service {
 
     /// Takes a place among the open streams, for the consumer that the credential stands for in the current root.
     fn take_stream_place(&self, credential: &Credential) -> Result<Place, LookupError> {
-        let holder = match credential.caller(&self.authenticator, None) {
+        let holder = match credential.verify_caller(&self.authenticator, None) {
             Ok(caller) => {
                 let known = self.lookup.identify_reader(&caller, FreshnessTarget::default());
                 Holder::Consumer(known.map_err(|error| self.lookup.count_refusal(error))?)
@@ -286,17 +290,17 @@ impl Watching {
 #[tonic::async_trait]
 impl v1::lookup_server::Lookup for Service {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Found>, Status> {
-        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
+        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
         self.answer_get(credential, request.into_inner()).await.map_err(|error| self.report_error("get", call_id.text(), &error))
     }
 
     async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Result<Response<v1::GetManyReply>, Status> {
-        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
+        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
         self.answer_get_many(credential, request.into_inner()).await.map_err(|error| self.report_error("get_many", call_id.text(), &error))
     }
 
     async fn list(&self, request: Request<v1::ListBoundRequest>) -> Result<Response<v1::ListBoundReply>, Status> {
-        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
+        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
         let listed = self.list_bound(credential, request.into_inner()).await;
         listed.map_err(|error| self.report_error("list", call_id.text(), &error))
     }
@@ -304,7 +308,7 @@ impl v1::lookup_server::Lookup for Service {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchReply, Status>> + Send>>;
 
     async fn watch(&self, request: Request<v1::GetRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
+        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
         let begun = self.begin_watch(credential, request.into_inner()).await;
         let watching = begun.map_err(|error| self.report_error("watch", call_id.text(), &error))?;
         Ok(Response::new(Box::pin(stream::unfold(watching, Watching::step))))
@@ -313,7 +317,7 @@ impl v1::lookup_server::Lookup for Service {
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 
     async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> Result<Response<Self::StreamStream>, Status> {
-        let (credential, call_id) = (Credential::of(&request), CallId::from_headers(request.metadata().as_ref()));
+        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
         let place = self.take_stream_place(&credential).map_err(|error| self.report_error("stream", call_id.text(), &error))?;
         let lookups = StreamLookups::new(self.clone(), credential);
         let pipeline = Pipeline { lookups, requests: request.into_inner(), ended: false, _place: place };

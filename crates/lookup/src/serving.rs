@@ -90,7 +90,7 @@ impl Serving {
 
     /// Counts the age from this checkpoint. It ignores a checkpoint that is not newer than the last one. Otherwise a repeated one would
     /// make the state look younger, and one from the disk could replace the same checkpoint as it was received.
-    pub fn checkpoint(&self, checkpoint: Checkpoint) {
+    pub fn record_checkpoint(&self, checkpoint: Checkpoint) {
         if self.checkpoint.load().as_ref().is_some_and(|last| last.time() >= checkpoint.time()) {
             return;
         }
@@ -156,7 +156,7 @@ impl Serving {
     }
 
     /// Waits until readers see `wanted` or a later position, for at most `patience`. Tells if they do.
-    pub async fn reached(&self, wanted: Position, patience: Duration) -> bool {
+    pub async fn wait_until_reached(&self, wanted: Position, patience: Duration) -> bool {
         self.wait_until(patience, |seen| seen.is_some_and(|seen| seen >= wanted)).await
     }
 
@@ -220,10 +220,10 @@ mod tests {
         let clock = Arc::new(ManualClock::at(UnixMillis::new(10_000)));
         let serving = Serving::new(clock.clone(), Arc::new(KeyRing::new(ClusterId::from_bytes([1; 16]))));
         let time = UnixMillis::new(9_000);
-        serving.checkpoint(Checkpoint::received(time, &*clock));
+        serving.record_checkpoint(Checkpoint::received(time, &*clock));
         clock.advance(Duration::from_secs(5));
         clock.set_wall(UnixMillis::new(9_000));
-        serving.checkpoint(Checkpoint::restored(time, time, time, &*clock));
+        serving.record_checkpoint(Checkpoint::restored(time, time, time, &*clock));
         assert_eq!(serving.age(), Age::Known(Duration::from_secs(6)), "it became no younger");
     }
 }

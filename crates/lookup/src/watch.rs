@@ -13,9 +13,9 @@ use std::{
 
 use tokio::sync::watch;
 use types::{Generation, Position, SecretId, Version};
-use wire::parse::{FreshnessTarget, WantedTarget};
+use wire::parse::{FreshnessTarget, LookupTarget};
 
-use crate::{Caller, Found, Lookup, LookupError, prepare::Query};
+use crate::{Caller, Lookup, LookupError, OpenedValue, prepare::Query};
 
 /// The time between two checks without a new root. The age, an expired token or a new key can change the answer without one.
 const RECHECK: Duration = Duration::from_secs(2);
@@ -27,7 +27,7 @@ type Fingerprint = Result<(SecretId, Version, Generation), Discriminant<LookupEr
 pub struct Watch {
     lookup: Arc<Lookup>,
     caller: Caller,
-    wanted: WantedTarget,
+    wanted: LookupTarget,
     freshness: FreshnessTarget,
     positions: watch::Receiver<Option<Position>>,
     last: Option<Fingerprint>,
@@ -35,7 +35,7 @@ pub struct Watch {
 
 impl Watch {
     /// Watches the answer that a lookup with the same arguments would get.
-    pub fn new(lookup: Arc<Lookup>, caller: Caller, wanted: WantedTarget, freshness: FreshnessTarget) -> Self {
+    pub fn new(lookup: Arc<Lookup>, caller: Caller, wanted: LookupTarget, freshness: FreshnessTarget) -> Self {
         let positions = lookup.serving().watch_position();
         Self { lookup, caller, wanted, freshness, positions, last: None }
     }
@@ -45,7 +45,7 @@ impl Watch {
     /// # Errors
     /// Returns [`LookupError`] if that is the current answer. A later change may resolve most of them. After an error for which
     /// [`LookupError::is_final`] holds, drop the watch.
-    pub async fn next(&mut self) -> Result<Found, LookupError> {
+    pub async fn next(&mut self) -> Result<OpenedValue, LookupError> {
         loop {
             // Mark the position as seen before looking. The wait below then notices a root that arrives during the look.
             self.positions.borrow_and_update();
@@ -64,7 +64,7 @@ impl Watch {
 
     /// Returns the answer if it differs from the last one. It first checks without opening the value, because most roots change something
     /// else.
-    async fn check_for_change(&mut self) -> Option<Result<Found, LookupError>> {
+    async fn check_for_change(&mut self) -> Option<Result<OpenedValue, LookupError>> {
         let peeked = self.lookup.peek(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness });
         if self.last == Some(peeked.as_ref().map(|&(secret, version, generation, _)| (secret, version, generation)).map_err(discriminant)) {
             return None;

@@ -37,7 +37,7 @@ pub use peers::{ConsumerPattern, PeerRule, UnitRule};
 pub use rates::Rates;
 pub use sections::{ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen};
 pub use snapshots::SnapshotsConfig;
-pub use units::{ByteSize, FileMode, HostPort, Never, UnitError};
+pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError};
 pub use workers::{WorkerRoute, Workerd, WorkersConfig, WorkersEdge, WorkersListen};
 
 #[derive(Debug, thiserror::Error)]

@@ -11,7 +11,7 @@
 //! 2. Our clients offer only the hybrid key exchange X25519MLKEM768. So a connection that is recorded today stays closed to a future
 //!    quantum computer. Servers also accept X25519, for services that support nothing better.
 //! 3. A certificate that names no identity, or more than one, ends the handshake.
-//! 4. A client that expects control nodes asks its [`Judge`] about each server, whatever its host name is. A certificate from the right CA
+//! 4. A client that expects control nodes asks its [`ServerCheck`] about each server, whatever its host name is. A certificate from the right CA
 //!    is not enough.
 //! 5. A node with an expired certificate can still connect. Each call checks [`PeerCertificate::is_expired`]. Only calls that renew a
 //!    certificate or keep the voters running are accepted then.
@@ -31,7 +31,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
-pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, Judge, unix_channel};
+pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, unix_channel};
 pub use identity::{CertifiedRole, IdentityError, PeerCertificate, PeerIdentity};
 pub use issue::{
     AUTHORITY_LIFETIME, CERTIFICATE_NAMES_MAX, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem,

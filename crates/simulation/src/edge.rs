@@ -10,10 +10,10 @@ use std::{
 
 use consensus::Drive;
 use feed::{
-    Anchor, CheckpointSeen, Core, CoreOptions, CoreParts, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, Inline,
-    NoKeys, OpenTable, Publish, Tables,
+    Anchor, CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Inline, NoKeys,
+    OpenTable, Publish, Tables, VerifiedCheckpoint,
 };
-use lookup::{Checkpoint, Lookup, Served, Serving};
+use lookup::{Checkpoint, Lookup, ReaderTable, Serving};
 use openraft::AsyncRuntime;
 use seal::KeyRing;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
@@ -133,9 +133,9 @@ impl Publish for Readers {
         }
     }
 
-    fn checkpoint(&self, seen: CheckpointSeen) {
+    fn checkpoint(&self, seen: VerifiedCheckpoint) {
         let clock = &**self.serving.clock();
-        self.serving.checkpoint(match seen.restored_wall {
+        self.serving.record_checkpoint(match seen.restored_wall {
             None => Checkpoint::received(seen.time, clock),
             Some(mark) => Checkpoint::restored(seen.time, mark, seen.passed, clock),
         });
@@ -164,7 +164,7 @@ impl Following {
             publish: self.readers.clone(),
             keys: Arc::new(NoKeys),
         };
-        let core = Core::open(self.core.clone(), parts)?;
+        let core = FollowerCore::open(self.core.clone(), parts)?;
         let parts = FollowerParts {
             dial: self.shared.network.dialer(self.node),
             clock: self.clock.clone(),
@@ -283,7 +283,7 @@ impl Edge {
         let clock = Arc::new(SimClock::new(self.skew.clone()));
         let serving = Arc::new(Serving::new(clock.clone(), self.keys.clone()));
         let name = format!("edge-{}", self.node).parse().expect("a name");
-        let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(Served::new(SERVED_ROWS)), &name));
+        let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(ReaderTable::new(SERVED_ROWS)), &name));
         let mut core = CoreOptions::new(CLUSTER, self.anchor, "edge");
         core.drive = Drive::Inline;
         // This is so small that most values of a run count as large.

@@ -201,7 +201,7 @@ impl World {
         for node in &nodes {
             fleet.add(Arc::new(Voter::new(*node, nodes.clone(), draws.number(), sizes, skew(), shared.clone())));
         }
-        let anchor = Anchor::of(voter::CLUSTER, &operator::first_signers(&fleet.alive()));
+        let anchor = Anchor::from_signer_set(voter::CLUSTER, &operator::first_signers(&fleet.alive()));
         oracle.anchored(anchor);
         let keys = Arc::new(Keys::new(draws.number(), oracle.clone()));
         let edge = |node| {

@@ -22,7 +22,7 @@ use std::{
     time::Duration,
 };
 
-use feed::{Anchor, CheckpointSeen};
+use feed::{Anchor, VerifiedCheckpoint};
 use seams::mutation;
 use state::{ChangeSet, Propagated, Root, State, record::SecretRecord};
 use types::{NodeId, Position, SealedValue, SecretId, StoreId, UnixMillis, ValueId, Version};
@@ -377,7 +377,7 @@ impl Oracle {
     }
 
     /// Checks a checkpoint from which an edge counts its age.
-    pub(super) fn checkpoint(&self, edge: NodeId, seen: CheckpointSeen) {
+    pub(super) fn checkpoint(&self, edge: NodeId, seen: VerifiedCheckpoint) {
         let mut books = lock(&self.books);
         self.history.event(format_args!("edge {edge} hears of {} at {}", seen.position, seen.time.get()));
         let ticked = books.ticks.get(&seen.time).copied();

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lookup::{Lookup, WantedTarget, Which};
+use lookup::{Lookup, LookupTarget, VersionChoice};
 use openraft::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 use types::{Position, Revision};
@@ -95,7 +95,7 @@ impl Client {
 }
 
 fn tell(edge: &Edge, lookup: &Lookup, ask: &Ask, caller: &lookup::Caller) -> Told {
-    let wanted = WantedTarget { binding: ask.binding.clone(), secret: ask.secret.clone(), which: Which::Current };
+    let wanted = LookupTarget { binding: ask.binding.clone(), secret: ask.secret.clone(), which: VersionChoice::Current };
     let found = lookup.get(caller, &wanted, ask.freshness);
     let serving = lookup.serving();
     Told {

@@ -64,7 +64,7 @@ impl State {
         if index <= self.applied && !mutation::is_on(Mutation::AppliedTwice) {
             return Err(Halt::Order { index, applied: self.applied });
         }
-        self.may_follow(index, command, FEATURE_LEVEL_MAX)?;
+        self.check_level(index, command, FEATURE_LEVEL_MAX)?;
 
         let time = self.time.max(command.stamp);
         let mut view = View::new(self, index, time);
@@ -100,7 +100,7 @@ impl State {
 
     /// Checks that a node that knows feature levels up to `known` may apply `command`, and can continue after it. A node that is held
     /// below [`FEATURE_LEVEL_MAX`] must call this before [`State::apply`].
-    pub fn may_follow(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
+    pub fn check_level(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
         let brought = match &command.body {
             CommandBody::InitCluster(init) => init.settings.feature_level,
             // `apply` refuses any level but the next one, and a node can do that without knowing the level.

@@ -140,14 +140,14 @@ impl Propagated {
     /// The first signer set of the current generation; `None` in an empty state. A node that joins pins this set, and follows the
     /// chain of signer sets from there.
     pub fn first_signer_set(&self) -> Result<Option<SignerSetRecord>, ReadError> {
-        let begun = self.generation_begun(self.generation())?.and_then(|record| SignedGeneration::decode(&record.signed).ok());
-        self.signer_set_of(begun.map_or(1, |signed| signed.statement.signer_set))
+        let begun = self.generation_record(self.generation())?.and_then(|record| SignedGeneration::decode(&record.signed).ok());
+        self.signer_set_by_version(begun.map_or(1, |signed| signed.statement.signer_set))
     }
 }
 
 /// The input for a new generation.
 #[derive(Clone, Debug, Default)]
-pub struct Beginning {
+pub struct GenerationPlan {
     /// The time, by the clock of the machine that restores.
     pub time: UnixMillis,
     /// The highest revision that any edge may hold. The new generation begins above it and above the restored revision. If nobody
@@ -172,7 +172,7 @@ pub const REVISIONS_SPARED: u64 = 1 << 32;
 
 /// The first state of a new generation.
 #[derive(Clone, Debug)]
-pub struct Begun {
+pub struct NewGeneration {
     /// The state after both change sets. Its applied index is that of the restored state.
     pub state: State,
     /// The signed statement, which is also in the state.
@@ -211,7 +211,11 @@ pub enum GenerationError {
 ///
 /// # Errors
 /// [`GenerationError`]. `sign` has not been called then.
-pub fn begin_generation(restored: &State, beginning: &Beginning, sign: impl FnOnce(&[u8]) -> [u8; 64]) -> Result<Begun, GenerationError> {
+pub fn begin_generation(
+    restored: &State,
+    beginning: &GenerationPlan,
+    sign: impl FnOnce(&[u8]) -> [u8; 64],
+) -> Result<NewGeneration, GenerationError> {
     let settings = restored.settings()?.ok_or(GenerationError::Empty)?;
     if restored.recovery()?.is_none() {
         return Err(GenerationError::NoRecoveryKey);
@@ -271,7 +275,7 @@ pub fn begin_generation(restored: &State, beginning: &Beginning, sign: impl FnOn
     let change = Change { key: TypedKey::Generation { generation }.encode(), value: Some(record.encode()) };
     let says = ChangeSet::new(from.chain, Position::new(generation, second), time, begin.hash, vec![change]);
     state.propagated.advance(&says);
-    Ok(Begun { state, signed, sets: [Arc::new(begin), Arc::new(says)], audit })
+    Ok(NewGeneration { state, signed, sets: [Arc::new(begin), Arc::new(says)], audit })
 }
 
 type Records = BTreeMap<Key, Option<Bytes>>;
@@ -279,7 +283,7 @@ type Records = BTreeMap<Key, Option<Bytes>>;
 /// All records that change before the statement is added, and the new signer set.
 fn collect_records(
     restored: &State,
-    beginning: &Beginning,
+    beginning: &GenerationPlan,
     settings: &SettingsRecord,
     time: UnixMillis,
 ) -> Result<(Records, SignerSetRecord), GenerationError> {
@@ -317,7 +321,7 @@ fn collect_records(
 }
 
 /// The node records that change, and those of the signers.
-fn collect_nodes(restored: &State, beginning: &Beginning, time: UnixMillis) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
+fn collect_nodes(restored: &State, beginning: &GenerationPlan, time: UnixMillis) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
     let mut nodes = BTreeMap::new();
     for node in &beginning.remove {
         let Some(record) = restored.node(*node)? else {
@@ -341,7 +345,7 @@ fn collect_nodes(restored: &State, beginning: &Beginning, time: UnixMillis) -> R
 }
 
 fn build_signer_set(
-    beginning: &Beginning,
+    beginning: &GenerationPlan,
     settings: &SettingsRecord,
     nodes: &BTreeMap<NodeId, NodeRecord>,
 ) -> Result<SignerSetRecord, GenerationError> {

@@ -124,7 +124,7 @@ pub enum Content {
 
 impl Content {
     /// Wraps the bytes of the record under `key`. If it is a sealed value above the bound of `place`, it is stored there.
-    pub fn of(key: &Key, bytes: Bytes, place: Option<&Arc<dyn LargeValues>>) -> Self {
+    pub fn new(key: &Key, bytes: Bytes, place: Option<&Arc<dyn LargeValues>>) -> Self {
         match place.filter(|place| is_large(key, bytes.len(), place.bound())) {
             Some(place) => Self::Large(Arc::clone(place).keep(leaf(key, &bytes), bytes)),
             None => Self::Inline(bytes),

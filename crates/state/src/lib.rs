@@ -51,21 +51,23 @@ pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
     AuthorityShare, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster, KekStep, LimitsEdit,
     MemberChange, MemberNote, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NodeEnvelope, Origin,
-    PointerMove, Principal, Reminder, ReminderEdit, RequestKey, Rewrap, RotateAuthority, SealedInput, SeenRead, Stage, TokenHolder,
+    PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, RotateAuthority, SealedInput, Stage, TokenHolder,
     WorkerLimitsEdit,
 };
 pub use format::FormatError;
-pub use generation::{Beginning, Begun, GenerationError, GenerationStatement, REVISIONS_SPARED, SignedGeneration, begin_generation};
+pub use generation::{
+    GenerationError, GenerationPlan, GenerationStatement, NewGeneration, REVISIONS_SPARED, SignedGeneration, begin_generation,
+};
 pub use key::{JobId, Key, KeyError, Keyspace, Prefix, Recipient, ReminderKind, TypedKey};
 pub use large::{Content, LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
-    BUCKETS, Basis, ChainError, ChainHead, Loading, Propagated, ReadError, Root, bucket_hash, bucket_of, leaf as record_hash,
+    BUCKETS, Basis, ChainError, ChainHead, Propagated, ReadError, Root, StateLoader, bucket_hash, bucket_of, leaf as record_hash,
     root_of_buckets,
 };
-pub use reads::{Read, reads_of};
+pub use reads::{Read, trace_reads};
 pub use reply::{Refusal, RefusalKind, Reply, ReplyBody};
-pub use state::{Applied, DeletedStore, DeletionPreview, LoadError, Operator, Page, SealingDek, State, Write, each};
+pub use state::{Applied, DeletedStore, DeletionPreview, LoadError, Operator, Page, SealingDek, State, Write, read_all_pages};
 pub use statement::{AccessStatement, CheckpointStatement, RevocationStatement, SealStatement, Signed, Statement, StatementError};
 
 use types::FeatureLevel;

@@ -62,7 +62,7 @@ pub struct Propagated {
 }
 
 /// A state that is being loaded from a snapshot or a table.
-pub struct Loading {
+pub struct StateLoader {
     state: Propagated,
     portion: Vec<(Key, Option<Content>)>,
 }
@@ -102,7 +102,7 @@ impl Propagated {
 
     /// Wraps the bytes of a record in the way in which this state holds them.
     pub fn content(&self, key: &Key, bytes: Bytes) -> Content {
-        Content::of(key, bytes, self.place.as_ref())
+        Content::new(key, bytes, self.place.as_ref())
     }
 
     /// The size of the largest value that this state holds in memory.
@@ -112,8 +112,8 @@ impl Propagated {
 
     /// Like [`Propagated::from_records`], but takes one record at a time, and stores large values in the place of this state. This
     /// state must be empty.
-    pub fn load(self) -> Loading {
-        Loading { state: self, portion: Vec::new() }
+    pub fn load(self) -> StateLoader {
+        StateLoader { state: self, portion: Vec::new() }
     }
 
     pub const fn position(&self) -> Position {
@@ -133,15 +133,15 @@ impl Propagated {
         self.head
     }
 
-    /// The root of the Merkle tree over all records. If records have changed since the last [`Propagated::settle`], this has to
+    /// The root of the Merkle tree over all records. If records have changed since the last [`Propagated::update_hashes`], this has to
     /// compute hashes.
     pub fn state_root(&self) -> Hash {
         self.buckets.root()
     }
 
     /// Computes the hashes that are due. Call this before others get the state: otherwise each clone has to compute them again.
-    pub fn settle(&mut self) {
-        self.buckets.settle();
+    pub fn update_hashes(&mut self) {
+        self.buckets.update_hashes();
     }
 
     /// The memory for all keys and values, without the map around them. A value that is stored elsewhere counts as
@@ -213,7 +213,7 @@ impl Propagated {
         let place = self.place.as_ref();
         let mut changes = Vec::with_capacity(set.changes.len());
         for change in &set.changes {
-            let content = match change.value.clone().map(|value| Content::of(&change.key, value, place)) {
+            let content = match change.value.clone().map(|value| Content::new(&change.key, value, place)) {
                 // Small records share the bytes of the change set. Copy them, or each of them would keep the whole set in memory.
                 Some(Content::Inline(bytes)) => Some(Content::Inline(Bytes::copy_from_slice(&bytes))),
                 other => other,
@@ -234,13 +234,13 @@ impl Propagated {
     }
 }
 
-impl Loading {
+impl StateLoader {
     /// How many records are taken over at once. Memory thus never holds a second copy of all records.
     const PORTION: usize = 65_536;
 
     pub fn put(&mut self, key: Key, content: Content) {
         let content = match content {
-            Content::Inline(bytes) => Content::of(&key, bytes, self.state.place.as_ref()),
+            Content::Inline(bytes) => Content::new(&key, bytes, self.state.place.as_ref()),
             large @ Content::Large(_) => large,
         };
         self.portion.push((key, Some(content)));
@@ -252,7 +252,7 @@ impl Loading {
     /// Returns the finished state, which is at `head`.
     pub fn finish(mut self, head: ChainHead) -> Propagated {
         self.state.change(self.portion);
-        self.state.settle();
+        self.state.update_hashes();
         self.state.head = head;
         self.state
     }

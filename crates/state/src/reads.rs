@@ -31,7 +31,7 @@ impl Drop for Noting {
 }
 
 /// Runs `query`, and returns its result with every read that it did on this thread. Queries that are noted do not nest.
-pub fn reads_of<T>(query: impl FnOnce() -> T) -> (T, Vec<Read>) {
+pub fn trace_reads<T>(query: impl FnOnce() -> T) -> (T, Vec<Read>) {
     NOTED.with_borrow_mut(Vec::clear);
     IS_NOTING.set(true);
     let noting = Noting;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use types::{AccountId, DekId, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, StoreId, TokenId, UnixMillis};
 
 pub use deleted::DeletedStore;
-pub use lists::{Page, each};
+pub use lists::{Page, read_all_pages};
 pub use load::LoadError;
 pub use operators::Operator;
 pub(crate) use operators::{managed_within, member_of, own_account};
@@ -96,8 +96,8 @@ impl State {
     }
 
     /// Computes the hashes that are due. Call this before others get the state: otherwise each clone has to compute them again.
-    pub fn settle(&mut self) {
-        self.propagated.settle();
+    pub fn update_hashes(&mut self) {
+        self.propagated.update_hashes();
     }
 
     /// The bytes of all keys and values. A copy of the state on disk takes about as much.

@@ -19,7 +19,7 @@ pub mod snapshot;
 pub mod table;
 pub mod values;
 
-pub use log::{Cut, Done, Drive, LogError, LogOptions, LogReader, LogWriter, Slot, completion};
+pub use log::{Done, Drive, LogError, LogOptions, LogReader, LogWriter, Slot, TornEnd, completion};
 pub use snapshot::{SnapshotError, SnapshotFolder, SnapshotInfo, SnapshotReader, SnapshotWriter};
 pub use table::{
     Durable, MemTable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_anew, open_or_set_aside,

@@ -96,7 +96,7 @@ use std::{path::PathBuf, sync::Arc};
 
 pub use error::LogError;
 pub use reader::LogReader;
-pub use recover::Cut;
+pub use recover::TornEnd;
 pub use writer::{LogWriter, completion};
 
 /// The longest value of a slot, and the longest purge note.

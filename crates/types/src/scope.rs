@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 use crate::ConsumerKind;
 
 /// One row of the table of scopes.
-struct Row {
+struct ScopeRow {
     name: &'static str,
     also: &'static [&'static str],
     kind: ConsumerKind,
 }
 
 /// The position of a row is the scope's number. That number is stored, so new rows are only added at the end.
-const TABLE: [Row; 6] = [
-    Row { name: "workers", also: &[], kind: ConsumerKind::Worker },
-    Row { name: "ai_gateway", also: &["ai-gateway"], kind: ConsumerKind::Gateway },
-    Row { name: "dex", also: &[], kind: ConsumerKind::Dex },
-    Row { name: "access", also: &[], kind: ConsumerKind::Access },
-    Row { name: "containers", also: &[], kind: ConsumerKind::Container },
-    Row { name: "websearch", also: &[], kind: ConsumerKind::Websearch },
+const TABLE: [ScopeRow; 6] = [
+    ScopeRow { name: "workers", also: &[], kind: ConsumerKind::Worker },
+    ScopeRow { name: "ai_gateway", also: &["ai-gateway"], kind: ConsumerKind::Gateway },
+    ScopeRow { name: "dex", also: &[], kind: ConsumerKind::Dex },
+    ScopeRow { name: "access", also: &[], kind: ConsumerKind::Access },
+    ScopeRow { name: "containers", also: &[], kind: ConsumerKind::Container },
+    ScopeRow { name: "websearch", also: &[], kind: ConsumerKind::Websearch },
 ];
 
 /// A product in which a secret may be used. Consumers of the matching kind may read secrets that have the scope.

@@ -75,7 +75,7 @@ pub fn append(message: &impl Message, to: &mut Vec<u8>) {
 
 /// A request for the current value without further conditions, as it lies in its frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PlainRequest<'a> {
+pub struct BorrowedRequest<'a> {
     pub tag: u64,
     /// The encoded `consumer`; empty if the request names none.
     pub consumer: &'a [u8],
@@ -85,7 +85,7 @@ pub struct PlainRequest<'a> {
     pub secret: &'a [u8],
 }
 
-impl<'a> PlainRequest<'a> {
+impl<'a> BorrowedRequest<'a> {
     /// Reads a request without copying anything. Returns none for any other request, and
     /// for one that is not written as libraries write it. [`decode`] reads all of them.
     pub fn read(frame: &'a [u8]) -> Option<Self> {
@@ -197,16 +197,16 @@ mod tests {
         let of_store = v1::Wanted { binding: "ALL".into(), secret: "DB".into(), ..Default::default() };
         let frame = v1::StreamRequest { tag: 300, get: Some(get(of_store.clone())) }.encode_to_vec();
         let (encoded, binding, secret) = (consumer.encode_to_vec(), b"ALL", b"DB");
-        assert_eq!(PlainRequest::read(&frame), Some(PlainRequest { tag: 300, consumer: &encoded, binding, secret }));
+        assert_eq!(BorrowedRequest::read(&frame), Some(BorrowedRequest { tag: 300, consumer: &encoded, binding, secret }));
         let frame = request(1).encode_to_vec();
-        assert_eq!(PlainRequest::read(&frame), Some(PlainRequest { tag: 1, consumer: b"", binding: b"DB", secret: b"" }));
+        assert_eq!(BorrowedRequest::read(&frame), Some(BorrowedRequest { tag: 1, consumer: b"", binding: b"DB", secret: b"" }));
         for other in [&frame[..frame.len() - 1], &frame[2..], &[&frame[..], b"\x08\x01"].concat(), b""] {
-            assert_eq!(PlainRequest::read(other), None);
+            assert_eq!(BorrowedRequest::read(other), None);
         }
         let previous = v1::Wanted { which: Some(v1::wanted::Which::Version(3)), ..of_store.clone() };
         let fresh = v1::GetRequest { freshness: Some(v1::Freshness { max_age_ms: Some(1), ..Default::default() }), ..get(of_store) };
         for get in [get(previous), fresh] {
-            assert_eq!(PlainRequest::read(&v1::StreamRequest { tag: 1, get: Some(get) }.encode_to_vec()), None);
+            assert_eq!(BorrowedRequest::read(&v1::StreamRequest { tag: 1, get: Some(get) }.encode_to_vec()), None);
         }
     }
 

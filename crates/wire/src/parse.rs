@@ -282,31 +282,31 @@ impl From<Option<v1::Page>> for PageTarget {
 
 /// The version that a lookup reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Which {
+pub enum VersionChoice {
     Current,
     Previous,
     Exact(Version),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct WantedTarget {
+pub struct LookupTarget {
     pub binding: BindingName,
     /// The secret to read if the binding is to a store.
     pub secret: Option<SecretName>,
-    pub which: Which,
+    pub which: VersionChoice,
 }
 
-impl TryFrom<v1::Wanted> for WantedTarget {
+impl TryFrom<v1::Wanted> for LookupTarget {
     type Error = FieldError;
     fn try_from(message: v1::Wanted) -> Result<Self, FieldError> {
         let secret = if message.secret.is_empty() { None } else { Some(name("secret", message.secret)?) };
         let which = match message.which {
-            None => Which::Current,
+            None => VersionChoice::Current,
             Some(v1::wanted::Which::Version(0)) => return Err(FieldError::new("version", "is 0; versions count from 1")),
-            Some(v1::wanted::Which::Version(version)) => Which::Exact(Version::new(version)),
+            Some(v1::wanted::Which::Version(version)) => VersionChoice::Exact(Version::new(version)),
             Some(v1::wanted::Which::Pointer(number)) => match v1::Pointer::try_from(number) {
-                Ok(v1::Pointer::Unspecified | v1::Pointer::Current) => Which::Current,
-                Ok(v1::Pointer::Previous) => Which::Previous,
+                Ok(v1::Pointer::Unspecified | v1::Pointer::Current) => VersionChoice::Current,
+                Ok(v1::Pointer::Previous) => VersionChoice::Previous,
                 Err(_) => return Err(FieldError::new("pointer", format_args!("no pointer has the number {number}"))),
             },
         };
@@ -334,14 +334,14 @@ impl From<Option<v1::Freshness>> for FreshnessTarget {
 pub struct GetTarget {
     /// The consumer, if the caller named one.
     pub consumer: Option<ConsumerTarget>,
-    pub wanted: WantedTarget,
+    pub wanted: LookupTarget,
     pub freshness: FreshnessTarget,
 }
 
 impl TryFrom<v1::GetRequest> for GetTarget {
     type Error = FieldError;
     fn try_from(message: v1::GetRequest) -> Result<Self, FieldError> {
-        let wanted = WantedTarget::try_from(required("wanted", message.wanted)?).map_err(|error| error.under("wanted"))?;
+        let wanted = LookupTarget::try_from(required("wanted", message.wanted)?).map_err(|error| error.under("wanted"))?;
         Ok(Self { consumer: optional_consumer(message.consumer)?, wanted, freshness: message.freshness.into() })
     }
 }
@@ -352,7 +352,7 @@ pub struct GetManyTarget {
     /// The consumer, if the caller named one.
     pub consumer: Option<ConsumerTarget>,
     /// The entries in the order of the request.
-    pub wanted: Vec<Result<WantedTarget, FieldError>>,
+    pub wanted: Vec<Result<LookupTarget, FieldError>>,
     pub freshness: FreshnessTarget,
 }
 
@@ -364,7 +364,7 @@ impl TryFrom<v1::GetManyRequest> for GetManyTarget {
             return Err(FieldError::too_large("wanted", format_args!("has {count} entries, at most {GET_MANY_MAX} are allowed")));
         }
         let parse = |(place, wanted): (usize, v1::Wanted)| {
-            WantedTarget::try_from(wanted).map_err(|error| error.under(format_args!("wanted[{place}]")))
+            LookupTarget::try_from(wanted).map_err(|error| error.under(format_args!("wanted[{place}]")))
         };
         let wanted = message.wanted.into_iter().enumerate().map(parse).collect();
         Ok(Self { consumer: optional_consumer(message.consumer)?, wanted, freshness: message.freshness.into() })

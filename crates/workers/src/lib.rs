@@ -31,4 +31,4 @@ pub use edge_socket::{EdgeSocket, SocketError};
 pub use plan::{AccountPlan, BindingPlan, ModulePlan, Plan, SharePlan, VersionPlan, WorkerPlan};
 pub use routes::{Pattern, PatternError};
 pub use run::{RunError, Running, run};
-pub use workerd_config::config_of;
+pub use workerd_config::render_consumer_config;

@@ -210,7 +210,7 @@ fn write_secret_binding(out: &mut String, name: &str, service: &str, props: &str
 }
 
 /// A configuration for a `workerd` that somebody else runs. Its worker reads what is bound to a consumer, such as `worker/shop`.
-pub fn config_of(consumer: &str, names: &[String], edge: &Path) -> String {
+pub fn render_consumer_config(consumer: &str, names: &[String], edge: &Path) -> String {
     let mut out = String::new();
     // Writing to a String cannot fail.
     let _ = write_consumer_config(&mut out, consumer, names, edge);

@@ -195,7 +195,7 @@ async fn live(fleet: &mut Fleet, view: &View, mut keyboard: Keyboard) {
     loop {
         let pressed = tokio::select! {
             biased;
-            key = keyboard.key() => Some(key),
+            key = keyboard.next_key() => Some(key),
             () = view.clock.sleep(LOOK_EVERY) => None,
         };
         let name = names[chosen].clone();

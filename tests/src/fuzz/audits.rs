@@ -121,7 +121,7 @@ fn written(entries: &[AuditEntryLine]) -> Vec<u8> {
 fn export(bytes: &[u8]) -> Seen {
     let mut checker = Checker::new(None, vec![(NODE, key().public())]);
     let lines = || bytes.split_inclusive(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    let taken = lines().try_for_each(|line| checker.line(line));
+    let taken = lines().try_for_each(|line| checker.check_line(line));
     let Checked { begin, entries, first, last, signed_by, checked, not_checked, faults, faults_more } =
         match taken.and_then(|()| checker.end()) {
             Ok(checked) => checked,

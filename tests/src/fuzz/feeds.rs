@@ -92,7 +92,7 @@ fn cuts() -> &'static [(SnapshotBegin, SnapshotChunk)] {
             let (chain_hash, state_root) = (unsealed.chain_hash(), unsealed.state_root());
             let statement = SealStatement { cluster: CLUSTER, chain, position, chain_hash, state_root };
             let cut = cut(Signed { statement, signer: NodeId::new(1), signer_set: 1, signature: [5; 64] }.encode());
-            Some((cut.begin(0), cut.chunk(0)?))
+            Some((cut.begin(0), cut.make_chunk(0)?))
         };
         history().states.iter().take(3).filter_map(cut).collect()
     })
@@ -107,7 +107,7 @@ fn chunks() -> Vec<Vec<u8>> {
 }
 
 fn begun(number: usize) -> SnapshotBuilder {
-    SnapshotBuilder::apart(CLUSTER, &cuts()[number].0, 1 << 20).expect("a snapshot that begins well")
+    SnapshotBuilder::begin_untrusted(CLUSTER, &cuts()[number].0, 1 << 20).expect("a snapshot that begins well")
 }
 
 fn chunk(input: &[u8]) -> Seen {
@@ -125,9 +125,9 @@ fn chunk(input: &[u8]) -> Seen {
     BEGUN.with_borrow_mut(|all| {
         all.resize_with(cuts().len(), || None);
         let mut snapshot = all[number].take().unwrap_or_else(|| begun(number));
-        match snapshot.chunk(&sent) {
+        match snapshot.add_chunk(&sent) {
             Ok(()) => {
-                assert!(snapshot.chunk(&sent).is_err(), "a chunk is taken once");
+                assert!(snapshot.add_chunk(&sent).is_err(), "a chunk is taken once");
                 Seen::Read(format!("{} buckets", proof.len() / 2))
             }
             Err(fault) => {

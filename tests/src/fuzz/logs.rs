@@ -125,7 +125,7 @@ fn log(input: &[u8]) -> Seen {
     let (bounds, _) = reader.bounds();
     let read = |reader: &store::LogReader| reader.read(bounds.clone(), 1 << 16).map_err(|error| error.to_string());
     let (entries, slots) = (read(&reader), (reader.slot(Slot::Vote), reader.slot(Slot::Committed)));
-    let cut = writer.cut().is_some();
+    let cut = writer.torn_end().is_some();
     writer.close().expect("a log that opened closes");
     // The first opening may have mended the log. The second one must find the same entries.
     let (_again, reader) = open().expect("a log that opened opens again");

@@ -59,7 +59,7 @@ messages! {
     StoreRef => |message| said(parse::StoreTarget::try_from(message)),
     SecretRef => |message| said(parse::SecretTarget::try_from(message)),
     ConsumerRef => |message| said(parse::ConsumerTarget::try_from(message)),
-    Wanted => |message| said(parse::WantedTarget::try_from(message)),
+    Wanted => |message| said(parse::LookupTarget::try_from(message)),
     NewSecret => |message| said(parse::new_secret(message)),
     SetValueRequest => |message: v1::SetValueRequest| said(parse::request_id(&message.request_id).and(parse::value("value", &message.value))),
     EditSecretRequest => |message: v1::EditSecretRequest| said(parse::scopes("scopes", &message.scopes.unwrap_or_default().scopes)),

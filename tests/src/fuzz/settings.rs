@@ -146,7 +146,7 @@ fn imports() -> Vec<Vec<u8>> {
 }
 
 fn import(bytes: &[u8]) -> Seen {
-    match cli::imported(bytes, None) {
+    match cli::list_import_names(bytes, None) {
         Ok(found) => {
             let held: usize = found.iter().map(|(_, length)| length).sum();
             // The file may be in UTF-16. Two bytes there can become three bytes of UTF-8.

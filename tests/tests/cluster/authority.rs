@@ -52,7 +52,7 @@ impl Thief {
     fn forge(&self, name: &str, identity: &PeerIdentity, role: Option<CertifiedRole>) -> TlsFiles {
         let at = |ending: &str| self.folder.path().join(format!("{name}.{ending}"));
         let files = TlsFiles { cert: at("pem"), key: at("key"), ca: at("ca") };
-        let key = NodeKey::kept_or_new(&files.key).unwrap();
+        let key = NodeKey::read_or_create(&files.key).unwrap();
         let validity = Validity::lease(RealClock::new().wall(), Duration::from_secs(86_400));
         let leaf = Leaf { identity, role, public_key: &key.public_key(), names: &[], validity };
         fs::write(&files.cert, certificates_pem([self.issuer.issue(&leaf).unwrap().as_slice()])).unwrap();

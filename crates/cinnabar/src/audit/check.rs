@@ -123,7 +123,7 @@ impl Checker {
     }
 
     /// Checks the next line.
-    pub(super) fn line(&mut self, line: &[u8]) -> Result<(), Failure> {
+    pub(super) fn check_line(&mut self, line: &[u8]) -> Result<(), Failure> {
         self.lines += 1;
         let parsed: Result<AuditLine, _> = serde_json::from_slice(line);
         match parsed {
@@ -144,7 +144,7 @@ impl Checker {
             _ if self.begin.is_none() => {
                 return Err(Failure::usage("this is no file that `cinnabar audit export` wrote: its first line does not read"));
             }
-            Ok(AuditLine::Entry(entry)) => self.entry(entry),
+            Ok(AuditLine::Entry(entry)) => self.check_entry(entry),
             Ok(AuditLine::End(end)) if self.end.is_none() => self.end = Some(end),
             Ok(AuditLine::Begin(_) | AuditLine::End(_)) => self.fault("a second beginning or end"),
             Err(_) => self.fault("it is no line of an export: changed, or cut off"),
@@ -152,7 +152,7 @@ impl Checker {
         Ok(())
     }
 
-    fn entry(&mut self, line: AuditEntryLine) {
+    fn check_entry(&mut self, line: AuditEntryLine) {
         self.entries += 1;
         let at = line.sequence;
         if self.end.is_some() {
@@ -163,7 +163,7 @@ impl Checker {
         let Some((entry, stored)) = read else {
             self.name(at, format!("entry {at} was changed: its stored bytes do not read"));
             if let Some(last) = self.last.filter(|last| last.sequence + 1 == at) {
-                self.settle(None);
+                self.report_broken_entry(None);
                 (self.last, self.unread) = (Some(Link { sequence: at, ..last }), true);
             }
             return;
@@ -175,11 +175,11 @@ impl Checker {
         } else if shown.as_ref() != Some(&line) {
             self.name(at, format!("entry {at} was changed: what can be read of it is not what its stored bytes say"));
         }
-        self.follow(link);
+        self.check_link(link);
     }
 
     /// Checks the entry's place in the chain.
-    fn follow(&mut self, link: Link) {
+    fn check_link(&mut self, link: Link) {
         let Link { sequence, previous, hash } = link;
         if self.noted.is_some_and(|(noted, _)| noted == sequence) {
             self.noted_seen = Some(hash);
@@ -187,7 +187,7 @@ impl Checker {
         let Some(last) = self.last else {
             self.first = Some(link);
             self.last = Some(link);
-            return self.begins(link);
+            return self.check_first_link(link);
         };
         if sequence <= last.sequence {
             match self.take_gap(sequence) {
@@ -203,12 +203,12 @@ impl Checker {
             } else {
                 self.fault(format!("the entries {} to {} are missing", last.sequence + 1, sequence - 1));
             }
-            self.settle(None);
+            self.report_broken_entry(None);
         } else if unread || previous == last.hash {
-            self.settle(Some(true));
+            self.report_broken_entry(Some(true));
         } else {
             // If the entry before this one is broken too, then that one was changed. Otherwise the next entry will tell.
-            let settled = self.settle(Some(false));
+            let settled = self.report_broken_entry(Some(false));
             if !settled {
                 self.broken = Some(link);
             }
@@ -218,7 +218,7 @@ impl Checker {
 
     /// Reports a broken entry, one that did not continue the entry before it. `goes_on` says whether the entry behind it continues it, or
     /// is `None` if nobody can tell. Returns whether there was a broken entry.
-    fn settle(&mut self, goes_on: Option<bool>) -> bool {
+    fn report_broken_entry(&mut self, goes_on: Option<bool>) -> bool {
         let Some(Link { sequence, .. }) = self.broken.take() else { return false };
         match goes_on {
             // The next entry confirms this one, so the one before it was changed.
@@ -243,7 +243,7 @@ impl Checker {
     }
 
     /// Checks the first entry against the first line, which says where the log begins.
-    fn begins(&mut self, link: Link) {
+    fn check_first_link(&mut self, link: Link) {
         let Some(begin) = &self.begin else { return };
         let Link { sequence, previous, .. } = link;
         let held = begin.held_from;
@@ -266,7 +266,7 @@ impl Checker {
         let Some(begin) = self.begin.take() else {
             return Err(Failure::usage("the file is empty: `cinnabar audit export` writes at least two lines"));
         };
-        self.settle(None);
+        self.report_broken_entry(None);
         for (from, to) in std::mem::take(&mut self.gaps) {
             self.faults.push(match from == to {
                 true => format!("entry {from} is missing: removed"),
@@ -306,10 +306,10 @@ impl Checker {
     }
 
     /// Verifies a node's signature. If it is valid, returns the node and its key as text.
-    fn verifies(&self, begin: &AuditBegin, node: NodeId, bytes: &[u8], signature: &[u8; 64]) -> Option<String> {
+    fn verify_signature(&self, begin: &AuditBegin, node: NodeId, bytes: &[u8], signature: &[u8; 64]) -> Option<String> {
         let from_file = begin.signers.iter().filter_map(|one| Some((NodeId::new(one.node), hex(&one.key)?)));
         let keys: Vec<(NodeId, [u8; 32])> = if self.pinned.is_empty() { from_file.collect() } else { self.pinned.clone() };
-        let (_, key) = keys.into_iter().find(|(of, key)| *of == node && feed::verifies(key, bytes, signature))?;
+        let (_, key) = keys.into_iter().find(|(of, key)| *of == node && feed::is_valid_signature(key, bytes, signature))?;
         Some(format!("{node}:{}", key.iter().map(|byte| format!("{byte:02x}")).collect::<String>()))
     }
 
@@ -334,7 +334,7 @@ impl Checker {
         let first = self.first.map_or((0, Hash::ZERO), |first| (first.sequence, first.previous));
         let node = NodeId::new(begin.node);
         let said = (end.sequence, end.hash.parse().unwrap_or(Hash::ZERO));
-        let by = self.verifies(begin, node, &audit_head_signing_bytes(cluster, node, first, said), &signature);
+        let by = self.verify_signature(begin, node, &audit_head_signing_bytes(cluster, node, first, said), &signature);
         match &by {
             None => self.faults.push(format!("where the entries begin and end is not signed by node {node}, or not with its key")),
             Some(_) => checked.push(format!("beginning and end are signed by node {node}")),
@@ -359,7 +359,7 @@ impl Checker {
         };
         let record =
             AuditCut { sequence: cut.sequence, hash, index: LogIndex::new(cut.index), time: UnixMillis::new(cut.time_ms), signature };
-        match record.verify(cluster, |node, bytes, signature| self.verifies(begin, node, bytes, signature).is_some()) {
+        match record.verify(cluster, |node, bytes, signature| self.verify_signature(begin, node, bytes, signature).is_some()) {
             Ok(()) => checked.push(format!("the record of the cut at entry {} is signed by node {}", cut.sequence, cut.node)),
             Err(fault) => self.faults.push(fault.to_string()),
         }

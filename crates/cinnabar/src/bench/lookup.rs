@@ -18,7 +18,7 @@ use runtime::RealClock;
 use seams::Clock;
 use tokio::net::UnixStream;
 use wire::{
-    parse::{ConsumerTarget, FreshnessTarget, WantedTarget},
+    parse::{ConsumerTarget, FreshnessTarget, LookupTarget},
     v1,
 };
 
@@ -279,9 +279,9 @@ const STAGES: [&str; 4] = ["find the prepared lookup", "prepare it, if there is 
 struct DirectLookups {
     lookup: Arc<Lookup>,
     /// Each secret with the caller who reads it.
-    by_uid: Vec<(Caller, WantedTarget)>,
+    by_uid: Vec<(Caller, LookupTarget)>,
     /// The secrets of the first consumer, which has a token.
-    by_token: Vec<(Caller, WantedTarget)>,
+    by_token: Vec<(Caller, LookupTarget)>,
     clock: RealClock,
 }
 
@@ -298,14 +298,14 @@ impl DirectLookups {
         let uid = rustix::process::getuid().as_raw();
         let authenticator = Authenticator::new(vec![PeerRule { uid, account, pattern: PeerPattern::Any }]);
         let connection = Connection { uid: Some(uid), ..Connection::default() };
-        let with_token = authenticator.caller(&Connection::default(), Some(token), None)?;
+        let with_token = authenticator.verify_caller(&Connection::default(), Some(token), None)?;
         let (mut by_uid, mut by_token) = (Vec::new(), Vec::new());
         for number in 0..secrets {
-            let (reader, wanted) = (records.reader(number), WantedTarget::try_from(records.wanted(number))?);
+            let (reader, wanted) = (records.reader(number), LookupTarget::try_from(records.wanted(number))?);
             if reader == records.reader(0) {
                 by_token.push((with_token.clone(), wanted.clone()));
             }
-            by_uid.push((authenticator.caller(&connection, None, Some(ConsumerTarget::try_from(reader)?))?, wanted));
+            by_uid.push((authenticator.verify_caller(&connection, None, Some(ConsumerTarget::try_from(reader)?))?, wanted));
         }
         Ok(Self { lookup: lookup.clone(), by_uid, by_token, clock })
     }
@@ -328,7 +328,7 @@ impl DirectLookups {
     }
 
     /// Times each of many lookups, one after the other. The rate comes from a second run without these readings of the clock.
-    fn measure_lookups(&self, what: &str, lookups: &[(Caller, WantedTarget)]) -> Result<Measurement> {
+    fn measure_lookups(&self, what: &str, lookups: &[(Caller, LookupTarget)]) -> Result<Measurement> {
         let freshness = FreshnessTarget::default();
         let mut latencies = Latencies::new()?;
         for (caller, wanted) in lookups.iter().cycle().take(INSIDE as usize) {

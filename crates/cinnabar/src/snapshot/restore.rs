@@ -20,7 +20,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
-use archive::{Opened, Origin};
+use archive::{OpenedArchive, Origin};
 use cli::{Failure, Global, Output, SnapshotRestore};
 use consensus::{AuditLog, AuditOptions, AuditSink};
 use enrol::{Issuer, Layout, NodeKey, Peers};
@@ -34,14 +34,14 @@ use seal::{FileRoot, KekName, NodeKeyPair, NodePublicKey, RecoveryKey, RootProvi
 use seams::{Clock, Disk, Entropy as _};
 use serde::Serialize;
 use state::{
-    Beginning, Begun, FEATURE_LEVEL_MAX, Key, Keyspace, NewNode, REVISIONS_SPARED, Recipient, State, TypedKey, Write,
+    FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode, REVISIONS_SPARED, Recipient, State, TypedKey, Write,
     limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
     record::{AuthorityRecord, EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
 use types::{ClusterId, KekEpoch, NodeId, Revision, UnixMillis};
 
 use super::{
-    origin, recovery_key, refused, source,
+    choose_origin, explain_refusal, open_archive, read_recovery_key,
     way_in::{self, WayIn},
 };
 use crate::{
@@ -74,10 +74,11 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let layout = Layout::control(&config);
     check_nothing_is_overwritten(&config, &layout)?;
-    let recovery = recovery_key(arguments.recovery_key_file.as_deref(), global)?;
-    let origin = origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
+    let recovery = read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
+    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
     out.say("opening and verifying the archive");
-    let opened = archive::open(source(&arguments.file)?, recovery.opening(), origin).map_err(|error| refused(&arguments.file, &error))?;
+    let opened = archive::open(open_archive(&arguments.file)?, recovery.opening(), origin)
+        .map_err(|error| explain_refusal(&arguments.file, &error))?;
     check_recovery_key(&opened.state, &recovery).map_err(failed)?;
     let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
     let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, cluster, now };
@@ -154,7 +155,7 @@ struct Plan<'a> {
 /// Everything that will be written.
 struct RestoredNode {
     node: NodeId,
-    begun: Begun,
+    begun: NewGeneration,
     tls_key: NodeKey,
     envelope_key: NodeKeyPair,
     signing_key: SigningKey,
@@ -199,7 +200,7 @@ fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
 }
 
 /// Makes the keys, the certificates and the first state of the new generation. It writes nothing to the disk but a missing root key.
-fn make_node(plan: &Plan<'_>, opened: &Opened) -> Result<RestoredNode> {
+fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
     let state = &opened.state;
     let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the registry")?;
     let node = next_id(&registry)?;
@@ -228,7 +229,7 @@ fn make_node(plan: &Plan<'_>, opened: &Opened) -> Result<RestoredNode> {
         writes.extend(mark_authority_exposed(plan, &registry, &authority, state)?);
     }
     let gone = |record: &NodeRecord| record.revoked.is_none() && (plan.new_cluster || record.role == NodeRole::Control);
-    let beginning = Beginning {
+    let beginning = GenerationPlan {
         time: plan.now,
         above: Revision::new(state.position().revision.get().saturating_add(REVISIONS_SPARED)),
         nodes: vec![NewNode {
@@ -316,7 +317,7 @@ struct Epoch {
 
 fn open_epochs(plan: &Plan<'_>, state: &State) -> Result<Vec<Epoch>> {
     let mut epochs = Vec::new();
-    for epoch in state::each(|after| state.all_kek_epochs(after, PAGE_MAX)) {
+    for epoch in state::read_all_pages(|after| state.all_kek_epochs(after, PAGE_MAX)) {
         let epoch = epoch?;
         if epoch.state == KekState::Destroyed {
             epochs.push(Epoch { record: epoch, kek: None });

@@ -47,7 +47,7 @@ impl WayIn {
 pub(super) fn administrators(state: &State, now: UnixMillis) -> Result<Vec<(String, Option<UnixMillis>)>> {
     let whole = |grant: &Grant| grant.role == Role::SuperAdministrator && grant.scope == GrantScope::Cluster;
     let good = |operator: &state::Operator| operator.token.expires.is_none_or(|end| end > now) && operator.token.grants.iter().any(whole);
-    let operators = state::each(|after| state.operators(after, PAGE_MAX, good));
+    let operators = state::read_all_pages(|after| state.operators(after, PAGE_MAX, good));
     let shown = |operator: state::Operator| (operator.token.name.to_string(), operator.token.expires);
     operators.map(|operator| Ok(shown(operator?))).collect()
 }

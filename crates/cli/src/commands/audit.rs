@@ -198,7 +198,7 @@ fn write_line(file: Option<&mut PendingFile>, line: &AuditLine) -> Result<(), Fa
         Some(file) => file
             .write(text.as_bytes())
             .map_err(|error| Failure::failed(format!("cannot write the export: {error}; nothing is left of the file"))),
-        None => std::io::stdout().lock().write_all(text.as_bytes()).map_err(|error| Failure::unwritten(&error)),
+        None => std::io::stdout().lock().write_all(text.as_bytes()).map_err(|error| Failure::from_stdout_error(&error)),
     }
 }
 

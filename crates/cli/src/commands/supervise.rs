@@ -207,7 +207,7 @@ type WaitResult = Result<io::Result<ExitStatus>, tokio::task::JoinError>;
 fn end_like(status: WaitResult) -> Result<(), Failure> {
     let status = status.map_err(io::Error::other).and_then(|status| status).map_err(|error| Failure::failed(error.to_string()))?;
     let code = status.code().or_else(|| status.signal().map(|number| 128 + number)).unwrap_or(1);
-    if code == 0 { Ok(()) } else { Err(Failure::ended(u8::try_from(code).unwrap_or(1))) }
+    if code == 0 { Ok(()) } else { Err(Failure::from_child_exit(u8::try_from(code).unwrap_or(1))) }
 }
 
 fn receive_signals() -> io::Result<mpsc::Receiver<Signal>> {

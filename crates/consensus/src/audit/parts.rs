@@ -41,7 +41,7 @@ fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Log
 
 /// A part that is closed.
 #[derive(Clone, Debug)]
-struct Closed {
+struct ClosedPart {
     name: String,
     from: u64,
     /// The log time at which the next part was begun. No entry of this part is later.
@@ -50,7 +50,7 @@ struct Closed {
 }
 
 /// The part that is being written.
-struct Open {
+struct OpenPart {
     name: String,
     from: u64,
     begun: UnixMillis,
@@ -62,7 +62,7 @@ struct Open {
     bytes: u64,
 }
 
-impl Open {
+impl OpenPart {
     fn next(&self) -> u64 {
         self.from + self.reader.next_index()
     }
@@ -80,8 +80,8 @@ pub(super) struct Parts {
     disk: Arc<dyn Disk>,
     options: AuditOptions,
     signer: Option<Arc<dyn CutSigner>>,
-    closed: VecDeque<Closed>,
-    open: Option<Open>,
+    closed: VecDeque<ClosedPart>,
+    open: Option<OpenPart>,
     cut: Option<AuditCut>,
     /// The sequence after the last stored entry, or 0 if nothing was ever stored.
     next: u64,
@@ -91,7 +91,7 @@ pub(super) struct Parts {
 }
 
 /// A part that is being read. It stays readable even if it is removed meanwhile.
-pub(super) struct Lent {
+pub(super) struct LentPart {
     /// The sequence of its first entry.
     pub(super) from: u64,
     /// No entry of the part has this sequence or a later one.
@@ -157,27 +157,27 @@ impl Parts {
             match found.front() {
                 Some((_, _, end)) => {
                     let bytes = parts.bytes_of(&name)?;
-                    parts.closed.push_back(Closed { name, from, end: *end, bytes });
+                    parts.closed.push_back(ClosedPart { name, from, end: *end, bytes });
                 }
                 None => parts.open = Some(parts.open_part(name, from, begun)?),
             }
         }
-        parts.next = parts.open.as_ref().map_or(parts.next, Open::next);
+        parts.next = parts.open.as_ref().map_or(parts.next, OpenPart::next);
         parts.report();
         Ok(parts)
     }
 
-    fn open_part(&self, name: String, from: u64, begun: UnixMillis) -> Result<Open, LogError> {
+    fn open_part(&self, name: String, from: u64, begun: UnixMillis) -> Result<OpenPart, LogError> {
         let options = log_options(&self.options, self.options.folder.join(&name));
         let (writer, reader) = LogWriter::open(self.disk.clone(), options, Drive::Inline)?;
-        if let Some(cut) = writer.cut() {
+        if let Some(cut) = writer.torn_end() {
             tracing::warn!(file = %cut.file.display(), bytes = cut.bytes, "removed an incomplete write from the end of the audit log. Its entries are written again now");
         }
         let bytes = self.bytes_of(&name)?;
         let newest = reader.next_index().checked_sub(1).map(|at| reader.read(at..at + 1, 1)).transpose().map_err(unshared)?;
         let newest = newest.unwrap_or_default().pop().map(|(_, stored)| self.decode(&name, &stored)).transpose()?;
         let last = newest.map_or(begun, |entry| entry.time);
-        Ok(Open { name, from, begun, last, writer, reader, bytes })
+        Ok(OpenPart { name, from, begun, last, writer, reader, bytes })
     }
 
     pub(super) const fn next(&self) -> u64 {
@@ -222,7 +222,7 @@ impl Parts {
 
     fn append(&mut self, sequence: u64, time: UnixMillis, records: Vec<Bytes>, bytes: u64) -> Result<(), LogError> {
         let (full, options) = (part_bytes(&self.options), &self.options);
-        let fits = |open: &Open| open.next() == sequence && open.bytes < full && !options.is_old(open.begun, time);
+        let fits = |open: &OpenPart| open.next() == sequence && open.bytes < full && !options.is_old(open.begun, time);
         if !self.open.as_ref().is_some_and(fits) {
             self.close_part(time)?;
             self.open = Some(self.open_part(name_of(sequence, time), sequence, time)?);
@@ -247,7 +247,7 @@ impl Parts {
             }
         }
         let bytes = self.bytes_of(&open.name)?;
-        self.closed.push_back(Closed { name: open.name, from: open.from, end, bytes });
+        self.closed.push_back(ClosedPart { name: open.name, from: open.from, end, bytes });
         Ok(())
     }
 
@@ -284,7 +284,7 @@ impl Parts {
     }
 
     /// Describes the last entry of a part that is about to be removed.
-    fn last_of(&self, part: &Closed) -> AuditCut {
+    fn last_of(&self, part: &ClosedPart) -> AuditCut {
         match self.read_last(part) {
             Ok(Some(entry)) => entry,
             found => {
@@ -301,7 +301,7 @@ impl Parts {
         }
     }
 
-    fn read_last(&self, part: &Closed) -> Result<Option<AuditCut>, LogError> {
+    fn read_last(&self, part: &ClosedPart) -> Result<Option<AuditCut>, LogError> {
         let reader = self.reader_of(part)?;
         let next = reader.next_index();
         let last = reader.read(next.saturating_sub(1)..next, 1).map_err(unshared)?.pop();
@@ -319,7 +319,7 @@ impl Parts {
         })
     }
 
-    fn reader_of(&self, part: &Closed) -> Result<LogReader, LogError> {
+    fn reader_of(&self, part: &ClosedPart) -> Result<LogReader, LogError> {
         let options = log_options(&self.options, self.options.folder.join(&part.name));
         LogWriter::open(self.disk.clone(), options, Drive::Inline).map(|(_, reader)| reader)
     }
@@ -330,7 +330,7 @@ impl Parts {
     }
 
     /// Returns the first part with an entry of this sequence or a later one.
-    pub(super) fn holding(&mut self, sequence: u64) -> Result<Option<Lent>, LogError> {
+    pub(super) fn lend_part_from(&mut self, sequence: u64) -> Result<Option<LentPart>, LogError> {
         let open = self.open.as_ref().map(|open| open.from).unwrap_or(self.next);
         let ends: Vec<u64> = self.closed.iter().skip(1).map(|part| part.from).chain([open]).take(self.closed.len()).collect();
         match ends.iter().position(|end| *end > sequence) {
@@ -340,7 +340,7 @@ impl Parts {
     }
 
     /// Returns the last part that begins before this sequence.
-    pub(super) fn before(&mut self, sequence: u64) -> Result<Option<Lent>, LogError> {
+    pub(super) fn lend_part_before(&mut self, sequence: u64) -> Result<Option<LentPart>, LogError> {
         if self.open.as_ref().is_some_and(|open| open.from < sequence) {
             return Ok(self.lend_open());
         }
@@ -351,22 +351,22 @@ impl Parts {
     }
 
     /// Returns the last part that was begun before `time`.
-    pub(super) fn begun_before(&mut self, time: UnixMillis) -> Result<Option<Lent>, LogError> {
+    pub(super) fn begun_before(&mut self, time: UnixMillis) -> Result<Option<LentPart>, LogError> {
         if self.open.as_ref().is_some_and(|open| open.begun < time) {
             return Ok(self.lend_open());
         }
-        let begun = |part: &Closed| parse_name(&part.name).is_some_and(|(_, begun)| begun < time);
+        let begun = |part: &ClosedPart| parse_name(&part.name).is_some_and(|(_, begun)| begun < time);
         match self.closed.iter().rposition(begun) {
             Some(place) => self.lend(place, u64::MAX),
             None => Ok(None),
         }
     }
 
-    fn lend_open(&self) -> Option<Lent> {
-        self.open.as_ref().map(|open| Lent { from: open.from, end: open.next(), reader: open.reader.clone() })
+    fn lend_open(&self) -> Option<LentPart> {
+        self.open.as_ref().map(|open| LentPart { from: open.from, end: open.next(), reader: open.reader.clone() })
     }
 
-    fn lend(&mut self, place: usize, end: u64) -> Result<Option<Lent>, LogError> {
+    fn lend(&mut self, place: usize, end: u64) -> Result<Option<LentPart>, LogError> {
         let Some(part) = self.closed.get(place) else { return Ok(None) };
         let from = part.from;
         let reader = match self.lent.iter().position(|(lent, _)| *lent == from).and_then(|at| self.lent.remove(at)) {
@@ -377,7 +377,7 @@ impl Parts {
         if self.lent.len() > LENT_MAX {
             self.lent.pop_front();
         }
-        Ok(Some(Lent { from, end, reader }))
+        Ok(Some(LentPart { from, end, reader }))
     }
 
     fn bytes_of(&self, name: &str) -> Result<u64, LogError> {

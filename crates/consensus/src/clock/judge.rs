@@ -24,7 +24,7 @@ pub(crate) fn offset(wall: UnixMillis, monotonic: Duration) -> Offset {
 }
 
 /// Returns what a clock with this offset shows at this monotonic time.
-pub(crate) fn shown(offset: Offset, monotonic: Duration) -> UnixMillis {
+pub(crate) fn wall_time(offset: Offset, monotonic: Duration) -> UnixMillis {
     UnixMillis::new(signed(millis(monotonic)).saturating_add(offset).max(0).unsigned_abs())
 }
 
@@ -71,7 +71,7 @@ pub(crate) enum Verdict {
 
 /// Judges this node's clock. `votes` tells whether this node is a voter. `others` has an entry for each other voter, which is none if its
 /// clock could not be read lately.
-pub(crate) fn judge(own: Offset, votes: bool, others: &[Option<Reading>]) -> Verdict {
+pub(crate) fn judge_clock(own: Offset, votes: bool, others: &[Option<Reading>]) -> Verdict {
     let voters = others.len() + usize::from(votes);
     let quorum = voters / 2 + 1;
     let known = others.iter().flatten();
@@ -97,7 +97,7 @@ pub(crate) fn judge(own: Offset, votes: bool, others: &[Option<Reading>]) -> Ver
 }
 
 /// Returns the middle of all known clocks, including this node's own.
-pub(crate) fn middle(own: Offset, others: &[Option<Reading>]) -> Offset {
+pub(crate) fn median_offset(own: Offset, others: &[Option<Reading>]) -> Offset {
     let mut known: Vec<Offset> = others.iter().flatten().map(|reading| reading.offset).chain([own]).collect();
     known.sort_unstable();
     known[(known.len() - 1) / 2]
@@ -115,7 +115,7 @@ pub(crate) struct Stamps {
 
 impl Stamps {
     /// Notes log time. Call this about once a second, so that the time since then is counted from there.
-    pub(crate) fn saw(&mut self, log_time: UnixMillis, now: Duration) {
+    pub(crate) fn note_log_time(&mut self, log_time: UnixMillis, now: Duration) {
         if log_time > self.last {
             *self = Self { last: log_time, at: now };
         }
@@ -184,7 +184,7 @@ mod tests {
             ("learner with one voter of three", 0, false, vec![read(0), None, None], Verdict::Unknown),
             ("learner that is wrong", HOUR, false, vec![read(0)], differs(0)),
         ] {
-            assert_eq!(judge(own, votes, &others), verdict, "{situation}");
+            assert_eq!(judge_clock(own, votes, &others), verdict, "{situation}");
         }
     }
 
@@ -192,16 +192,16 @@ mod tests {
     fn slow_answer_leaves_more_room() {
         let slow = Reading::between(UnixMillis::new(10_000), Duration::from_secs(1), Duration::from_secs(3));
         assert_eq!(slow, Reading { offset: 8_000, unsure: Duration::from_secs(1) });
-        assert_eq!(judge(10_000, true, &[Some(slow), None]), Verdict::Agrees);
-        assert_eq!(judge(10_001, true, &[Some(slow), None]), Verdict::Split);
+        assert_eq!(judge_clock(10_000, true, &[Some(slow), None]), Verdict::Agrees);
+        assert_eq!(judge_clock(10_001, true, &[Some(slow), None]), Verdict::Split);
     }
 
     #[test]
     fn offsets_survive_absurd_clocks() {
         let far = offset(UnixMillis::new(u64::MAX), Duration::ZERO);
-        assert_eq!(shown(far, Duration::from_secs(1)), UnixMillis::new(i64::MAX as u64));
-        assert_eq!(shown(-5, Duration::ZERO), UnixMillis::new(0));
-        assert_eq!(judge(far, true, &[read(-1), read(0)]), Verdict::Differs { majority: -1 });
+        assert_eq!(wall_time(far, Duration::from_secs(1)), UnixMillis::new(i64::MAX as u64));
+        assert_eq!(wall_time(-5, Duration::ZERO), UnixMillis::new(0));
+        assert_eq!(judge_clock(far, true, &[read(-1), read(0)]), Verdict::Differs { majority: -1 });
     }
 
     fn at(seconds: u64) -> Duration {
@@ -224,17 +224,17 @@ mod tests {
     #[test]
     fn stamp_without_an_agreed_time_goes_on_from_the_log() {
         let mut stamps = Stamps::default();
-        stamps.saw(time(1_000), at(10));
-        stamps.saw(time(900), at(11));
+        stamps.note_log_time(time(1_000), at(10));
+        stamps.note_log_time(time(900), at(11));
         assert_eq!(stamps.next(None, at(15)), time(1_005));
-        stamps.saw(time(1_100), at(20));
+        stamps.note_log_time(time(1_100), at(20));
         assert_eq!(stamps.next(None, at(21)), time(1_101));
     }
 
     #[test]
     fn stamp_ahead_of_the_agreed_time_slows_down_until_they_meet() {
         let mut stamps = Stamps::default();
-        stamps.saw(time(1_090), at(0));
+        stamps.note_log_time(time(1_090), at(0));
         assert_eq!(stamps.next(Some(time(1_010)), at(10)), time(1_091));
         assert_eq!(stamps.next(Some(time(1_090)), at(90)), time(1_099));
         assert_eq!(stamps.next(Some(time(1_101)), at(101)), time(1_101));
@@ -244,7 +244,7 @@ mod tests {
     fn stamps_in_quick_succession_lose_no_time() {
         for agreed in [None, Some(time(0))] {
             let mut stamps = Stamps::default();
-            stamps.saw(time(1_000), at(0));
+            stamps.note_log_time(time(1_000), at(0));
             let last = (1..=100_000).map(|step| stamps.next(agreed, Duration::from_micros(100) * step)).last();
             let gone = if agreed.is_some() { 1 } else { 10 };
             assert_eq!(last, Some(time(1_000 + gone)));

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use types::NodeId;
 
-use super::judge::{self, Reading, Stamps, TOLERANCE, Verdict, judge};
+use super::judge::{self, Reading, Stamps, TOLERANCE, Verdict, judge_clock};
 use crate::members::Membership;
 
 /// The readings that a node has of the other clocks, and the stamps that it gave.
 #[derive(Default)]
-pub(crate) struct Known {
+pub(crate) struct ClockReadings {
     pub(crate) begun: Duration,
     votes: bool,
     /// The other voters.
@@ -26,30 +26,30 @@ pub(crate) struct Known {
     pub(crate) handed_over_at: Option<Duration>,
 }
 
-impl Known {
+impl ClockReadings {
     /// Starts without readings, at the start of the node.
     pub(crate) fn new(begun: Duration) -> Self {
         Self { begun, ..Self::default() }
     }
 
     /// Stores the current voters and what was read from them.
-    pub(crate) fn take(&mut self, me: NodeId, members: &Membership, read: &[(NodeId, Option<Reading>)]) {
+    pub(crate) fn store(&mut self, me: NodeId, members: &Membership, read: &[(NodeId, Option<Reading>)]) {
         let of = |node| read.iter().find(|row| row.0 == node).and_then(|row| row.1);
         self.votes = members.votes(me);
         self.nodes = members.voters.iter().map(|(node, _)| *node).filter(|node| *node != me).collect();
         self.others = self.nodes.iter().map(|node| of(*node)).collect();
     }
 
-    pub(crate) fn judge(&self, own: i64) -> Verdict {
+    pub(crate) fn judge_own_clock(&self, own: i64) -> Verdict {
         let stepped = self.own_then.is_some_and(|then| then.abs_diff(own) > judge::millis(TOLERANCE));
-        match judge(own, self.votes, &self.others) {
+        match judge_clock(own, self.votes, &self.others) {
             Verdict::Agrees if stepped && !self.others.is_empty() => Verdict::Unknown,
             verdict => verdict,
         }
     }
 
     /// Returns the voters whose clocks agree with this offset.
-    pub(crate) fn agreeing(&self, with: i64) -> Vec<NodeId> {
+    pub(crate) fn agreeing_voters(&self, with: i64) -> Vec<NodeId> {
         let rows = self.nodes.iter().zip(&self.others);
         rows.filter(|(_, read)| read.is_some_and(|read| read.agrees_with(with, Duration::ZERO))).map(|(node, _)| *node).collect()
     }
@@ -71,32 +71,32 @@ mod tests {
 
     #[test]
     fn only_what_was_read_last_counts_and_only_of_voters() {
-        let mut known = Known::new(Duration::ZERO);
-        assert_eq!(known.judge(0), Verdict::Unknown, "no membership yet");
-        known.take(ME, &members(&[1]), &[]);
-        assert_eq!(known.judge(0), Verdict::Agrees, "alone");
-        known.take(ME, &members(&[1, 2, 3]), &[read(2, 0), read(3, 10)]);
-        assert_eq!(known.judge(9_000), Verdict::Differs { majority: 0 });
-        assert_eq!(known.agreeing(0), [NodeId::new(2), NodeId::new(3)]);
-        known.take(ME, &members(&[1, 2, 3]), &[(NodeId::new(2), None), read(3, 10)]);
-        assert_eq!(known.judge(0), Verdict::Agrees);
-        assert_eq!(known.judge(9_000), Verdict::Split);
-        known.take(ME, &members(&[1, 2]), &[read(3, 10)]);
-        assert_eq!(known.judge(0), Verdict::Unknown);
-        known.take(ME, &members(&[2]), &[read(2, 0)]);
-        assert_eq!(known.judge(9_000), Verdict::Differs { majority: 0 }, "a learner");
+        let mut known = ClockReadings::new(Duration::ZERO);
+        assert_eq!(known.judge_own_clock(0), Verdict::Unknown, "no membership yet");
+        known.store(ME, &members(&[1]), &[]);
+        assert_eq!(known.judge_own_clock(0), Verdict::Agrees, "alone");
+        known.store(ME, &members(&[1, 2, 3]), &[read(2, 0), read(3, 10)]);
+        assert_eq!(known.judge_own_clock(9_000), Verdict::Differs { majority: 0 });
+        assert_eq!(known.agreeing_voters(0), [NodeId::new(2), NodeId::new(3)]);
+        known.store(ME, &members(&[1, 2, 3]), &[(NodeId::new(2), None), read(3, 10)]);
+        assert_eq!(known.judge_own_clock(0), Verdict::Agrees);
+        assert_eq!(known.judge_own_clock(9_000), Verdict::Split);
+        known.store(ME, &members(&[1, 2]), &[read(3, 10)]);
+        assert_eq!(known.judge_own_clock(0), Verdict::Unknown);
+        known.store(ME, &members(&[2]), &[read(2, 0)]);
+        assert_eq!(known.judge_own_clock(9_000), Verdict::Differs { majority: 0 }, "a learner");
     }
 
     #[test]
     fn step_of_the_own_clock_is_believed_by_later_readings_only() {
-        let mut known = Known::new(Duration::ZERO);
-        known.take(ME, &members(&[1, 2, 3]), &[read(2, 9_000), read(3, 0)]);
+        let mut known = ClockReadings::new(Duration::ZERO);
+        known.store(ME, &members(&[1, 2, 3]), &[read(2, 9_000), read(3, 0)]);
         known.own_then = Some(0);
-        assert_eq!(known.judge(400), Verdict::Agrees);
-        assert_eq!(known.judge(9_000), Verdict::Unknown, "2 may have been set right at the same moment");
+        assert_eq!(known.judge_own_clock(400), Verdict::Agrees);
+        assert_eq!(known.judge_own_clock(9_000), Verdict::Unknown, "2 may have been set right at the same moment");
         known.own_then = Some(9_000);
-        assert_eq!(known.judge(9_000), Verdict::Agrees);
-        known.take(ME, &members(&[1]), &[]);
-        assert_eq!(known.judge(0), Verdict::Agrees, "alone");
+        assert_eq!(known.judge_own_clock(9_000), Verdict::Agrees);
+        known.store(ME, &members(&[1]), &[]);
+        assert_eq!(known.judge_own_clock(0), Verdict::Agrees, "alone");
     }
 }

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{Answered, Applied, Change, Overview, ProposeCall, Timed, calls, decode_forward, encode_forward};
+use super::{AppliedEntry, Change, EncodedOverview, LeaderAnswer, ProposeCall, Timed, calls, decode_forward, encode_forward};
 use crate::{
     Runtime,
     format::{self, FormatError},
@@ -56,8 +56,8 @@ pub fn forms<R: Runtime>() -> Vec<Form> {
     };
     forms.push(Form { name: "change call", reread: forward::<Timed<Change>> });
     forms.push(Form { name: "question", reread: forward::<Timed<()>> });
-    forms.push(Form { name: "answer to a proposal", reread: forward::<Answered<Applied>> });
-    forms.push(Form { name: "answer to a change or a read", reread: forward::<Answered<u64>> });
-    forms.push(Form { name: "answer about the members", reread: forward::<Answered<Overview>> });
+    forms.push(Form { name: "answer to a proposal", reread: forward::<LeaderAnswer<AppliedEntry>> });
+    forms.push(Form { name: "answer to a change or a read", reread: forward::<LeaderAnswer<u64>> });
+    forms.push(Form { name: "answer about the members", reread: forward::<LeaderAnswer<EncodedOverview>> });
     forms
 }

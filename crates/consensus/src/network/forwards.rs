@@ -64,7 +64,7 @@ pub enum Change {
 
 /// The answer of the leader, or of a node that was taken for the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Answered<T> {
+pub(crate) enum LeaderAnswer<T> {
     /// It was done.
     Done(T),
     /// Nothing was done here. The named node leads, if one is known.
@@ -79,9 +79,9 @@ pub(crate) enum Answered<T> {
     Behind { matched: Option<u64>, last: Option<u64> },
 }
 
-impl<T> Answered<T> {
+impl<T> LeaderAnswer<T> {
     /// Describes the answer for people.
-    pub(crate) fn problem(self) -> String {
+    pub(crate) fn into_reason(self) -> String {
         match self {
             Self::Done(_) => "done".to_owned(),
             Self::NotLeader(Some((node, address))) => format!("node {node} at {address} leads"),
@@ -93,11 +93,11 @@ impl<T> Answered<T> {
 }
 
 /// The answer to a proposal: the index of its entry, and what `apply` returned.
-pub(crate) type Applied = (u64, Result<Reply, Refusal>);
+pub(crate) type AppliedEntry = (u64, Result<Reply, Refusal>);
 
 /// The members as the leader sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Overview {
+pub(crate) struct EncodedOverview {
     pub(crate) leader: u64,
     pub(crate) term: u64,
     pub(crate) last_log: Option<u64>,

@@ -54,7 +54,7 @@ impl<R: Runtime> Server<R> {
                 let answer = self.raft.handle_transfer_leader(calls::decode_transfer(request).map_err(malformed)?).await;
                 answer.map(|answer| calls::encode_transfer_answer(&answer)).map_err(|_| PeerError::Stopped)
             }
-            PeerRpc::Snapshot => self.chunk(SnapshotChunk::decode(request).map_err(malformed)?).await,
+            PeerRpc::Snapshot => self.receive_chunk(SnapshotChunk::decode(request).map_err(malformed)?).await,
             PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress | PeerRpc::Clock => {
                 Err(PeerError::Malformed { rpc, detail: "it is not one of Raft's own calls".to_owned() })
             }
@@ -72,7 +72,7 @@ impl<R: Runtime> Server<R> {
     }
 
     /// Takes a chunk. After the last chunk, the file is verified and installed.
-    async fn chunk(&self, chunk: SnapshotChunk) -> Result<Bytes, PeerError> {
+    async fn receive_chunk(&self, chunk: SnapshotChunk) -> Result<Bytes, PeerError> {
         let refused = |detail: String| PeerError::Malformed { rpc: PeerRpc::Snapshot, detail };
         if chunk.length > SNAPSHOT_BYTES_MAX || chunk.offset.checked_add(chunk.bytes.len() as u64).is_none_or(|end| end > chunk.length) {
             return Err(refused("a chunk lies outside its snapshot file, or the file is too large".to_owned()));

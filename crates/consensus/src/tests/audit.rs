@@ -149,10 +149,10 @@ fn entries_are_read_from_either_end_and_found_by_their_time_across_parts_and_gap
     assert_eq!((log.bounds(), log.seek(UnixMillis::new(5)).unwrap()), ((0, 0), 0));
     for entry in chain(1..5).iter().chain(&chain(8..15)) {
         emit(&log, std::slice::from_ref(entry));
-        log.settle().unwrap();
+        log.store_waiting().unwrap();
     }
     emit(&log, &chain(15..16));
-    log.settle().unwrap();
+    log.store_waiting().unwrap();
     assert_eq!(log.bounds(), (1, 16), "what waited is stored, too");
     let last = |range: std::ops::Range<u64>, count| -> Vec<u64> {
         log.read_last(range, count).unwrap().into_iter().map(|(sequence, _)| sequence).collect()
@@ -169,7 +169,7 @@ fn entries_are_read_from_either_end_and_found_by_their_time_across_parts_and_gap
     let disk = SimDisk::new();
     let log = open(&disk, None);
     emit(&log, &chain(1..40));
-    log.settle().unwrap();
+    log.store_waiting().unwrap();
     assert_eq!(log.read_last(0..31, 9).unwrap().iter().map(|(sequence, _)| *sequence).collect::<Vec<_>>(), (22..31).collect::<Vec<_>>());
     assert_eq!((1..50).map(|hour| log.seek(UnixMillis::new(hour * HOUR - 1)).unwrap()).collect::<Vec<_>>(), {
         (1..50).map(|hour| hour.min(40)).collect::<Vec<_>>()
@@ -183,7 +183,7 @@ fn entries_of_many_parts_are_read_without_a_gap_however_little_is_taken_at_a_tim
     // Each part has a hundred entries.
     for entries in chain(1..1000).chunks(10) {
         emit(&log, entries);
-        log.settle().unwrap();
+        log.store_waiting().unwrap();
     }
     for bytes_max in [1, 300, 5_000, 40_000, usize::MAX] {
         let (mut at, end) = (1, 1000);

@@ -17,10 +17,10 @@ use super::{files::RealDisk, rig::SEGMENT_BYTES};
 use crate::{
     NoAudit,
     log::{RaftLog, SnapshotMark},
-    machine::{Core, Machine},
+    machine::{Machine, Shared},
     offload::Offload,
     raft::Types,
-    snapshot::{Snapshots, Standing},
+    snapshot::{LogPlace, Snapshots},
 };
 
 type Raft = Types<TokioRuntime>;
@@ -57,7 +57,7 @@ fn storage(disk: Arc<dyn Disk>, folder: &std::path::Path, drive: Drive) -> (Raft
         LogWriter::open(disk.clone(), LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(folder.join("log")) }, drive).unwrap();
     let log = RaftLog::new(writer, reader, SnapshotMark::default(), offload);
     let snapshots = Snapshots::open(disk, &folder.join("snapshots"), folder.join("incoming"), SnapshotMark::default()).unwrap();
-    let core = Core {
+    let core = Shared {
         shown: state::State::empty().into(),
         applied: Arc::new(()),
         audit: Arc::new(NoAudit),
@@ -67,7 +67,7 @@ fn storage(disk: Arc<dyn Disk>, folder: &std::path::Path, drive: Drive) -> (Raft
         file_due: false.into(),
         file_trouble: Default::default(),
     };
-    (log, Machine::new(Arc::new(core), Standing::default(), Arc::new(snapshots), offload, 1))
+    (log, Machine::new(Arc::new(core), LogPlace::default(), Arc::new(snapshots), offload, 1))
 }
 
 #[tokio::test(flavor = "multi_thread")]

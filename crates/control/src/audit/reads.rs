@@ -3,7 +3,7 @@
 //! The state keeps only the day of a read ([`state::record::ReadersRecord`]). So most reports say nothing new, and these add nothing to the
 //! replicated log.
 
-use state::{CommandBody, CommandKind, SeenRead, limits::READS_NOTED_MAX};
+use state::{CommandBody, CommandKind, ReportedRead, limits::READS_NOTED_MAX};
 use types::{ConsumerKind, ConsumerName, NodeId, SecretId, StoreId};
 use wire::{
     ErrorKind, PublicError,
@@ -26,7 +26,7 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Resu
 }
 
 /// Proposes the reads that the state does not know yet.
-pub(crate) async fn note_all(core: &Core, reads: Vec<SeenRead>) -> Result<(), PublicError> {
+pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<(), PublicError> {
     let new = {
         let state = core.consensus.local();
         let needed = CommandKind::NoteReads.level();
@@ -50,10 +50,10 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<SeenRead>) -> Result<(), Pu
     Ok(())
 }
 
-fn parse(node: NodeId, read: SecretRead) -> Result<SeenRead, FieldError> {
+fn parse(node: NodeId, read: SecretRead) -> Result<ReportedRead, FieldError> {
     let id = |field: &'static str, bytes: &[u8]| <[u8; 16]>::try_from(bytes).map_err(|_| FieldError::new(field, "is no id of 16 bytes"));
     let kind = u8::try_from(read.consumer_kind).ok().and_then(|kind| ConsumerKind::try_from(kind).ok());
-    Ok(SeenRead {
+    Ok(ReportedRead {
         store: StoreId::from_bytes(id("store_id", &read.store_id)?),
         secret: SecretId::from_bytes(id("secret_id", &read.secret_id)?),
         kind: kind.ok_or_else(|| FieldError::new("consumer_kind", "is not known"))?,

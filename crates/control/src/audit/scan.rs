@@ -45,7 +45,7 @@ pub(crate) fn scan<T>(
     span: &Span,
     mut select: impl FnMut(AuditEntry, &Bytes) -> Option<T>,
 ) -> Result<Page<T>, Arc<LogError>> {
-    log.settle().map_err(|error| LogError::Damaged { file: "audit".into(), offset: 0, detail: error.to_string() })?;
+    log.store_waiting().map_err(|error| LogError::Damaged { file: "audit".into(), offset: 0, detail: error.to_string() })?;
     let (first, end) = log.bounds();
     let held_from = if first < end { first } else { 0 };
     let mut page = Page { items: Vec::new(), next: None, held_from, missing: Vec::new() };

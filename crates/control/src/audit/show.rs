@@ -102,7 +102,8 @@ pub(crate) fn with_names(state: &State, target: &AuditTarget, mut shown: v1::Aud
     let Some(named) = &mut shown.target else { return shown };
     named.account_name = text(target.account.and_then(|id| state.account(id).ok()?).map(|account| account.name));
     if let Some(store) = target.store {
-        let deleted = || target.account.and_then(|account| state.store_deleted(account, store).ok()?).map(|deleted| deleted.store.name);
+        let deleted =
+            || target.account.and_then(|account| state.deleted_store_record(account, store).ok()?).map(|deleted| deleted.store.name);
         named.store_name = text(state.store(store).ok().flatten().map(|record| record.name).or_else(deleted));
         let name = |id: &SecretId| {
             let deleted = || state.deleted_secret(store, *id).ok().flatten().map(|deleted| deleted.secret.name);

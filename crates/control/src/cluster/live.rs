@@ -18,7 +18,7 @@ impl Core {
     pub(crate) async fn wait_live(&self, position: Position) -> Liveness {
         let mut heard = self.standings.subscribe();
         loop {
-            heard.look();
+            heard.read_latest();
             if self.heard_elsewhere().is_empty() {
                 let live = self.publisher.acks().wait_live(position, |node| counts_for_receipts(&self.consensus.local(), node)).await;
                 if self.heard_elsewhere().is_empty() {
@@ -41,7 +41,7 @@ impl Core {
     /// Counts the edges on which `position` is live now.
     pub(crate) fn count_live(&self, position: Position) -> Liveness {
         let state = self.consensus.local();
-        self.publisher.acks().live(position, |node| counts_for_receipts(&state, node))
+        self.publisher.acks().count_live(position, |node| counts_for_receipts(&state, node))
     }
 
     /// Returns the position that every edge that counts holds. It is none if there is no such edge, if one of them has reported nothing

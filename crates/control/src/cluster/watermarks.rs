@@ -87,7 +87,7 @@ impl Exchange {
             level: standing.level_max,
             unlocked: !standing.ring.is_locked(),
             // Read this each time, because certificates are renewed while the node runs.
-            certificate_ends: Some(tls.own().not_after),
+            certificate_ends: Some(tls.own_certificate().not_after),
         };
         Arc::new(Self {
             node: core.node,
@@ -140,7 +140,7 @@ impl Exchange {
     }
 
     fn mark_silent(&self, from: NodeId) {
-        self.acks.lost(from);
+        self.acks.disconnect_reporter(from);
         self.standings.mark_silent(from, self.clock.monotonic());
     }
 }

@@ -65,7 +65,7 @@ fn show_exposed(
 ) -> Result<v1::ExposedSecret, PublicError> {
     let store = match state.store_even_deleting(record.store).map_err(damaged)? {
         Some(store) => Some(store),
-        None => state.store_deleted(record.account, record.store).map_err(damaged)?.map(|deleted| deleted.store),
+        None => state.deleted_store_record(record.account, record.store).map_err(damaged)?.map(|deleted| deleted.store),
     };
     Ok(v1::ExposedSecret {
         account_id: record.account.to_string(),

@@ -109,7 +109,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
         core.clock.sleep(LOOK_EVERY).await;
     }
     housekeeping::report_address_and_level(core).await;
-    core.publisher.acks().expect(list_edges(&core.consensus.local())?);
+    core.publisher.acks().expect_nodes(list_edges(&core.consensus.local())?);
     let file = config.node.data_dir.join("marks");
     marks::restore(&core.publisher, &file);
     core.spawn("keep marks", marks::save_periodically(core.clone(), file));
@@ -150,7 +150,7 @@ async fn watch_membership(core: Arc<Core>, check: Check) {
 /// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both cases.
 async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
     loop {
-        match entrance.lately() {
+        match entrance.describe_recent_refusals() {
             None => accepting.ready(),
             Some(why) => accepting.limited(why),
         }

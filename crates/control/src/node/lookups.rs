@@ -64,7 +64,7 @@ impl Lookups {
     /// Takes the time of a tick that was applied. The age counts from it.
     pub(crate) fn ticked(&self, time: UnixMillis) {
         if *self.open.lock().unwrap_or_else(PoisonError::into_inner) {
-            self.serving.checkpoint(Checkpoint::received(time, &**self.serving.clock()));
+            self.serving.record_checkpoint(Checkpoint::received(time, &**self.serving.clock()));
         }
     }
 

@@ -92,7 +92,7 @@ impl Control {
 
         let tls = ServerTls::load(&config.tls, ClientCertificates::Optional)?;
         let (cluster, node) = own_identity(&config, &tls)?;
-        let register = bootstrap::list_configured_nodes(&config, &tls.own())?;
+        let register = bootstrap::list_configured_nodes(&config, &tls.own_certificate())?;
         let root = open_root(&*disk, &config.keys.root).map_err(key_error(&config.keys.root))?;
         let enrolment = Enrolment {
             envelope_key: read_key(&config.keys.node, NodeKeyPair::from_file_bytes)?,
@@ -198,7 +198,7 @@ impl Control {
             request_timeout: config.connections.request_timeout,
         });
         registry.watch(&core);
-        tls.ask(registry.clone());
+        tls.set_registry(registry.clone());
         let raft = RaftService::new(core.clone(), registry);
         if let Some(serves) = &core.lookups {
             lookups::open(&core, serves, doors, &config, tls.clone(), &readiness).await;
@@ -342,7 +342,7 @@ async fn listen(at: SocketAddr, what: &str) -> Result<(SocketAddr, TcpListener),
 
 /// The certificate says which cluster and node this is. If the configuration names them, it has to agree.
 fn own_identity(config: &ControlConfig, tls: &ServerTls) -> Result<(ClusterId, NodeId), ControlError> {
-    let own = tls.own().identity;
+    let own = tls.own_certificate().identity;
     let cluster = config.node.cluster.unwrap_or(own.cluster());
     let node = config.node.id.or(own.node()).unwrap_or_default();
     let configured = PeerIdentity::Node { cluster, node };

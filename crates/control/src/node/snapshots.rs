@@ -12,5 +12,5 @@ pub(crate) use schedule::run;
 pub(crate) fn draft_archive(core: &Core, state: State) -> Result<Draft, ArchiveError> {
     let signer = state.clone();
     let identity = Identity { node: core.node, now: core.clock.wall() };
-    Draft::of(state, identity, &*core.entropy, &|statement| core.publisher.sign(statement, &signer))
+    Draft::prepare(state, identity, &*core.entropy, &|statement| core.publisher.sign(statement, &signer))
 }

@@ -108,7 +108,7 @@ pub(crate) async fn stores(core: Arc<Core>, call: Call, wanted: StoresQuery) -> 
 
 fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<(StoreId, StoreRecord)>, PublicError> {
     let may = |id| caller.sees_store(account, id);
-    state::each(|after| state.stores(account, after, PAGE_MAX, may)).collect::<Result<_, _>>().map_err(damaged)
+    state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may)).collect::<Result<_, _>>().map_err(damaged)
 }
 
 /// Reads a list of an account's stores. If the account has no store yet, the default store is created first, provided that the account's
@@ -218,7 +218,7 @@ pub(crate) async fn deleted(core: Arc<Core>, call: Call, wanted: DeletedQuery) -
     let window = wanted.window;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     run_aside(move || {
-        let all = state::each(|after| state.deleted_secrets(store, after, PAGE_MAX));
+        let all = state::read_all_pages(|after| state.deleted_secrets(store, after, PAGE_MAX));
         window.select(all, |(id, record)| show::deleted(&state, id, &record))
     })
     .await
@@ -250,14 +250,14 @@ fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window:
         // The caller sees all of them, so those before the page need not be read.
         let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take)).map_err(damaged)?;
         let items = found.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record)).collect::<Result<_, _>>()?;
-        return Ok(CountedPage { items, total: state.bindings_number(*account) as u64 });
+        return Ok(CountedPage { items, total: state.count_bindings(*account) as u64 });
     }
-    let all = state::each(|after| owner.read_page(state, caller, after, PAGE_MAX));
+    let all = state::read_all_pages(|after| owner.read_page(state, caller, after, PAGE_MAX));
     window.select(all, |(consumer, name, record)| show::binding(state, &consumer, &name, &record))
 }
 
 fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
-    let total = state.secrets_number(store).map_err(damaged)?;
+    let total = state.count_secrets(store).map_err(damaged)?;
     let (skip, take) = (to_usize(window.skip).min(total), to_usize(window.take));
     let (skip, take) = match window.descending {
         false => (skip, take),
@@ -337,7 +337,7 @@ fn sort_secrets(core: &Core, state: &State, question: &SortQuery, most: usize) -
     // This heap keeps the first `most` entries. When one too many is in it, the greatest is dropped.
     let mut first: BinaryHeap<SortEntry> = BinaryHeap::new();
     let mut total = 0_u64;
-    for secret in state::each(|after| state.secrets(*store, after, PAGE_MAX)) {
+    for secret in state::read_all_pages(|after| state.secrets(*store, after, PAGE_MAX)) {
         let (id, record) = secret.map_err(damaged)?;
         if !filter.matches(state, &record)? {
             continue;

@@ -162,7 +162,7 @@ pub(crate) async fn create_join_token(
     }
     // The log already had this request. Its token was shown with the first reply and is stored nowhere, so it cannot be shown again.
     let state = core.consensus.local();
-    let tokens = state::each(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+    let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>().map_err(damaged)?;
     let expires_ms = tokens.iter().find(|token| token.token_id == made).map_or(0, |token| token.expires.get());
     Ok(v1::JoinTokenReply { token_id: made.to_string(), token: String::new(), expires_ms })
 }

@@ -147,7 +147,7 @@ pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> R
     let by_id_alone = IdOrName { id: target.secret.id, name: None };
     let account = account(state, caller, target.account.as_ref())?;
     let may = |id| caller.sees_store(account, id);
-    for store in state::each(|after| state.stores(account, after, PAGE_MAX, may)) {
+    for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may)) {
         let (id, record) = store.map_err(damaged)?;
         let store = ResolvedStore { account, id, record };
         if let Some((id, record)) = find_in_store(state, store.id, &by_id_alone)? {
@@ -180,7 +180,7 @@ pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> 
         return Ok((store, id));
     }
     let mut found = Vec::new();
-    for deleted in state::each(|after| state.deleted_secrets(store.id, after, PAGE_MAX)) {
+    for deleted in state::read_all_pages(|after| state.deleted_secrets(store.id, after, PAGE_MAX)) {
         let (id, record) = deleted.map_err(damaged)?;
         if target.secret.name.as_ref() == Some(&record.secret.name) {
             found.push(id);
@@ -203,13 +203,13 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
     let may = |id| caller.sees_store(account, id);
     if let Some(id) = target.store.id
         && may(id)
-        && state.store_deleted(account, id).map_err(damaged)?.is_some()
+        && state.deleted_store_record(account, id).map_err(damaged)?.is_some()
     {
         caller.trace_reach(GrantScope::Store(account, id));
         return Ok((account, id));
     }
     let mut found = Vec::new();
-    for deleted in state::each(|after| state.deleted_stores(account, after, PAGE_MAX, may)) {
+    for deleted in state::read_all_pages(|after| state.deleted_stores(account, after, PAGE_MAX, may)) {
         let (id, deleted) = deleted.map_err(damaged)?;
         if target.store.name.as_ref() == Some(&deleted.record.store.name) {
             found.push(id);
@@ -259,7 +259,7 @@ pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: Consum
 #[cfg(test)]
 mod tests {
     use archive::world::{TOKEN_HASH, World};
-    use state::{CommandBody, Grant, Principal, Role, reads_of};
+    use state::{CommandBody, Grant, Principal, Role, trace_reads};
     use types::{TokenId, UnixMillis};
 
     use super::*;
@@ -299,12 +299,12 @@ mod tests {
         let unknown = "e".repeat(32);
         let kinds = |reads: Vec<state::Read>| reads.into_iter().map(|read| (read.is_scan, read.keyspace)).collect::<Vec<_>>();
         let ask_store = |account: &str, name: &str| {
-            let (found, reads) = reads_of(|| store(state, &caller, &stores(account, name)).map(drop));
+            let (found, reads) = trace_reads(|| store(state, &caller, &stores(account, name)).map(drop));
             (found.unwrap_err().to_string().replace(name, "STORE").replace(account, "ACCOUNT"), kinds(reads))
         };
         let ask_secret = |account: &str, name: &str, secret_name: &str| {
             let target = secrets(account, name, secret_name);
-            let (found, reads) = reads_of(|| secret(state, &caller, &target).map(drop));
+            let (found, reads) = trace_reads(|| secret(state, &caller, &target).map(drop));
             (found.unwrap_err().to_string().replace(secret_name, "SECRET").replace(name, "STORE").replace(account, "ACCOUNT"), kinds(reads))
         };
         let (me, them) = (text(MINE), text(OTHERS));
@@ -334,7 +334,7 @@ mod tests {
             let call = Call::for_test(Credential::Token(hash));
             let caller = Caller::identify(state, &call, UnixMillis::new(0)).unwrap();
             let target = IdOrName::parse("account", name.to_owned()).unwrap();
-            let (found, reads) = reads_of(|| account(state, &caller, Some(&target)).ok());
+            let (found, reads) = trace_reads(|| account(state, &caller, Some(&target)).ok());
             assert!(reads.iter().all(|read| !read.is_scan), "{name}: {reads:?}");
             (found, reads.len())
         };

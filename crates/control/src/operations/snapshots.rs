@@ -55,7 +55,7 @@ pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest
                 cluster_id: draft.header().cluster.to_string(),
                 position: Some(draft.header().position.into()),
                 records: draft.header().records,
-                bytes_about: draft.bytes_about(),
+                bytes_about: draft.estimate_length(),
                 first_signer_set: first.to_string(),
             }))))?;
             let bytes = draft.write(&mut |bytes| put(Ok(part(v1::save_snapshot_reply::Part::Data(bytes.into())))))?;

@@ -119,7 +119,7 @@ fn reaches(caller: &Caller, operation: Operation, token: &Operator) -> bool {
 /// Finds the token with this name among those that the caller may change.
 fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result<TokenId, PublicError> {
     let fits = |token: &Operator| token.token.name == *name && reaches(caller, Operation::ManageTokens, token);
-    let tokens = state::each(|after| state.operators(after, PAGE_MAX, fits));
+    let tokens = state::read_all_pages(|after| state.operators(after, PAGE_MAX, fits));
     let found: Vec<TokenId> = tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>().map_err(damaged)?;
     match found[..] {
         [token] => Ok(token),

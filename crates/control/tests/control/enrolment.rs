@@ -210,7 +210,7 @@ async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
     let state = log.state();
     let set = state.signer_set().unwrap().unwrap();
     assert_eq!((set.version, set.keys.len(), set.key_of(NodeId::new(2))), (2, 2, Some(&[7; 32])));
-    feed::verify_successor(CLUSTER, &state.signer_set_of(1).unwrap().unwrap(), &set).unwrap();
+    feed::verify_successor(CLUSTER, &state.signer_set_by_version(1).unwrap().unwrap(), &set).unwrap();
     let authority = state.authority().unwrap().unwrap();
     let envelope = authority.envelope(state::Recipient::Node(NodeId::new(2))).unwrap();
     let key = seal::open_authority(CLUSTER, NodeId::new(2), &newcomer.envelope_key, &envelope.bytes).unwrap();

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use archive::{Opened, Origin};
-use runtime::config::{Never, SnapshotsConfig};
+use archive::{OpenedArchive, Origin};
+use runtime::config::{DurationOrNever, SnapshotsConfig};
 use seal::NodeKeyPair;
 use state::{Grant, GrantScope, Role};
 use wire::{
@@ -31,7 +31,7 @@ async fn save(client: &client::Client) -> (v1::SnapshotBegin, Vec<u8>) {
     }
 }
 
-fn open(ground: &Ground, bytes: &[u8]) -> Opened {
+fn open(ground: &Ground, bytes: &[u8]) -> OpenedArchive {
     let key = runtime::read_secret_file(&ground.at("node.key")).unwrap();
     archive::open(bytes, &NodeKeyPair::from_file_bytes(&key).unwrap(), Origin::Unproven).unwrap()
 }
@@ -123,7 +123,7 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
     let ground = Ground::new();
     let mut config = ground.config();
     let folder = ground.at("backups");
-    config.snapshots = SnapshotsConfig { folder: folder.clone(), every: Never::after(Duration::from_secs(1)), keep: 2 };
+    config.snapshots = SnapshotsConfig { folder: folder.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
     let node = ground.start_with(config).await;
     let names = || {
         let entries = std::fs::read_dir(&folder).into_iter().flatten();

@@ -27,8 +27,8 @@ use runtime::{
 use seal::{ConsumerToken, DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContext, commitment};
 use seams::{Clock, Entropy, Link, LinkClosed, RecvHalf, SendHalf};
 use state::{
-    Beginning, Command, CommandBody, InitCluster, NewDek, NewEpoch, NewNode, NewSecret, Origin, Principal, REVISIONS_SPARED, Recipient,
-    SealedInput, Stage, State, begin_generation,
+    Command, CommandBody, GenerationPlan, InitCluster, NewDek, NewEpoch, NewNode, NewSecret, Origin, Principal, REVISIONS_SPARED,
+    Recipient, SealedInput, Stage, State, begin_generation,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, WrappedDek},
 };
 use tokio::{net::TcpListener, runtime::Handle, sync::mpsc};
@@ -162,7 +162,7 @@ impl Plane {
         };
         plane.commit(CommandBody::InitCluster(Box::new(init)));
         let first = plane.state.signer_set().unwrap().unwrap();
-        std::fs::write(plane.folder.path().join("signers"), Anchor::of(CLUSTER, &first).first_signer_set.to_string()).unwrap();
+        std::fs::write(plane.folder.path().join("signers"), Anchor::from_signer_set(CLUSTER, &first).first_signer_set.to_string()).unwrap();
         plane.commit(CommandBody::CreateAccount { account: ACCOUNT, name: "Acme".parse().unwrap() });
         plane.commit(CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "default".parse().unwrap() });
         plane.commit(CommandBody::CreateConsumer { consumer: consumer() });
@@ -265,12 +265,12 @@ impl Plane {
     /// caller starts the server.
     pub(crate) fn recover(&mut self, copy: &State, recovery: &SigningKey) -> Position {
         let signing = SigningKey::generate(&OsEntropy);
-        let beginning = Beginning {
+        let beginning = GenerationPlan {
             time: self.clock.wall(),
             above: Revision::new(copy.position().revision.get() + REVISIONS_SPARED),
             signers: vec![MemberKey { node: CONTROL, key: signing.public() }],
             threshold: 1,
-            ..Beginning::default()
+            ..GenerationPlan::default()
         };
         let begun = begin_generation(copy, &beginning, |bytes| recovery.sign_bytes(bytes)).unwrap();
         self.state = begun.state;

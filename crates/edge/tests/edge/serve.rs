@@ -72,7 +72,7 @@ async fn greeting(plane: &mut Plane, config: EdgeConfig) -> Edge {
     plane.write("GREETING", "hello");
     let position = plane.bind("API_KEY", "GREETING");
     plane.tick();
-    assert!(edge.serving().reached(position, PATIENCE).await);
+    assert!(edge.serving().wait_until_reached(position, PATIENCE).await);
     edge
 }
 
@@ -161,7 +161,7 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
     plane.serve().await;
     let position = plane.write("GREETING", "hello");
     plane.tick();
-    assert!(edge.serving().reached(position, PATIENCE).await);
+    assert!(edge.serving().wait_until_reached(position, PATIENCE).await);
     let ready = until(&edge, "/readyz", "HTTP/1.1 200").await;
     for check in ["accepting", "fresh", "synced", "unlocked"] {
         assert!(ready.contains(&format!("[+] {check} ready")), "{ready}");

@@ -28,14 +28,14 @@ fn acks_count_connected_and_recent_nodes() {
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
     let (two, _) = acks.claim(NodeId::new(2), LEVEL);
     two.present(Some(at(5)), true);
-    assert_eq!(acks.live(at(5), |_| true), Liveness { live: 1, of: 2 });
+    assert_eq!(acks.count_live(at(5), |_| true), Liveness { live: 1, of: 2 });
     assert!(one.acknowledge(at(5), LEVEL));
-    assert_eq!(acks.live(at(5), |_| true), Liveness { live: 2, of: 2 });
-    assert_eq!(acks.live(at(6), |node| node == NodeId::new(1)), Liveness { live: 0, of: 1 });
+    assert_eq!(acks.count_live(at(5), |_| true), Liveness { live: 2, of: 2 });
+    assert_eq!(acks.count_live(at(6), |node| node == NodeId::new(1)), Liveness { live: 0, of: 1 });
     drop(two);
     clock.advance(Duration::from_secs(601));
     assert_eq!(
-        acks.live(at(5), |_| true),
+        acks.count_live(at(5), |_| true),
         Liveness { live: 1, of: 1 },
         "a connected node counts however quiet, a gone one for ten minutes"
     );
@@ -100,7 +100,7 @@ fn acks_presenting_less_or_twice_is_told_and_the_newest_stream_counts() {
     assert_eq!(old.present(Some(at(9)), true), None);
     assert!(!old.acknowledge(at(10), LEVEL));
     assert!(old.superseded().now_or_never().is_some());
-    assert_eq!(acks.live(at(1), |_| true), Liveness { live: 0, of: 1 }, "the lost disk counts as lost");
+    assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "the lost disk counts as lost");
     drop(old);
     assert!(new.is_newest(), "the old stream's end does not end the new one's claim");
     assert_eq!(highest(&acks), Some(at(9)));
@@ -110,11 +110,11 @@ fn acks_presenting_less_or_twice_is_told_and_the_newest_stream_counts() {
 fn acks_count_only_what_is_presented_and_shown() {
     let (_, acks) = table();
     let (one, _) = acks.claim(NodeId::new(1), LEVEL);
-    assert_eq!(acks.live(at(1), |_| true), Liveness { live: 0, of: 1 }, "its history was not compared yet");
+    assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "its history was not compared yet");
     assert_eq!(one.present(Some(at(5)), false), None);
-    assert_eq!(acks.live(at(1), |_| true), Liveness { live: 0, of: 1 }, "its readers do not see it");
+    assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 }, "its readers do not see it");
     assert_eq!(one.present(Some(at(5)), true), None);
-    assert_eq!(acks.live(at(5), |_| true), Liveness { live: 1, of: 1 });
+    assert_eq!(acks.count_live(at(5), |_| true), Liveness { live: 1, of: 1 });
 }
 
 #[test]
@@ -179,9 +179,9 @@ fn acks_of_other_control_nodes_count_and_name_where_the_edge_is() {
     two.acknowledge(at(5), LEVEL);
     assert_eq!(wait.as_mut().now_or_never(), Some(Liveness { live: 2, of: 2 }));
     assert_eq!(b.rows().iter().map(|row| row.via).collect::<Vec<_>>(), [Via::Node(A), Via::Here]);
-    assert_eq!(a.live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it has heard nothing of the other");
+    assert_eq!(a.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it has heard nothing of the other");
     a.merge(B, &told(&b));
-    assert_eq!(a.live(at(5), |_| true), b.live(at(5), |_| true));
+    assert_eq!(a.count_live(at(5), |_| true), b.count_live(at(5), |_| true));
     assert_eq!(told(&a).len(), 1, "what others said is not told on");
 }
 
@@ -191,19 +191,19 @@ fn acks_of_an_edge_that_changed_its_upstream_count_once_by_the_newest_stream() {
     let (at_a, _) = a.claim(NodeId::new(1), LEVEL);
     at_a.acknowledge(at(9), LEVEL);
     b.merge(A, &told(&a));
-    assert_eq!(b.live(at(9), |_| true), Liveness { live: 1, of: 1 });
+    assert_eq!(b.count_live(at(9), |_| true), Liveness { live: 1, of: 1 });
     clock.advance(Duration::from_secs(1));
     let (at_b, duplicate) = b.claim(NodeId::new(1), LEVEL);
     assert!(!duplicate, "the stream there may have ended a moment ago");
     assert_eq!(at_b.present(Some(at(7)), true), Some(at(9)), "less than it acknowledged to another control node");
-    assert_eq!(b.live(at(9), |_| true), Liveness { live: 0, of: 1 }, "what it says now counts: its disk was lost");
+    assert_eq!(b.count_live(at(9), |_| true), Liveness { live: 0, of: 1 }, "what it says now counts: its disk was lost");
     a.merge(B, &told(&b));
-    assert_eq!((a.live(at(9), |_| true), a.rows()[0].via), (Liveness { live: 0, of: 1 }, Via::Node(B)));
+    assert_eq!((a.count_live(at(9), |_| true), a.rows()[0].via), (Liveness { live: 0, of: 1 }, Via::Node(B)));
     drop(at_a);
     at_b.acknowledge(at(9), LEVEL);
     a.merge(B, &told(&b));
     b.merge(A, &told(&a));
-    assert_eq!((a.live(at(9), |_| true), b.live(at(9), |_| true)), (Liveness { live: 1, of: 1 }, Liveness { live: 1, of: 1 }));
+    assert_eq!((a.count_live(at(9), |_| true), b.count_live(at(9), |_| true)), (Liveness { live: 1, of: 1 }, Liveness { live: 1, of: 1 }));
     assert_eq!((highest(&a), highest(&b)), (Some(at(9)), Some(at(9))));
 }
 
@@ -214,15 +214,15 @@ fn acks_of_a_control_node_that_is_gone_stand_and_age_out() {
     one.acknowledge(at(5), LEVEL);
     b.merge(A, &told(&a));
     clock.advance(Duration::from_secs(3600));
-    assert_eq!(b.live(at(5), |_| true), Liveness { live: 1, of: 1 }, "connected there, however quiet");
-    b.lost(A);
+    assert_eq!(b.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "connected there, however quiet");
+    b.disconnect_reporter(A);
     clock.advance(Duration::from_secs(600));
-    assert_eq!(b.live(at(6), |_| true), Liveness { live: 0, of: 1 }, "it may still be there, and has not said that it has it");
+    assert_eq!(b.count_live(at(6), |_| true), Liveness { live: 0, of: 1 }, "it may still be there, and has not said that it has it");
     assert_eq!(b.rows()[0].unseen_for, Some(Duration::from_secs(600)));
     clock.advance(Duration::from_secs(1));
-    assert_eq!(b.live(at(6), |_| true), Liveness { live: 0, of: 0 });
+    assert_eq!(b.count_live(at(6), |_| true), Liveness { live: 0, of: 0 });
     b.merge(A, &told(&a));
-    assert_eq!(b.live(at(5), |_| true), Liveness { live: 1, of: 1 }, "the other came back, and tells all");
+    assert_eq!(b.count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "the other came back, and tells all");
 }
 
 #[test]
@@ -263,14 +263,14 @@ fn acks_of_one_id_on_two_living_streams_alarm_once_and_a_quick_change_does_not()
     at_a.acknowledge(at(1), LEVEL);
     assert_eq!((doubled(&b, A, &told(&a)), doubled(&a, B, &told(&b))), (1, 1));
     assert_eq!((doubled(&b, A, &told(&a)), doubled(&a, B, &told(&b))), (0, 0), "told once");
-    assert_eq!(b.live(at(1), |_| true), Liveness { live: 1, of: 1 }, "and counted once");
+    assert_eq!(b.count_live(at(1), |_| true), Liveness { live: 1, of: 1 }, "and counted once");
 }
 
 #[test]
 fn acks_expected_nodes_count_for_a_while_and_were_never_seen() {
     let (clock, acks) = table();
-    acks.expect([NodeId::new(1)]);
-    assert_eq!(acks.live(at(1), |_| true), Liveness { live: 0, of: 1 });
+    acks.expect_nodes([NodeId::new(1)]);
+    assert_eq!(acks.count_live(at(1), |_| true), Liveness { live: 0, of: 1 });
     assert_eq!((acks.rows()[0].unseen_for, acks.rows()[0].active), (None, true));
     clock.advance(Duration::from_secs(601));
     assert_eq!((acks.rows()[0].unseen_for, acks.rows()[0].active), (None, false));
@@ -281,24 +281,24 @@ fn acks_expected_nodes_count_as_those_who_were_there_remember_them() {
     let (_, before, now) = two_tables();
     let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
     let ids = [1, 2, 3].map(NodeId::new);
-    before.expect(ids);
-    assert!(before.sights(ids).iter().all(|sight| *sight == Sight { ago: None, unsure: true }), "it has just begun itself");
-    before.recall(ids[0], Some(minutes(3000)));
-    before.recall(ids[1], Some(minutes(9)));
+    before.expect_nodes(ids);
+    assert!(before.list_last_seen(ids).iter().all(|sight| *sight == Sight { ago: None, unsure: true }), "it has just begun itself");
+    before.record_last_seen(ids[0], Some(minutes(3000)));
+    before.record_last_seen(ids[1], Some(minutes(9)));
     let (_here, _) = before.claim(ids[2], LEVEL);
     let sure = |ago| Sight { ago: Some(ago), unsure: false };
-    assert_eq!(before.sights(ids), [sure(minutes(3000)), sure(minutes(9)), sure(minutes(0))]);
+    assert_eq!(before.list_last_seen(ids), [sure(minutes(3000)), sure(minutes(9)), sure(minutes(0))]);
 
-    now.expect(ids);
-    assert_eq!((now.expected(), now.live(at(1), |_| true)), (ids.to_vec(), Liveness { live: 0, of: 3 }));
+    now.expect_nodes(ids);
+    assert_eq!((now.expected(), now.count_live(at(1), |_| true)), (ids.to_vec(), Liveness { live: 0, of: 3 }));
     let mut wait = Box::pin(now.wait_live(at(1), |node| node != ids[1]));
     let (third, _) = now.claim(ids[2], LEVEL);
     third.acknowledge(at(1), LEVEL);
     assert!(wait.as_mut().now_or_never().is_none(), "the first may have been there a moment ago");
-    for (node, sight) in ids.into_iter().zip(before.sights(ids)) {
-        now.recall(node, sight.ago);
+    for (node, sight) in ids.into_iter().zip(before.list_last_seen(ids)) {
+        now.record_last_seen(node, sight.ago);
     }
     assert_eq!(wait.as_mut().now_or_never(), Some(Liveness { live: 1, of: 1 }));
-    assert_eq!((now.expected(), now.live(at(1), |_| true)), (vec![], Liveness { live: 1, of: 2 }), "nine minutes ago is lately");
+    assert_eq!((now.expected(), now.count_live(at(1), |_| true)), (vec![], Liveness { live: 1, of: 2 }), "nine minutes ago is lately");
     assert_eq!(now.rows().iter().map(|row| row.unseen_for.unwrap()).collect::<Vec<_>>(), [minutes(3000), minutes(9), minutes(0)]);
 }

@@ -1,12 +1,12 @@
 //! The synchronous part of an edge's follower: verify, append and fdatasync, swap the root, acknowledge.
 //!
-//! [`Core::handle`] takes all messages that wait on the stream. It first verifies each batch in memory against the batch's own seal.
+//! [`FollowerCore::handle`] takes all messages that wait on the stream. It first verifies each batch in memory against the batch's own seal.
 //! Everything that passed then costs one append with one fdatasync, one swap of the root, and one acknowledgement. The table on disk is
 //! updated later.
 //!
 //! **Invariants**
 //! 1. `held` is verified and durable, in the log or in a snapshot file.
-//! 2. Only `held` is published, and only if it contains everything that readers have ever seen (see [`Mark`]).
+//! 2. Only `held` is published, and only if it contains everything that readers have ever seen (see [`HighWaterMark`]).
 //! 3. If `handle` fails, `held` is the last good state. Everything that was half verified is gone, except the proven chunks of a snapshot.
 //!
 //! **Concurrency**: the core has one owner at a time. Each method may block for the disk, so it runs where [`Offload`](crate::Offload)
@@ -29,8 +29,8 @@ use types::{Hash, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::Message};
 
 use super::{
-    CheckpointSeen, CoreOptions, CoreParts,
-    mark::{Mark, MarkFile, STRIDE},
+    CoreOptions, CoreParts, VerifiedCheckpoint,
+    mark::{HighWaterMark, MarkFile, STRIDE},
     mutated,
     past::{Past, PastFile},
     record,
@@ -51,16 +51,16 @@ const MARK_EVERY: Duration = Duration::from_secs(60);
 const SKEW: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Synced {
+pub struct DurablePosition {
     pub position: Position,
     pub chain_hash: Hash,
 }
 
-/// The result of [`Core::handle`].
+/// The result of [`FollowerCore::handle`].
 #[derive(Debug, Default)]
-pub struct Handled {
+pub struct HandleOutcome {
     /// The position to acknowledge: it is now durable, and readers see it.
-    pub acknowledge: Option<Synced>,
+    pub acknowledge: Option<DurablePosition>,
     /// This is true if something new was verified, which shows that the stream is alive.
     pub fresh: bool,
     /// Faults that did not end the stream: checkpoints that are not newer than the last one.
@@ -68,14 +68,14 @@ pub struct Handled {
 }
 
 /// The state and the files of a follower.
-pub struct Core {
+pub struct FollowerCore {
     pub(super) options: CoreOptions,
     pub(super) parts: CoreParts,
     pub(super) log: LogWriter,
     pub(super) reader: LogReader,
     pub(super) snapshots: SnapshotFolder,
     pub(super) mark_file: MarkFile,
-    pub(super) mark: Mark,
+    pub(super) mark: HighWaterMark,
     pub(super) past_file: PastFile,
     pub(super) past: Past,
     pub(super) table: TableBehind,
@@ -112,15 +112,15 @@ pub enum Base {
     Snapshot(Position),
 }
 
-impl Core {
+impl FollowerCore {
     /// Handles the waiting messages in order. If one of them fails, all that was good before it is still made durable and published.
     ///
     /// # Errors
     /// [`FeedError`]. The head of this module says what to do after each kind.
-    pub fn handle(&mut self, messages: Vec<SubscribeDown>) -> Result<Handled, FeedError> {
+    pub fn handle(&mut self, messages: Vec<SubscribeDown>) -> Result<HandleOutcome, FeedError> {
         self.check_large_values()?;
         let began = self.parts.clock.monotonic();
-        let mut handled = Handled::default();
+        let mut handled = HandleOutcome::default();
         let mut staged = StagedChanges::new(self.held.clone());
         let result = messages.into_iter().try_for_each(|message| self.handle_message(message, &mut staged, &mut handled));
         if result.is_err() {
@@ -131,7 +131,7 @@ impl Core {
         result.map(|()| handled)
     }
 
-    fn handle_message(&mut self, message: SubscribeDown, staged: &mut StagedChanges, handled: &mut Handled) -> Result<(), FeedError> {
+    fn handle_message(&mut self, message: SubscribeDown, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         let message = message.message.ok_or(Fault::Protocol("a message without content"))?;
         if !self.unsealed.is_empty() && !may_divide_a_batch(&message) {
             return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
@@ -172,7 +172,7 @@ impl Core {
     }
 
     /// Takes a batch or a part of one. The batch is verified when its seal comes.
-    fn stage_batch(&mut self, batch: proto::Batch, staged: &mut StagedChanges, handled: &mut Handled) -> Result<(), FeedError> {
+    fn stage_batch(&mut self, batch: proto::Batch, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         let have = staged.held.state.position();
         // Change sets continue the held state. An unfinished snapshot might now lead back behind them.
         self.builder = None;
@@ -226,7 +226,7 @@ impl Core {
         Err(Fault::IndexFull { at: after.position(), got, max })
     }
 
-    fn stage_checkpoint(&mut self, encoded: &Bytes, staged: &mut StagedChanges, handled: &mut Handled) -> Result<(), FeedError> {
+    fn stage_checkpoint(&mut self, encoded: &Bytes, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
         self.builder = None;
         if staged.held.seal.is_none() {
@@ -250,14 +250,14 @@ impl Core {
     }
 
     /// Makes staged changes durable and publishes them before the next message is handled.
-    fn flush_staged(&mut self, staged: &mut StagedChanges, handled: &mut Handled) -> Result<(), FeedError> {
+    fn flush_staged(&mut self, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         let so_far = mem::replace(staged, StagedChanges::new(staged.held.clone()));
         self.make_durable(so_far, handled, self.parts.clock.monotonic())
     }
 
     /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the mark, swap the root,
     /// and only then update the table.
-    fn make_durable(&mut self, staged: StagedChanges, handled: &mut Handled, began: Duration) -> Result<(), FeedError> {
+    fn make_durable(&mut self, staged: StagedChanges, handled: &mut HandleOutcome, began: Duration) -> Result<(), FeedError> {
         let moved = !staged.sets.is_empty();
         if moved {
             if mutation::is_on(Mutation::PublishedBeforeDurable) {
@@ -315,7 +315,7 @@ impl Core {
     }
 
     /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was damaged.
-    pub(super) fn publish_held(&mut self, checkpointed: bool) -> Result<Option<Synced>, FeedError> {
+    pub(super) fn publish_held(&mut self, checkpointed: bool) -> Result<Option<DurablePosition>, FeedError> {
         if self.held.seal.is_none() {
             return Ok(None);
         }
@@ -342,7 +342,7 @@ impl Core {
         }
         if checkpointed && let Some(checkpoint) = &self.checkpoint {
             let (position, time) = (checkpoint.statement.position, checkpoint.statement.time);
-            self.parts.publish.checkpoint(CheckpointSeen { position, time, restored_wall: None, passed: time });
+            self.parts.publish.checkpoint(VerifiedCheckpoint { position, time, restored_wall: None, passed: time });
         }
         Ok(self.synced())
     }
@@ -392,8 +392,8 @@ impl Core {
     }
 
     /// Returns the durable position, which the follower presents when it subscribes. None if nothing is held.
-    pub fn synced(&self) -> Option<Synced> {
-        self.held.seal.as_ref().map(|_| Synced { position: self.held.state.position(), chain_hash: self.held.state.chain_hash() })
+    pub fn synced(&self) -> Option<DurablePosition> {
+        self.held.seal.as_ref().map(|_| DurablePosition { position: self.held.state.position(), chain_hash: self.held.state.chain_hash() })
     }
 
     /// Returns the position that readers see, or none if nothing is published.
@@ -421,7 +421,7 @@ impl Core {
         self.held.trust.forget_announced();
     }
 
-    /// Tells if the mark is a minute old, or if [`Core::write_mark_if_due`] has a failure to report.
+    /// Tells if the mark is a minute old, or if [`FollowerCore::write_mark_if_due`] has a failure to report.
     pub fn mark_due(&self) -> bool {
         self.check_large_values().is_err()
             || self.held.seal.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_EVERY
@@ -437,7 +437,7 @@ impl Core {
     }
 
     /// Makes the mark durable, writes what waits for the table, and closes all files. Afterwards the folder can be opened again with
-    /// [`Core::open`].
+    /// [`FollowerCore::open`].
     pub fn close(mut self) -> Result<(), FeedError> {
         if self.held.seal.is_some() {
             self.write_mark()?;

@@ -57,7 +57,7 @@ const HEAD: usize = 82;
 const NAME: &str = "mark";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub struct HighWaterMark {
     /// A position that was durable when the mark was written.
     pub position: Position,
     /// The chain hash at that position.
@@ -81,7 +81,7 @@ pub(crate) enum StoredMark {
     /// There is no mark, so nothing was ever published from this folder.
     Nothing,
     /// The newest valid mark.
-    Mark(Mark),
+    Mark(HighWaterMark),
     /// The file has no valid block.
     Damaged,
 }
@@ -121,7 +121,7 @@ impl MarkFile {
     }
 
     /// Makes `mark` durable.
-    pub(crate) fn write(&mut self, mark: &Mark) -> io::Result<()> {
+    pub(crate) fn write(&mut self, mark: &HighWaterMark) -> io::Result<()> {
         self.sequence += 1;
         let block = encode(self.sequence, mark);
         self.file.write_all_at(&block, (self.sequence % 2) * BLOCK as u64)?;
@@ -138,7 +138,7 @@ fn read_block(file: &dyn DiskFile, number: u64) -> io::Result<Vec<u8>> {
     Ok(block)
 }
 
-pub(super) fn encode(sequence: u64, mark: &Mark) -> Vec<u8> {
+pub(super) fn encode(sequence: u64, mark: &HighWaterMark) -> Vec<u8> {
     let checkpoint = mark.checkpoint.as_deref().filter(|bytes| bytes.len() <= CHECKPOINT_MAX).unwrap_or_default();
     let mut block = Vec::with_capacity(BLOCK);
     block.extend_from_slice(MAGIC);
@@ -162,7 +162,7 @@ pub(super) fn encode(sequence: u64, mark: &Mark) -> Vec<u8> {
     block
 }
 
-pub(super) fn decode(block: &[u8]) -> Option<(u64, Mark)> {
+pub(super) fn decode(block: &[u8]) -> Option<(u64, HighWaterMark)> {
     // Returns the bytes before `end`, if their checksum follows them.
     let checked_until = |end: usize| {
         let (body, mut rest) = block.split_at_checked(end)?;
@@ -172,7 +172,7 @@ pub(super) fn decode(block: &[u8]) -> Option<(u64, Mark)> {
     let (head, checkpoint) = checked_until(end)?.split_at(HEAD);
     let mut fields = head.strip_prefix(MAGIC)?;
     let sequence = fields.get_u64_le();
-    let mark = Mark {
+    let mark = HighWaterMark {
         position: next_position(&mut fields),
         chain_hash: Some(next_hash(&mut fields)).filter(|hash| *hash != Hash::ZERO),
         time: UnixMillis::new(fields.get_u64_le()),
@@ -192,8 +192,8 @@ mod tests {
 
     use super::*;
 
-    fn mark(revision: u64) -> Mark {
-        Mark {
+    fn mark(revision: u64) -> HighWaterMark {
+        HighWaterMark {
             position: Position::new(Generation::new(1), Revision::new(revision)),
             chain_hash: Some(Hash::from_bytes([7; 32])),
             time: UnixMillis::new(revision * 10),

@@ -35,7 +35,7 @@ use state::{ChangeSet, Propagated, SignedGeneration};
 use types::{Generation, Hash, Position};
 use wire::internal as proto;
 
-use super::Core;
+use super::FollowerCore;
 use crate::{
     Fault, FeedError,
     marks::{MARK_BYTES, put_marks, read_marks},
@@ -50,7 +50,7 @@ const NAMES: [&str; 2] = ["past", "past.copy"];
 /// No valid file is longer than this.
 const BYTES_MAX: u64 = 4096;
 
-impl Core {
+impl FollowerCore {
     /// Returns the marks to present when the edge subscribes, oldest first.
     pub fn marks(&self) -> &[(Position, Hash)] {
         &self.past.marks

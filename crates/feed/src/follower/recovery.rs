@@ -4,7 +4,7 @@
 //! check. Then it replays the log. Each batch from the log is verified like one from the network, because a disk is trusted no more than a
 //! stream.
 //!
-//! Damaged files are set aside and never repaired in place. The [`Mark`](super::Mark) tells if something that readers have seen may be
+//! Damaged files are set aside and never repaired in place. The [`HighWaterMark`](super::Mark) tells if something that readers have seen may be
 //! missing. In that case the edge publishes nothing until the control plane has proved that all of it is back.
 
 use std::{path::Path, sync::Arc};
@@ -19,9 +19,9 @@ use store::{LogError, LogOptions, LogReader, LogWriter, SnapshotFolder};
 use types::{Position, UnixMillis};
 
 use super::{
-    CheckpointSeen, CoreOptions, CoreParts,
-    core::{Base, Core, subtract_skew, wait_for_log},
-    mark::{Mark, MarkFile, STRIDE, StoredMark},
+    CoreOptions, CoreParts, VerifiedCheckpoint,
+    core::{Base, FollowerCore, subtract_skew, wait_for_log},
+    mark::{HighWaterMark, MarkFile, STRIDE, StoredMark},
     past::PastFile,
     record,
     table::{TableBehind, TableContent, TableLoader},
@@ -45,7 +45,7 @@ fn register_counters() {
     metrics::counter!("cinnabar_feed_table_rebuilds_total").increment(0);
 }
 
-impl Core {
+impl FollowerCore {
     /// Opens the folder, recovers, and publishes the state that can be proved. It reads everything once, and blocks until then.
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl Core {
             mark_file,
             mark: match &found {
                 StoredMark::Mark(mark) => mark.clone(),
-                StoredMark::Nothing | StoredMark::Damaged => Mark::default(),
+                StoredMark::Nothing | StoredMark::Damaged => HighWaterMark::default(),
             },
             past_file,
             past,
@@ -238,7 +238,7 @@ impl Core {
 
     fn report_recovery(&self, wall_before: UnixMillis) {
         if let (Some(position), Some(checkpoint)) = (self.published, &self.checkpoint) {
-            let seen = CheckpointSeen {
+            let seen = VerifiedCheckpoint {
                 position: checkpoint.statement.position.min(position),
                 time: checkpoint.statement.time,
                 restored_wall: Some(wall_before),

@@ -1,4 +1,4 @@
-//! The async loop around the [`Core`]: dial, say which position is held, collect waiting messages, hand them to the core, acknowledge. If
+//! The async loop around the [`FollowerCore`]: dial, say which position is held, collect waiting messages, hand them to the core, acknowledge. If
 //! the stream ends, begin again.
 //!
 //! If a stream fails, the follower dials the next peer at once. It pauses only after all peers have failed in turn ([`PeerTurns`]). It also
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use types::{ClusterId, FeatureLevel, NodeId, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
-use super::{Core, KeyReceiver, Synced, core::SET_OVERHEAD, turns::PeerTurns};
+use super::{DurablePosition, FollowerCore, KeyReceiver, core::SET_OVERHEAD, turns::PeerTurns};
 use crate::{
     FeedError, Offload,
     blocking::run_blocking,
@@ -114,7 +114,7 @@ pub struct Follower {
     options: FollowerOptions,
     parts: FollowerParts,
     /// None while blocking work has the core.
-    core: Option<Core>,
+    core: Option<FollowerCore>,
     status: watch::Sender<FollowerStatus>,
     snapshot: Option<oneshot::Receiver<Result<Position, FeedError>>>,
     /// The peer that was dialled last.
@@ -130,7 +130,7 @@ enum Event {
 
 impl Follower {
     /// Makes a follower around a core that has recovered.
-    pub fn new(core: Core, options: FollowerOptions, parts: FollowerParts) -> Self {
+    pub fn new(core: FollowerCore, options: FollowerOptions, parts: FollowerParts) -> Self {
         let follower = Self { options, parts, core: Some(core), status: watch::Sender::default(), snapshot: None, peer: None };
         follower.update_status(|_| {});
         follower
@@ -144,7 +144,7 @@ impl Follower {
     ///
     /// # Errors
     /// [`FeedError::Log`], [`FeedError::Disk`], [`FeedError::Snapshot`], [`FeedError::Table`] or [`FeedError::Lost`]: the core cannot go
-    /// on, and its owner must open a new [`Core`]. Everything that was published stays valid.
+    /// on, and its owner must open a new [`FollowerCore`]. Everything that was published stays valid.
     pub async fn run(mut self, stop: CancellationToken) -> Result<(), FeedError> {
         let ended = self.run_streams(stop).await;
         if ended.is_err()
@@ -201,7 +201,11 @@ impl Follower {
 
     /// Writes the mark if it is due. With the default deadlines, the loops call this about every 30 seconds.
     async fn write_mark_if_due(&mut self) -> Result<(), FeedError> {
-        if self.core.as_ref().is_some_and(Core::mark_due) { self.run_on_core(Core::write_mark_if_due).await } else { Ok(()) }
+        if self.core.as_ref().is_some_and(FollowerCore::mark_due) {
+            self.run_on_core(FollowerCore::write_mark_if_due).await
+        } else {
+            Ok(())
+        }
     }
 
     /// Runs one stream, from dialling to its end.
@@ -299,7 +303,7 @@ impl Follower {
     /// Moves the core to a thread that may block, runs `work` there, and takes the core back.
     async fn run_on_core<T: Send + 'static>(
         &mut self,
-        work: impl FnOnce(&mut Core) -> Result<T, FeedError> + Send + 'static,
+        work: impl FnOnce(&mut FollowerCore) -> Result<T, FeedError> + Send + 'static,
     ) -> Result<T, FeedError> {
         let mut core = self.core.take().ok_or(FeedError::Lost)?;
         let (result, core) = run_blocking(&*self.parts.offload, move || (work(&mut core), core)).await.map_err(|_| FeedError::Lost)?;
@@ -325,7 +329,7 @@ impl Follower {
         })
     }
 
-    fn make_ack(&self, synced: Synced) -> proto::Ack {
+    fn make_ack(&self, synced: DurablePosition) -> proto::Ack {
         proto::Ack {
             position: Some(synced.position.into()),
             chain_hash: Bytes::copy_from_slice(synced.chain_hash.as_bytes()),
@@ -350,7 +354,7 @@ impl Follower {
     /// Starts to write a snapshot file in the background, if the log has grown enough.
     fn start_snapshot_if_due(&mut self) {
         let due = self.core.as_mut().filter(|core| self.snapshot.is_none() && core.snapshot_due());
-        let Some(job) = due.and_then(Core::begin_snapshot) else { return };
+        let Some(job) = due.and_then(FollowerCore::begin_snapshot) else { return };
         self.snapshot = Some(run_blocking(&*self.parts.offload, move || job.run()));
     }
 
@@ -366,7 +370,7 @@ impl Follower {
             }
         };
         tracing::info!(%position, "snapshot file written");
-        self.run_on_core(Core::cut_log).await
+        self.run_on_core(FollowerCore::cut_log).await
     }
 
     fn report_lost_stream(&self, error: &FeedError) {

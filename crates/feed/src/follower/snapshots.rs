@@ -13,7 +13,7 @@ use types::Position;
 use wire::internal as proto;
 
 use super::{
-    core::{Core, Handled, wait_for_log},
+    core::{FollowerCore, HandleOutcome, wait_for_log},
     mutated,
     verify::{VerifiedState, verify_seal},
 };
@@ -25,7 +25,7 @@ use crate::{
 /// The newest snapshot file, and one in case that is damaged.
 const SNAPSHOTS_KEPT: usize = 2;
 
-impl Core {
+impl FollowerCore {
     pub(super) fn begin_receiving(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
         // A snapshot that is smaller than the held state passes even if memory is full. See `check_limits`.
         let bytes_max = self.options.index_bytes_max.max(self.held.state.bytes());
@@ -41,17 +41,17 @@ impl Core {
         if self.held.seal.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }
     }
 
-    pub(super) fn receive_chunk(&mut self, chunk: &proto::SnapshotChunk, handled: &mut Handled) -> Result<(), FeedError> {
+    pub(super) fn receive_chunk(&mut self, chunk: &proto::SnapshotChunk, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         let builder = self.builder.as_mut().ok_or(Fault::Protocol("a snapshot's chunk without its beginning"))?;
         // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
-        builder.chunk(chunk).inspect_err(|_| self.builder = None)?;
+        builder.add_chunk(chunk).inspect_err(|_| self.builder = None)?;
         self.table.spill_values();
         handled.fresh = true;
         Ok(())
     }
 
     /// Installs a complete snapshot: make its file durable, restart the log behind it, then publish it.
-    pub(super) fn install_snapshot(&mut self, handled: &mut Handled) -> Result<(), FeedError> {
+    pub(super) fn install_snapshot(&mut self, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot's end without its beginning"))?;
         // The held state may have moved on since the snapshot began.
         self.check_newer(builder.position())?;
@@ -138,7 +138,7 @@ impl Core {
         Some(SnapshotJob { disk: self.parts.disk.clone(), folder: self.snapshots.clone(), state: self.held.state.clone(), seal })
     }
 
-    /// Like [`Core::snapshot_job`], for a snapshot that is due. The next one is due after as much new log again.
+    /// Like [`FollowerCore::snapshot_job`], for a snapshot that is due. The next one is due after as much new log again.
     pub fn begin_snapshot(&mut self) -> Option<SnapshotJob> {
         self.log_bytes = 0;
         self.snapshot_job()

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use seams::{Table, TableBatch, TableError, TableRead};
-use state::{BUCKETS, ChainHead, ChangeSet, Content, Key, Loading, Propagated, record_hash};
+use state::{BUCKETS, ChainHead, ChangeSet, Content, Key, Propagated, StateLoader, record_hash};
 use store::{Drive, WriteBehind, WriteBehindOptions};
 use types::Hash;
 
@@ -57,7 +57,7 @@ pub(super) enum TableContent {
 pub(super) struct TableLoader<'a> {
     values: &'a Arc<Values>,
     head: Option<(ChainHead, Bytes)>,
-    loading: Loading,
+    loading: StateLoader,
     records: u64,
     /// Large values that a record has named and that have not been read yet.
     named: BTreeMap<Hash, (Key, u32)>,

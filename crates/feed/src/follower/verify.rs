@@ -50,7 +50,7 @@ pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], seal: 
         }
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
-    next.settle();
+    next.update_hashes();
     verify_seal(next, &held.trust, seal)
 }
 

@@ -1,7 +1,7 @@
 //! Crashes at any moment and damage to any file, by seed. Readers never see positions go back, acknowledged changes are still there
 //! afterwards, and in the end the edge has everything.
 
-use feed::{Core, Cut};
+use feed::{Cut, FollowerCore};
 use proptest::prelude::*;
 use seams::{Disk, Entropy, sim::SimEntropy};
 use types::Position;
@@ -11,13 +11,13 @@ use crate::harness::{Edge, Plane, batch, checkpoint, down, put, root_of};
 
 /// The messages that take a core to revision `to`: change sets or a snapshot, and the newest tick that was applied by then. If `to` is
 /// before the tip, they come from a lagging control node that confirms old ticks.
-fn catch_up(plane: &Plane, core: &Core, to: u64, snapshot: bool) -> Vec<SubscribeDown> {
+fn catch_up(plane: &Plane, core: &FollowerCore, to: u64, snapshot: bool) -> Vec<SubscribeDown> {
     let held = core.synced().map_or(0, |synced| synced.position.revision.get());
     let mut messages = Vec::new();
     if held < to && snapshot {
         let cut = Cut::new(plane.history[to as usize].clone(), plane.seal_of(to).encode(), None, 500);
         messages.push(down(Message::SnapshotBegin(cut.begin(0))));
-        messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.chunk(index).unwrap()))));
+        messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap()))));
         messages.push(down(Message::SnapshotEnd(SnapshotEnd {})));
     } else if held < to {
         messages.push(batch(&plane.sets[held as usize..to as usize], Some(&plane.seal_of(to))));
@@ -33,7 +33,7 @@ struct Run {
     plane: Plane,
     edge: Edge,
     entropy: SimEntropy,
-    core: Option<Core>,
+    core: Option<FollowerCore>,
     acknowledged: Option<Position>,
     damaged: bool,
     /// A record of the events, to compare two runs of one seed.
@@ -71,7 +71,7 @@ impl Run {
 
     fn deliver(&mut self) {
         let tip = self.plane.position().revision.get();
-        let held = self.core.as_ref().and_then(Core::synced).map_or(0, |synced| synced.position.revision.get());
+        let held = self.core.as_ref().and_then(FollowerCore::synced).map_or(0, |synced| synced.position.revision.get());
         let to = if self.pick(3) == 0 { held + self.pick(tip - held + 1) } else { tip };
         self.deliver_to(to.max(1), self.pick(6) == 0);
     }
@@ -102,10 +102,13 @@ impl Run {
             self.damage();
         }
         self.core = Some(self.edge.open());
-        let held = self.core.as_ref().and_then(Core::synced).map(|synced| synced.position);
+        let held = self.core.as_ref().and_then(FollowerCore::synced).map(|synced| synced.position);
         if !self.damaged {
             assert!(held >= self.acknowledged, "acknowledged {:?}, held after a crash {held:?}", self.acknowledged);
-            assert!(self.core.as_ref().and_then(Core::published) >= self.edge.seen.position(), "an undamaged edge shows all at once");
+            assert!(
+                self.core.as_ref().and_then(FollowerCore::published) >= self.edge.seen.position(),
+                "an undamaged edge shows all at once"
+            );
         }
     }
 

@@ -5,7 +5,9 @@ use std::{
     time::Duration,
 };
 
-use feed::{Core, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, Inline, Liveness, NoKeys, Offload, SyncState};
+use feed::{
+    FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Inline, Liveness, NoKeys, Offload, SyncState,
+};
 use futures::FutureExt;
 use seams::sim::{DiskFaults, SimEntropy};
 use tokio::{sync::watch, task::JoinHandle};
@@ -23,11 +25,11 @@ pub(crate) struct Running {
     task: JoinHandle<Result<(), FeedError>>,
 }
 
-pub(crate) fn start(plane: &Plane, core: Core, node: NodeId) -> Running {
+pub(crate) fn start(plane: &Plane, core: FollowerCore, node: NodeId) -> Running {
     start_with(plane, core, node, Arc::new(Inline))
 }
 
-fn start_with(plane: &Plane, core: Core, node: NodeId, offload: Arc<dyn Offload>) -> Running {
+fn start_with(plane: &Plane, core: FollowerCore, node: NodeId, offload: Arc<dyn Offload>) -> Running {
     let dialer = Dialer::default();
     let parts = FollowerParts {
         dial: Arc::new(dialer.clone()),

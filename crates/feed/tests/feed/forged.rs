@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use feed::{Core, FeedError};
+use feed::{FeedError, FollowerCore};
 use state::{ChangeSet, CheckpointStatement, Propagated, SealStatement, Signed, TypedKey, record::SettingsRecord};
 use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, UnixMillis};
 use wire::internal::{SubscribeDown, subscribe_down::Message};
@@ -13,7 +13,7 @@ use crate::harness::{
 };
 
 /// A plane at revision 5, and an edge that has followed up to revision 3.
-fn scene() -> (Plane, Edge, Core) {
+fn scene() -> (Plane, Edge, FollowerCore) {
     let mut plane = Plane::new();
     plane.write(2);
     let edge = Edge::new(&plane.clock);
@@ -265,7 +265,7 @@ fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and
     let fresh = Edge::new(&plane.clock);
     let mut core = fresh.open();
     let cut = feed::Cut::new(plane.propagated().clone(), plane.seal_by(&other_key(), 2).encode(), None, 1 << 20);
-    let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.chunk(index).unwrap())));
+    let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
     core.handle([begin].into_iter().chain(chunks).chain([end]).collect()).unwrap();
@@ -307,7 +307,7 @@ fn signer_whose_node_is_revoked_seals_and_checkpoints_no_more_though_it_stands_i
     assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_seal))])), "revoked_signer");
     let cut = feed::Cut::new(next, own_seal.encode(), None, 1 << 20);
     let fresh = Edge::new(&plane.clock);
-    let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.chunk(index).unwrap())));
+    let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
     let all = [begin].into_iter().chain(chunks).chain([end]).collect();

@@ -1,6 +1,6 @@
 //! A control plane is recovered in a new generation. These tests show which parts of it an edge accepts and refuses.
 
-use feed::{Anchor, Core, Cut};
+use feed::{Anchor, Cut, FollowerCore};
 use seams::sim::SimEntropy;
 use state::{Signed, SignedGeneration};
 use types::{Generation, NodeId, Position, Revision};
@@ -16,13 +16,13 @@ fn begun(signed: &SignedGeneration) -> SubscribeDown {
 
 fn snapshot(plane: &Plane) -> Vec<SubscribeDown> {
     let cut = Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 1 << 20);
-    let chunks = (0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.chunk(index).unwrap())));
+    let chunks = (0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let end = down(Message::SnapshotEnd(SnapshotEnd {}));
     [down(Message::SnapshotBegin(cut.begin(0)))].into_iter().chain(chunks).chain([end]).collect()
 }
 
 /// A plane that has stored its recovery key, and an edge that holds all of it, at revision 8.
-fn scene() -> (Plane, Edge, Core) {
+fn scene() -> (Plane, Edge, FollowerCore) {
     let mut plane = Plane::new();
     plane.name_recovery_key(&recovery_key());
     plane.write(6);
@@ -149,13 +149,13 @@ fn new_edge_believes_a_later_generation_by_the_set_or_the_key_that_it_has_pinned
     let (mut plane, ..) = scene();
     let signed = plane.recover(5, 40, NEW, &recovery_key());
     plane.adopt(&[NEW, NodeId::new(3)], &[NEW]);
-    let set = plane.propagated().signer_set_of(signed.statement.signer_set).unwrap().unwrap();
+    let set = plane.propagated().signer_set_by_version(signed.statement.signer_set).unwrap().unwrap();
     let first = Edge::new(&plane.clock).anchor;
     let cases = [
         ("the first set", first, None),
         ("the first set and the recovery key", Anchor { recovery: Some(recovery_key().public()), ..first }, Some(second(43))),
         ("the first set and another key", Anchor { recovery: Some(other_key().public()), ..first }, None),
-        ("the generation's own set", Anchor::of(CLUSTER, &set), Some(second(43))),
+        ("the generation's own set", Anchor::from_signer_set(CLUSTER, &set), Some(second(43))),
     ];
     for (case, anchor, shown) in cases {
         let mut edge = Edge::new(&plane.clock);

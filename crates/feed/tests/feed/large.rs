@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use feed::{Core, Cut, FeedError};
+use feed::{Cut, FeedError, FollowerCore};
 use seams::{Disk, Entropy, OpenMode, sim::SimEntropy};
 use state::{Content, Propagated};
 use wire::internal::{SnapshotEnd, subscribe_down::Message};
@@ -23,12 +23,12 @@ fn bytes_of(number: u64, turn: u64, len: usize) -> Vec<u8> {
 }
 
 /// A plane with `count` large values, each in a change set of its own, and an edge that has them all.
-fn scene(count: u64) -> (Plane, Edge, Core) {
+fn scene(count: u64) -> (Plane, Edge, FollowerCore) {
     scene_in(count, false)
 }
 
 /// If `files` is set, large values lie in files. Otherwise the test table holds them.
-fn scene_in(count: u64, files: bool) -> (Plane, Edge, Core) {
+fn scene_in(count: u64, files: bool) -> (Plane, Edge, FollowerCore) {
     let mut plane = Plane::new();
     for number in 0..count {
         plane.commit(vec![put(number, bytes_of(number, 0, LARGE))]);
@@ -43,7 +43,7 @@ fn scene_in(count: u64, files: bool) -> (Plane, Edge, Core) {
 }
 
 /// Sends all change sets that the core lacks, one by one, and then a checkpoint.
-fn follow(plane: &Plane, core: &mut Core) {
+fn follow(plane: &Plane, core: &mut FollowerCore) {
     let held = core.synced().map_or(0, |synced| synced.position.revision.get());
     for revision in held..plane.position().revision.get() {
         take(core, batch(&plane.sets[revision as usize..=revision as usize], Some(&plane.seal_of(revision + 1))));
@@ -51,7 +51,7 @@ fn follow(plane: &Plane, core: &mut Core) {
     tick(plane, core);
 }
 
-fn tick(plane: &Plane, core: &mut Core) {
+fn tick(plane: &Plane, core: &mut FollowerCore) {
     plane.clock.advance(std::time::Duration::from_secs(1));
     take(core, checkpoint(&plane.checkpoint(seams::Clock::wall(&*plane.clock).get())));
 }
@@ -63,11 +63,11 @@ fn assert_serves(plane: &Plane, edge: &Edge) {
     assert!(root.state.records().eq(plane.propagated().records()));
 }
 
-fn send_snapshot(plane: &Plane, core: &mut Core) {
+fn send_snapshot(plane: &Plane, core: &mut FollowerCore) {
     let cut = Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 256 << 10);
     take(core, down(Message::SnapshotBegin(cut.begin(0))));
     for index in 0..cut.chunks() {
-        take(core, down(Message::SnapshotChunk(cut.chunk(index).unwrap())));
+        take(core, down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     }
     take(core, down(Message::SnapshotEnd(SnapshotEnd {})));
 }
@@ -349,7 +349,7 @@ fn large_values_of_a_snapshot_that_was_given_up_leave_the_table() {
     plane.commit(vec![delete(0)]);
     take(&mut core, down(Message::SnapshotBegin(cut.begin(0))));
     for index in 0..cut.chunks() - 1 {
-        take(&mut core, down(Message::SnapshotChunk(cut.chunk(index).unwrap())));
+        take(&mut core, down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     }
     assert!(edge.table.large() > 15, "they are handed over as they come");
     // Remove one half and name the other again: no value that is still named gets lost, and no other value stays.

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use feed::{CheckpointSeen, Core, CoreOptions, CoreParts, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables};
+use feed::{CoreOptions, CoreParts, FollowerCore, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables, VerifiedCheckpoint};
 use runtime::RealDisk;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
 use state::{Content, Root};
@@ -61,10 +61,10 @@ impl Publish for Newest {
         *self.0.lock().unwrap() = Some(root);
     }
 
-    fn checkpoint(&self, _seen: CheckpointSeen) {}
+    fn checkpoint(&self, _seen: VerifiedCheckpoint) {}
 }
 
-fn open(folder: &Path, plane: &Plane) -> (Core, Arc<Newest>) {
+fn open(folder: &Path, plane: &Plane) -> (FollowerCore, Arc<Newest>) {
     let newest = Arc::new(Newest::default());
     let parts = CoreParts {
         clock: plane.clock.clone(),
@@ -75,7 +75,7 @@ fn open(folder: &Path, plane: &Plane) -> (Core, Arc<Newest>) {
     };
     // A start reads one log segment at a time into memory. The segments are small here, so that the values make the difference.
     let options = CoreOptions { segment_bytes: 2 << 20, ..CoreOptions::new(CLUSTER, anchor(), folder.join("feed")) };
-    (Core::open(options, parts).unwrap(), newest)
+    (FollowerCore::open(options, parts).unwrap(), newest)
 }
 
 /// The resident memory of this process.

@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use feed::{Core, CoreOptions, CoreParts, Cut, NoKeys};
+use feed::{CoreOptions, CoreParts, Cut, FollowerCore, NoKeys};
 use seams::{
     Disk, DiskFile, OpenMode,
     sim::{SimDisk, SimEntropy},
@@ -101,7 +101,7 @@ impl DiskFile for FadingFile {
     }
 }
 
-fn open(edge: &Edge, disk: Fading) -> Core {
+fn open(edge: &Edge, disk: Fading) -> FollowerCore {
     let mut options = CoreOptions::new(CLUSTER, anchor(), PathBuf::from("edge"));
     (options.drive, options.segment_bytes) = (Drive::Inline, edge.segment_bytes);
     let parts = CoreParts {
@@ -111,13 +111,13 @@ fn open(edge: &Edge, disk: Fading) -> Core {
         publish: edge.seen.clone(),
         keys: Arc::new(NoKeys),
     };
-    Core::open(options, parts).unwrap()
+    FollowerCore::open(options, parts).unwrap()
 }
 
 fn snapshot(plane: &Plane) -> Vec<SubscribeDown> {
     let cut = Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 2000);
     let mut messages = vec![down(Message::SnapshotBegin(cut.begin(0)))];
-    messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.chunk(index).unwrap()))));
+    messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap()))));
     messages.push(down(Message::SnapshotEnd(SnapshotEnd {})));
     messages
 }

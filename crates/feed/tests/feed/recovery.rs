@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use feed::Core;
+use feed::FollowerCore;
 use seams::{Clock, Disk, sim::SimEntropy};
 use state::Change;
 use types::UnixMillis;
@@ -25,11 +25,11 @@ fn scene() -> (Plane, Edge) {
 }
 
 /// Sends only the newest change set.
-fn follow(plane: &Plane, core: &mut Core) {
+fn follow(plane: &Plane, core: &mut FollowerCore) {
     take(core, batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.seal())));
 }
 
-fn assert_serves_all(plane: &Plane, edge: &Edge, core: &Core) {
+fn assert_serves_all(plane: &Plane, edge: &Edge, core: &FollowerCore) {
     assert_eq!(core.published(), Some(plane.position()));
     assert_eq!(edge.seen.root().map(|root| root_of(&root)), Some((plane.position(), plane.propagated().state_root())));
 }

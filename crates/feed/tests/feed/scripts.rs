@@ -261,7 +261,7 @@ impl Stage {
             writeln!(self.out, "{name} holds {holds}, {since}")?;
         }
         let tip = self.plane.position();
-        let live = acks.live(tip, |_| true);
+        let live = acks.count_live(tip, |_| true);
         writeln!(self.out, "{tip} is live on {} of {}", live.live, live.of)?;
         Ok(())
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use feed::{Core, Cut, FeedError};
+use feed::{Cut, FeedError, FollowerCore};
 use seams::sim::{DiskFaults, SimEntropy};
 use state::{Signed, bucket_of};
 use types::ClusterId;
@@ -27,15 +27,15 @@ fn cut(plane: &Plane) -> Cut {
     Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 2000)
 }
 
-fn send(core: &mut Core, cut: &Cut) -> feed::Handled {
+fn send(core: &mut FollowerCore, cut: &Cut) -> feed::HandleOutcome {
     take(core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
-        take(core, chunk(cut.chunk(index).unwrap()));
+        take(core, chunk(cut.make_chunk(index).unwrap()));
     }
     take(core, end())
 }
 
-fn scene() -> (Plane, Edge, Core) {
+fn scene() -> (Plane, Edge, FollowerCore) {
     let mut plane = Plane::new();
     plane.write(40);
     let edge = Edge::new(&plane.clock);
@@ -63,7 +63,7 @@ fn snapshot_is_installed_shown_acknowledged_and_there_after_a_restart() {
 pub(crate) fn snapshot_chunk_that_is_not_proven_is_refused_by_name_and_healed() {
     let (plane, edge, mut core) = scene();
     let cut = cut(&plane);
-    let good = cut.chunk(1).unwrap();
+    let good = cut.make_chunk(1).unwrap();
     let records = records_of(&good);
     let encode = |records: &[(Vec<u8>, Vec<u8>)]| SnapshotChunk { records: encode(records), ..good.clone() };
     let lacking = encode(&records[1..]);
@@ -87,7 +87,7 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_refused_by_name_and_healed() 
     };
     let elsewhere = {
         let mut records = records.clone();
-        records.extend(records_of(&cut.chunk(2).unwrap()).into_iter().take(1));
+        records.extend(records_of(&cut.make_chunk(2).unwrap()).into_iter().take(1));
         encode(&records)
     };
     let twice = {
@@ -110,12 +110,12 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_refused_by_name_and_healed() 
     ];
     for (case, bad) in cases {
         take(&mut core, begin(cut.begin(0)));
-        take(&mut core, chunk(cut.chunk(0).unwrap()));
+        take(&mut core, chunk(cut.make_chunk(0).unwrap()));
         // A chunk that leaves out a whole bucket is valid for the buckets that it lists. Only the check at the end can refuse it.
         let name = if case == "a bucket's records and its listing missing" {
             take(&mut core, chunk(bad));
             for index in 2..cut.chunks() {
-                take(&mut core, chunk(cut.chunk(index).unwrap()));
+                take(&mut core, chunk(cut.make_chunk(index).unwrap()));
             }
             assert_eq!(fault_of(core.handle(vec![end()])), "snapshot_whole", "{case}");
             continue;
@@ -170,7 +170,7 @@ fn snapshot_whose_whole_is_wrong_is_refused_by_name() {
     for (case, seal, fault) in unsigned {
         take(&mut core, begin(with_seal(seal.encode())));
         for index in 0..cut.chunks() {
-            take(&mut core, chunk(cut.chunk(index).unwrap()));
+            take(&mut core, chunk(cut.make_chunk(index).unwrap()));
         }
         assert_eq!(fault_of(core.handle(vec![end()])), fault, "{case}");
         assert!(edge.seen.root().is_none(), "{case}");
@@ -201,7 +201,7 @@ fn snapshot_of_another_first_signer_set_is_refused() {
     let cut = Cut::new(forged, Signed::encode(&seal), None, 2000);
     take(&mut core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
-        take(&mut core, chunk(cut.chunk(index).unwrap()));
+        take(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
     assert_eq!(fault_of(core.handle(vec![end()])), "untrusted_signer_set");
     assert!(edge.seen.root().is_none());
@@ -212,15 +212,15 @@ fn snapshot_is_gone_on_with_after_the_stream_was_lost() {
     let (plane, edge, mut core) = scene();
     let cut = cut(&plane);
     take(&mut core, begin(cut.begin(0)));
-    take(&mut core, chunk(cut.chunk(0).unwrap()));
-    take(&mut core, chunk(cut.chunk(1).unwrap()));
+    take(&mut core, chunk(cut.make_chunk(0).unwrap()));
+    take(&mut core, chunk(cut.make_chunk(1).unwrap()));
     core.forget_stream();
     let resume = core.resume().unwrap();
     assert_eq!(resume.next_chunk, 2);
     assert_eq!(resume.state_root, cut.state_root().as_bytes()[..]);
     take(&mut core, begin(cut.begin(2)));
     for index in 2..cut.chunks() {
-        take(&mut core, chunk(cut.chunk(index).unwrap()));
+        take(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
     take(&mut core, end());
     assert_eq!(edge.seen.position(), Some(at(41)));
@@ -232,7 +232,7 @@ fn snapshot_that_a_full_disk_cannot_take_ends_the_core_and_is_installed_when_the
     let cut = cut(&plane);
     take(&mut core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
-        take(&mut core, chunk(cut.chunk(index).unwrap()));
+        take(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
     edge.disk.set_faults(DiskFaults { capacity: Some(0), ..Default::default() });
     let error = core.handle(vec![end()]).unwrap_err();
@@ -293,7 +293,7 @@ fn snapshot_that_batches_have_passed_is_given_up() {
     plane.write(2);
     take(&mut core, batch(&plane.sets[1..], Some(&plane.seal())));
     assert_eq!(core.resume(), None);
-    assert_eq!(fault_of(core.handle(vec![chunk(cut.chunk(0).unwrap())])), "protocol");
+    assert_eq!(fault_of(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])), "protocol");
     assert_eq!(fault_of(core.handle(vec![end()])), "protocol");
     assert_eq!(edge.seen.position(), Some(at(43)));
     core.close().unwrap();
@@ -305,7 +305,7 @@ fn snapshot_end_after_a_batch_in_one_run_of_messages_leaves_the_log_whole() {
     let (plane, edge, mut core) = scene();
     let whole = cut(&plane);
     let mut messages = vec![begin(whole.begin(0))];
-    messages.extend((0..whole.chunks()).map(|index| chunk(whole.chunk(index).unwrap())));
+    messages.extend((0..whole.chunks()).map(|index| chunk(whole.make_chunk(index).unwrap())));
     messages.extend([batch(&plane.sets[..1], Some(&plane.seal_of(1))), end()]);
     assert_eq!(fault_of(core.handle(messages)), "protocol");
     assert_eq!(edge.seen.position(), Some(at(1)), "what was good before it is shown");
@@ -323,7 +323,7 @@ fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_damage() {
     forged.meta = meta.freeze();
     take(&mut core, begin(forged));
     for index in 0..cut.chunks() {
-        take(&mut core, chunk(cut.chunk(index).unwrap()));
+        take(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
     take(&mut core, end());
     let now = crate::harness::START_MS;
@@ -350,7 +350,7 @@ fn snapshot_too_large_is_refused_at_its_beginning_or_at_the_first_chunk_too_many
     let mut core = edge.open_bounded(store::Drive::Inline, 1500);
     assert_eq!(fault_of(core.handle(vec![begin(cut.begin(0))])), "index_full");
     take(&mut core, begin(SnapshotBegin { memory_bytes: 10, ..cut.begin(0) }));
-    assert_eq!(fault_of(core.handle(vec![chunk(cut.chunk(0).unwrap())])), "index_full", "it announced less than it sends");
+    assert_eq!(fault_of(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])), "index_full", "it announced less than it sends");
     assert_eq!(core.resume(), None);
 }
 
@@ -386,9 +386,9 @@ fn snapshot_of_an_empty_window_is_shared_by_subscribers_and_follows_the_window()
     let mut plane = Plane::new();
     plane.write(40);
     let cut = Arc::new(cut(&plane));
-    let total: usize = (0..cut.chunks()).map(|index| records_of(&cut.chunk(index).unwrap()).len()).sum();
+    let total: usize = (0..cut.chunks()).map(|index| records_of(&cut.make_chunk(index).unwrap()).len()).sum();
     assert_eq!(total, plane.propagated().len());
-    assert!(cut.chunk(cut.chunks()).is_none());
+    assert!(cut.make_chunk(cut.chunks()).is_none());
 }
 
 fn records_of(chunk: &SnapshotChunk) -> Vec<(Vec<u8>, Vec<u8>)> {

@@ -77,7 +77,7 @@ impl Bounded {
         if !may_be_large && connection.is_some_and(|connection| connection.has_called) {
             return Ok((&self.usual, None));
         }
-        let known = match Credential::from_head(request.headers(), request.extensions()).caller(&self.service.authenticator, None) {
+        let known = match Credential::from_head(request.headers(), request.extensions()).verify_caller(&self.service.authenticator, None) {
             Ok(caller) => self.service.lookup.whoami(&caller).is_ok(),
             // This user of the same machine names its consumer in the request.
             Err(LookupError::PeerAmbiguous { .. }) => true,

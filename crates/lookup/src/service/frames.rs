@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use futures::StreamExt;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use wire::{
-    frames::{self, FrameError, PlainRequest},
+    frames::{self, BorrowedRequest, FrameError},
     v1,
 };
 use zeroize::Zeroize;
@@ -61,7 +61,7 @@ impl From<FrameError> for End {
 impl Service {
     /// Serves a connection until it ends. The preface was read before. `connection` has the identity that the transport has proved. `known`
     /// is called once the caller is identified.
-    pub async fn frames<S: AsyncRead + AsyncWrite + Unpin>(
+    pub async fn serve_frames<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         mut io: S,
         connection: Connection,
@@ -183,7 +183,7 @@ fn answer_frames(
         }
         let Some((frame, rest)) = frames::split(received, frames::REQUEST_BYTES_MAX)? else { break };
         let used = received.len() - rest.len();
-        let plain = PlainRequest::read(frame).filter(|request| request.tag != frames::TAG_OF_CONNECTION);
+        let plain = BorrowedRequest::read(frame).filter(|request| request.tag != frames::TAG_OF_CONNECTION);
         let decided = match plain.and_then(|request| lookups.repeat(request)) {
             Some(decided) => Some(decided),
             None => match frames::decode::<v1::StreamRequest>(frame)? {

@@ -29,14 +29,14 @@ use tonic::{
 use types::{BindingName, ConsumerRef, SecretName, Version};
 use wire::{
     ErrorKind, PublicError,
-    parse::{self, ConsumerTarget, FieldError, FreshnessTarget, IdOrName, WantedTarget, Which},
+    parse::{self, ConsumerTarget, FieldError, FreshnessTarget, IdOrName, LookupTarget, VersionChoice},
 };
 
 use super::{
     Service,
     places::{Holder, Place, hold_until_sent},
 };
-use crate::{Caller, Credential, Found, LookupError, Tag, credential::CallId, listing::BoundName, prepare::Query};
+use crate::{Caller, Credential, LookupError, OpenedValue, Tag, credential::CallId, listing::BoundName, prepare::Query};
 
 /// The longest time that a request may wait for another value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
@@ -48,15 +48,15 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 struct UrlTarget {
     consumer: Option<ConsumerTarget>,
     /// The secret to read. None asks for the list of names.
-    wanted: Option<WantedTarget>,
+    wanted: Option<LookupTarget>,
     freshness: FreshnessTarget,
     wait: Option<Duration>,
 }
 
 impl UrlTarget {
-    fn set_version(&mut self, which: Which) -> Result<(), FieldError> {
+    fn set_version(&mut self, which: VersionChoice) -> Result<(), FieldError> {
         let Some(wanted) = &mut self.wanted else { return Ok(()) };
-        if wanted.which != Which::Current {
+        if wanted.which != VersionChoice::Current {
             return Err(FieldError::new("query", "asks for two versions: send either `previous` or `version`"));
         }
         wanted.which = which;
@@ -79,15 +79,16 @@ impl Service {
         };
         let mut response = match answer {
             Ok(response) => response,
-            Err(Refusal::Request(error)) => refusal(&error.with_request_id(call_id.unwrap_or_default())),
+            Err(Refusal::Request(error)) => build_error_response(&error.with_request_id(call_id.unwrap_or_default())),
             Err(Refusal::Method) => {
                 let message = "only GET works here: to change a secret, use `cinnabar secret set STORE/NAME`";
-                let mut response = refusal(&PublicError::new(ErrorKind::Unsupported, message).with_request_id(call_id.unwrap_or_default()));
+                let mut response =
+                    build_error_response(&PublicError::new(ErrorKind::Unsupported, message).with_request_id(call_id.unwrap_or_default()));
                 *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
                 response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
                 response
             }
-            Err(Refusal::Lookup(error)) => refusal(&PublicError::from_status(&self.report_error("http", call_id, &error))),
+            Err(Refusal::Lookup(error)) => build_error_response(&PublicError::from_status(&self.report_error("http", call_id, &error))),
         };
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -147,7 +148,7 @@ impl Service {
         binding: Option<&BindingName>,
         freshness: FreshnessTarget,
     ) -> Result<Caller, Refusal> {
-        let proven = match credential.caller(&self.authenticator, consumer) {
+        let proven = match credential.verify_caller(&self.authenticator, consumer) {
             Err(LookupError::PeerAmbiguous { uid }) => Err(uid),
             other => Ok(other.map_err(|error| self.lookup.count_refusal(error))?),
         };
@@ -244,7 +245,7 @@ fn read_path(path: &str) -> Result<UrlTarget, Refusal> {
         ["secrets", store, secret] => (store.replace('-', "_"), Some(parse::name("secret", (*secret).to_owned())?)),
         _ => return Err(unknown()),
     };
-    let wanted = WantedTarget { binding: parse::name("binding", binding)?, secret, which: Which::Current };
+    let wanted = LookupTarget { binding: parse::name("binding", binding)?, secret, which: VersionChoice::Current };
     Ok(UrlTarget { consumer, wanted: Some(wanted), ..UrlTarget::default() })
 }
 
@@ -254,11 +255,11 @@ fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), Refusal> {
             humantime::parse_duration(&value).map_err(|_| FieldError::new(&*name, "is not a duration: write for example 500ms, 25s or 2m"))
         };
         match &*name {
-            "previous" if matches!(&*value, "" | "true" | "1") => target.set_version(Which::Previous)?,
+            "previous" if matches!(&*value, "" | "true" | "1") => target.set_version(VersionChoice::Previous)?,
             "previous" if matches!(&*value, "false" | "0") => {}
             "version" => {
                 let number = value.parse().map_err(|_| FieldError::new("version", "is not a number"))?;
-                target.set_version(Which::Exact(Version::new(number)))?;
+                target.set_version(VersionChoice::Exact(Version::new(number)))?;
             }
             "max_age" => target.freshness.max_age = Some(duration()?),
             "min_position" => target.freshness.min_position = Some(value.parse().map_err(|error| FieldError::new("min_position", error))?),
@@ -284,7 +285,7 @@ fn matches_etag(sent: Option<&[u8]>, tag: Tag) -> bool {
     sent.split(',').any(|one| one.trim().trim_start_matches("W/") == own)
 }
 
-fn build_value_response(found: &Found, status: StatusCode, body: Body) -> http::Response<Body> {
+fn build_value_response(found: &OpenedValue, status: StatusCode, body: Body) -> http::Response<Body> {
     let mut response = http::Response::new(body);
     *response.status_mut() = status;
     let mut put = |name: HeaderName, text: String| {
@@ -306,7 +307,7 @@ fn join_name(binding: &BindingName, secret: Option<&SecretName>) -> String {
 }
 
 /// Writes the value as JSON. The field is `text` if the value is valid UTF-8, and `base64` otherwise.
-fn encode_json(wanted: &WantedTarget, found: &Found) -> Bytes {
+fn encode_json(wanted: &LookupTarget, found: &OpenedValue) -> Bytes {
     let name = join_name(&wanted.binding, wanted.secret.as_ref());
     let value = found.value.expose();
     let (field, text) = match std::str::from_utf8(value) {
@@ -333,7 +334,7 @@ fn json_response(status: StatusCode, body: Body) -> http::Response<Body> {
 }
 
 /// Shows an error as JSON, with the status and headers that belong to it.
-pub fn refusal(error: &PublicError) -> http::Response<Body> {
+pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
     let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut json = serde_json::json!({ "kind": error.kind.name(), "message": error.message, "next": error.kind.advice() });
     if !error.request_id.is_empty() {

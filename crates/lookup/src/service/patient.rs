@@ -3,19 +3,24 @@
 use std::time::Duration;
 
 use types::ConsumerRef;
-use wire::parse::{FreshnessTarget, WantedTarget};
+use wire::parse::{FreshnessTarget, LookupTarget};
 
 use super::Service;
-use crate::{Connection, Found, LookupError, prepare::Query};
+use crate::{Connection, LookupError, OpenedValue, prepare::Query};
 
 /// The time between two attempts without a new root. A key may have arrived, or the clock may be right again.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
 impl Service {
     /// Returns the current value for a consumer that the transport has proved. It waits at most `patience` while the error is temporary.
-    pub async fn fetch_patiently(&self, consumer: ConsumerRef, wanted: &WantedTarget, patience: Duration) -> Result<Found, LookupError> {
+    pub async fn fetch_patiently(
+        &self,
+        consumer: ConsumerRef,
+        wanted: &LookupTarget,
+        patience: Duration,
+    ) -> Result<OpenedValue, LookupError> {
         let connection = Connection { identity: Some(consumer), ..Connection::default() };
-        let caller = self.authenticator.caller(&connection, None, None)?;
+        let caller = self.authenticator.verify_caller(&connection, None, None)?;
         let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
         let is_temporary = |error: LookupError| error.kind().retryable() && !error.is_final();
         self.wait_while(patience, TRY_EVERY, || Ok(self.lookup.peek(&query).is_err_and(is_temporary))).await?;

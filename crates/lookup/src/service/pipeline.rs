@@ -3,8 +3,8 @@
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tonic::{Status, Streaming};
 use wire::{
-    frames::PlainRequest,
-    parse::{ConsumerTarget, GetTarget, Which},
+    frames::BorrowedRequest,
+    parse::{ConsumerTarget, GetTarget, VersionChoice},
     v1,
 };
 
@@ -104,9 +104,9 @@ impl StreamLookups {
     }
 
     /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to look at it.
-    pub(super) fn repeat(&self, request: PlainRequest<'_>) -> Option<Decided> {
+    pub(super) fn repeat(&self, request: BorrowedRequest<'_>) -> Option<Decided> {
         let known = self.callers.last.as_ref().filter(|known| known.encoded.as_deref() == Some(request.consumer))?;
-        let target = RawTarget { binding: request.binding, secret: request.secret, which: Which::Current };
+        let target = RawTarget { binding: request.binding, secret: request.secret, which: VersionChoice::Current };
         Some((request.tag, Ok(self.service.lookup.allow_again(&known.caller, target)?)))
     }
 }
@@ -130,7 +130,7 @@ impl CallerCache {
         let mut last = match self.last.take().filter(|last| last.named == named) {
             Some(last) => last,
             None => {
-                let caller = self.credential.caller(&service.authenticator, named.clone())?;
+                let caller = self.credential.verify_caller(&service.authenticator, named.clone())?;
                 LastCaller { named, encoded: None, caller }
             }
         };

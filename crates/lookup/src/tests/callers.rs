@@ -56,7 +56,7 @@ fn token_newer_than_the_copy_is_not_synced_when_the_request_demands_its_position
 #[test]
 fn token_of_a_bad_form_is_refused_without_repeating_it() {
     for text in ["", "cbc_", "cbc_aaaa", "cbo_aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", "hunter2"] {
-        let error = Authenticator::default().caller(&Connection::default(), Some(text), None).unwrap_err();
+        let error = Authenticator::default().verify_caller(&Connection::default(), Some(text), None).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unauthenticated, "{text}");
         assert!(!error.to_string().contains("hunter2") && !error.to_string().contains("aaaa"), "{error}");
     }
@@ -64,14 +64,14 @@ fn token_of_a_bad_form_is_refused_without_repeating_it() {
 
 #[test]
 fn caller_without_any_proof_is_unauthenticated() {
-    let error = Authenticator::default().caller(&Connection::default(), None, Some(target("worker/web"))).unwrap_err();
+    let error = Authenticator::default().verify_caller(&Connection::default(), None, Some(target("worker/web"))).unwrap_err();
     assert_eq!(error, LookupError::Unauthenticated);
 }
 
 #[test]
 fn token_that_is_sent_decides_alone() {
     let connection = Connection { identity: Some(consumer("worker/web")), not_after: None, uid: Some(0), has_called: false };
-    assert!(Authenticator::default().caller(&connection, Some("cbc_bad"), None).is_err());
+    assert!(Authenticator::default().verify_caller(&connection, Some("cbc_bad"), None).is_err());
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn certificate_reads_no_longer_than_it_lasts_though_its_connection_does() {
     let world = World::new();
     let not_after = Some(START.plus(Duration::from_secs(60)));
     let connection = Connection { identity: Some(consumer("worker/web")), not_after, uid: None, has_called: false };
-    let caller = Authenticator::default().caller(&connection, None, None).unwrap();
+    let caller = Authenticator::default().verify_caller(&connection, None, None).unwrap();
     assert!(get(&world, &caller).is_ok());
     assert_eq!(world.lookup.whoami(&caller).unwrap().1, not_after);
     world.advance(Duration::from_secs(60));
@@ -107,7 +107,7 @@ fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
     world.publish();
     let get_as = |act_as: ConsumerTarget| {
         let text = token.text();
-        let caller = Authenticator::default().caller(&Connection::default(), Some(text.expose()), Some(act_as)).unwrap();
+        let caller = Authenticator::default().verify_caller(&Connection::default(), Some(text.expose()), Some(act_as)).unwrap();
         get(&world, &caller)
     };
     let by_id = |account| Some(IdOrName { id: Some(account), name: None });
@@ -140,8 +140,11 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
         rule(1003, ACCOUNT, one("worker/other")),
     ]);
     let act = |uid, wanted: Option<ConsumerTarget>| {
-        let caller =
-            authenticator.caller(&Connection { identity: None, not_after: None, uid: Some(uid), has_called: false }, None, wanted)?;
+        let caller = authenticator.verify_caller(
+            &Connection { identity: None, not_after: None, uid: Some(uid), has_called: false },
+            None,
+            wanted,
+        )?;
         get(&world, &caller).map(|_| ())
     };
     let in_account =

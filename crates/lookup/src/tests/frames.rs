@@ -54,7 +54,7 @@ impl Framed {
         let (stream, server) = tokio::io::duplex(self.pipe_bytes);
         let knows = CancellationToken::new();
         let known = knows.clone();
-        let served = tokio::spawn(async move { service.frames(server, connection, LIMITS, || known.cancel()).await });
+        let served = tokio::spawn(async move { service.serve_frames(server, connection, LIMITS, || known.cancel()).await });
         Caller { stream, received: Vec::new(), served, known: knows }
     }
 

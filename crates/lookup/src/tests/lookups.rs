@@ -6,7 +6,7 @@ use types::{Scope, SecretId, Version};
 use wire::ErrorKind;
 
 use super::world::*;
-use crate::{Age, FreshnessTarget, LookupError, Serving, Stage, WantedTarget, Which};
+use crate::{Age, FreshnessTarget, LookupError, LookupTarget, Serving, Stage, VersionChoice};
 
 #[test]
 fn lookup_finds_the_current_value_with_version_position_and_age() {
@@ -26,10 +26,10 @@ fn lookup_by_version_finds_previous_and_exact_ones_and_no_candidate() {
     let mut world = World::new();
     let id = world.first();
     let get = |world: &World, which| {
-        opened(world.lookup.get(&certified("worker/web"), &WantedTarget { which, ..wanted("API_KEY") }, unbounded()))
+        opened(world.lookup.get(&certified("worker/web"), &LookupTarget { which, ..wanted("API_KEY") }, unbounded()))
     };
     let none = |which| Err(LookupError::NoSuchVersion { binding: binding("API_KEY"), secret: None, wanted: which });
-    assert_eq!(get(&world, Which::Previous), none(Which::Previous));
+    assert_eq!(get(&world, VersionChoice::Previous), none(VersionChoice::Previous));
     world.set(id, "second");
     world.set(id, "third");
     world.edit(id, |record| {
@@ -38,21 +38,21 @@ fn lookup_by_version_finds_previous_and_exact_ones_and_no_candidate() {
         (record.current, record.previous) = (Version::new(2), Some(Version::new(1)));
     });
     world.publish();
-    assert_eq!(get(&world, Which::Current), Ok(("second".to_owned(), 2)));
-    assert_eq!(get(&world, Which::Previous), Ok(("first".to_owned(), 1)));
-    assert_eq!(get(&world, Which::Exact(Version::new(1))), Ok(("first".to_owned(), 1)));
+    assert_eq!(get(&world, VersionChoice::Current), Ok(("second".to_owned(), 2)));
+    assert_eq!(get(&world, VersionChoice::Previous), Ok(("first".to_owned(), 1)));
+    assert_eq!(get(&world, VersionChoice::Exact(Version::new(1))), Ok(("first".to_owned(), 1)));
     for unseen in [3, 4, u64::MAX] {
-        let which = Which::Exact(Version::new(unseen));
+        let which = VersionChoice::Exact(Version::new(unseen));
         assert_eq!(get(&world, which), none(which), "version {unseen}");
     }
-    assert_eq!(none(Which::Current).unwrap_err().kind(), ErrorKind::Absent);
+    assert_eq!(none(VersionChoice::Current).unwrap_err().kind(), ErrorKind::Absent);
 }
 
 #[test]
 pub(super) fn lookup_before_the_first_root_says_not_synced_and_never_absent() {
     let world = World::new();
     let empty = Serving::new(world.clock.clone(), world.serving.keys().clone());
-    let lookup = std::sync::Arc::new(crate::Lookup::new(empty.into(), crate::Served::new(1).into(), &"edge-1".parse().unwrap()));
+    let lookup = std::sync::Arc::new(crate::Lookup::new(empty.into(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
     for name in ["API_KEY", "NOTHING"] {
         assert_eq!(opened(lookup.get(&certified("worker/web"), &wanted(name), unbounded())), Err(LookupError::NotSynced));
     }
@@ -166,7 +166,7 @@ fn lookup_through_a_store_finds_by_name_and_does_not_tell_what_it_may_not() {
     world.secret("HIDDEN", "dex", "not for workers");
     world.publish();
     let get = |world: &World, name: &str| {
-        let wanted = WantedTarget { secret: Some(name.parse().unwrap()), ..wanted("STORE") };
+        let wanted = LookupTarget { secret: Some(name.parse().unwrap()), ..wanted("STORE") };
         opened(world.lookup.get(&certified("worker/web"), &wanted, unbounded()))
     };
     assert_eq!(get(&world, "SECRET"), Ok(("first".to_owned(), 1)));
@@ -184,7 +184,7 @@ fn lookup_of_the_wrong_sort_of_binding_says_what_to_send() {
     world.bind("worker/web", "STORE", world.to_store());
     world.publish();
     let caller = certified("worker/web");
-    let named = WantedTarget { secret: Some("SECRET".parse().unwrap()), ..wanted("API_KEY") };
+    let named = LookupTarget { secret: Some("SECRET".parse().unwrap()), ..wanted("API_KEY") };
     let cases = [
         (named, "field `wanted.secret`: must be empty, because API_KEY is bound to a single secret"),
         (wanted("STORE"), "field `wanted.secret`: is missing: STORE is bound to a store, so name one of the store's secrets"),
@@ -205,7 +205,7 @@ fn lookup_in_another_account_finds_nothing_through_a_forged_binding() {
     world.put(key, state::record::BindingRecord { target: world.to_secret(id), created: START }.encode());
     world.publish();
     let connection = crate::Connection { identity: Some(stranger), not_after: None, uid: None, has_called: false };
-    let caller = crate::Authenticator::default().caller(&connection, None, None).unwrap();
+    let caller = crate::Authenticator::default().verify_caller(&connection, None, None).unwrap();
     assert!(matches!(opened(world.lookup.get(&caller, &wanted("API_KEY"), unbounded())), Err(LookupError::Deleted { .. })));
 }
 
@@ -250,13 +250,13 @@ fn lookup_of_unknown_age_is_within_no_bound_but_served_where_there_is_none() {
     let root = world.root();
     let restarted = std::sync::Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()));
     restarted.publish(root);
-    let lookup = std::sync::Arc::new(crate::Lookup::new(restarted.clone(), crate::Served::new(1).into(), &"edge-1".parse().unwrap()));
+    let lookup = std::sync::Arc::new(crate::Lookup::new(restarted.clone(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
     let get = |freshness| lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness);
     let found = get(unbounded()).unwrap();
     assert_eq!((found.age, found.age.millis()), (Age::Unknown, None));
     let demanding = FreshnessTarget { max_age: Some(Duration::MAX), ..unbounded() };
     assert!(matches!(opened(get(demanding)), Err(LookupError::TooStale { age: Age::Unknown, bound: "max_age", .. })));
-    restarted.checkpoint(crate::Checkpoint::restored(START, START, START, &*world.clock));
+    restarted.record_checkpoint(crate::Checkpoint::restored(START, START, START, &*world.clock));
     assert!(get(demanding).is_ok());
 }
 
@@ -269,7 +269,7 @@ fn serving_never_goes_back_in_position_or_checkpoint() {
     assert_eq!(world.serving.position(), Some(at(3)));
     world.advance(Duration::from_secs(10));
     world.checkpoint();
-    world.serving.checkpoint(crate::Checkpoint::received(START, &*world.clock));
+    world.serving.record_checkpoint(crate::Checkpoint::received(START, &*world.clock));
     assert_eq!(world.serving.age(), Age::Known(Duration::ZERO));
 }
 

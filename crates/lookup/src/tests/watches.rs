@@ -5,7 +5,7 @@ use state::TypedKey;
 use types::Scope;
 
 use super::world::*;
-use crate::{Found, LookupError, Watch};
+use crate::{LookupError, OpenedValue, Watch};
 
 fn watch(world: &World) -> Watch {
     Watch::new(world.lookup.clone(), certified("worker/web"), wanted("API_KEY"), unbounded())
@@ -13,7 +13,7 @@ fn watch(world: &World) -> Watch {
 
 /// Returns what the watch reports now, or none if it waits.
 fn told(watch: &mut Watch) -> Option<Result<(String, u64), LookupError>> {
-    let next: &mut (dyn Future<Output = Result<Found, LookupError>> + Unpin) = &mut pin!(watch.next());
+    let next: &mut (dyn Future<Output = Result<OpenedValue, LookupError>> + Unpin) = &mut pin!(watch.next());
     match next.poll_unpin(&mut std::task::Context::from_waker(noop_waker_ref())) {
         Poll::Ready(answer) => Some(opened(answer)),
         Poll::Pending => None,
@@ -110,12 +110,12 @@ async fn watch_notices_staleness_without_a_new_root() {
 async fn reached_waits_for_the_position_and_gives_up_in_time() {
     let mut world = World::new();
     let serving = world.serving.clone();
-    let waiting = tokio::spawn(async move { serving.reached(at(2), Duration::from_secs(5)).await });
+    let waiting = tokio::spawn(async move { serving.wait_until_reached(at(2), Duration::from_secs(5)).await });
     tokio::task::yield_now().await;
     world.publish();
     assert!(waiting.await.unwrap());
     let serving = world.serving.clone();
-    let waiting = tokio::spawn(async move { serving.reached(at(9), Duration::from_secs(5)).await });
+    let waiting = tokio::spawn(async move { serving.wait_until_reached(at(9), Duration::from_secs(5)).await });
     while !waiting.is_finished() {
         world.advance(Duration::from_secs(5));
         tokio::task::yield_now().await;
@@ -128,7 +128,7 @@ async fn lookup_that_waits_for_a_position_also_waits_for_the_first_checkpoint() 
     let mut world = World::new();
     let root = world.root();
     let serving = std::sync::Arc::new(crate::Serving::new(world.clock.clone(), world.serving.keys().clone()));
-    let lookup = std::sync::Arc::new(crate::Lookup::new(serving.clone(), crate::Served::new(1).into(), &"edge-1".parse().unwrap()));
+    let lookup = std::sync::Arc::new(crate::Lookup::new(serving.clone(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
     let freshness = crate::FreshnessTarget { min_position: Some(at(2)), max_age: None };
     let waiting = tokio::spawn({
         let lookup = lookup.clone();
@@ -138,7 +138,7 @@ async fn lookup_that_waits_for_a_position_also_waits_for_the_first_checkpoint() 
     serving.publish(root);
     tokio::task::yield_now().await;
     assert!(!waiting.is_finished(), "the age is not known yet");
-    serving.checkpoint(crate::Checkpoint::received(START, &*world.clock));
+    serving.record_checkpoint(crate::Checkpoint::received(START, &*world.clock));
     waiting.await.unwrap();
     assert!(lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness).is_ok());
 }

@@ -25,8 +25,8 @@ use types::{
 };
 
 use crate::{
-    Authenticator, Caller, Checkpoint, Connection, ConsumerTarget, Found, FreshnessTarget, Lookup, LookupError, Served, Serving,
-    WantedTarget, Which,
+    Authenticator, Caller, Checkpoint, Connection, ConsumerTarget, FreshnessTarget, Lookup, LookupError, LookupTarget, OpenedValue,
+    ReaderTable, Serving, VersionChoice,
 };
 
 pub(super) const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
@@ -73,8 +73,8 @@ pub(super) fn target(text: &str) -> ConsumerTarget {
     ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name }
 }
 
-pub(super) fn wanted(name: &str) -> WantedTarget {
-    WantedTarget { binding: binding(name), secret: None, which: Which::Current }
+pub(super) fn wanted(name: &str) -> LookupTarget {
+    LookupTarget { binding: binding(name), secret: None, which: VersionChoice::Current }
 }
 
 pub(super) fn unbounded() -> FreshnessTarget {
@@ -88,15 +88,15 @@ pub(super) fn at(revision: u64) -> Position {
 /// Returns the caller for a certificate.
 pub(super) fn certified(text: &str) -> Caller {
     let connection = Connection { identity: Some(consumer(text)), not_after: None, uid: None, has_called: false };
-    Authenticator::default().caller(&connection, None, None).unwrap()
+    Authenticator::default().verify_caller(&connection, None, None).unwrap()
 }
 
 pub(super) fn bearer(token: &ConsumerToken) -> Caller {
-    Authenticator::default().caller(&Connection::default(), Some(token.text().expose()), None).unwrap()
+    Authenticator::default().verify_caller(&Connection::default(), Some(token.text().expose()), None).unwrap()
 }
 
 /// Returns the plaintext, so that outcomes can be compared and printed.
-pub(super) fn opened(outcome: Result<Found, LookupError>) -> Result<(String, u64), LookupError> {
+pub(super) fn opened(outcome: Result<OpenedValue, LookupError>) -> Result<(String, u64), LookupError> {
     outcome.map(|found| (String::from_utf8(found.value.expose().to_vec()).unwrap(), found.version.get()))
 }
 
@@ -111,7 +111,7 @@ impl World {
         let dek = keys.mint_dek(&entropy, &domain(), epoch(), ACCOUNT).unwrap();
         let clock = Arc::new(ManualClock::at(START));
         let serving = Arc::new(Serving::new(clock.clone(), keys));
-        let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(Served::new(100)), &"edge-1".parse().unwrap()));
+        let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(ReaderTable::new(100)), &"edge-1".parse().unwrap()));
         let mut world = Self {
             clock,
             serving,
@@ -187,7 +187,7 @@ impl World {
 
     pub(super) fn checkpoint(&self) {
         use seams::Clock;
-        self.serving.checkpoint(Checkpoint::received(self.clock.wall(), &*self.clock));
+        self.serving.record_checkpoint(Checkpoint::received(self.clock.wall(), &*self.clock));
     }
 
     pub(super) fn store(&mut self, store: StoreId, name: &str, account: AccountId) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{ByteSize, Fault, Never, check_range};
+use super::{ByteSize, DurationOrNever, Fault, check_range};
 
 /// Limits for the audit log on this node's disk. When old entries are removed, a record stays that says where the chain of hashes
 /// continues.
@@ -14,13 +14,13 @@ pub struct AuditConfig {
     /// The most bytes on disk. Above this, the oldest entries are removed, a sixteenth of the log at a time.
     pub bytes_max: ByteSize,
     /// The greatest age of an entry, or `never` to keep all entries that fit.
-    pub age_max: Never,
+    pub age_max: DurationOrNever,
 }
 
 /// 1 GiB, which holds about three million changes.
 const BYTES_MAX: ByteSize = ByteSize::from_mib(1024);
 /// 90 days, so that a review of the last quarter finds all of it.
-const AGE_MAX: Never = Never::after(Duration::from_secs(90 * 86_400));
+const AGE_MAX: DurationOrNever = DurationOrNever::after(Duration::from_secs(90 * 86_400));
 /// With a lower limit, a part of the log would hold only a few entries.
 const BYTES_MAX_LEAST: ByteSize = ByteSize::from_mib(1);
 /// With a lower limit, entries would be removed before anyone has read them.

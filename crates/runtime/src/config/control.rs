@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, NodeName};
 
 use super::{
-    AuditConfig, ByteSize, Checks, ConnectionLimits, Fault, HostPort, Join, LogConfig, Never, Node, PeerRule, Rates, Shutdown,
+    AuditConfig, ByteSize, Checks, ConnectionLimits, DurationOrNever, Fault, HostPort, Join, LogConfig, Node, PeerRule, Rates, Shutdown,
     SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
     sections::{check_names, identity_path, resolve_paths},
     units::duration,
@@ -72,7 +72,7 @@ pub struct ControlLookups {
     /// The most `Watch` streams at a time.
     pub watches_max: usize,
     /// How often the node records which consumer read which secret.
-    pub reads_every: Never,
+    pub reads_every: DurationOrNever,
 }
 
 impl ControlLookups {
@@ -188,7 +188,7 @@ pub struct Voters {
 #[serde(deny_unknown_fields, default)]
 pub struct NewCluster {
     /// How long an edge answers lookups without contact to the control plane, or `never` for no limit.
-    pub edge_offline_max: Never,
+    pub edge_offline_max: DurationOrNever,
     /// How long a control node without contact to its majority still accepts the tokens of operators.
     #[serde(with = "duration")]
     pub lease: Duration,
@@ -214,7 +214,7 @@ pub struct ControlLimits {
 }
 
 /// 7 days, enough for a long weekend without a control plane.
-const EDGE_OFFLINE_MAX: Never = Never::after(Duration::from_secs(7 * 86_400));
+const EDGE_OFFLINE_MAX: DurationOrNever = DurationOrNever::after(Duration::from_secs(7 * 86_400));
 /// 400 ms is longer than a round trip between continents, which takes about 300 ms.
 const HEARTBEAT: Duration = Duration::from_millis(400);
 /// 60 seconds, the time of sixty missed checkpoints.

@@ -9,8 +9,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ByteSize, Checks, ConnectionLimits, ConsumerPattern, Fault, FileMode, HostPort, Join, LogConfig, Never, Node, PeerRule, Shutdown,
-    TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
+    ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort, Join, LogConfig, Node, PeerRule,
+    Shutdown, TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
     control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, without_last_dot},
     sections::{MAX_WAIT_MS, check_names, identity_path, resolve_paths, socket_mode},
     units::duration,
@@ -58,7 +58,7 @@ pub struct ControlPlane {
     #[serde(with = "duration")]
     pub silence_max: Duration,
     /// How often the edge reports to the control plane which consumer read which secret.
-    pub reads_every: Never,
+    pub reads_every: DurationOrNever,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -119,7 +119,7 @@ pub(super) const LOOKUPS_PIPELINED_MAX: usize = 256;
 /// Each watch costs a task and an entry in the list of waiters that a new state wakes.
 pub(super) const WATCHES_MAX: usize = 4096;
 /// One minute. The control plane records reads only by the day.
-pub(super) const READS_EVERY: Never = Never::after(Duration::from_secs(60));
+pub(super) const READS_EVERY: DurationOrNever = DurationOrNever::after(Duration::from_secs(60));
 /// Each report costs a connection or a command. Without a pause, a node would do nothing else.
 const READS_EVERY_MIN_MS: u128 = 100;
 /// Checkpoints come once a second, so the edge must wait longer than that.
@@ -265,7 +265,7 @@ impl Checks for EdgeConfig {
 }
 
 /// Checks how often a node reports who read which secrets.
-pub(super) fn check_reads_every(key: &'static str, every: Never) -> Result<(), Fault> {
+pub(super) fn check_reads_every(key: &'static str, every: DurationOrNever) -> Result<(), Fault> {
     every.duration().map_or(Ok(()), |every| check_range_ms(key, every, READS_EVERY_MIN_MS, MAX_WAIT_MS))
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Fault, Never, check_range, check_range_ms};
+use super::{DurationOrNever, Fault, check_range, check_range_ms};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -12,7 +12,7 @@ pub struct SnapshotsConfig {
     /// The folder for the archives. It should be on another disk than the data. If it is missing, it is created with mode 0700.
     pub folder: PathBuf,
     /// The interval, or `never`. Only the leader saves archives. Other control nodes do nothing.
-    pub every: Never,
+    pub every: DurationOrNever,
     /// The number of archives to keep. The oldest are removed when a new one has been verified.
     pub keep: u32,
 }
@@ -25,7 +25,7 @@ const EVERY_MAX_MS: u128 = 366 * 86_400_000;
 
 impl Default for SnapshotsConfig {
     fn default() -> Self {
-        Self { folder: "/var/backups/cinnabar".into(), every: Never::NEVER, keep: KEEP }
+        Self { folder: "/var/backups/cinnabar".into(), every: DurationOrNever::NEVER, keep: KEEP }
     }
 }
 

@@ -178,14 +178,14 @@ macro_rules! through_text {
 through_text!(ByteSize);
 through_text!(HostPort);
 through_text!(FileMode);
-through_text!(Never);
+through_text!(DurationOrNever);
 
 /// A duration that may be unlimited, written as `7d` or `never`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Never(Option<Duration>);
+pub struct DurationOrNever(Option<Duration>);
 
-impl Never {
+impl DurationOrNever {
     pub const NEVER: Self = Self(None);
 
     pub const fn after(duration: Duration) -> Self {
@@ -198,14 +198,14 @@ impl Never {
     }
 }
 
-impl FromStr for Never {
+impl FromStr for DurationOrNever {
     type Err = UnitError;
     fn from_str(text: &str) -> Result<Self, UnitError> {
         if text == "never" { Ok(Self(None)) } else { duration::parse(text).map(|duration| Self(Some(duration))) }
     }
 }
 
-impl fmt::Display for Never {
+impl fmt::Display for DurationOrNever {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(duration) => f.write_str(&duration::show(duration)),
@@ -295,10 +295,10 @@ mod tests {
 
     #[test]
     fn never_is_a_word_and_not_a_number() {
-        assert_eq!("never".parse::<Never>().unwrap().duration(), None);
-        assert_eq!("7d".parse::<Never>().unwrap(), Never::after(Duration::from_secs(604_800)));
-        assert_eq!("7d".parse::<Never>().unwrap().to_string(), "7d");
-        assert!("7".parse::<Never>().is_err());
+        assert_eq!("never".parse::<DurationOrNever>().unwrap().duration(), None);
+        assert_eq!("7d".parse::<DurationOrNever>().unwrap(), DurationOrNever::after(Duration::from_secs(604_800)));
+        assert_eq!("7d".parse::<DurationOrNever>().unwrap().to_string(), "7d");
+        assert!("7".parse::<DurationOrNever>().is_err());
     }
 
     #[test]

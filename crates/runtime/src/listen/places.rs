@@ -95,7 +95,7 @@ impl Entrance {
     }
 
     /// Returns advice for people if callers were turned away within the last minute.
-    pub fn lately(&self) -> Option<&'static str> {
+    pub fn describe_recent_refusals(&self) -> Option<&'static str> {
         let last = self.crowded.lock().unwrap_or_else(PoisonError::into_inner).last;
         last.is_some_and(|last| last.elapsed() < REPORT_FOR)
             .then_some("callers were turned away in the last minute, because all connections are in use. Look for a service that leaks connections, or raise `connections_max`")
@@ -490,10 +490,10 @@ mod tests {
         for number in 0..8 {
             held.push(caller(&places, 1, number).await.unwrap());
         }
-        assert_eq!(places.0.entrance.lately(), None);
+        assert_eq!(places.0.entrance.describe_recent_refusals(), None);
         // An address that leaks connections can continue, because it gives up its oldest ones.
         held.push(caller(&places, 1, 100).await.unwrap());
-        assert!(places.0.entrance.lately().is_some());
+        assert!(places.0.entrance.describe_recent_refusals().is_some());
         // It loses places until it has only its share, a quarter. Clients with less lose none.
         for number in 2..8 {
             held.push(caller(&places, number, 100 + number as u8).await.unwrap());

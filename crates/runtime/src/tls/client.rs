@@ -44,20 +44,20 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 
 /// Decides in each handshake if a server is accepted. The handshake proves that the server holds its certificate's key. The decision must
 /// not block.
-pub trait Judge: Send + Sync {
+pub trait ServerCheck: Send + Sync {
     /// Accepts or refuses a server. `expired` is true if its certificate is no longer valid, because it has expired or because its CA is
     /// not trusted. Then accept the server only if its key is known.
     ///
     /// # Errors
     /// The reason for the log.
-    fn judge(&self, server: &PeerCertificate, expired: bool) -> Result<(), String>;
+    fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String>;
 }
 
 /// The servers that a client accepts. The CA must also have signed their certificates.
 #[derive(Clone)]
 pub enum Expect {
     /// Any server that the judge accepts, whatever its host name is. The judge may also accept an expired certificate.
-    Judge(Arc<dyn Judge>),
+    AcceptedBy(Arc<dyn ServerCheck>),
     /// This node of this cluster, whatever its host name is.
     Node {
         cluster: ClusterId,
@@ -224,7 +224,7 @@ impl Handshaker {
         let refuse = |why: String| Err(Error::General(why));
         let identity = &peer.identity;
         let cluster = match &self.expect {
-            Expect::Judge(judge) => return judge.judge(peer, expired).map_err(Error::General),
+            Expect::AcceptedBy(judge) => return judge.check_server(peer, expired).map_err(Error::General),
             Expect::Node { cluster, .. } | Expect::Authority { cluster, .. } => Some(*cluster),
             Expect::Host { cluster } => *cluster,
         };
@@ -279,14 +279,14 @@ impl ServerCertVerifier for Handshaker {
         // A judge may know a server by its key. Then the server does not need a valid certificate.
         let mut ended = peer.is_expired(millis(now));
         match check(now) {
-            Err(error) if matches!(self.expect, Expect::Judge(_)) && (!has_expired(&error) || check(last_moment(&peer)).is_err()) => {
+            Err(error) if matches!(self.expect, Expect::AcceptedBy(_)) && (!has_expired(&error) || check(last_moment(&peer)).is_err()) => {
                 ended = true;
                 self.check_identity(&peer, ended).map_err(|verdict| match verdict {
                     Error::General(verdict) => Error::General(format!("{verdict} ({error})")),
                     _ => error,
                 })?;
             }
-            Err(error) if has_expired(&error) && matches!(self.expect, Expect::Judge(_)) => {}
+            Err(error) if has_expired(&error) && matches!(self.expect, Expect::AcceptedBy(_)) => {}
             checked => checked?,
         }
         if matches!(self.expect, Expect::Host { .. } | Expect::Authority { .. }) {

@@ -116,7 +116,7 @@ impl Issuer {
 
     /// Returns a DER certificate by which this authority vouches for its successor. So a node that trusts this authority also trusts the
     /// next one.
-    pub fn cross(&self, next: &Self, validity: Validity) -> Result<Vec<u8>, IssueError> {
+    pub fn cross_sign(&self, next: &Self, validity: Validity) -> Result<Vec<u8>, IssueError> {
         let (_, certificate) = X509Certificate::from_der(&next.certificate).map_err(|_| IssueError::NoAuthority)?;
         let name = read_common_name(&certificate).ok_or(IssueError::NoAuthority)?;
         let failed = |source| IssueError::Make { whom: name.to_owned(), source };

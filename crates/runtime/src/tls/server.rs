@@ -80,7 +80,7 @@ impl ServerTls {
     }
 
     /// Sets the registry. From now on, it is asked about certificates of nodes for which no trusted CA vouches.
-    pub fn ask(&self, registered: Arc<dyn Registered>) {
+    pub fn set_registry(&self, registered: Arc<dyn Registered>) {
         // Only the first call has an effect, and there is only one registry.
         let _ = self.current.registered.set(registered);
     }
@@ -117,7 +117,7 @@ impl ServerTls {
     }
 
     /// The content of this server's own certificate.
-    pub fn own(&self) -> PeerCertificate {
+    pub fn own_certificate(&self) -> PeerCertificate {
         self.current.material.load().own.certificate.clone()
     }
 
@@ -128,7 +128,7 @@ impl ServerTls {
 
 impl fmt::Debug for ServerTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ServerTls").field(&self.own().identity).finish()
+        f.debug_tuple("ServerTls").field(&self.own_certificate().identity).finish()
     }
 }
 

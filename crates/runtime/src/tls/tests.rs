@@ -37,8 +37,8 @@ struct Nodes {
     expired: bool,
 }
 
-impl Judge for Nodes {
-    fn judge(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
+impl ServerCheck for Nodes {
+    fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         match (&server.identity, expired) {
             (_, true) if !self.expired => Err("the server's certificate has expired".to_owned()),
             (PeerIdentity::Node { cluster, node }, _) if *cluster == CLUSTER && self.numbers.contains(&node.get()) => Ok(()),
@@ -48,7 +48,7 @@ impl Judge for Nodes {
 }
 
 fn expect_nodes(numbers: &[u64]) -> Expect {
-    Expect::Judge(Arc::new(Nodes { numbers: numbers.to_vec(), expired: false }))
+    Expect::AcceptedBy(Arc::new(Nodes { numbers: numbers.to_vec(), expired: false }))
 }
 
 /// Tries one connection. Returns the identity that the server saw, if data came through.
@@ -96,7 +96,7 @@ fn server(files: &TlsFiles, clients: ClientCertificates) -> ServerTls {
 async fn tls_nodes_meet_and_know_each_other() {
     let (_keep, pki) = pki(CLUSTER);
     let server = server(&pki.node(node(1)).unwrap(), ClientCertificates::Required);
-    assert_eq!(server.own().identity, PeerIdentity::Node { cluster: CLUSTER, node: node(1) });
+    assert_eq!(server.own_certificate().identity, PeerIdentity::Node { cluster: CLUSTER, node: node(1) });
     let client = ClientTls::load(&pki.node(node(101)).unwrap(), expect_nodes(&[1, 2])).unwrap();
     // The host name does not matter, because the judge compares the node's id.
     for host in ["127.0.0.1", "localhost"] {
@@ -186,7 +186,7 @@ async fn tls_reload_takes_effect_at_the_next_handshake() {
     // A bad file changes nothing.
     let bad = TlsFiles { cert: PathBuf::from("nowhere.pem"), ..pki.node(node(3)).unwrap() };
     assert_eq!(server.reload(&bad).unwrap_err().to_string(), "cannot read the certificates in nowhere.pem");
-    assert_eq!(server.own().identity.node(), Some(node(2)));
+    assert_eq!(server.own_certificate().identity.node(), Some(node(2)));
 }
 
 /// Certificates that expired long ago.
@@ -213,7 +213,7 @@ async fn tls_expired_server_is_accepted_by_a_judge_that_says_so_alone() {
         let error = meet(&server, &client, "localhost").await.unwrap_err();
         assert!(error.to_lowercase().contains("expired"), "{error}");
     }
-    let judge = |numbers: &[u64]| Expect::Judge(Arc::new(Nodes { numbers: numbers.to_vec(), expired: true }));
+    let judge = |numbers: &[u64]| Expect::AcceptedBy(Arc::new(Nodes { numbers: numbers.to_vec(), expired: true }));
     let client = ClientTls::load(&files, judge(&[1])).unwrap();
     assert!(meet(&server, &client, "localhost").await.is_ok());
     let client = ClientTls::load(&files, judge(&[2])).unwrap();

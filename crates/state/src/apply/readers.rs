@@ -4,7 +4,7 @@ use types::FeatureLevel;
 
 use super::{Verdict, View, refuse, secrets::SecretRef};
 use crate::{
-    RefusalKind, ReplyBody, SeenRead, TypedKey,
+    RefusalKind, ReplyBody, ReportedRead, TypedKey,
     limits::READS_NOTED_MAX,
     record::{ReadersRecord, ReadersSinceRecord, SecretRecord},
 };
@@ -18,7 +18,7 @@ pub(super) fn begin_recording(view: &mut View<'_>) {
     view.put(TypedKey::ReadersSince, &ReadersSinceRecord { since });
 }
 
-pub(super) fn note_reads(view: &mut View<'_>, reads: &[SeenRead]) -> Verdict<ReplyBody> {
+pub(super) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict<ReplyBody> {
     if reads.len() > READS_NOTED_MAX {
         let message = format!("{} reads in one command; at most {READS_NOTED_MAX} are allowed", reads.len());
         return refuse(RefusalKind::InvalidArgument, message);

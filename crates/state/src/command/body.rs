@@ -336,7 +336,7 @@ pub struct ReminderEdit {
 
 /// A consumer that has read a secret since its node last sent a report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SeenRead {
+pub struct ReportedRead {
     pub store: StoreId,
     pub secret: SecretId,
     /// The kind of the consumer. It belongs to the account of the secret.
@@ -530,7 +530,7 @@ pub enum CommandBody {
     RecoverAccess { token: TokenId, hash: [u8; 32], expires: UnixMillis },
     /// Records which consumers have read which secrets, as reported by the nodes that serve lookups. Nobody manages these records, so a
     /// successful report is not in the audit log. Since feature level 6.
-    NoteReads { reads: Vec<SeenRead> },
+    NoteReads { reads: Vec<ReportedRead> },
     /// Adds a version to a worker. Creates the worker if this is its first version. Since feature level 7, like the commands below.
     UploadWorker { account: AccountId, worker: WorkerName, version: WorkerVersionId, content: Box<WorkerContent> },
     /// Decides which versions of a worker answer requests.

@@ -16,7 +16,7 @@
 //! The hashes of all buckets are sent before a snapshot. They take 128 KiB, but would take 2 MiB with 65,536 buckets.
 //!
 //! A record is hashed when it changes. Buckets and nodes are hashed only when somebody needs the root, because only the root
-//! after the last of several change sets is signed or compared. [`Buckets::settle`] updates the hashes in place. Before that, the
+//! after the last of several change sets is signed or compared. [`Buckets::update_hashes`] updates the hashes in place. Before that, the
 //! first reader of a stale tree computes them on a copy, which later readers share.
 
 use std::{
@@ -143,7 +143,7 @@ impl Buckets {
         }
         self.hashed.get_or_init(|| {
             let mut copy = Self { hashed: OnceLock::new(), ..self.clone() };
-            copy.settle();
+            copy.update_hashes();
             Arc::new(copy)
         })
     }
@@ -167,7 +167,7 @@ impl Buckets {
     }
 
     /// Hashes each stale bucket and each node above one, once.
-    pub(super) fn settle(&mut self) {
+    pub(super) fn update_hashes(&mut self) {
         if let Some(hashed) = self.hashed.take() {
             *self = Arc::unwrap_or_clone(hashed);
         }
@@ -221,7 +221,7 @@ mod tests {
         for round in 0..20 {
             let changes = changes(round * 7..round * 11 + 3, if round % 2 == 0 { b"even" } else { b"odd" });
             eager.change(&changes);
-            eager.settle();
+            eager.update_hashes();
             late.change(&changes);
             asked.change(&changes);
             let before = asked.clone();
@@ -229,7 +229,7 @@ mod tests {
             assert_eq!(root_of_buckets(&before.hashes()), Some(eager.root()));
         }
         assert_eq!((late.stale.is_empty(), late.root()), (false, eager.root()));
-        late.settle();
+        late.update_hashes();
         assert_eq!((late.stale.is_empty(), late.root(), late.hashes()), (true, eager.root(), asked.hashes()));
         let gone: Vec<_> = changes(0..300, b"").into_iter().map(|(key, _)| (key, None)).collect();
         late.change(&gone);

@@ -10,7 +10,7 @@ use std::sync::{
 };
 
 use super::Propagated;
-use crate::reads::{hash_of, reads_of};
+use crate::reads::{hash_of, trace_reads};
 
 /// With a hundred changes a second, of four records each, a result that was
 /// read from ten records is given up for nothing after 16 seconds on average.
@@ -75,7 +75,7 @@ pub struct Basis {
 impl Propagated {
     /// Runs a query that reads this state alone. Returns no basis if it listed records, because then each new record could change its result.
     pub fn with_basis<T>(&self, query: impl FnOnce() -> T) -> (T, Option<Basis>) {
-        let (result, reads) = reads_of(query);
+        let (result, reads) = trace_reads(query);
         let parts = || reads.iter().map(|read| part_of(read.hash)).collect();
         let ChangeTracker { begin, last, .. } = self.changed;
         let basis = (!reads.iter().any(|read| read.is_scan)).then(|| Basis { begin, at: last, parts: parts() });
@@ -85,7 +85,7 @@ impl Propagated {
     /// Tells if the query would have the same result in this state. `basis` must come from this state, or from one that this state was a clone of or
     /// that has grown out of it.
     #[inline]
-    pub fn has_same(&self, basis: &Basis) -> bool {
+    pub fn is_unchanged_since(&self, basis: &Basis) -> bool {
         let changed = &self.changed;
         basis.begin == changed.begin && basis.at <= changed.last && basis.parts.iter().all(|part| changed.last_change(*part) <= basis.at)
     }
@@ -113,17 +113,17 @@ mod tests {
         let basis = basis.unwrap();
         assert_eq!(found, (true, false));
         let before = state.clone();
-        assert!(state.has_same(&basis));
+        assert!(state.is_unchanged_since(&basis));
         // A node of another part: there are more parts than these.
         let part = |node| part_of(hash_of(key(node).as_bytes()));
         let other = (3..).find(|node| part(*node) != part(1) && part(*node) != part(2)).unwrap();
         set(&mut state, other, b"c");
-        assert!(state.has_same(&basis), "another record");
+        assert!(state.is_unchanged_since(&basis), "another record");
         set(&mut state, 2, b"b");
-        assert!(!state.has_same(&basis), "it was missing, and is there now");
-        assert!(before.has_same(&basis), "the state before has not changed");
+        assert!(!state.is_unchanged_since(&basis), "it was missing, and is there now");
+        assert!(before.is_unchanged_since(&basis), "the state before has not changed");
         let (_, later) = state.with_basis(|| state.get(&key(1)).is_some());
-        assert!(!before.has_same(&later.unwrap()), "an older state knows nothing of later ones");
+        assert!(!before.is_unchanged_since(&later.unwrap()), "an older state knows nothing of later ones");
     }
 
     #[test]
@@ -131,7 +131,7 @@ mod tests {
         let of = || Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
         let (state, same) = (of(), of());
         let (_, basis) = state.with_basis(|| state.get(&key(1)).is_some());
-        assert!(!same.has_same(&basis.unwrap()));
+        assert!(!same.is_unchanged_since(&basis.unwrap()));
         let (count, basis) = state.with_basis(|| state.scan(&Prefix::keyspace(crate::Keyspace::Node)).count());
         assert_eq!((count, basis.is_none()), (1, true));
     }

@@ -84,9 +84,9 @@ impl Propagated {
         /// The public halves of the offline recovery key; `None` if the cluster has no such key.
         recovery() -> RecoveryRecord = TypedKey::Recovery;
         /// The signed statement that began a generation.
-        generation_begun(generation: Generation) -> GenerationRecord = TypedKey::Generation { generation };
+        generation_record(generation: Generation) -> GenerationRecord = TypedKey::Generation { generation };
         /// A signer set by its version.
-        signer_set_of(version: u32) -> SignerSetRecord = TypedKey::SignerSet { version };
+        signer_set_by_version(version: u32) -> SignerSetRecord = TypedKey::SignerSet { version };
         /// A node, even if it was revoked.
         node(node: NodeId) -> NodeRecord = TypedKey::Node { node };
         kek_epoch(domain: &KeyDomain, epoch: KekEpoch) -> KekEpochRecord = TypedKey::KekEpoch { domain: domain.clone(), epoch };
@@ -123,7 +123,7 @@ impl Propagated {
     /// The signer set in force; `None` in an empty state.
     pub fn signer_set(&self) -> Result<Option<SignerSetRecord>, ReadError> {
         match self.settings()? {
-            Some(settings) => self.signer_set_of(settings.signer_set),
+            Some(settings) => self.signer_set_by_version(settings.signer_set),
             None => Ok(None),
         }
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use types::{ConsumerKind, ConsumerName, NodeId, UnixMillis};
 
 use crate::{
-    SeenRead,
+    ReportedRead,
     format::stored,
     limits::{READER_NODES_MAX, READERS_MAX},
 };
@@ -49,7 +49,7 @@ impl ReaderRecord {
 
 impl ReadersRecord {
     /// Records a read at a time. Returns whether this has changed anything.
-    pub fn add(&mut self, read: &SeenRead, at: UnixMillis) -> bool {
+    pub fn add(&mut self, read: &ReportedRead, at: UnixMillis) -> bool {
         let day = u32::try_from(at.get() / DAY_MS).unwrap_or(u32::MAX);
         let known = self.readers.iter_mut().find(|reader| reader.kind == read.kind && reader.name == read.name);
         if let Some(reader) = known {

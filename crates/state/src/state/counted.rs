@@ -12,7 +12,7 @@ use crate::{
 
 impl Propagated {
     /// How many secrets a store has, without those that are being deleted.
-    pub fn secrets_number(&self, store: StoreId) -> Result<usize, ReadError> {
+    pub fn count_secrets(&self, store: StoreId) -> Result<usize, ReadError> {
         Ok(match self.store(store)? {
             Some(_) => self.scan_skipping(&Prefix::secret_names(store), usize::MAX).0,
             None => 0,
@@ -36,7 +36,7 @@ impl Propagated {
     }
 
     /// Counts the bindings of all consumers of an account.
-    pub fn bindings_number(&self, account: AccountId) -> usize {
+    pub fn count_bindings(&self, account: AccountId) -> usize {
         self.scan_skipping(&Prefix::bindings_of_account(account), usize::MAX).0
     }
 

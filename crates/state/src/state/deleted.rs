@@ -59,7 +59,7 @@ impl State {
                 let record: DeletedRecord = decode(key, content)?;
                 // Secrets of a deleted store count too, if the store can be undeleted first.
                 if record.until <= self.time
-                    || (self.store(store)?.is_none() && self.store_deleted(record.secret.account, store)?.is_none())
+                    || (self.store(store)?.is_none() && self.deleted_store_record(record.secret.account, store)?.is_none())
                 {
                     return Ok(None);
                 }
@@ -70,7 +70,7 @@ impl State {
     }
 
     /// The record of a deleted store that can be undeleted.
-    pub fn store_deleted(&self, account: AccountId, store: StoreId) -> Result<Option<DeletedStoreRecord>, ReadError> {
+    pub fn deleted_store_record(&self, account: AccountId, store: StoreId) -> Result<Option<DeletedStoreRecord>, ReadError> {
         self.read_control(TypedKey::DeletedStore { account, store })
     }
 
@@ -85,7 +85,7 @@ impl State {
             }
         }
         let Some((until, account)) = last else { return Ok(None) };
-        Ok(self.store_deleted(account, store)?.map(|record| DeletedStore { record, secrets, until }))
+        Ok(self.deleted_store_record(account, store)?.map(|record| DeletedStore { record, secrets, until }))
     }
 
     /// The deleted stores of an account that can be undeleted, by id. Only those that `keep` accepts are returned.

@@ -48,7 +48,7 @@ pub(super) fn page<'a, T>(
 }
 
 /// Reads a whole list, page by page.
-pub fn each<T>(mut page: impl FnMut(Option<&Key>) -> Result<Page<T>, ReadError>) -> impl Iterator<Item = Result<T, ReadError>> {
+pub fn read_all_pages<T>(mut page: impl FnMut(Option<&Key>) -> Result<Page<T>, ReadError>) -> impl Iterator<Item = Result<T, ReadError>> {
     let (mut items, mut after, mut has_more) = (Vec::new().into_iter(), None, true);
     std::iter::from_fn(move || {
         loop {
@@ -75,7 +75,7 @@ pub fn each<T>(mut page: impl FnMut(Option<&Key>) -> Result<Page<T>, ReadError>)
 impl Propagated {
     /// All nodes by number, revoked ones included.
     pub fn each_node(&self) -> impl Iterator<Item = Result<(NodeId, NodeRecord), ReadError>> {
-        each(|after| self.nodes(after, PAGE_MAX))
+        read_all_pages(|after| self.nodes(after, PAGE_MAX))
     }
 
     /// Accounts by id. Only those that `keep` accepts are returned.

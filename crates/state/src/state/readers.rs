@@ -4,7 +4,7 @@ use types::{SecretId, StoreId, UnixMillis};
 
 use super::State;
 use crate::{
-    ReadError, SeenRead, TypedKey,
+    ReadError, ReportedRead, TypedKey,
     record::{ReaderRecord, ReadersRecord, ReadersSinceRecord},
 };
 
@@ -24,7 +24,7 @@ impl State {
     }
 
     /// Returns whether noting this read would change anything now.
-    pub fn is_new_read(&self, read: &SeenRead) -> Result<bool, ReadError> {
+    pub fn is_new_read(&self, read: &ReportedRead) -> Result<bool, ReadError> {
         if self.secret(read.store, read.secret)?.is_none() {
             return Ok(false);
         }

@@ -1,7 +1,7 @@
 //! A restored state continues in a new generation.
 
 use state::{
-    AuditEntry, AuditPrincipal, Beginning, CommandBody, CommandKind, GenerationError, Key, Keyspace, REVISIONS_SPARED, Recipient,
+    AuditEntry, AuditPrincipal, CommandBody, CommandKind, GenerationError, GenerationPlan, Key, Keyspace, REVISIONS_SPARED, Recipient,
     SignedGeneration, State, Statement, StatementError, TypedKey, Write, begin_generation,
     record::{EnvelopeRecord, MemberKey, NodeRole},
 };
@@ -21,9 +21,9 @@ fn world() -> World {
     world
 }
 
-fn beginning() -> Beginning {
+fn beginning() -> GenerationPlan {
     let envelope = TypedKey::Envelope { domain: KeyDomain::global(), epoch: KekEpoch::new(1), recipient: Recipient::Node(NEW) };
-    Beginning {
+    GenerationPlan {
         time: UnixMillis::new(5000),
         above: Revision::new(70),
         nodes: vec![new_node(9, "control-9", NodeRole::Control)],
@@ -52,9 +52,9 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
     assert_eq!((statement.restored_hash, statement.cluster), (world.state.chain_hash(), begun.state.settings().unwrap().unwrap().cluster));
     assert_eq!(begun.signed.signature, signature(&statement.signing_bytes()));
     assert_eq!(state.position(), at(2, 72));
-    let kept = state.generation_begun(Generation::new(2)).unwrap().unwrap();
+    let kept = state.generation_record(Generation::new(2)).unwrap().unwrap();
     assert_eq!(SignedGeneration::decode(&kept.signed), Ok(begun.signed));
-    let set = state.signer_set_of(2).unwrap().unwrap();
+    let set = state.signer_set_by_version(2).unwrap().unwrap();
     assert_eq!((set.hash(statement.cluster), set.version), (statement.signer_set_hash, statement.signer_set));
     assert_eq!(state.settings().unwrap().unwrap().signer_set, 2);
     assert_eq!(state.first_signer_set().unwrap().map(|set| set.version), Some(2), "who joins now pins this one");
@@ -84,14 +84,15 @@ fn generation_is_loaded_from_its_records_and_goes_on_by_commands() {
     let body = CommandBody::CreateAccount { account: account("other"), name: "other".parse().unwrap() };
     let applied = world.apply(operator("root"), None, body);
     assert_eq!(applied.result.unwrap().position, at(2, 73));
-    let twice = begin_generation(&world.state, &Beginning { nodes: Vec::new(), remove: Vec::new(), ..beginning() }, signature).unwrap();
+    let twice =
+        begin_generation(&world.state, &GenerationPlan { nodes: Vec::new(), remove: Vec::new(), ..beginning() }, signature).unwrap();
     assert_eq!(twice.signed.statement.begins, at(3, 74), "the restored revision counts where it is higher");
 }
 
 #[test]
 fn generation_that_cannot_begin_says_why() {
     let world = world();
-    type Change = fn(&mut Beginning);
+    type Change = fn(&mut GenerationPlan);
     type Expected = fn(&GenerationError) -> bool;
     let cases: [(&str, Change, Expected); 9] = [
         ("no signers", |b| b.signers.clear(), |e| matches!(e, GenerationError::Signers(_))),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::{collection::vec, prelude::*};
 use state::{
     ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, JobId, KekStep, Key, LimitsEdit, PointerMove, Principal, Propagated, ReminderEdit,
-    SealStatement, SeenRead, Stage, State, TypedKey, bucket_hash, bucket_of,
+    ReportedRead, SealStatement, Stage, State, TypedKey, bucket_hash, bucket_of,
     record::{BoundTo, DeletedRecord},
     root_of_buckets,
 };
@@ -158,7 +158,7 @@ fn body(world: &mut World, step: Step) -> CommandBody {
             CommandBody::EditLimits { account: (a % 3 > 0).then_some(owner), edit }
         }
         32 => {
-            let read = |name: &str| SeenRead {
+            let read = |name: &str| ReportedRead {
                 store: shelf,
                 secret: secret(name),
                 kind: consumer.kind,
@@ -251,7 +251,7 @@ fn is_sound(state: &State) {
             TypedKey::Deleted { store, .. } => {
                 let record = DeletedRecord::decode(&bytes).unwrap();
                 let known = state.store_even_deleting(store).unwrap().is_some()
-                    || state.store_deleted(record.secret.account, store).unwrap().is_some();
+                    || state.deleted_store_record(record.secret.account, store).unwrap().is_some();
                 assert!(known, "a deleted secret without its store");
                 assert!(record.secret.version(record.secret.current).is_some() && !record.secret.deleting);
                 let held = deleted.entry(record.secret.account).or_default();
@@ -260,7 +260,7 @@ fn is_sound(state: &State) {
                 indexed += 2;
             }
             TypedKey::DeletedStore { account, store } => {
-                assert_eq!(state.store_deleted(account, store).unwrap().unwrap().store.account, account);
+                assert_eq!(state.deleted_store_record(account, store).unwrap().unwrap().store.account, account);
                 match state.store_even_deleting(store).unwrap() {
                     Some(clearing) => assert!(clearing.deleting, "a store that is both there and deleted"),
                     None => {

@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, error::Error, fmt::Write as _};
 use goldenscript::{Command as Line, Runner};
 use state::{
     Applied, ChangePhase, CommandBody, FormatError, JobId, KekStep, LimitsEdit, MemberChange, MemberNote, NewDeployment, NewEpoch,
-    NewJoinToken, NewSignerSet, PointerMove, Principal, Reminder, ReminderEdit, RequestKey, Rewrap, SeenRead, Stage, WorkerLimitsEdit,
+    NewJoinToken, NewSignerSet, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, Stage, WorkerLimitsEdit,
     limits::Quota,
     record::{BoundTo, MemberKey, SetSignature, VersionShare, WrappedDek},
 };
@@ -311,7 +311,7 @@ impl Script {
                     let [secret_name, reader, node] = read.split('/').collect::<Vec<_>>()[..] else {
                         return Err("a read is SECRET/READER/NODE".into());
                     };
-                    Ok(SeenRead {
+                    Ok(ReportedRead {
                         store,
                         secret: secret(secret_name),
                         kind: ConsumerKind::Worker,

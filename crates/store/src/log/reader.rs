@@ -55,7 +55,7 @@ impl LogReader {
     /// Reads the entries of `range` in order and without gaps, up to `bytes_max` bytes but at least one entry if there is one. Entries that
     /// were purged are missing at the front, and entries that do not exist yet are missing at the end.
     ///
-    /// This reads the disk for entries that are not cached. Do not call it on an async thread, or try [`LogReader::cached`] first.
+    /// This reads the disk for entries that are not cached. Do not call it on an async thread, or try [`LogReader::read_cached`] first.
     ///
     /// # Errors
     /// [`LogError::Stopped`] if the log has failed. [`LogError::Damaged`] or [`LogError::Io`] if the disk has.
@@ -65,7 +65,7 @@ impl LogReader {
     }
 
     /// Like [`LogReader::read`], but returns `None` instead of reading the disk. It never blocks.
-    pub fn cached(&self, range: Range<u64>, bytes_max: usize) -> Result<Option<Vec<(u64, Bytes)>>, Arc<LogError>> {
+    pub fn read_cached(&self, range: Range<u64>, bytes_max: usize) -> Result<Option<Vec<(u64, Bytes)>>, Arc<LogError>> {
         let (start, places) = self.places(range, bytes_max)?;
         let memory = places.into_iter().map(|place| match place {
             Place::Memory(entry) => Some(entry),

@@ -22,7 +22,7 @@ use super::{
 /// The bytes that were cut off the end of a log when it was opened. They came from a write that a crash interrupted before it was
 /// acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cut {
+pub struct TornEnd {
     pub file: PathBuf,
     /// The position at which the torn block began.
     pub offset: u64,
@@ -35,7 +35,7 @@ pub(super) struct Recovered {
     pub(super) log: SegmentLog,
     /// The places of all its entries, in order.
     pub(super) entries: VecDeque<EntryLocation>,
-    pub(super) cut: Option<Cut>,
+    pub(super) cut: Option<TornEnd>,
 }
 
 pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovered, LogError> {
@@ -164,7 +164,7 @@ struct Replay {
     /// The index of the first entry in `entries`.
     start: u64,
     entries: VecDeque<EntryLocation>,
-    cut: Option<Cut>,
+    cut: Option<TornEnd>,
 }
 
 impl Replay {
@@ -265,7 +265,7 @@ impl Replay {
         let Some(segment) = self.segments.back() else { return Ok(()) };
         segment.file.write_all_at(&vec![0; used as usize], self.offset).map_err(LogError::io("clear the torn end of", &segment.path))?;
         segment.file.sync_data().map_err(LogError::io("sync", &segment.path))?;
-        let cut = Cut { file: segment.path.clone(), offset: self.offset, bytes: used };
+        let cut = TornEnd { file: segment.path.clone(), offset: self.offset, bytes: used };
         tracing::warn!(file = %cut.file.display(), offset = cut.offset, bytes = cut.bytes, "removed an unfinished write from the end of the log, which a crash had interrupted; no acknowledged data is lost");
         self.cut = Some(cut);
         Ok(())

@@ -11,7 +11,7 @@ use seams::Disk;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::{
-    Cut, Done, Drive, ENTRY_BYTES_MAX, LogError, LogOptions, LogReader, SMALL_BYTES_MAX, Slot,
+    Done, Drive, ENTRY_BYTES_MAX, LogError, LogOptions, LogReader, SMALL_BYTES_MAX, Slot, TornEnd,
     format::ENTRY_HEADER_BYTES,
     recover::{self, Recovered},
     segments::{Operation, SegmentLog},
@@ -53,7 +53,7 @@ pub(super) struct Shared {
     permits: Arc<Semaphore>,
     options: LogOptions,
     drive: Drive,
-    cut: Option<Cut>,
+    cut: Option<TornEnd>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
@@ -336,7 +336,7 @@ impl LogWriter {
     }
 
     /// The torn end that was cut when the log was opened.
-    pub fn cut(&self) -> Option<&Cut> {
+    pub fn torn_end(&self) -> Option<&TornEnd> {
         self.shared.cut.as_ref()
     }
 

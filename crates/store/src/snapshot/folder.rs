@@ -75,7 +75,7 @@ impl SnapshotFolder {
     /// # Errors
     /// [`SnapshotError::Newer`], so that an older version of Cinnabar does not silently go back to an older state. [`SnapshotError::Io`] if
     /// the folder cannot be read.
-    pub fn newest<T>(
+    pub fn read_newest<T>(
         &self,
         mut read: impl FnMut(SnapshotReader) -> Result<T, SnapshotError>,
     ) -> Result<(Option<T>, Vec<SnapshotError>), SnapshotError> {

@@ -52,11 +52,11 @@ fn snapshot_with_any_flipped_byte_is_passed_over_for_an_older_one() {
     let folder = folder(&disk);
     let old = write(&folder, 1, 3).unwrap();
     let new = write(&folder, 2, 5).unwrap();
-    assert_eq!(folder.newest(SnapshotReader::verify).unwrap().0.unwrap(), new);
+    assert_eq!(folder.read_newest(SnapshotReader::verify).unwrap().0.unwrap(), new);
     for offset in 0..new.bytes {
         let mask = 1 << (offset % 8);
         disk.damage(&new.path, offset, mask).unwrap();
-        let (found, errors) = folder.newest(SnapshotReader::verify).unwrap();
+        let (found, errors) = folder.read_newest(SnapshotReader::verify).unwrap();
         assert_eq!((found.unwrap(), errors.len()), (old.clone(), 1), "{offset}");
         disk.damage(&new.path, offset, mask).unwrap();
     }
@@ -84,7 +84,7 @@ fn snapshot_under_a_false_name_is_passed_over() {
     let folder = folder(&disk);
     let info = write(&folder, 2, 5).unwrap();
     disk.rename(&info.path, &folder.path(9)).unwrap();
-    assert_eq!(folder.newest(SnapshotReader::verify).unwrap().0, None);
+    assert_eq!(folder.read_newest(SnapshotReader::verify).unwrap().0, None);
 }
 
 /// A process dies before it has synced a file's name. The next process finds the file, and may cut its log because of it.
@@ -96,9 +96,9 @@ fn snapshot_that_is_found_is_durable_under_its_name() {
     disk.rename(&info.path, &aside).unwrap();
     disk.sync_dir(Path::new(FOLDER)).unwrap();
     disk.rename(&aside, &info.path).unwrap();
-    let found = folder(&disk).newest(SnapshotReader::verify).unwrap().0.unwrap();
+    let found = folder(&disk).read_newest(SnapshotReader::verify).unwrap().0.unwrap();
     disk.crash_losing(&SimEntropy::new(1), Loss::Suffix);
-    assert_eq!(folder(&disk).newest(SnapshotReader::verify).unwrap().0, Some(found));
+    assert_eq!(folder(&disk).read_newest(SnapshotReader::verify).unwrap().0, Some(found));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn snapshot_crashed_at_any_moment_leaves_a_whole_one() {
         let mut newest = 0;
         for order in 1..8u128 {
             let folder = folder(&disk);
-            let (found, errors) = folder.newest(SnapshotReader::verify).unwrap();
+            let (found, errors) = folder.read_newest(SnapshotReader::verify).unwrap();
             assert!(errors.is_empty(), "{errors:?}");
             assert_eq!(found.map_or(0, |info| info.order), newest);
             let count = random.number() as u32 % 2000;
@@ -172,7 +172,7 @@ fn snapshot_of_a_newer_format_stops_the_search() {
     let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..32]), &info.meta);
     bytes[32..36].copy_from_slice(&crc.to_le_bytes());
     disk.open(&info.path, OpenMode::Write).unwrap().write_all_at(&bytes, 0).unwrap();
-    let error = folder.newest(SnapshotReader::verify).unwrap_err();
+    let error = folder.read_newest(SnapshotReader::verify).unwrap_err();
     assert!(error.to_string().contains("format 2, newest known here is 1"), "{error}");
 }
 

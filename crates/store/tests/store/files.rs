@@ -112,7 +112,7 @@ async fn log_on_real_files_takes_concurrent_reads_and_purges() {
     let (log, reader) = open(folder.path());
     assert_eq!(reader.bounds(), (4499..5000, "4999".into()));
     assert_eq!(reader.slot(Slot::Vote).unwrap(), "4999");
-    assert_eq!(log.cut(), None);
+    assert_eq!(log.torn_end(), None);
     let held = reader.read(0..5000, usize::MAX).unwrap();
     assert!(held.len() == 501 && held.iter().all(|(index, bytes)| *bytes == entry(*index)));
     let files = std::fs::read_dir(folder.path().join("log")).unwrap().count();
@@ -128,7 +128,7 @@ fn snapshot_on_real_files_is_found_again() {
     let info = writer.finish().unwrap();
     assert_eq!(std::fs::metadata(&info.path).unwrap().len(), info.bytes);
     let snapshots = SnapshotFolder::open(Arc::new(Files), folder.path().join("snapshots")).unwrap();
-    assert_eq!(snapshots.newest(SnapshotReader::verify).unwrap().0.unwrap(), info);
+    assert_eq!(snapshots.read_newest(SnapshotReader::verify).unwrap().0.unwrap(), info);
 }
 
 const CHILD: &str = "STORE_TEST_FOLDER";

@@ -96,10 +96,10 @@ fn get_request_defaults_and_errors() {
     let wanted = |which| v1::Wanted { binding: "API_KEY".into(), secret: String::new(), which };
     let get = |which| GetTarget::try_from(v1::GetRequest { wanted: Some(wanted(which)), ..Default::default() });
     use v1::wanted::Which as W;
-    assert_eq!(get(None).unwrap().wanted.which, Which::Current);
-    assert_eq!(get(Some(W::Pointer(0))).unwrap().wanted.which, Which::Current);
-    assert_eq!(get(Some(W::Pointer(2))).unwrap().wanted.which, Which::Previous);
-    assert_eq!(get(Some(W::Version(7))).unwrap().wanted.which, Which::Exact(Version::new(7)));
+    assert_eq!(get(None).unwrap().wanted.which, VersionChoice::Current);
+    assert_eq!(get(Some(W::Pointer(0))).unwrap().wanted.which, VersionChoice::Current);
+    assert_eq!(get(Some(W::Pointer(2))).unwrap().wanted.which, VersionChoice::Previous);
+    assert_eq!(get(Some(W::Version(7))).unwrap().wanted.which, VersionChoice::Exact(Version::new(7)));
     assert_eq!(get(Some(W::Version(0))).unwrap_err().to_string(), "field `wanted.version`: is 0; versions count from 1");
     assert_eq!(get(Some(W::Pointer(9))).unwrap_err().to_string(), "field `wanted.pointer`: no pointer has the number 9");
     assert_eq!(GetTarget::try_from(v1::GetRequest::default()).unwrap_err().to_string(), "field `wanted`: is missing");

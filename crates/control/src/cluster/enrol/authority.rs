@@ -61,7 +61,7 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     let validity = Validity::lease(core.now(), AUTHORITY_LIFETIME);
     let made = Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(not_issued)?;
     let (next, pkcs8) = (made.0, Plaintext::from_vec(made.1));
-    let crossed = before.cross(&next, validity).map_err(not_issued)?;
+    let crossed = before.cross_sign(&next, validity).map_err(not_issued)?;
     let mut envelopes = Vec::new();
     for (recipient, key) in keys::recipients(state)? {
         let meant = match recipient {

@@ -63,9 +63,9 @@ fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Tr
     move || {
         let state = core.consensus.local();
         let record = state.trust().ok().flatten()?;
-        let trust = Trust::at(&record, core.now());
+        let trust = Trust::from_record(&record, core.now());
         let noted = state.certified_by(core.node).unwrap_or(record.issuing);
-        if noted < record.issuing && trust.issued(&certificate).unwrap_or(false) {
+        if noted < record.issuing && trust.has_issued(&certificate).unwrap_or(false) {
             core.enrolment.certified_by.store(record.issuing, Ordering::Relaxed);
         }
         Some(trust)

@@ -31,7 +31,7 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
     let Some(recovery) = state.recovery().map_err(damaged)? else {
         return refuse(ErrorKind::Precondition, "this cluster was founded without a recovery key");
     };
-    if !feed::verifies(&recovery.signing_key, &statement.signing_bytes(), &message.signature) {
+    if !feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &message.signature) {
         return refuse(ErrorKind::Unauthenticated, "this is not the recovery key of this cluster");
     }
     let now = core.now();

@@ -44,7 +44,7 @@ pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Re
             return Ok(None);
         }
         for version in (1..set.version).rev() {
-            let key = state.signer_set_of(version).map_err(damaged)?.and_then(|before| before.key_of(node).copied());
+            let key = state.signer_set_by_version(version).map_err(damaged)?.and_then(|before| before.key_of(node).copied());
             if let Some(key) = key {
                 return Ok(Some(MemberKey { node, key }));
             }

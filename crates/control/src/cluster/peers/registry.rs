@@ -103,7 +103,7 @@ impl Registry {
         if !certificate.may_control() {
             return Err(format!("the CA certified node {node} for something else than a control node"));
         }
-        match (record, self.told.of(node).filter(|_| !self.has_caught_up())) {
+        match (record, self.told.find(node).filter(|_| !self.has_caught_up())) {
             (Some(record), _) if record.revoked.is_some() => Err(format!("node {node} was revoked")),
             (Some(record), _) if record.role != NodeRole::Control => Err(format!("node {node} is no control node")),
             (Some(record), _) if record.public_key == certificate.public_key => Ok((node, Standing::Known)),

@@ -16,7 +16,7 @@ use futures::{
 };
 use runtime::{
     config::{HostPort, TlsFiles},
-    tls::{ClientTls, ConnectError, Expect, Judge, PeerCertificate},
+    tls::{ClientTls, ConnectError, Expect, PeerCertificate, ServerCheck},
 };
 use seams::Clock;
 use tonic::{Code, Status, transport::Channel};
@@ -86,8 +86,8 @@ struct ExpectedNode {
     registry: Arc<Registry>,
 }
 
-impl Judge for ExpectedNode {
-    fn judge(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
+impl ServerCheck for ExpectedNode {
+    fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         match self.registry.may_call(server)? {
             (node, Standing::Vouched) if expired => Err(format!("node {node} is not known yet, and its certificate counts no more")),
             (node, _) if node == self.node => Ok(()),
@@ -133,7 +133,7 @@ impl Transport {
             std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::hash_map::Entry::Vacant(entry) => {
                 let judge = Arc::new(ExpectedNode { node: to, registry: self.0.registry.clone() });
-                let tls = ClientTls::load(&self.0.files, Expect::Judge(judge)).map_err(|error| unusable(&error))?;
+                let tls = ClientTls::load(&self.0.files, Expect::AcceptedBy(judge)).map_err(|error| unusable(&error))?;
                 entry.insert(Peer { tls, links: HashMap::new() })
             }
         };

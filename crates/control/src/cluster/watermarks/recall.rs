@@ -61,7 +61,7 @@ async fn ask_about_edges(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[No
         }
     }
     for (node, sight) in nodes.iter().zip(known).filter(|(_, sight)| !sight.unsure) {
-        exchange.acks.recall(*node, sight.ago);
+        exchange.acks.record_last_seen(*node, sight.ago);
     }
 }
 

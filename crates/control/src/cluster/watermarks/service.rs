@@ -72,7 +72,7 @@ impl Peers for PeersService {
             // Until it is open, this node does not know which edges to expect, and would report each of them as never seen.
             return Err(PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet").into());
         }
-        let sights = self.exchange.acks.sights(message.nodes.into_iter().map(NodeId::new));
+        let sights = self.exchange.acks.list_last_seen(message.nodes.into_iter().map(NodeId::new));
         let sights = sights.into_iter().map(|sight| Sight { ms_ago: sight.ago.map(millis), unsure: sight.unsure }).collect();
         Ok(Response::new(SeenReply { sights }))
     }

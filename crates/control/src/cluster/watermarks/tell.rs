@@ -51,8 +51,8 @@ impl Reporter {
             }
         }
         // Mark the changes as seen before reading the rows. A change in between then comes with the next message.
-        self.changes.look();
-        self.hears.look();
+        self.changes.read_latest();
+        self.hears.read_latest();
         let (reply, sent_version) = self.exchange.build_report(self.sent_version);
         self.more = reply.rows.len() >= ROWS_MAX;
         self.sent_version = sent_version;

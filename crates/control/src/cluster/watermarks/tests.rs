@@ -55,7 +55,7 @@ impl PeerCalls for Calls {
     }
 
     fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>> {
-        Box::pin(async move { Ok(self.plane.get().unwrap().acks(node).sights(edges)) })
+        Box::pin(async move { Ok(self.plane.get().unwrap().acks(node).list_last_seen(edges)) })
     }
 }
 
@@ -145,7 +145,7 @@ async fn watermarks_of_one_node_are_known_to_all_within_a_tenth_of_a_second() {
         })
         .await;
     plane.acknowledge(A, EDGE, 5);
-    let all = || [A, B, C].iter().all(|node| plane.acks(*node).live(at(5), |_| true) == Liveness { live: 1, of: 1 });
+    let all = || [A, B, C].iter().all(|node| plane.acks(*node).count_live(at(5), |_| true) == Liveness { live: 1, of: 1 });
     let took = plane.until("the edge counts everywhere", Duration::from_secs(2), all).await;
     assert!(took <= EVERY, "{took:?}");
     assert_eq!(plane.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
@@ -158,7 +158,7 @@ async fn wait_at_one_node_ends_when_the_last_edge_acknowledged_at_another() {
     let (plane, stop) = Plane::start();
     plane.acknowledge(A, EDGE, 5);
     plane.acknowledge(B, NodeId::new(102), 4);
-    plane.until("both count", Duration::from_secs(5), || plane.acks(C).live(at(4), |_| true).live == 2).await;
+    plane.until("both count", Duration::from_secs(5), || plane.acks(C).count_live(at(4), |_| true).live == 2).await;
     let acks = plane.acks(C).clone();
     let wait = tokio::spawn(async move { acks.wait_live(at(5), |_| true).await });
     plane.clock.advance(Duration::from_secs(3));
@@ -173,11 +173,11 @@ async fn wait_at_one_node_ends_when_the_last_edge_acknowledged_at_another() {
 async fn node_that_falls_silent_leaves_its_edges_as_reported_and_is_heard_again() {
     let (plane, stop) = Plane::start();
     plane.acknowledge(A, EDGE, 5);
-    plane.until("it counts", Duration::from_secs(5), || plane.acks(B).live(at(5), |_| true).live == 1).await;
+    plane.until("it counts", Duration::from_secs(5), || plane.acks(B).count_live(at(5), |_| true).live == 1).await;
     plane.silent.lock().unwrap().insert(A);
     let gone = || plane.acks(B).row(EDGE).is_some_and(|row| !row.connected) && !plane.exchanges[&B].standings.is_heard(A);
     plane.until("the silence is noticed", SILENCE_MAX + HEARTBEAT + HEARTBEAT, gone).await;
-    assert_eq!(plane.acks(B).live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it was seen a moment ago");
+    assert_eq!(plane.acks(B).count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it was seen a moment ago");
     plane.silent.lock().unwrap().clear();
     let back = || plane.acks(B).row(EDGE).is_some_and(|row| row.via == Via::Node(A));
     plane.until("it is heard again", Duration::from_secs(10), back).await;
@@ -203,8 +203,8 @@ async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_i
     plane.clock.advance(PAST_AGE);
     plane.until("C is heard again after the leap", Duration::from_secs(5), noticed).await;
     // By its own rows alone, A would report that all edges hold what its own edge holds.
-    assert_eq!(plane.acks(A).live(at(6), |_| true), Liveness { live: 1, of: 1 }, "the other edge is past its age here");
-    plane.until("C knows both", Duration::from_secs(5), || plane.acks(C).live(at(6), |_| true) == Liveness { live: 1, of: 2 }).await;
+    assert_eq!(plane.acks(A).count_live(at(6), |_| true), Liveness { live: 1, of: 1 }, "the other edge is past its age here");
+    plane.until("C knows both", Duration::from_secs(5), || plane.acks(C).count_live(at(6), |_| true) == Liveness { live: 1, of: 2 }).await;
 
     plane.silent.lock().unwrap().insert(B);
     let dead = || elsewhere(A).is_empty() && hear(A) == [C];
@@ -213,7 +213,7 @@ async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_i
     plane.until("it is heard by one again", Duration::from_secs(10), || elsewhere(A) == [B]).await;
     plane.cut.lock().unwrap().clear();
     plane.until("the link is mended", Duration::from_secs(10), || elsewhere(A).is_empty() && hear(A) == [B, C]).await;
-    assert_eq!(plane.acks(A).live(at(6), |_| true), Liveness { live: 1, of: 2 });
+    assert_eq!(plane.acks(A).count_live(at(6), |_| true), Liveness { live: 1, of: 2 });
     stop.cancel();
 }
 
@@ -221,7 +221,7 @@ async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_i
 async fn node_that_leaves_the_registry_is_not_listened_to_any_more() {
     let (plane, stop) = Plane::start();
     plane.acknowledge(A, EDGE, 5);
-    plane.until("it counts", Duration::from_secs(5), || plane.acks(B).live(at(5), |_| true).live == 1).await;
+    plane.until("it counts", Duration::from_secs(5), || plane.acks(B).count_live(at(5), |_| true).live == 1).await;
     plane.gone.lock().unwrap().insert(A);
     plane
         .until("it is left", Duration::from_secs(5), || {
@@ -232,7 +232,7 @@ async fn node_that_leaves_the_registry_is_not_listened_to_any_more() {
     plane.acknowledge(A, EDGE, 9);
     plane.clock.advance(Duration::from_secs(30));
     plane.until("time passes", Duration::from_secs(30), || plane.exchanges[&B].standings.is_heard(C)).await;
-    assert_eq!(plane.acks(B).live(at(9), |_| true), Liveness { live: 0, of: 1 });
+    assert_eq!(plane.acks(B).count_live(at(9), |_| true), Liveness { live: 0, of: 1 });
     assert!(*plane.opened.lock().unwrap() <= opened + 4, "at most the ones among those that stay were opened again");
     stop.cancel();
 }
@@ -284,20 +284,20 @@ async fn edge_that_is_off_is_waited_for_after_a_restart_as_long_as_it_would_have
     // A is killed, and its next process knows nothing.
     plane.gone.lock().unwrap().insert(A);
     let again = begun(A, &plane.clock);
-    again.acks.expect([long_off, just_off, well]);
+    again.acks.expect_nodes([long_off, just_off, well]);
     let shared = Arc::new(OnceLock::new());
     shared.get_or_init(|| plane.clone());
     let calls = Arc::new(Calls { own: A, plane: shared });
     tokio::spawn(listen(again.clone(), calls.clone(), Arc::new(SimEntropy::new(4)), stop.clone()));
     let recalling = tokio::spawn(recall(again.clone(), calls));
-    let live = || again.acks.live(at(6), |_| true);
+    let live = || again.acks.count_live(at(6), |_| true);
     plane.until("it hears of the one that is well", Duration::from_secs(5), || live().live == 1).await;
     assert_eq!(live().of, 3, "either of the others may have been seen a moment ago");
     let took = plane.until("the others have said when they saw them", MINUTE, || recalling.is_finished()).await;
     assert!(took > MINUTE / 3, "who lives has the time to come back first: {took:?}");
     assert_eq!(live(), Liveness { live: 1, of: 2 }, "nobody waits for the one that is long off, and all do for the other");
     assert!(again.acks.row(long_off).unwrap().unseen_for.unwrap() >= MINUTE * 60 * 24);
-    assert_eq!(plane.acks(B).live(at(6), |_| true), live());
+    assert_eq!(plane.acks(B).count_live(at(6), |_| true), live());
     plane.clock.advance(MINUTE * 9);
     plane.until("ten minutes are over for that one, too", MINUTE, || live() == Liveness { live: 1, of: 1 }).await;
     stop.cancel();
@@ -306,7 +306,7 @@ async fn edge_that_is_off_is_waited_for_after_a_restart_as_long_as_it_would_have
 #[tokio::test]
 async fn edges_are_waited_for_where_all_control_nodes_have_just_begun() {
     let (plane, stop) = Plane::start();
-    [A, B, C].iter().for_each(|node| plane.acks(*node).expect([EDGE]));
+    [A, B, C].iter().for_each(|node| plane.acks(*node).expect_nodes([EDGE]));
     let shared = Arc::new(OnceLock::new());
     shared.get_or_init(|| plane.clone());
     let recalling = tokio::spawn(recall(plane.exchanges[&A].clone(), Arc::new(Calls { own: A, plane: shared })));

@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use doors::{BindError, LookupLimits, Offer};
-use lookup::{Lookup, Served, ServedRow};
+use lookup::{Lookup, ReaderTable, SecretReader};
 use runtime::{
-    config::{ControlConfig, Never},
+    config::{ControlConfig, DurationOrNever},
     health::{Check, Readiness},
     listen::Entrance,
     tls::ServerTls,
 };
-use state::SeenRead;
+use state::ReportedRead;
 use types::ConsumerRef;
 
 use super::Lookups;
@@ -41,7 +41,7 @@ pub(crate) async fn open(
     if let Some(address) = doors.address() {
         let _ = lookups.address.set(address);
     }
-    let lookup = Lookup::new(lookups.serving().clone(), Arc::new(Served::new(SERVED_ROWS_MAX)), &core.name);
+    let lookup = Lookup::new(lookups.serving().clone(), Arc::new(ReaderTable::new(SERVED_ROWS_MAX)), &core.name);
     let limits = LookupLimits {
         watches_max: config.lookups.watches_max,
         pipelined_max: config.lookups.pipelined_max,
@@ -59,17 +59,17 @@ pub(crate) async fn open(
 }
 
 /// Notes who has read which secrets here, as edges report it for theirs.
-async fn report_reads(core: Arc<Core>, served: Arc<Served>, every: Never) {
+async fn report_reads(core: Arc<Core>, served: Arc<ReaderTable>, every: DurationOrNever) {
     let Some(every) = every.duration() else { return };
     // The oldest reads come first.
-    let mut waiting: Vec<ServedRow> = Vec::new();
+    let mut waiting: Vec<SecretReader> = Vec::new();
     while core.pause(every).await {
         let new = served.take();
         waiting.retain(|row| new.binary_search(row).is_err());
         waiting.extend(new);
-        let read = |row: &ServedRow| {
+        let read = |row: &SecretReader| {
             let ConsumerRef { kind, name, .. } = row.reader.clone();
-            SeenRead { store: row.store, secret: row.secret, kind, name, node: core.node }
+            ReportedRead { store: row.store, secret: row.secret, kind, name, node: core.node }
         };
         match reads::note_all(&core, waiting.iter().map(read).collect()).await {
             Ok(()) => waiting.clear(),

@@ -93,7 +93,7 @@ fn send_all(
     use v1::export_audit_reply::Part;
     let AuditQuery { sight, filter, state } = asked;
     let (audit, log) = (&core.audit, &core.audit.log);
-    log.settle().map_err(|error| {
+    log.store_waiting().map_err(|error| {
         tracing::error!(%error, "the audit log of this node cannot be written");
         PublicError::new(ErrorKind::Unavailable, "this node cannot write its copy of the audit log any more: use another control node")
     })?;

@@ -91,7 +91,7 @@ pub(crate) async fn revoke(
 
 /// Lists the join tokens with which a node has joined. Whoever has its disk may have these tokens, too.
 pub(crate) fn list_join_tokens(state: &State, node: NodeId) -> Result<Vec<JoinTokenRecord>, PublicError> {
-    let tokens = state::each(|after| state.join_tokens(after, state::limits::PAGE_MAX));
+    let tokens = state::read_all_pages(|after| state.join_tokens(after, state::limits::PAGE_MAX));
     let tokens: Vec<_> = tokens.collect::<Result<_, _>>().map_err(damaged)?;
     Ok(tokens.into_iter().filter(|token| token.enrolled.contains(&node)).collect())
 }

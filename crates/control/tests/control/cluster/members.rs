@@ -96,7 +96,7 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
     }
 
     let state = cluster.state().await;
-    let set = |version| state.signer_set_of(version).unwrap().unwrap();
+    let set = |version| state.signer_set_by_version(version).unwrap().unwrap();
     let nodes = |version| set(version).keys.iter().map(|member| member.node.get()).collect::<Vec<_>>();
     // Node 3 was removed, added again and removed for good, and then node 2 was removed. The revocation found nothing to change.
     assert_eq!([1, 2, 3, 4, 5, 6].map(nodes), [vec![1], vec![1, 2, 3], vec![1, 2], vec![1, 2, 3], vec![1, 2], vec![1]]);

@@ -28,7 +28,7 @@ impl Scene {
 
     fn hold(&self, number: u8, value: &'static [u8]) -> Content {
         let place: Arc<dyn LargeValues> = self.values.clone();
-        Content::of(&key(number), Bytes::from_static(value), Some(&place))
+        Content::new(&key(number), Bytes::from_static(value), Some(&place))
     }
 
     /// Writes new values to the table, and removes those that have no handle.
@@ -78,7 +78,7 @@ fn value_of_the_bound_stays_in_memory_and_so_does_what_is_no_value() {
     let scene = Scene::new();
     assert!(scene.hold(1, b"ten bytes!").inline().is_some());
     let place: Arc<dyn LargeValues> = scene.values.clone();
-    assert!(Content::of(&TypedKey::Settings.encode(), Bytes::from_static(LONG), Some(&place)).inline().is_some());
+    assert!(Content::new(&TypedKey::Settings.encode(), Bytes::from_static(LONG), Some(&place)).inline().is_some());
 }
 
 #[test]

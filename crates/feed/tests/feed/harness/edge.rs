@@ -6,7 +6,10 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use feed::{Anchor, CheckpointSeen, Core, CoreOptions, CoreParts, FeedError, Handled, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables};
+use feed::{
+    Anchor, CoreOptions, CoreParts, FeedError, FollowerCore, HandleOutcome, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables,
+    VerifiedCheckpoint,
+};
 use seams::{
     Clock, Disk, Entropy, Table, TableBatch, TableError, TableRead,
     sim::{ManualClock, SimDisk},
@@ -22,7 +25,7 @@ use super::{CLUSTER, anchor};
 #[derive(Default)]
 pub struct Seen {
     roots: Mutex<Vec<Arc<Root>>>,
-    checkpoints: Mutex<Vec<CheckpointSeen>>,
+    checkpoints: Mutex<Vec<VerifiedCheckpoint>>,
 }
 
 impl Seen {
@@ -46,11 +49,11 @@ impl Seen {
         self.roots.lock().unwrap().iter().map(|root| root.state.position()).collect()
     }
 
-    pub fn checkpoints(&self) -> Vec<CheckpointSeen> {
+    pub fn checkpoints(&self) -> Vec<VerifiedCheckpoint> {
         self.checkpoints.lock().unwrap().clone()
     }
 
-    pub fn checkpoint(&self) -> Option<CheckpointSeen> {
+    pub fn checkpoint(&self) -> Option<VerifiedCheckpoint> {
         self.checkpoints.lock().unwrap().last().copied()
     }
 }
@@ -72,7 +75,7 @@ impl Publish for Seen {
         roots.push(root);
     }
 
-    fn checkpoint(&self, seen: CheckpointSeen) {
+    fn checkpoint(&self, seen: VerifiedCheckpoint) {
         self.checkpoints.lock().unwrap().push(seen);
     }
 }
@@ -282,20 +285,20 @@ impl Edge {
         }
     }
 
-    pub fn open(&self) -> Core {
+    pub fn open(&self) -> FollowerCore {
         self.open_with(Drive::Inline)
     }
 
-    pub fn open_with(&self, drive: Drive) -> Core {
+    pub fn open_with(&self, drive: Drive) -> FollowerCore {
         self.open_bounded(drive, u64::MAX)
     }
 
     /// Opens the core with a limit on the bytes of records in memory.
-    pub fn open_bounded(&self, drive: Drive, index_bytes_max: u64) -> Core {
+    pub fn open_bounded(&self, drive: Drive, index_bytes_max: u64) -> FollowerCore {
         self.try_open(drive, index_bytes_max).unwrap()
     }
 
-    pub fn try_open(&self, drive: Drive, index_bytes_max: u64) -> Result<Core, FeedError> {
+    pub fn try_open(&self, drive: Drive, index_bytes_max: u64) -> Result<FollowerCore, FeedError> {
         let mut options = CoreOptions::new(CLUSTER, self.anchor, PathBuf::from("edge"));
         options.index_bytes_max = index_bytes_max;
         options.inline_bytes_max = self.inline_bytes_max;
@@ -311,11 +314,11 @@ impl Edge {
             publish: self.seen.clone(),
             keys: Arc::new(NoKeys),
         };
-        Core::open(options, parts)
+        FollowerCore::open(options, parts)
     }
 
     /// Cuts the power and turns it on again. Some unsynced data is lost. The witness stays, because readers remember what they saw.
-    pub fn crash(&self, core: Core, entropy: &dyn Entropy) {
+    pub fn crash(&self, core: FollowerCore, entropy: &dyn Entropy) {
         drop(core);
         self.disk.crash(entropy);
         self.table.crash(entropy);
@@ -345,7 +348,7 @@ impl Edge {
 }
 
 /// The name of the fault for which `handle` refused.
-pub fn fault_of(result: Result<Handled, FeedError>) -> &'static str {
+pub fn fault_of(result: Result<HandleOutcome, FeedError>) -> &'static str {
     match result {
         Err(FeedError::Fault(fault)) => fault.name(),
         Err(other) => panic!("not a fault: {other}"),
@@ -353,6 +356,6 @@ pub fn fault_of(result: Result<Handled, FeedError>) -> &'static str {
     }
 }
 
-pub fn take(core: &mut Core, message: SubscribeDown) -> Handled {
+pub fn take(core: &mut FollowerCore, message: SubscribeDown) -> HandleOutcome {
     core.handle(vec![message]).unwrap()
 }

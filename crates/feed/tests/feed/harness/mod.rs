@@ -11,8 +11,8 @@ use feed::{
 };
 use seams::sim::{ManualClock, SimEntropy};
 use state::{
-    Beginning, Change, ChangeSet, CheckpointStatement, Key, NewNode, Propagated, SealStatement, Signed, SignedGeneration, State, TypedKey,
-    begin_generation,
+    Change, ChangeSet, CheckpointStatement, GenerationPlan, Key, NewNode, Propagated, SealStatement, Signed, SignedGeneration, State,
+    TypedKey, begin_generation,
     record::{HeadRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SettingsRecord, SignerSetRecord},
 };
 use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, NodeName, Position, Revision, SecretId, UnixMillis, ValueId};
@@ -62,7 +62,7 @@ pub fn set_of(version: u32, members: &[NodeId], by: &[NodeId]) -> SignerSetRecor
 }
 
 pub fn anchor() -> Anchor {
-    Anchor::of(CLUSTER, &first_set())
+    Anchor::from_signer_set(CLUSTER, &first_set())
 }
 
 pub fn value_key(number: u64) -> Key {
@@ -193,7 +193,7 @@ impl Plane {
     /// generation, and its first revision is the one after `above`. Returns the signed statement.
     pub fn recover(&mut self, revision: u64, above: u64, node: NodeId, recovery: &SigningKey) -> SignedGeneration {
         let restored = state_of(&self.history[revision as usize]);
-        let beginning = Beginning {
+        let beginning = GenerationPlan {
             time: UnixMillis::new(self.clock_ms()),
             above: Revision::new(above),
             nodes: vec![NewNode {

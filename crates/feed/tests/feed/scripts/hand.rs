@@ -80,7 +80,7 @@ fn batch_of(plane: &Plane, held: usize, what: &str) -> Result<SubscribeDown, Fai
 /// Parses `generation [WRONG]`, and makes the signed statement of control's current generation.
 fn read_generation_start(plane: &Plane, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
     let generation = plane.propagated().generation();
-    let record = plane.propagated().generation_begun(generation)?.ok_or("control's generation has no statement")?;
+    let record = plane.propagated().generation_record(generation)?.ok_or("control's generation has no statement")?;
     let mut signed = SignedGeneration::decode(&record.signed)?;
     let wrong = args.0.next_pos().map(|argument| argument.value.as_str());
     let key = match wrong {
@@ -139,7 +139,7 @@ fn snapshot_of(plane: &Plane, held: u64, args: &mut Args<'_>) -> Result<Vec<Subs
     }
     let cut = Cut::new(state.clone(), seal.encode(), None, 300);
     let mut begin = cut.begin(0);
-    let mut chunks: Vec<SnapshotChunk> = (0..cut.chunks()).filter_map(|index| cut.chunk(index)).collect();
+    let mut chunks: Vec<SnapshotChunk> = (0..cut.chunks()).filter_map(|index| cut.make_chunk(index)).collect();
     // The edge rightly takes over unchanged buckets that it already has, so the missing bucket must be one that has changed.
     let changed = |bucket: &u16| before.bucket_hashes()[usize::from(*bucket)] != state.bucket_hashes()[usize::from(*bucket)];
     let lacking = move |chunk: &SnapshotChunk| buckets(chunk).into_iter().find(changed);

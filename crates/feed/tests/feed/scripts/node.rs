@@ -2,7 +2,7 @@
 
 use std::{fmt::Write as _, sync::Arc, time::Duration};
 
-use feed::{Base, CheckpointSeen, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, Inline, NoKeys, Publisher};
+use feed::{Base, FeedError, Follower, FollowerOptions, FollowerParts, FollowerStatus, Inline, NoKeys, Publisher, VerifiedCheckpoint};
 use futures::FutureExt;
 use seams::{
     BoxFuture, Clock, Dial, DialError, Link,
@@ -57,7 +57,7 @@ struct Told {
     checkpoints: usize,
     snapshots: Vec<String>,
     /// The newest checkpoint, with both clocks at the moment when it was shown.
-    newest: Option<(CheckpointSeen, UnixMillis, Duration)>,
+    newest: Option<(VerifiedCheckpoint, UnixMillis, Duration)>,
 }
 
 /// Dials by waiting for the script to provide a link.

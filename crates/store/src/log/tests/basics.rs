@@ -21,7 +21,7 @@ fn log_reopened_holds_what_was_appended() {
     assert_eq!(all(&reader), before);
     assert_eq!(reader.slot(Slot::Vote).unwrap(), "term 7");
     assert_eq!((reader.next_index(), reader.durable_index()), (60, 60));
-    assert_eq!(log.cut(), None);
+    assert_eq!(log.torn_end(), None);
     append(&log, 60, entries(60, 62, 10)).unwrap();
     assert_eq!(reader.next_index(), 62);
 }
@@ -40,8 +40,8 @@ fn log_read_keeps_to_range_and_bytes() {
     for (index, bytes) in all(&reader) {
         assert_eq!(bytes, entry(index, 100));
     }
-    assert!(reader.cached(0..2, usize::MAX).unwrap().is_none(), "the cache holds 300 bytes");
-    assert_eq!(reader.cached(38..40, usize::MAX).unwrap().unwrap().len(), 2);
+    assert!(reader.read_cached(0..2, usize::MAX).unwrap().is_none(), "the cache holds 300 bytes");
+    assert_eq!(reader.read_cached(38..40, usize::MAX).unwrap().unwrap().len(), 2);
 }
 
 #[test]

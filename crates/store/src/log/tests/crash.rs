@@ -102,7 +102,7 @@ impl Run {
         let found = Model::of(&reader);
         let acknowledged = *self.acknowledged.lock().unwrap();
         assert!(self.states[acknowledged..].contains(&found), "lost or invented: {found:?}");
-        self.cuts += usize::from(log.cut().is_some());
+        self.cuts += usize::from(log.torn_end().is_some());
         self.states = vec![found];
         *self.acknowledged.lock().unwrap() = 0;
         for _ in 0..self.below(40) {
@@ -217,7 +217,7 @@ fn log_block_of_the_same_length_over_a_torn_one_revives_nothing_of_it() {
     for kept_of_old in 0..all_pages {
         let torn = with_pages(&disk, &block, kept_of_old);
         let (log, reader) = open(&torn, Drive::Inline).unwrap();
-        assert_eq!((reader.next_index(), log.cut().is_some()), (1, kept_of_old > 0), "{kept_of_old:b}");
+        assert_eq!((reader.next_index(), log.torn_end().is_some()), (1, kept_of_old > 0), "{kept_of_old:b}");
         let over = block_of(&torn, &new);
         assert_eq!(over.len(), block.len());
         for kept_of_new in 0..=all_pages {
@@ -332,8 +332,8 @@ fn log_end_whose_first_sector_was_lost_is_cut_and_does_not_come_back() {
     write("0000000000000001.seg", 1024, &[0; 512]);
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     assert_eq!(reader.next_index(), 1);
-    assert_eq!(log.cut().unwrap().offset, 1024);
+    assert_eq!(log.torn_end().unwrap().offset, 1024);
     append(&log, 1, entries(1, 2, 10)).unwrap();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
-    assert_eq!((reader.next_index(), log.cut()), (2, None));
+    assert_eq!((reader.next_index(), log.torn_end()), (2, None));
 }

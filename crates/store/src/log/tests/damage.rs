@@ -71,7 +71,7 @@ fn log_damaged_before_its_last_block_is_never_cut_even_without_a_mark() {
             Err(error) => panic!("{offset}: {error:?}"),
             Ok((log, reader)) => {
                 assert!(offset >= 1536, "{offset}");
-                assert_eq!((reader.next_index(), log.cut().map(|cut| cut.offset)), (4, Some(1536)));
+                assert_eq!((reader.next_index(), log.torn_end().map(|cut| cut.offset)), (4, Some(1536)));
             }
         }
     }
