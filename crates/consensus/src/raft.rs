@@ -4,7 +4,6 @@ use std::{fmt, marker::PhantomData};
 
 use bytes::Bytes;
 use openraft::{OptionalSend, RaftTypeConfig};
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use state::{CommandKind, Refusal, Reply};
 
 use crate::Runtime;
@@ -99,25 +98,6 @@ impl fmt::Debug for Answer {
         })
     }
 }
-
-// openraft requires serde for every type. This crate has its own formats (`format`), so that a new version of openraft cannot change a
-// stored byte. These implementations are never called, and return an error if they are.
-macro_rules! never_serialized {
-    ($($name:ident),*) => {$(
-        impl Serialize for $name {
-            fn serialize<S: Serializer>(&self, _serializer: S) -> Result<S::Ok, S::Error> {
-                Err(serde::ser::Error::custom(concat!(stringify!($name), " has a format of its own")))
-            }
-        }
-
-        impl<'de> Deserialize<'de> for $name {
-            fn deserialize<D: Deserializer<'de>>(_deserializer: D) -> Result<Self, D::Error> {
-                Err(serde::de::Error::custom(concat!(stringify!($name), " has a format of its own")))
-            }
-        }
-    )*};
-}
-never_serialized!(Proposal, Answer);
 
 // Derives would require the same traits of `R`, which has no values either.
 impl<R> Clone for Types<R> {

@@ -16,7 +16,6 @@
 mod clock;
 pub mod config;
 mod date;
-pub mod dev_pki;
 mod disk;
 mod entropy;
 mod environment;
@@ -30,6 +29,8 @@ pub mod process;
 mod reserve;
 mod tasks;
 pub mod telemetry;
+#[cfg(any(test, feature = "test-pki"))]
+pub mod test_pki;
 mod text;
 pub mod tls;
 

@@ -54,12 +54,12 @@ fn name(bytes: &[u8]) -> Seen {
 fn material() -> &'static Material {
     static MATERIAL: OnceLock<Material> = OnceLock::new();
     MATERIAL.get_or_init(|| {
-        use runtime::{RealClock, dev_pki::DevPki};
+        use runtime::{RealClock, test_pki::TestPki};
         use rustls::pki_types::{CertificateDer, pem::PemObject};
         use seams::Clock;
         use types::{ClusterId, NodeId};
         let folder = tempfile::tempdir().expect("a folder");
-        let pki = DevPki::ensure(&folder.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).expect("a CA");
+        let pki = TestPki::ensure(&folder.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).expect("a CA");
         let files = pki.node(NodeId::new(7)).expect("a certificate");
         let key = enrol::NodeKey::generate().expect("a key");
         let peers = enrol::Peers(vec![enrol::Peer { node: NodeId::new(2), address: "control-2:7400".into(), public_key: vec![1; 40] }]);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use control::{Control, ControlOptions, RestForm, RestRead, rest_forms};
 use enrol::{Founding, RecoveryKeys};
 use feed::SigningKey;
-use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, dev_pki::DevPki};
+use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, test_pki::TestPki};
 use seal::{FileRoot, NodeKeyPair, OperatorToken, RecoveryKey};
 use seams::Clock;
 use serde_json::{Value, json};
@@ -262,7 +262,7 @@ impl Node {
         let folder = tempfile::tempdir().expect("a folder");
         let at = |name: &str| folder.path().join(name);
         let (cluster, id) = (ClusterId::from_bytes([0xc1; 16]), NodeId::new(1));
-        let pki = DevPki::ensure(&at("pki"), cluster, RealClock::new().wall()).expect("a CA");
+        let pki = TestPki::ensure(&at("pki"), cluster, RealClock::new().wall()).expect("a CA");
         FileRoot::create(&RealDisk, &OsEntropy, &at("root.key")).expect("a root key");
         let write = |name: &str, bytes: &[u8]| runtime::write_secret_file(&at(name), bytes).expect("a file");
         write("signing.key", &SigningKey::generate(&OsEntropy).to_file_bytes());

@@ -7,7 +7,7 @@
 use std::{collections::BTreeSet, fs, os::unix::fs::OpenOptionsExt, path::PathBuf, time::Duration};
 
 use client::{Client, ClientError, Retries};
-use runtime::{OsEntropy, RealClock, config::LogFormat, dev_pki::DevPki};
+use runtime::{OsEntropy, RealClock, config::LogFormat, test_pki::TestPki};
 use seams::{Clock, Entropy};
 use tests::{
     canary::{Mark, Memory, NEEDED, Search, hear, letters, places},
@@ -291,7 +291,8 @@ async fn read(cluster: &Cluster, operator: &Operator, canaries: &Canaries, token
     let position = operator.set("TEXT", canaries.text.as_bytes()).await.1;
     operator.live(position).await;
     let consumer = ConsumerRef::parse(cluster.account().parse().unwrap(), "worker/web").unwrap();
-    let pki = DevPki::ensure(&cluster.data().join("tls"), cluster.control_config().node.cluster.unwrap(), RealClock::new().wall()).unwrap();
+    let pki =
+        TestPki::ensure(&cluster.data().join("tls"), cluster.control_config().node.cluster.unwrap(), RealClock::new().wall()).unwrap();
     let certificate = pki.consumer(&consumer).unwrap();
     for number in 1..=2 {
         for config in [

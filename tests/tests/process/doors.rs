@@ -3,7 +3,7 @@
 
 use std::{fs, time::Duration};
 
-use runtime::{RealClock, config::TlsFiles, dev_pki::DevPki, tls::PeerCertificate};
+use runtime::{RealClock, config::TlsFiles, test_pki::TestPki, tls::PeerCertificate};
 use seams::Clock;
 use tests::process::{Cluster, raw};
 use tokio::task::JoinSet;
@@ -34,8 +34,8 @@ async fn control_node_opens_each_door_to_whom_it_is_for_and_waits_for_nobody() {
 async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
     let id = cluster.control_config().node.cluster.unwrap();
     let now = RealClock::new().wall();
-    let pki = DevPki::ensure(&cluster.data().join("tls"), id, now).unwrap();
-    let foreign = DevPki::ensure(&cluster.data().join("foreign"), id, now).unwrap();
+    let pki = TestPki::ensure(&cluster.data().join("tls"), id, now).unwrap();
+    let foreign = TestPki::ensure(&cluster.data().join("foreign"), id, now).unwrap();
     let consumer = types::ConsumerRef::parse(cluster.account().parse().unwrap(), "worker/web").unwrap();
     let address = cluster.control_config().listen.grpc;
     let cases: [(&str, Option<TlsFiles>); 5] = [
@@ -73,14 +73,14 @@ async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
 }
 
 /// The same CA with the same keys, but with a clock that is years behind. The certificates that it issues have expired.
-fn slept_pki(cluster: &Cluster) -> DevPki {
+fn slept_pki(cluster: &Cluster) -> TestPki {
     let folder = cluster.data().join("slept");
     fs::create_dir(&folder).unwrap();
     for name in ["ca.pem", "ca.key", "node-1.key", "node-101.key"] {
         fs::copy(cluster.data().join("tls").join(name), folder.join(name)).unwrap();
     }
     let long_ago = types::UnixMillis::new(1_600_000_000_000);
-    DevPki::ensure(&folder, cluster.control_config().node.cluster.unwrap(), long_ago).unwrap()
+    TestPki::ensure(&folder, cluster.control_config().node.cluster.unwrap(), long_ago).unwrap()
 }
 
 async fn expired_certificate_gets_a_fresh_one_and_nothing_else(cluster: &Cluster) {

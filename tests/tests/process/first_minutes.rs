@@ -10,7 +10,7 @@ use std::{
 use runtime::{
     RealClock,
     config::{self, ControlConfig},
-    dev_pki::DevPki,
+    test_pki::TestPki,
     tls::{Leaf, PeerCertificate, Validity, certificates_pem},
 };
 use seams::Clock;
@@ -174,7 +174,7 @@ fn certificate(dev: &Dev, node: &str) -> PeerCertificate {
 fn expire_certificate(dev: &Dev, node: &str) -> Vec<u8> {
     let (tls, held) = (PathBuf::from(dev.path("data/tls")), certificate(dev, node));
     let long_ago = UnixMillis::new(1_600_000_000_000);
-    let (ca, key) = DevPki::ensure(&tls, dev.cluster().parse().unwrap(), long_ago).unwrap().authority().unwrap();
+    let (ca, key) = TestPki::ensure(&tls, dev.cluster().parse().unwrap(), long_ago).unwrap().authority().unwrap();
     let validity = Validity::lease(long_ago, Duration::from_secs(86_400));
     let leaf = Leaf { identity: &held.identity, role: held.role, public_key: &held.public_key, names: &held.names, validity };
     let expired = enrol::Issuer::open(&ca, &key).unwrap().issue(&leaf).unwrap();

@@ -19,9 +19,9 @@ use futures::{Stream, future::BoxFuture};
 use runtime::{
     OsEntropy, RealClock, TokioSpawn,
     config::{ByteSize, ConnectionLimits, EdgeConfig, PeerRule, TlsFiles},
-    dev_pki::DevPki,
     listen::{AcceptLimits, Peer, accept_tls},
     telemetry::{Metrics, init_metrics},
+    test_pki::TestPki,
     tls::{ClientCertificates, ClientTls, Expect, PeerCertificate, ServerTls},
 };
 use seal::{ConsumerToken, DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContext, commitment};
@@ -98,7 +98,7 @@ impl Plane {
         let folder = tempfile::tempdir().unwrap();
         let at = |name: &str| folder.path().join(name);
         let clock: Arc<dyn Clock> = Arc::new(RealClock::new());
-        let pki = DevPki::ensure(&at("pki"), CLUSTER, clock.wall()).unwrap();
+        let pki = TestPki::ensure(&at("pki"), CLUSTER, clock.wall()).unwrap();
         let tls = ServerTls::load(&pki.node(CONTROL).unwrap(), ClientCertificates::Required).unwrap();
 
         let ring = KeyRing::new(CLUSTER);
@@ -300,8 +300,8 @@ impl Plane {
         self.folder.path().join("edge")
     }
 
-    pub(crate) fn pki(&self) -> DevPki {
-        DevPki::ensure(&self.folder.path().join("pki"), CLUSTER, self.clock.wall()).unwrap()
+    pub(crate) fn pki(&self) -> TestPki {
+        TestPki::ensure(&self.folder.path().join("pki"), CLUSTER, self.clock.wall()).unwrap()
     }
 
     pub(crate) fn config(&self, peer: Vec<PeerRule>) -> EdgeConfig {

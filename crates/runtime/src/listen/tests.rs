@@ -13,7 +13,7 @@ use super::*;
 use crate::{
     RealClock,
     config::{FileMode, HostPort, UnixListen},
-    dev_pki::DevPki,
+    test_pki::TestPki,
     tls::{ClientCertificates, ClientTls, Expect},
 };
 
@@ -118,7 +118,7 @@ async fn unix_socket_whose_file_was_removed_is_made_anew() {
 async fn tls_connection_comes_out_only_after_its_handshake() {
     let temporary = tempfile::tempdir().unwrap();
     let cluster = ClusterId::from_bytes([1; 16]);
-    let pki = DevPki::ensure(&temporary.path().join("pki"), cluster, RealClock::new().wall()).unwrap();
+    let pki = TestPki::ensure(&temporary.path().join("pki"), cluster, RealClock::new().wall()).unwrap();
     let server = ServerTls::load(&pki.node(NodeId::new(1)).unwrap(), ClientCertificates::Optional).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let to: HostPort = listener.local_addr().unwrap().into();
@@ -150,7 +150,7 @@ async fn tls_connection_comes_out_only_after_its_handshake() {
 #[tokio::test]
 async fn tls_handshake_that_takes_too_long_frees_its_place() {
     let temporary = tempfile::tempdir().unwrap();
-    let pki = DevPki::ensure(&temporary.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).unwrap();
+    let pki = TestPki::ensure(&temporary.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).unwrap();
     let server = ServerTls::load(&pki.node(NodeId::new(1)).unwrap(), ClientCertificates::Optional).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

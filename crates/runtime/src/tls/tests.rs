@@ -12,18 +12,18 @@ use super::*;
 use crate::{
     RealClock,
     config::{HostPort, TlsFiles},
-    dev_pki::DevPki,
+    test_pki::TestPki,
 };
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 
-fn pki(cluster: ClusterId) -> (TempDir, DevPki) {
+fn pki(cluster: ClusterId) -> (TempDir, TestPki) {
     let temporary = tempfile::tempdir().unwrap();
-    let pki = DevPki::ensure(&temporary.path().join("pki"), cluster, RealClock::new().wall()).unwrap();
+    let pki = TestPki::ensure(&temporary.path().join("pki"), cluster, RealClock::new().wall()).unwrap();
     (temporary, pki)
 }
 
-fn second_pki() -> (TempDir, DevPki) {
+fn second_pki() -> (TempDir, TestPki) {
     pki(CLUSTER)
 }
 
@@ -168,7 +168,7 @@ async fn tls_both_sides_refuse_another_ca_and_another_cluster() {
     assert!(error.contains("spiffe://02020202020202020202020202020202/node/1, which is not one of those expected"), "{error}");
 }
 
-fn both_cas(ours: &DevPki, theirs: &DevPki) -> PathBuf {
+fn both_cas(ours: &TestPki, theirs: &TestPki) -> PathBuf {
     let path = ours.ca().with_file_name("both.pem");
     fs::write(&path, [fs::read(ours.ca()).unwrap(), fs::read(theirs.ca()).unwrap()].concat()).unwrap();
     path
@@ -190,9 +190,9 @@ async fn tls_reload_takes_effect_at_the_next_handshake() {
 }
 
 /// Certificates that expired long ago.
-fn expired_pki() -> (TempDir, DevPki) {
+fn expired_pki() -> (TempDir, TestPki) {
     let temporary = tempfile::tempdir().unwrap();
-    let pki = DevPki::ensure(&temporary.path().join("pki"), CLUSTER, types::UnixMillis::new(1_600_000_000_000)).unwrap();
+    let pki = TestPki::ensure(&temporary.path().join("pki"), CLUSTER, types::UnixMillis::new(1_600_000_000_000)).unwrap();
     (temporary, pki)
 }
 
@@ -230,7 +230,7 @@ async fn tls_expired_node_connects_and_is_known_as_expired_but_an_expired_consum
     let expired = PeerCertificate::read_pem(&old.node(node(101)).unwrap().cert).unwrap();
     assert!(expired.is_expired(RealClock::new().wall()) && !expired.is_expired(expired.not_before));
     // The same CA with today's clock, so that the server's own certificate is valid.
-    let pki = DevPki::ensure(ca.parent().unwrap(), CLUSTER, RealClock::new().wall()).unwrap();
+    let pki = TestPki::ensure(ca.parent().unwrap(), CLUSTER, RealClock::new().wall()).unwrap();
     let server = server(&pki.node(node(1)).unwrap(), ClientCertificates::Optional);
     let seen = meet(&server, &client, "localhost").await.unwrap();
     assert_eq!(seen, Some(PeerIdentity::Node { cluster: CLUSTER, node: node(101) }));
@@ -239,7 +239,7 @@ async fn tls_expired_node_connects_and_is_known_as_expired_but_an_expired_consum
     assert!(error.to_lowercase().contains("expired"), "{error}");
 }
 
-fn fingerprint(pki: &DevPki) -> types::Hash {
+fn fingerprint(pki: &TestPki) -> types::Hash {
     use rustls::pki_types::{CertificateDer, pem::PemObject};
     authority_fingerprint(&CertificateDer::from_pem_file(pki.ca()).unwrap()).unwrap()
 }

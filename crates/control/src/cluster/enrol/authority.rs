@@ -16,7 +16,7 @@ use crate::{
     keys,
 };
 
-/// The CAs of `cinnabar dev` have names that begin like this. Their keys and certificates are in files that the log does not know.
+/// Older versions of `cinnabar dev` made CAs with names that begin like this. Their certificates name no roles.
 const DEVELOPMENT: &str = "cinnabar development CA ";
 
 /// Returns the CA's record and its opened key.
@@ -54,7 +54,8 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     let (record, pkcs8) = open(core, state)?;
     let before = Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)?;
     if before.name().starts_with(DEVELOPMENT) {
-        let message = "this is a development cluster: its certificate authority lies in files beside it, and cannot be replaced";
+        let message =
+            "an older `cinnabar dev` made this certificate authority, and it cannot be replaced: start with a new folder (--data)";
         return Err(PublicError::new(ErrorKind::Precondition, message));
     }
     let number = issuing_number(state)?.checked_add(1).ok_or_else(unexpected)?;

@@ -14,7 +14,7 @@ use feed::SigningKey;
 use runtime::{
     OsEntropy, RealClock, RealDisk,
     config::{ByteSize, ControlConfig, Registered, RegisteredRole},
-    dev_pki::DevPki,
+    test_pki::TestPki,
     tls::PeerCertificate,
 };
 use seal::{FileRoot, Kek, KekName, NodeKeyPair, OperatorToken, RecoveryKey, RootProvider, commitment};
@@ -37,7 +37,7 @@ pub(crate) struct Ground {
     /// Several nodes may share this folder. It is removed with the last of them.
     folder: Arc<TempDir>,
     own: PathBuf,
-    pub(crate) pki: DevPki,
+    pub(crate) pki: TestPki,
     node: NodeId,
 }
 
@@ -45,7 +45,7 @@ impl Ground {
     /// Makes files with which node 1 founds a cluster when it starts.
     pub(crate) fn new() -> Self {
         let folder = Arc::new(tempfile::tempdir().unwrap());
-        let pki = DevPki::ensure(&folder.path().join("pki"), CLUSTER, RealClock::new().wall()).unwrap();
+        let pki = TestPki::ensure(&folder.path().join("pki"), CLUSTER, RealClock::new().wall()).unwrap();
         let own = folder.path().to_owned();
         let ground = Self { folder, own, pki, node: CONTROL };
         FileRoot::create(&RealDisk, &OsEntropy, &ground.at("root.key")).unwrap();

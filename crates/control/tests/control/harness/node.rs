@@ -4,7 +4,7 @@ use client::{Client, Config, Retries, Tls, Token};
 use control::Control;
 use runtime::{
     config::TlsFiles,
-    dev_pki::DevPki,
+    test_pki::TestPki,
     tls::{ClientTls, Expect},
 };
 use tokio::runtime::Runtime;
@@ -71,7 +71,7 @@ impl Drop for Node<'_> {
     }
 }
 
-pub(crate) fn reaching(pki: &DevPki, addresses: impl IntoIterator<Item = String>, token: &str) -> Config {
+pub(crate) fn reaching(pki: &TestPki, addresses: impl IntoIterator<Item = String>, token: &str) -> Config {
     let ca_pem = std::fs::read_to_string(pki.ca()).unwrap();
     let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() });
     config.token(Token::new(token.to_owned()).unwrap()).timeout(PATIENCE)

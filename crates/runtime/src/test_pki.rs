@@ -1,11 +1,11 @@
-//! Certificates for development: one CA, and a certificate for each node, all in one folder.
+//! Certificates for tests: one CA, and a certificate for each node, all in one folder.
 //!
-//! The CA's key is in the same folder. So anyone who can read the folder can act as any node. Use this only for `cinnabar dev` and for
-//! tests.
+//! The CA's key is in the same folder. So anyone who can read the folder can act as any node. The product is built without this
+//! module. It also opens the CA of a folder of `cinnabar dev`.
 //!
 //! **Invariants**
 //! 1. Every file has mode 0600, and the folder has mode 0700.
-//! 2. The certificates from [`DevPki::ensure`] are valid for at least another day.
+//! 2. The certificates from [`TestPki::ensure`] are valid for at least another day.
 //! 3. Renewing a certificate keeps its key, for nodes and for the CA, because the node registry accepts a node only with its registered
 //!    key.
 
@@ -27,7 +27,7 @@ use crate::{
     write_secret_file,
 };
 
-/// The lifetime of certificates. A development cluster that was stopped for a month can still start.
+/// The lifetime of certificates.
 const LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 /// Certificates are renewed if they expire sooner than this, so that none expires during a day's work.
 const RENEW_BEFORE: Duration = Duration::from_secs(86_400);
@@ -35,7 +35,7 @@ const RENEW_BEFORE: Duration = Duration::from_secs(86_400);
 const BACKDATED: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, thiserror::Error)]
-pub enum DevPkiError {
+pub enum TestPkiError {
     #[error("cannot {operation} {path}")]
     Io {
         operation: &'static str,
@@ -58,24 +58,21 @@ pub enum DevPkiError {
 }
 
 #[derive(Clone, Debug)]
-pub struct DevPki {
+pub struct TestPki {
     folder: PathBuf,
     cluster: ClusterId,
     now: UnixMillis,
 }
 
-impl DevPki {
+impl TestPki {
     /// Opens the folder. Creates a CA if there is none, or if the existing one belongs to another cluster, is damaged or expires soon.
     ///
-    /// A renewed CA keeps its key, so older certificates stay valid. After any other change they are invalid, and [`DevPki::node`] and
-    /// [`DevPki::consumer`] create new ones.
-    ///
-    /// # Errors
-    /// [`DevPkiError`].
-    pub fn ensure(folder: &Path, cluster: ClusterId, now: UnixMillis) -> Result<Self, DevPkiError> {
+    /// A renewed CA keeps its key, so older certificates stay valid. After any other change they are invalid, and [`TestPki::node`] and
+    /// [`TestPki::consumer`] create new ones.
+    pub fn ensure(folder: &Path, cluster: ClusterId, now: UnixMillis) -> Result<Self, TestPkiError> {
         use std::os::unix::fs::DirBuilderExt;
         let made = fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder);
-        made.map_err(|source| DevPkiError::Io { operation: "create", path: folder.to_owned(), source })?;
+        made.map_err(|source| TestPkiError::Io { operation: "create", path: folder.to_owned(), source })?;
         let pki = Self { folder: folder.to_owned(), cluster, now };
         if !pki.ca_is_usable() {
             pki.make_ca()?;
@@ -89,39 +86,30 @@ impl DevPki {
     }
 
     /// The CA's certificate (DER) and private key (PKCS#8 DER). The caller must wipe the key.
-    ///
-    /// # Errors
-    /// [`DevPkiError`].
-    pub fn authority(&self) -> Result<(Vec<u8>, Vec<u8>), DevPkiError> {
-        let failed = |source| DevPkiError::Make { whom: self.ca_name(), source };
+    pub fn authority(&self) -> Result<(Vec<u8>, Vec<u8>), TestPkiError> {
+        let failed = |source| TestPkiError::Make { whom: self.ca_name(), source };
         let key = KeyPair::from_pem(&String::from_utf8_lossy(&crate::read_secret_file(&self.ca_key())?)).map_err(failed)?;
         Ok((self.read_ca()?.to_vec(), key.serialize_der()))
     }
 
-    fn read_ca(&self) -> Result<CertificateDer<'static>, DevPkiError> {
-        let unread = |source| DevPkiError::Io { operation: "read", path: self.ca(), source: io::Error::other(source) };
+    fn read_ca(&self) -> Result<CertificateDer<'static>, TestPkiError> {
+        let unread = |source| TestPkiError::Io { operation: "read", path: self.ca(), source: io::Error::other(source) };
         CertificateDer::from_pem_file(self.ca()).map_err(unread)
     }
 
     /// The files of a node. They are created if they are missing or expire soon. The certificate works for servers and clients. It contains
     /// `localhost`, `127.0.0.1` and `::1` in addition to the node's identity.
-    ///
-    /// # Errors
-    /// [`DevPkiError`].
-    pub fn node(&self, node: NodeId) -> Result<TlsFiles, DevPkiError> {
+    pub fn node(&self, node: NodeId) -> Result<TlsFiles, TestPkiError> {
         self.issue(&format!("node-{node}"), &PeerIdentity::Node { cluster: self.cluster, node })
     }
 
     /// The files of a consumer. They are created if they are missing or expire soon.
-    ///
-    /// # Errors
-    /// [`DevPkiError`].
-    pub fn consumer(&self, consumer: &ConsumerRef) -> Result<TlsFiles, DevPkiError> {
+    pub fn consumer(&self, consumer: &ConsumerRef) -> Result<TlsFiles, TestPkiError> {
         let stem = format!("consumer-{}-{}-{}", consumer.account, consumer.kind, consumer.name);
         self.issue(&stem, &PeerIdentity::Consumer { cluster: self.cluster, consumer: consumer.clone() })
     }
 
-    fn issue(&self, stem: &str, identity: &PeerIdentity) -> Result<TlsFiles, DevPkiError> {
+    fn issue(&self, stem: &str, identity: &PeerIdentity) -> Result<TlsFiles, TestPkiError> {
         let at = |ending: &str| self.folder.join(format!("{stem}.{ending}"));
         let files = TlsFiles { cert: at("pem"), key: at("key"), ca: self.ca() };
         if !self.is_usable(&files, identity) {
@@ -143,8 +131,8 @@ impl DevPki {
         read().unwrap_or(false)
     }
 
-    fn make(&self, files: &TlsFiles, identity: &PeerIdentity) -> Result<(), DevPkiError> {
-        let failed = |source| DevPkiError::Make { whom: identity.to_string(), source };
+    fn make(&self, files: &TlsFiles, identity: &PeerIdentity) -> Result<(), TestPkiError> {
+        let failed = |source| TestPkiError::Make { whom: identity.to_string(), source };
         let (ca, ca_key) = self.authority()?;
         let key = kept_or_new_key(&files.key).map_err(failed)?;
         let public_key = rcgen::PublicKeyData::subject_public_key_info(&key);
@@ -177,8 +165,8 @@ impl DevPki {
         format!("cinnabar CA {}", self.cluster)
     }
 
-    fn make_ca(&self) -> Result<(), DevPkiError> {
-        let failed = |source| DevPkiError::Make { whom: self.ca_name(), source };
+    fn make_ca(&self) -> Result<(), TestPkiError> {
+        let failed = |source| TestPkiError::Make { whom: self.ca_name(), source };
         let key = kept_or_new_key(&self.ca_key()).map_err(failed)?;
         let pem = key.serialize_pem();
         let issuer = Issuer::self_signed(&self.ca_name(), self.validity(), key)?;
@@ -209,11 +197,11 @@ mod tests {
     const NOW: UnixMillis = UnixMillis::new(1_800_000_000_000);
 
     #[test]
-    fn dev_pki_keeps_what_is_good_and_renews_what_is_not() {
+    fn test_pki_keeps_what_is_good_and_renews_what_is_not() {
         let temporary = tempfile::tempdir().unwrap();
         let folder = temporary.path().join("pki");
         let make = |cluster, now| {
-            let pki = DevPki::ensure(&folder, cluster, now).unwrap();
+            let pki = TestPki::ensure(&folder, cluster, now).unwrap();
             let files = pki.node(NodeId::new(7)).unwrap();
             (fs::read(pki.ca()).unwrap(), fs::read(&files.cert).unwrap())
         };
@@ -228,11 +216,11 @@ mod tests {
     }
 
     #[test]
-    fn dev_pki_renewal_keeps_the_keys_and_the_old_certificate_good() {
+    fn test_pki_renewal_keeps_the_keys_and_the_old_certificate_good() {
         let temporary = tempfile::tempdir().unwrap();
         let folder = temporary.path().join("pki");
         let make = |now| {
-            let pki = DevPki::ensure(&folder, CLUSTER, now).unwrap();
+            let pki = TestPki::ensure(&folder, CLUSTER, now).unwrap();
             let files = pki.node(NodeId::new(7)).unwrap();
             (CertificateDer::from_pem_file(&files.cert).unwrap(), CertificateDer::from_pem_file(&files.ca).unwrap())
         };
@@ -250,9 +238,9 @@ mod tests {
     }
 
     #[test]
-    fn dev_pki_files_belong_to_the_owner_alone_and_name_the_node() {
+    fn test_pki_files_belong_to_the_owner_alone_and_name_the_node() {
         let temporary = tempfile::tempdir().unwrap();
-        let pki = DevPki::ensure(&temporary.path().join("pki"), CLUSTER, NOW).unwrap();
+        let pki = TestPki::ensure(&temporary.path().join("pki"), CLUSTER, NOW).unwrap();
         let files = pki.node(NodeId::new(7)).unwrap();
         for path in [&files.cert, &files.key, &files.ca, &pki.ca_key()] {
             assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o600, "{}", path.display());
