@@ -61,7 +61,7 @@ fn parse_head(text: &str) -> Result<(u64, Hash), Failure> {
 }
 
 fn parse_signer(text: &str) -> Result<(NodeId, [u8; 32]), Failure> {
-    let parsed = text.split_once(':').and_then(|(node, key)| Some((NodeId::new(node.parse().ok()?), check::hex(key)?)));
+    let parsed = text.split_once(':').and_then(|(node, key)| Some((NodeId::new(node.parse().ok()?), types::from_hex(key)?)));
     parsed.ok_or_else(|| Failure::usage(format!("--signer {text:?}: expected NODE:KEY, with 64 hex digits")))
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use types::to_millis;
 use wire::{parse::SCOPES_NONE, v1};
 
 /// Formats a time for people, in UTC.
@@ -71,10 +72,6 @@ pub(crate) fn role_name(role: v1::NodeRole) -> &'static str {
 /// Lists the first `most` names and counts the others, as in `a, b and 3 more`.
 pub(crate) fn join_first(names: &[String], most: usize) -> String {
     if names.len() <= most { names.join(", ") } else { format!("{} and {} more", names[..most].join(", "), names.len() - most) }
-}
-
-pub(crate) fn to_millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Parses a date or a moment in UTC, and returns the milliseconds since 1970.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use types::Position;
+use types::{Position, to_millis};
 use wire::{LOOKUP_REPLY_BYTES_MAX, PublicError, internal, v1};
 
 use crate::{Client, ClientError, client::Ticket};
@@ -247,7 +247,7 @@ impl Client {
         let end = Instant::now() + wait;
         loop {
             let step = end.saturating_duration_since(Instant::now()).min(WAIT_STEP);
-            let deadline_ms = u64::try_from(step.as_millis()).unwrap_or(u64::MAX);
+            let deadline_ms = to_millis(step);
             let request = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms };
             let reply = self.timeout(step + WAIT_MARGIN).wait_live_once(request).await?;
             if reply.is_everywhere() || end.saturating_duration_since(Instant::now()).is_zero() {

@@ -16,7 +16,7 @@ use openraft::{
     async_runtime::watch::WatchReceiver as _,
     errors::{ChangeMembershipError, ClientWriteError, RaftError},
 };
-use types::{LogIndex, NodeId};
+use types::{LogIndex, NodeId, to_millis};
 
 use crate::{
     Runtime,
@@ -402,8 +402,7 @@ impl<R: Runtime> Voter<R> {
         if progress.is_empty() {
             return self.point_to_leader();
         }
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let row = |row: Progress| (row.node.get(), row.matched.map(LogIndex::get), row.contact.map(millis));
+        let row = |row: Progress| (row.node.get(), row.matched.map(LogIndex::get), row.contact.map(to_millis));
         LeaderAnswer::Done(network::EncodedOverview {
             leader: self.node.get(),
             term,

@@ -15,7 +15,7 @@ use openraft::{
 use seams::mutation::{self, Mutation};
 use store::{Drive, LogOptions, LogWriter};
 use tokio::sync::{Semaphore, SetOnce};
-use types::NodeId;
+use types::{NodeId, to_millis};
 
 use crate::{
     Runtime,
@@ -175,12 +175,11 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
     if limits.snapshot_entries == 0 {
         return Err(bad("snapshot_entries must be at least 1"));
     }
-    let millis = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let config = Config {
         cluster_name: "cinnabar".to_owned(),
-        heartbeat_interval: millis(timing.heartbeat),
-        election_timeout_min: millis(timing.election_min),
-        election_timeout_max: millis(timing.election_max),
+        heartbeat_interval: to_millis(timing.heartbeat),
+        election_timeout_min: to_millis(timing.election_min),
+        election_timeout_max: to_millis(timing.election_max),
         // A leader that restarts must win a new election. Its committed hint may be older than what it has acknowledged. If it kept leading
         // in the same term, it would answer reads by that hint.
         enable_leader_restore: Some(mutation::is_on(Mutation::LeaderRestored)),
@@ -188,7 +187,7 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
         enable_pre_vote: Some(true),
         // A leader without a majority must not keep the voters that it still reaches from electing another one. openraft demands at least
         // the length of a lease and an election.
-        quorum_loss_probe_interval: Some(2 * millis(timing.election_max)),
+        quorum_loss_probe_interval: Some(2 * to_millis(timing.election_max)),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_entries),
         max_in_snapshot_log_to_keep: limits.keep_entries,
         // The deadline for one chunk of a snapshot file. The last chunk is answered only after the file is installed.

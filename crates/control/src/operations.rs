@@ -32,7 +32,7 @@ use std::time::Duration;
 
 use state::Key;
 use tokio::sync::mpsc;
-use types::UnixMillis;
+use types::{UnixMillis, from_hex, to_hex};
 use wire::{
     ErrorKind, PublicError,
     parse::{FieldError, PageTarget},
@@ -58,21 +58,13 @@ fn parse_page(page: Option<v1::Page>) -> Result<(Option<Key>, usize), PublicErro
     let PageTarget { size, token } = page.into();
     let Some(token) = token else { return Ok((None, size)) };
     let bad = || PublicError::new(ErrorKind::InvalidArgument, "field `page.token`: must be the token that came with an earlier page");
-    // Parse each digit by itself, because `u8::from_str_radix` would accept a sign.
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, rest) = token.as_bytes().as_chunks::<2>();
-    let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-    let key = Key::from_bytes(bytes.filter(|_| rest.is_empty()).ok_or_else(bad)?);
+    let key = Key::from_bytes(from_hex::<Vec<u8>>(&token).ok_or_else(bad)?);
     key.decode().map(|_| (Some(key), size)).map_err(|_| bad())
 }
 
 /// Returns the token of the next page, or an empty text after the last one.
 fn page_token(key: Option<Key>) -> String {
     key.map(|key| to_hex(key.as_bytes())).unwrap_or_default()
-}
-
-fn to_hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// A receiver that leaves a part of a stream unread for this long loses the stream.

@@ -15,7 +15,7 @@
 use std::{fmt, time::Duration};
 
 use seams::Clock;
-use types::{UnixMillis, roughly};
+use types::{UnixMillis, roughly, to_millis};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
@@ -41,7 +41,7 @@ impl Age {
     /// Returns the age in milliseconds, if it is known.
     pub fn millis(self) -> Option<u64> {
         match self {
-            Self::Known(age) => Some(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            Self::Known(age) => Some(to_millis(age)),
             Self::AtLeast(_) | Self::Unknown => None,
         }
     }

@@ -13,7 +13,7 @@ use state::{
     Propagated,
     record::{BindingTarget, DekRecord, SecretRecord, ValueRecord},
 };
-use types::{BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, ValueId, Version};
+use types::{BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, StoreId, ValueId, Version, to_millis};
 use wire::parse::{FieldError, FreshnessTarget, LookupTarget, VersionChoice};
 
 use crate::{
@@ -131,7 +131,7 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
     let unproven = freshness.max_age.filter(|bound| !age.within(*bound)).map(|bound| ("max_age", bound));
     for (name, bound) in too_old.into_iter().chain(unproven) {
         if !mutation::is_on(Mutation::AgeUnbounded) {
-            return Err(LookupError::TooStale { age, allowed: u64::try_from(bound.as_millis()).unwrap_or(u64::MAX), bound: name });
+            return Err(LookupError::TooStale { age, allowed: to_millis(bound), bound: name });
         }
     }
     Ok(age)

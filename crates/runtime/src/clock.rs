@@ -2,7 +2,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 use seams::{BoxFuture, Clock};
-use types::UnixMillis;
+use types::{UnixMillis, to_millis};
 
 /// The wall clock of the machine, a monotonic clock that starts when this value is created, and tokio's timer.
 ///
@@ -41,7 +41,7 @@ impl Clock for RealClock {
     fn wall(&self) -> UnixMillis {
         // A clock before 1970 was never set. Zero is earlier than every stored time, so after a restart no age is computed from it.
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        UnixMillis::new(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+        UnixMillis::new(to_millis(since))
     }
 
     fn monotonic(&self) -> Duration {

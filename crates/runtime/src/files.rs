@@ -10,16 +10,17 @@
 //! 2). A file without it was written by another program, and is accepted as it is.
 
 use std::{
-    fs::{self, OpenOptions},
-    io::{self, Read, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    fs,
+    io::{self, Read},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
+use seams::Disk;
 use sha2::{Digest, Sha256};
 use types::Hash;
 
-use crate::disk::FILE_MODE;
+use crate::RealDisk;
 
 /// The largest key or certificate file that is read. No real chain comes near it, and reading it does no harm.
 const SECRET_FILE_BYTES_MAX: u64 = 1 << 20;
@@ -96,20 +97,7 @@ fn can_change_mode(file: &fs::File, metadata: &fs::Metadata) -> bool {
 
 /// Writes a file that only its owner may read. It replaces an older one: the new file is written beside it, synced, and then renamed.
 pub fn write_secret_file(path: &Path, bytes: &[u8]) -> Result<(), SecretFileError> {
-    let failed = |operation| move |source| SecretFileError::Io { operation, path: path.to_owned(), source };
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let beside = PathBuf::from(beside);
-    // A crash may have left this file. Remove it, so that the new file certainly gets the right mode.
-    match fs::remove_file(&beside) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("replace")(error)),
-        _ => {}
-    }
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(&beside).map_err(failed("create"))?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(failed("write"))?;
-    fs::rename(&beside, path).map_err(failed("rename into"))?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed("sync the folder of"))
+    RealDisk.replace(path, bytes).map_err(|source| SecretFileError::Io { operation: "write", path: path.to_owned(), source })
 }
 
 /// The prefix of the first line of a checked file.

@@ -22,7 +22,8 @@ use state::{
     Command, CommandBody, NewSecret, Origin, Principal, RefusalKind, Reply, ReplyBody, RequestKey, SealedInput, Stage, record::BoundTo,
 };
 use types::{
-    BindingName, Comment, ConsumerRef, FeatureLevel, RequestId, Scope, SecretId, SecretName, StoreId, TokenId, UnixMillis, ValueId, Version,
+    BindingName, Comment, ConsumerRef, FeatureLevel, RequestId, Scope, SecretId, SecretName, StoreId, TokenId, UnixMillis, ValueId,
+    Version, to_hex,
 };
 use wire::parse::{AccountTarget, ConsumerTarget};
 
@@ -168,7 +169,7 @@ impl Client {
     async fn create(&self, own: &mut Own) {
         let (secret, value) = (SecretId::from_bytes(self.entropy.id()), ValueId::from_bytes(self.entropy.id()));
         let comment = self.text();
-        let name: SecretName = format!("S-{}", hex(&secret.as_bytes()[..6])).parse().expect("a name");
+        let name: SecretName = format!("S-{}", to_hex(&secret.as_bytes()[..6])).parse().expect("a name");
         let item = NewSecret {
             id: secret,
             name: name.clone(),
@@ -245,7 +246,7 @@ impl Client {
 
     async fn bind(&self, own: &mut Own, place: usize) {
         let slot = &own.slots[place];
-        let name: BindingName = format!("B_{}", hex(&self.entropy.id()[..4]).to_uppercase()).parse().expect("a name");
+        let name: BindingName = format!("B_{}", to_hex(&self.entropy.id()[..4]).to_uppercase()).parse().expect("a name");
         let target = BoundTo::Secret(slot.secret);
         let body = CommandBody::Bind { consumer: own.consumer.clone(), name: name.clone(), store: own.store, target, replace: false };
         // The secret may be gone, or lack the scope.
@@ -439,7 +440,7 @@ impl Client {
     }
 
     fn text(&self) -> String {
-        format!("note {}", hex(&self.entropy.id()))
+        format!("note {}", to_hex(&self.entropy.id()))
     }
 
     pub(super) fn draw(&self, below: u64) -> u64 {
@@ -498,8 +499,4 @@ fn version(body: &ReplyBody) -> Option<Version> {
         ReplyBody::SecretsCreated { secrets } => secrets.first().map(|(_, version)| *version),
         _ => None,
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

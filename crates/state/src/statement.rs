@@ -6,7 +6,7 @@
 //! ```text
 //! offset  bytes  content of an encoded signed statement; numbers are big-endian
 //! 0       1      format: 1
-//! 1       1      type: 1 seal, 2 checkpoint, 5 archive, 7 revocation (4, a generation: see `generation.rs`)
+//! 1       1      type: 1 seal, 2 checkpoint, 5 archive, 6 access, 7 revocation (3 is reserved; 4 is in `generation.rs`)
 //! 2       n      fields: cluster 16, chain 4, generation 4, revision 8, hash 32, and then
 //!                seal: state root 32; checkpoint: state root 32, time 8;
 //!                archive: state root 32, header 32

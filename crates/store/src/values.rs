@@ -30,13 +30,13 @@ mod split;
 mod tests;
 
 use std::{
-    fmt::Write as _,
     io::{self, ErrorKind},
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use seams::{Disk, DiskFile, OpenMode, TableError};
+use types::{from_hex, to_hex};
 
 pub use self::split::SplitTable;
 use crate::table::{VALUE_BYTES_MAX, Visit, crc, failed, io_failed};
@@ -69,7 +69,7 @@ impl ValueFiles {
     fn path(&self, operation: &'static str, key: &[u8]) -> Result<PathBuf, TableError> {
         match key {
             [_, rest @ ..] if (1..=NAME_BYTES_MAX).contains(&rest.len()) => {
-                let name = hex(rest);
+                let name = to_hex(rest);
                 Ok(self.folder.join(&name[..2]).join(name))
             }
             _ => Err(failed(operation, format!("a value's key of {} bytes, at least 2 and at most {}", key.len(), NAME_BYTES_MAX + 1))),
@@ -190,17 +190,7 @@ fn decode(operation: &'static str, file: &dyn DiskFile, key: &[u8]) -> Result<Ve
     Ok(value)
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        // Writing to a String cannot fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
-/// Returns the bytes for which [`hex`] gives exactly this text, or `None` if there are none.
+/// Returns the bytes for which [`to_hex`] gives exactly this text, or `None` if there are none.
 fn unhex(text: &str) -> Option<Vec<u8>> {
-    let bytes: Option<Vec<u8>> =
-        text.as_bytes().chunks(2).map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok()).collect();
-    bytes.filter(|bytes| hex(bytes) == text)
+    from_hex::<Vec<u8>>(text).filter(|bytes| to_hex(bytes) == text)
 }

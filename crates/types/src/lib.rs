@@ -12,6 +12,7 @@
 
 mod causes;
 mod consumer;
+mod hex;
 mod ids;
 pub mod mutation;
 mod names;
@@ -23,6 +24,7 @@ mod sealed;
 
 pub use causes::{and_causes, with_causes};
 pub use consumer::{ConsumerKind, ConsumerRef, ParseConsumerError};
+pub use hex::{from_hex, to_hex};
 pub use ids::{
     AccountId, ClusterId, DekId, DeploymentId, Hash, NodeId, ParseIdError, RequestId, RootKeyId, SecretId, StoreId, TokenId, ValueId,
     WorkerVersionId, uuid_of,
@@ -31,7 +33,9 @@ pub use names::{
     AccountName, BindingName, Comment, ConsumerName, KeyDomain, NameError, NodeName, PrincipalName, SecretName, StoreName, WorkerName,
     is_visible,
 };
-pub use numbers::{ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version};
+pub use numbers::{
+    ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version, to_millis,
+};
 pub use roughly::roughly;
 pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
 pub use sealed::{SealedFormatError, SealedValue, VALUE_BYTES_MAX};

@@ -98,6 +98,11 @@ impl FromStr for Position {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct UnixMillis(u64);
 
+/// Converts a duration to whole milliseconds. One that is too long becomes the largest number.
+pub fn to_millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 impl UnixMillis {
     /// Wraps a count of milliseconds.
     pub const fn new(millis: u64) -> Self {
@@ -116,7 +121,7 @@ impl UnixMillis {
 
     /// Returns the time that is `after` later, or the end of the range if that comes first.
     pub fn plus(self, after: Duration) -> Self {
-        Self(self.0.saturating_add(u64::try_from(after.as_millis()).unwrap_or(u64::MAX)))
+        Self(self.0.saturating_add(to_millis(after)))
     }
 }
 

@@ -7,6 +7,7 @@ use tonic::{
     Status,
     metadata::{BinaryMetadataValue, MetadataMap},
 };
+use types::to_millis;
 
 use crate::{ErrorKind, v1};
 
@@ -73,7 +74,7 @@ impl PublicError {
         v1::ErrorDetail {
             kind: self.kind.number().into(),
             request_id: self.request_id,
-            retry_after_ms: self.retry_after.map_or(0, |after| u64::try_from(after.as_millis()).unwrap_or(u64::MAX)),
+            retry_after_ms: self.retry_after.map_or(0, to_millis),
             message: self.message,
             subject: self.subject,
         }

@@ -175,7 +175,7 @@ async fn start_chosen(
         return Ok(Started { process: None, programs, targets: HashMap::new(), since });
     }
     let folder = tempfile::Builder::new().prefix("w").tempdir_in(&shared.folder).map_err(PrepareError::Folder)?;
-    let mark: String = OsEntropy.id().iter().map(|byte| format!("{byte:02x}")).collect();
+    let mark = types::to_hex(&OsEntropy.id());
     let text = render_config(plan, &Parts { config: &shared.config, folder: folder.path(), contents, chosen, mark: &mark });
     let targets = list_services(plan).into_iter().filter(|service| chosen.contains(&service.name));
     let targets =

@@ -10,7 +10,7 @@ use cli::{
 };
 use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
 use state::AuditEntry;
-use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis};
+use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
 /// Remember at most this many gaps. A missing entry may turn up later in the file, and was then moved.
 const GAPS_MAX: usize = 10_000;
@@ -78,14 +78,6 @@ pub(super) struct Checker {
     named: BTreeSet<u64>,
     noted_seen: Option<Hash>,
     faults: Faults,
-}
-
-/// Parses a fixed number of bytes from hex.
-pub(super) fn hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-    bytes?.try_into().ok()
 }
 
 impl Checker {
@@ -307,10 +299,10 @@ impl Checker {
 
     /// Verifies a node's signature. If it is valid, returns the node and its key as text.
     fn verify_signature(&self, begin: &AuditBegin, node: NodeId, bytes: &[u8], signature: &[u8; 64]) -> Option<String> {
-        let from_file = begin.signers.iter().filter_map(|one| Some((NodeId::new(one.node), hex(&one.key)?)));
+        let from_file = begin.signers.iter().filter_map(|one| Some((NodeId::new(one.node), from_hex(&one.key)?)));
         let keys: Vec<(NodeId, [u8; 32])> = if self.pinned.is_empty() { from_file.collect() } else { self.pinned.clone() };
         let (_, key) = keys.into_iter().find(|(of, key)| *of == node && feed::is_valid_signature(key, bytes, signature))?;
-        Some(format!("{node}:{}", key.iter().map(|byte| format!("{byte:02x}")).collect::<String>()))
+        Some(format!("{node}:{}", to_hex(&key)))
     }
 
     fn check_end(
@@ -327,7 +319,7 @@ impl Checker {
         } else if (end.sequence, end.hash.as_str()) != (last.0, last.1.to_string().as_str()) {
             self.faults.push(format!("the last entry, {}, is not the one that the last line names: changed or put in", last.0));
         }
-        let (Ok(cluster), Some(signature)) = (begin.cluster.parse::<ClusterId>(), hex::<64>(&end.signature)) else {
+        let (Ok(cluster), Some(signature)) = (begin.cluster.parse::<ClusterId>(), from_hex::<[u8; 64]>(&end.signature)) else {
             self.faults.push("the last line has no signature that reads".to_owned());
             return None;
         };
@@ -353,7 +345,7 @@ impl Checker {
             }
             return;
         };
-        let signature = hex(&cut.signature).map(|signature| CutSignature { node: NodeId::new(cut.node), signature });
+        let signature = from_hex(&cut.signature).map(|signature| CutSignature { node: NodeId::new(cut.node), signature });
         let (Ok(hash), Ok(cluster)) = (cut.hash.parse(), begin.cluster.parse::<ClusterId>()) else {
             return self.faults.push("the record of the cut does not read: changed".to_owned());
         };

@@ -1,12 +1,13 @@
 //! Runs `account` and `quota`.
 
 use serde::Serialize;
+use types::to_millis;
 use wire::v1;
 
 use super::{Session, deletion, fetch};
 use crate::{
     AccountCommand, Failure, QuotaCommand,
-    words::{format_duration, format_time, to_millis},
+    words::{format_duration, format_time},
 };
 
 #[derive(Serialize)]

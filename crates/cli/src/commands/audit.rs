@@ -8,6 +8,7 @@ use std::{
 use indicatif::ProgressBar;
 use runtime::{PendingFile, RealClock};
 use serde::Serialize;
+use types::to_millis;
 use wire::v1::{self, export_audit_reply::Part};
 
 use super::{Session, snapshots};
@@ -15,7 +16,7 @@ use crate::{
     Failure,
     audit_file::{AuditCallLine, AuditEnd, AuditEntryLine, AuditLine, AuditPrincipalLine, AuditTargetLine},
     grammar::{AuditExport, AuditFilters, AuditList},
-    words::{join_first, non_empty, or_dash, parse_time, some_or_dash, to_millis},
+    words::{join_first, non_empty, or_dash, parse_time, some_or_dash},
 };
 
 /// A table names at most this many calls of an entry.

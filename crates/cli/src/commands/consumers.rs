@@ -1,12 +1,13 @@
 //! Runs `consumer`.
 
 use serde::Serialize;
+use types::to_millis;
 use wire::v1;
 
 use super::{Session, fetch, tokens};
 use crate::{
     ConsumerCommand, ConsumerTokenCommand, Failure,
-    words::{format_consumer, format_time, some_or_dash, time_or_none, to_millis},
+    words::{format_consumer, format_time, some_or_dash, time_or_none},
 };
 
 #[derive(Serialize)]

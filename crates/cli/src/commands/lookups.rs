@@ -4,12 +4,12 @@ use std::path::Path;
 
 use client::{Client, Config, Token};
 use serde::Serialize;
-use types::Position;
+use types::{Position, to_millis};
 use wire::{PublicError, v1};
 use zeroize::Zeroizing;
 
 use super::{Session, variables};
-use crate::{Contexts, EdgeContext, Failure, LookupArgs, value, words::to_millis};
+use crate::{Contexts, EdgeContext, Failure, LookupArgs, value};
 
 #[derive(Serialize)]
 struct ValueRow<'a> {

@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 
 use serde::Serialize;
+use types::to_millis;
 use wire::v1;
 
 use super::{Session, fetch};
 use crate::{
     Failure, JoinTokenCommand, NodeCommand, NodeKind,
-    words::{format_time, or_dash, role_name, some_or_dash, time_or_none, to_millis, yes_or_no},
+    words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no},
 };
 
 #[derive(Serialize)]

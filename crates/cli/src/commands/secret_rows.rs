@@ -5,12 +5,13 @@ use std::time::Duration;
 use client::Client;
 use runtime::RealClock;
 use serde::Serialize;
+use types::to_millis;
 use wire::{ErrorKind, v1};
 
 use super::{Session, fetch, readers};
 use crate::{
     Failure,
-    words::{format_duration, format_scopes, format_time, or_dash, some_or_dash, time_or_none, to_millis},
+    words::{format_duration, format_scopes, format_time, or_dash, some_or_dash, time_or_none},
 };
 
 #[derive(Serialize)]

@@ -3,6 +3,7 @@
 use client::Client;
 use runtime::RealClock;
 use serde::Serialize;
+use types::to_millis;
 use wire::v1;
 
 use super::{
@@ -12,7 +13,7 @@ use super::{
 };
 use crate::{
     Failure, SecretCommand, arguments, value,
-    words::{format_time, or_dash, parse_time, to_millis},
+    words::{format_time, or_dash, parse_time},
 };
 
 #[derive(Serialize)]

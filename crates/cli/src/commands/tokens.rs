@@ -4,12 +4,13 @@ use std::path::PathBuf;
 
 use client::{Client, Config, Tls};
 use serde::Serialize;
+use types::to_millis;
 use wire::{internal, v1};
 
 use super::{Session, fetch, names, roles};
 use crate::{
     Failure, Global, Permission, TokenCommand, value,
-    words::{format_time, or_dash, some_or_dash, time_or_none, to_millis},
+    words::{format_time, or_dash, some_or_dash, time_or_none},
 };
 
 #[derive(Serialize)]

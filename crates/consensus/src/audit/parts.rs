@@ -21,7 +21,7 @@ use futures::FutureExt;
 use seams::{Disk, OpenMode};
 use state::AuditEntry;
 use store::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
-use types::{Hash, LogIndex, NodeId, UnixMillis};
+use types::{Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
 use super::{AuditCut, AuditOptions, CutSignature, CutSigner};
 
@@ -435,7 +435,7 @@ fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
             time: UnixMillis::new(number("time")?),
             signature: match field("signature") {
                 None => None,
-                Some(text) => Some(CutSignature { node: NodeId::new(number("node")?), signature: bytes_of(text)? }),
+                Some(text) => Some(CutSignature { node: NodeId::new(number("node")?), signature: from_hex(text)? }),
             },
         })
     };
@@ -446,21 +446,11 @@ fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
     })
 }
 
-/// Reads 64 bytes from hex digits.
-fn bytes_of(text: &str) -> Option<[u8; 64]> {
-    let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-    bytes?.try_into().ok()
-}
-
 fn write_cut(disk: &dyn Disk, folder: &Path, cut: &AuditCut) -> Result<(), LogError> {
     let path = folder.join(CUT);
     let AuditCut { sequence, hash, index, time, signature } = cut;
-    let signed = signature.map_or_else(String::new, |CutSignature { node, signature }| {
-        let hex: String = signature.iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("node {node}\nsignature {hex}\n")
-    });
+    let signed =
+        signature.map_or_else(String::new, |CutSignature { node, signature }| format!("node {node}\nsignature {}\n", to_hex(&signature)));
     let text = format!("format 1\nsequence {sequence}\nhash {hash}\nindex {index}\ntime {}\n{signed}end\n", time.get());
     disk.replace(&path, text.as_bytes()).map_err(failed("write", &path))
 }

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use types::UnixMillis;
+use types::{UnixMillis, to_millis};
 
 /// Two clocks agree if they differ by at most this, plus half of the round trip of a reading. `feed` has the same limit for the ticks that
 /// a voter signs.
@@ -20,20 +20,16 @@ pub(crate) type Offset = i64;
 
 /// Returns the offset of a wall clock that was read at this monotonic time.
 pub(crate) fn offset(wall: UnixMillis, monotonic: Duration) -> Offset {
-    signed(wall.get()).saturating_sub(signed(millis(monotonic)))
+    signed(wall.get()).saturating_sub(signed(to_millis(monotonic)))
 }
 
 /// Returns what a clock with this offset shows at this monotonic time.
 pub(crate) fn wall_time(offset: Offset, monotonic: Duration) -> UnixMillis {
-    UnixMillis::new(signed(millis(monotonic)).saturating_add(offset).max(0).unsigned_abs())
+    UnixMillis::new(signed(to_millis(monotonic)).saturating_add(offset).max(0).unsigned_abs())
 }
 
 fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Another voter's clock, as this node has read it.
@@ -52,7 +48,7 @@ impl Reading {
     }
 
     pub(crate) fn agrees_with(&self, other: Offset, unsure: Duration) -> bool {
-        self.offset.abs_diff(other) <= millis(TOLERANCE + self.unsure + unsure)
+        self.offset.abs_diff(other) <= to_millis(TOLERANCE + self.unsure + unsure)
     }
 }
 
@@ -139,7 +135,7 @@ impl Stamps {
 
     /// Advances by whole milliseconds. The rest counts the next time.
     fn advance(&mut self, by: Duration, slower: u32) {
-        let whole = Duration::from_millis(millis(by));
+        let whole = Duration::from_millis(to_millis(by));
         self.last = self.last.plus(whole);
         self.at += whole * slower;
     }

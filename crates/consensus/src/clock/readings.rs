@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use types::NodeId;
+use types::{NodeId, to_millis};
 
-use super::judge::{self, Reading, Stamps, TOLERANCE, Verdict, judge_clock};
+use super::judge::{Reading, Stamps, TOLERANCE, Verdict, judge_clock};
 use crate::members::Membership;
 
 /// The readings that a node has of the other clocks, and the stamps that it gave.
@@ -41,7 +41,7 @@ impl ClockReadings {
     }
 
     pub(crate) fn judge_own_clock(&self, own: i64) -> Verdict {
-        let stepped = self.own_then.is_some_and(|then| then.abs_diff(own) > judge::millis(TOLERANCE));
+        let stepped = self.own_then.is_some_and(|then| then.abs_diff(own) > to_millis(TOLERANCE));
         match judge_clock(own, self.votes, &self.others) {
             Verdict::Agrees if stepped && !self.others.is_empty() => Verdict::Unknown,
             verdict => verdict,

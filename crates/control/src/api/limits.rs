@@ -26,9 +26,8 @@ use seams::{
     mutation::{self, Mutation},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use types::to_millis;
 use wire::{ErrorKind, PublicError};
-
-use crate::node::timing::millis;
 
 /// The changes of this many tokens are remembered, at 64 bytes each. Fewer tokens than that write within the same seconds.
 const TOKENS_MAX: usize = 16_384;
@@ -118,7 +117,7 @@ impl<K: Ord + Clone + Hash> Limit<K> {
     fn count(&self, key: &K) -> Result<(), Duration> {
         self.0.check_key(key).map_err(|until| {
             let wait = until.wait_time_from(governor::clock::Clock::now(self.0.clock()));
-            Duration::from_millis(millis(wait).saturating_add(1))
+            Duration::from_millis(to_millis(wait).saturating_add(1))
         })
     }
 }

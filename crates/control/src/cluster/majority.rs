@@ -7,14 +7,10 @@ use std::{
 
 use runtime::health::Check;
 use state::State;
-use types::NodeId;
+use types::{NodeId, to_millis};
 use wire::{ErrorKind, PublicError};
 
-use crate::{
-    core::Core,
-    error::damaged,
-    node::timing::{millis, timeout},
-};
+use crate::{core::Core, error::damaged, node::timing::timeout};
 
 /// Report a missing leader only after this time, which is longer than an ordinary election.
 const TOLD_AFTER: Duration = Duration::from_secs(5);
@@ -31,7 +27,7 @@ impl Core {
     /// Returns the leader, if it was confirmed within the time of an election. The leader that Raft names otherwise may have died long ago.
     pub(crate) async fn leader(&self) -> Option<NodeId> {
         let leader = self.consensus.confirmed_leader().await?;
-        self.leader_confirmed_ms.fetch_max(millis(self.clock.monotonic()), Ordering::Relaxed);
+        self.leader_confirmed_ms.fetch_max(to_millis(self.clock.monotonic()), Ordering::Relaxed);
         Some(leader)
     }
 
@@ -50,7 +46,7 @@ impl Core {
     }
 
     pub(crate) fn time_without_leader(&self) -> Duration {
-        Duration::from_millis(millis(self.clock.monotonic()).saturating_sub(self.leader_confirmed_ms.load(Ordering::Relaxed)))
+        Duration::from_millis(to_millis(self.clock.monotonic()).saturating_sub(self.leader_confirmed_ms.load(Ordering::Relaxed)))
     }
 
     /// Returns this node's own state, if it is not older than the lease. A node that is cut off from its majority does not learn of

@@ -36,7 +36,7 @@ use feed::{Acks, Report, Sight};
 use futures::future::BoxFuture;
 use runtime::tls::ServerTls;
 use seams::{Clock, DialError, RecvHalf};
-use types::{FeatureLevel, NodeId, UnixMillis};
+use types::{FeatureLevel, NodeId, UnixMillis, to_millis};
 use wire::internal;
 
 pub(crate) use self::{
@@ -46,7 +46,7 @@ pub(crate) use self::{
     standings::{Standing, Standings},
     tell::Reporter,
 };
-use crate::{core::Core, node::timing::millis};
+use crate::core::Core;
 
 /// A message has at most this many rows, which take about 64 KiB.
 const ROWS_MAX: usize = 1000;
@@ -107,8 +107,8 @@ impl Exchange {
             node: report.node.get(),
             durable: report.durable.map(Into::into),
             connected: report.connected,
-            heard_ms_ago: millis(report.heard_ago),
-            claimed_ms_ago: millis(report.claimed_ago),
+            heard_ms_ago: to_millis(report.heard_ago),
+            claimed_ms_ago: to_millis(report.claimed_ago),
             feature_level: report.level.get(),
             certificate_ends_ms: self.standings.certificate_ends(report.node).map_or(0, UnixMillis::get),
         });

@@ -64,18 +64,9 @@ pub(crate) fn build_publisher(
     options.cuts_max = config.limits.snapshots_sent_max;
     let parts = PublisherParts {
         clock: clock.clone(),
-        offload: Arc::new(Blocking),
+        offload: Arc::new(tokio::runtime::Handle::current()),
         handover: Arc::new(Envelopes),
         acks: Acks::new(AcksOptions::default(), clock.clone()),
     };
     Publisher::new(options, signing, parts, &State::empty())
-}
-
-/// Runs the feed's heavy work on tokio's threads for blocking work.
-struct Blocking;
-
-impl feed::Offload for Blocking {
-    fn run(&self, work: Box<dyn FnOnce() + Send>) {
-        tokio::task::spawn_blocking(work);
-    }
 }

@@ -24,7 +24,7 @@ use tokio::{
     sync::{Semaphore, watch},
 };
 use tokio_util::sync::CancellationToken;
-use types::{ClusterId, KeyDomain, NodeId};
+use types::{ClusterId, KeyDomain, NodeId, to_millis};
 
 use crate::{
     api::{limits, rest, serve::serve},
@@ -47,7 +47,6 @@ use crate::{
         lookups::{self, Lookups},
         options::ControlOptions,
         recent::RecentChanges,
-        timing::millis,
     },
     operations::{snapshots::SAVES_MAX, sorted::SortCache},
 };
@@ -183,7 +182,7 @@ impl Control {
             enrolment,
             publisher,
             recent,
-            leader_confirmed_ms: millis(clock.monotonic()).into(),
+            leader_confirmed_ms: to_millis(clock.monotonic()).into(),
             standings: Arc::new(Standings::default()),
             lookups,
             scripts: Scripts::new(script_files),

@@ -1,4 +1,4 @@
-//! Deadlines and durations on the node's clock.
+//! Deadlines on the node's clock.
 
 use std::time::Duration;
 
@@ -11,8 +11,4 @@ pub(crate) async fn timeout<T>(clock: &dyn Clock, limit: Duration, work: impl Fu
         result = work => Some(result),
         () = clock.sleep(limit) => None,
     }
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::{ChangeError, Membership, Overview};
 use state::{GrantScope, MemberChange, Operation, State, record::NodeRole};
-use types::{LogIndex, NodeId};
+use types::{LogIndex, NodeId, to_millis};
 use wire::{ErrorKind, PublicError, v1};
 
 use self::notes::note_change;
@@ -19,7 +19,7 @@ use crate::{
     cluster::{enrol::signers, hand_over},
     core::Core,
     error::{damaged, not_read},
-    node::timing::{millis, timeout},
+    node::timing::timeout,
 };
 
 /// `status` waits this long for an election before it reports that there is no leader.
@@ -135,7 +135,7 @@ pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequ
         v1::MemberStatus {
             member: Some(show_member(&state, &members, leader, node)),
             progress: progress
-                .map(|row| v1::MemberProgress { matched_index: row.matched.map(LogIndex::get), contact_ms: row.contact.map(millis) }),
+                .map(|row| v1::MemberProgress { matched_index: row.matched.map(LogIndex::get), contact_ms: row.contact.map(to_millis) }),
             clock_ahead_ms: clocks.ahead_ms(node),
         }
     };
@@ -144,7 +144,7 @@ pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequ
         joint: members.joint,
         term,
         last_index: last_log.map_or(0, LogIndex::get),
-        leaderless_ms: leader.is_none().then(|| millis(core.time_without_leader())),
+        leaderless_ms: leader.is_none().then(|| to_millis(core.time_without_leader())),
     })
 }
 

@@ -7,11 +7,11 @@ use state::{
     GrantScope, Operation, State,
     record::{NodeRecord, NodeRole},
 };
-use types::{NodeId, Position, UnixMillis};
+use types::{NodeId, Position, UnixMillis, to_millis};
 use wire::{PublicError, v1};
 
 use super::{nodes::show_role, page_token, parse_page, status::last_seen_ms};
-use crate::{api::call::Call, core::Core, error::damaged, node::timing::millis};
+use crate::{api::call::Call, core::Core, error::damaged};
 
 /// The fleet shows this instead of a node's name for the control node that leads.
 const LEADER: &str = "leader";
@@ -64,7 +64,7 @@ fn describe_control(core: &Core, state: &State, node: NodeId, shown: &mut v1::Fl
     }
     let known = core.standings.last_report(node)?;
     let silent = if known.now { std::time::Duration::ZERO } else { core.clock.monotonic().saturating_sub(known.at) };
-    shown.seen_ms = now.get().saturating_sub(millis(silent)).max(1);
+    shown.seen_ms = now.get().saturating_sub(to_millis(silent)).max(1);
     shown.feature_level = known.standing.level.get();
     Some(known.standing.applied)
 }

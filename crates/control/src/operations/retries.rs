@@ -29,7 +29,7 @@ use state::{
     limits::{ITEMS_MAX, REQUEST_AGE},
     record::RequestRecord,
 };
-use types::{BindingName, RequestId, StoreId, UnixMillis, Version};
+use types::{BindingName, RequestId, StoreId, UnixMillis, Version, to_millis};
 use wire::{
     ErrorKind, PublicError,
     parse::{self, ConsumerTarget, IdOrName, SecretTarget, StoreTarget},
@@ -40,7 +40,6 @@ use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
     error::damaged,
-    node::timing::millis,
     operations::resolve::{self, parse_required},
 };
 
@@ -184,7 +183,7 @@ impl Effect {
 }
 
 fn recorded_at(record: &RequestRecord) -> UnixMillis {
-    UnixMillis::new(record.expires.get().saturating_sub(millis(REQUEST_AGE)))
+    UnixMillis::new(record.expires.get().saturating_sub(to_millis(REQUEST_AGE)))
 }
 
 /// Returns true if the effect of a remembered request still holds. A request that was refused is judged again.

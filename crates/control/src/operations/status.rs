@@ -7,7 +7,7 @@ use std::{
 };
 
 use state::{Grant, GrantScope, Operation, State, record::NodeRole};
-use types::{AccountId, LogIndex, NodeId, UnixMillis};
+use types::{AccountId, LogIndex, NodeId, UnixMillis, to_millis};
 use wire::{PublicError, v1};
 
 use super::{fleet::lag, tokens};
@@ -15,7 +15,6 @@ use crate::{
     api::{call::Call, caller::CallerIdentity},
     core::Core,
     error::damaged,
-    node::timing::millis,
 };
 
 /// A status names at most this many edges and relays. `Fleet` lists all of them.
@@ -50,7 +49,7 @@ fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
 
 /// Returns when a subscriber was last seen, by this node's wall clock. It is 0 if no running control node has seen it.
 pub(super) fn last_seen_ms(core: &Core, row: &feed::AckRow) -> u64 {
-    let ago = |unseen: Duration| core.clock.wall().get().saturating_sub(millis(unseen)).max(1);
+    let ago = |unseen: Duration| core.clock.wall().get().saturating_sub(to_millis(unseen)).max(1);
     row.unseen_for.map_or(0, ago)
 }
 

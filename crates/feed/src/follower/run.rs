@@ -15,7 +15,7 @@ use futures::FutureExt;
 use seams::{BoxFuture, Clock, Dial, DialError, Entropy, Link, LinkClosed};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
-use types::{ClusterId, FeatureLevel, NodeId, Position, UnixMillis};
+use types::{ClusterId, FeatureLevel, NodeId, Position, UnixMillis, to_millis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
 use super::{DurablePosition, FollowerCore, KeyReceiver, core::SET_OVERHEAD, turns::PeerTurns};
@@ -216,7 +216,7 @@ impl Follower {
             () = stop.cancelled() => return Ok(()),
             dialled = dial_next_peer(&self.parts, turns) => dialled,
             () = self.parts.clock.sleep(self.options.silence_max) => {
-                return Err(FeedError::Silent { peer: "the control node that was called".into(), silent_ms: millis(self.options.silence_max) });
+                return Err(FeedError::Silent { peer: "the control node that was called".into(), silent_ms: to_millis(self.options.silence_max) });
             }
         };
         let mut link = dialled.map_err(FeedError::Dial)?;
@@ -254,7 +254,7 @@ impl Follower {
                 Event::Silence => {
                     let silent = self.parts.clock.monotonic().saturating_sub(last_fresh);
                     let Some(rest) = silence_max.checked_sub(silent).filter(|rest| !rest.is_zero()) else {
-                        return Err(FeedError::Silent { peer: link.peer.clone(), silent_ms: millis(silent) });
+                        return Err(FeedError::Silent { peer: link.peer.clone(), silent_ms: to_millis(silent) });
                     };
                     silence = self.parts.clock.sleep(rest);
                 }
@@ -346,7 +346,7 @@ impl Follower {
                 sent.map_err(|closed| FeedError::Closed { peer, reason: closed.reason })
             }
             () = self.parts.clock.sleep(self.options.silence_max) => {
-                Err(FeedError::Silent { peer, silent_ms: millis(self.options.silence_max) })
+                Err(FeedError::Silent { peer, silent_ms: to_millis(self.options.silence_max) })
             }
         }
     }
@@ -429,10 +429,6 @@ async fn dial_next_peer(parts: &FollowerParts, turns: &PeerTurns) -> Result<Cont
         dialled = parts.dial.dial().await;
     }
     dialled
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Returns the size of a message, for the limit on messages that are handled together.

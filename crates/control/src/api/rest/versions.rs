@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use types::Position;
+use types::{Position, to_millis};
 use utoipa::ToSchema;
 use wire::{parse::FieldError, v1};
 
@@ -13,10 +13,7 @@ use super::{
     body,
     objects::{Secret, time},
 };
-use crate::{
-    node::timing::millis,
-    operations::{self, retries::Effect},
-};
+use crate::operations::{self, retries::Effect};
 
 /// A version of a secret's value.
 #[derive(Serialize, ToSchema)]
@@ -100,7 +97,7 @@ pub(super) async fn rollback(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
 pub(super) async fn receipt(ask: Ask) -> Result<Answer<Arrival>, Failure> {
     let position: Position = ask.param("position").parse().map_err(|error| FieldError::new("position", error))?;
     let wait = Duration::from_secs(ask.query.number("wait_seconds")?.unwrap_or_default());
-    let deadline_ms = millis(wait);
+    let deadline_ms = to_millis(wait);
     let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms };
     let reply = ask.read("receipts.wait_live", wanted, operations::receipts::wait_live).await?;
     let (live, v1::WaitLiveReply { edges_live, edges_known, .. }) = (reply.is_everywhere(), reply);

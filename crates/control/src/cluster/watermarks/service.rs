@@ -8,7 +8,7 @@ use tonic::{
     Request, Response, Status, async_trait,
     service::{Interceptor, interceptor::InterceptedService},
 };
-use types::NodeId;
+use types::{NodeId, to_millis};
 use wire::{
     ErrorKind, PublicError,
     internal::{
@@ -18,7 +18,7 @@ use wire::{
 };
 
 use super::{Exchange, ROWS_MAX, Reporter};
-use crate::{api::handed_over, cluster::hand_over, core::Core, node::timing::millis};
+use crate::{api::handed_over, cluster::hand_over, core::Core};
 
 #[derive(Clone)]
 pub(crate) struct PeersService {
@@ -73,7 +73,7 @@ impl Peers for PeersService {
             return Err(PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet").into());
         }
         let sights = self.exchange.acks.list_last_seen(message.nodes.into_iter().map(NodeId::new));
-        let sights = sights.into_iter().map(|sight| Sight { ms_ago: sight.ago.map(millis), unsure: sight.unsure }).collect();
+        let sights = sights.into_iter().map(|sight| Sight { ms_ago: sight.ago.map(to_millis), unsure: sight.unsure }).collect();
         Ok(Response::new(SeenReply { sights }))
     }
 }

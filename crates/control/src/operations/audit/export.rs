@@ -8,7 +8,7 @@ use state::AuditEntry;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
-use types::Hash;
+use types::{Hash, to_hex};
 use wire::{ErrorKind, PublicError, v1};
 
 use super::{AuditQuery, require_sight, resolve_query};
@@ -17,7 +17,7 @@ use crate::{
     audit::{filter::reach, show, take_reader_place, unread},
     core::Core,
     error::damaged,
-    operations::{send_part, to_hex},
+    operations::send_part,
 };
 
 /// This many parts wait for a slow receiver.
