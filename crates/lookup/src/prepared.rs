@@ -58,7 +58,7 @@ pub(crate) struct ReadBy {
     pub(crate) store: StoreId,
     pub(crate) secret: SecretId,
     pub(crate) reader: ConsumerRef,
-    /// The last report in which [`Served`](crate::Served) has it.
+    /// The last report in which [`ReaderTable`](crate::ReaderTable) has it.
     pub(crate) noted: AtomicU64,
 }
 

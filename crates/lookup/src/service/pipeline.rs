@@ -33,7 +33,7 @@ pub(super) type Decided = (u64, Result<Allowed, LookupError>);
 impl Pipeline {
     /// Returns the next reply, and the stream for the one after it.
     pub(super) async fn step(mut self) -> Option<(Result<v1::StreamReply, Status>, Self)> {
-        loop {
+        while !(self.ended && self.lookups.waiting.is_empty()) {
             let reading = self.lookups.has_room() && !self.ended;
             let (tag, outcome) = tokio::select! {
                 biased;
@@ -44,7 +44,7 @@ impl Pipeline {
                         Some(decided) => decided,
                         None => continue,
                     },
-                    Ok(None) if self.lookups.waiting.is_empty() => return None,
+
                     Ok(None) => {
                         self.ended = true;
                         continue;
@@ -57,6 +57,7 @@ impl Pipeline {
             let reply = v1::StreamReply { tag, outcome: Some(service.encode_outcome(outcome)) };
             return Some((Ok(reply), self));
         }
+        None
     }
 
     /// Sends `status` as the last item of the stream.

@@ -353,6 +353,26 @@ async fn grpc_stream_answers_every_tag_and_does_not_wait_for_one_that_waits() {
 }
 
 #[tokio::test]
+async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_ended() {
+    use tonic::codegen::{Body as _, Service as _, http};
+    let mut grpc = grpc(vec![], ServiceOptions::default()).await;
+    let node = "edge-1".parse().unwrap();
+    let service = Service::new(grpc.world.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), grpc.stop.clone());
+    let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
+    let message =
+        prost::Message::encode_to_vec(&v1::StreamRequest { tag: 1, get: Some(v1::GetRequest { freshness: Some(late), ..get("API_KEY") }) });
+    let framed = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
+    let request = http::Request::post("/cinnabar.v1.Lookup/Stream").header("authorization", format!("Bearer {}", grpc.token));
+    let request = request.body(tonic::body::Body::new(Whole(Some(framed.into())))).unwrap();
+    let mut body = std::pin::pin!(service.into_server().call(request).await.unwrap().into_body());
+    let mut frames = futures::stream::poll_fn(|context| body.as_mut().poll_frame(context));
+    assert!(futures::poll!(frames.next()).is_pending(), "the end of the requests is read while the lookup waits");
+    grpc.world.publish();
+    assert!(frames.next().await.unwrap().unwrap().is_data());
+    assert_eq!(frames.next().await.unwrap().unwrap().trailers_ref().unwrap()["grpc-status"], "0");
+}
+
+#[tokio::test]
 async fn grpc_streams_end_when_the_edge_stops() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let (_requests, sent) = tokio::sync::mpsc::channel::<v1::StreamRequest>(1);
