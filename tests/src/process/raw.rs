@@ -93,15 +93,21 @@ pub async fn begin(channel: &mut Channel, path: &str, body: Vec<u8>) -> Result<R
 /// Sends the first bytes of a request that never ends, and returns when the head of the answer is there.
 pub async fn begin_only(channel: &mut Channel, path: &str, token: Option<&str>, first: Vec<u8>) -> Result<Response<Body>, String> {
     let first = stream::iter(Full::new(bytes::Bytes::from(first)).frame().await);
-    send_body(channel, path, token, Body::new(StreamBody::new(first.chain(stream::pending())))).await
+    send_body(channel, path, token, "application/grpc", Body::new(StreamBody::new(first.chain(stream::pending())))).await
+}
+
+/// Begins a call that claims to be plain text, and never sends its body.
+pub async fn begin_as_text(channel: &mut Channel, path: &str) -> Result<Response<Body>, String> {
+    let never = stream::pending::<Result<hyper::body::Frame<bytes::Bytes>, std::io::Error>>();
+    send_body(channel, path, None, "text/plain", Body::new(StreamBody::new(never))).await
 }
 
 async fn send(channel: &mut Channel, path: &str, token: Option<&str>, body: Vec<u8>) -> Result<Response<Body>, String> {
-    send_body(channel, path, token, Body::new(Full::new(bytes::Bytes::from(body)))).await
+    send_body(channel, path, token, "application/grpc", Body::new(Full::new(bytes::Bytes::from(body)))).await
 }
 
-async fn send_body(channel: &mut Channel, path: &str, token: Option<&str>, body: Body) -> Result<Response<Body>, String> {
-    let mut request = Request::post(format!("http://server{path}")).header("content-type", "application/grpc").header("te", "trailers");
+async fn send_body(channel: &mut Channel, path: &str, token: Option<&str>, kind: &str, body: Body) -> Result<Response<Body>, String> {
+    let mut request = Request::post(format!("http://server{path}")).header("content-type", kind).header("te", "trailers");
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
     }

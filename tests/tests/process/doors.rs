@@ -134,6 +134,8 @@ async fn message_that_never_comes_ends_its_call(cluster: &Cluster) {
         let answer = answer.unwrap().unwrap();
         assert_eq!(answer.headers().get("grpc-status").unwrap(), "4", "the time is over: {answer:?}");
     }
+    let stranger = raw::begin_as_text(&mut channel, "/cinnabar.internal.v1.Enrol/Join").await.unwrap();
+    assert_eq!(stranger.headers().get("grpc-status").unwrap(), "4", "another content type buys no time: {stranger:?}");
     let whole = raw::call(&mut channel, "/cinnabar.v1.Status/Show", Some(&token), raw::framed(b"")).await;
     assert_eq!(whole.code, 0, "the connection is as good as before: {whole:?}");
     // A client that waits for longer than the time limit of a request asks again and again, so it is not cut off. The edge has never run.

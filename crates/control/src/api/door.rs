@@ -14,7 +14,7 @@ use axum::{
     response::Response,
 };
 use futures::stream;
-use http::{Extensions, HeaderMap, header::CONTENT_TYPE, request::Parts};
+use http::{Extensions, request::Parts};
 use http_body_util::{BodyExt, StreamBody};
 use runtime::listen::Peer;
 use state::record::NodeRole;
@@ -45,6 +45,8 @@ pub(crate) enum Access {
     AllOnceUp,
     /// Everybody, at any time. The service identifies its callers itself, if it needs to.
     All,
+    /// Everybody, at any time. REST identifies its callers and limits the time for its bodies itself.
+    Rest,
 }
 
 #[derive(Clone, Copy)]
@@ -76,7 +78,9 @@ async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Reque
     if let Err(error) = check_access(&core, access, &mut head) {
         return Status::from(error).into_http();
     }
-    let body = limit_arrival(&core, &head, body);
+    // The route decides this. A caller chooses the content type, and gRPC services accept any.
+    let limits_itself = matches!(access, Access::Rest) || STREAMS.contains(&head.uri.path());
+    let body = if limits_itself { body } else { limit_arrival(&core, body) };
     next.run(Request::from_parts(head, body)).await
 }
 
@@ -121,7 +125,7 @@ fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), Pub
             head.extensions.insert(node);
         }
         Access::AllOnceUp => check_open(core)?,
-        Access::All => {}
+        Access::All | Access::Rest => {}
     }
     Ok(())
 }
@@ -152,11 +156,8 @@ fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
 }
 
 /// A caller may announce a message and then send it late, or never. So a message has as long to arrive as a request may take. After that
-/// the call is refused, and its place and memory are free again. REST limits the time for its bodies itself.
-fn limit_arrival(core: &Core, head: &Parts, body: Body) -> Body {
-    if !is_grpc(&head.headers) || STREAMS.contains(&head.uri.path()) {
-        return body;
-    }
+/// the call is refused, and its place and memory are free again.
+fn limit_arrival(core: &Core, body: Body) -> Body {
     let within = core.request_timeout;
     let late = move || {
         let message = format!("the request did not arrive within {within:?}, so nothing was done: try again");
@@ -171,10 +172,6 @@ fn limit_arrival(core: &Core, head: &Parts, body: Body) -> Body {
         }
     });
     Body::new(StreamBody::new(frames))
-}
-
-pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
-    headers.get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
 pub(crate) fn peer_ip(extensions: &Extensions) -> Option<IpAddr> {

@@ -49,7 +49,7 @@ use self::answer::Failure;
 use crate::{
     api::{
         call::Call,
-        door::{Access, guard_routes, is_grpc},
+        door::{Access, guard_routes},
     },
     core::Core,
 };
@@ -104,7 +104,7 @@ pub(crate) fn router(core: &Arc<Core>) -> Router {
         routes.clone().oneshot(request)
     });
     // `Ask` checks the caller, so that a refusal comes in an envelope.
-    guard_routes(core, Access::All, routes)
+    guard_routes(core, Access::Rest, routes)
 }
 
 /// Answers a request that came by no connection.
@@ -159,7 +159,7 @@ async fn label_request(State(core): State<Arc<Core>>, mut request: Request, next
 
 async fn no_route(State(core): State<Arc<Core>>, request: Request) -> Response {
     // Answer in the protocol that the caller speaks.
-    if is_grpc(request.headers()) {
+    if request.headers().get(http::header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         return tonic::Status::unimplemented("").into_http::<axum::body::Body>();
     }
     let refusal = Failure::no_route(request.uri().path());
