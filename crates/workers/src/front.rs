@@ -10,6 +10,7 @@ use std::{
         atomic::{AtomicU32, Ordering},
     },
     task::{Context, Poll},
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -27,6 +28,7 @@ use hyper_util::{
     client::legacy::Client,
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
+use seams::Clock;
 use tokio::net::{TcpListener, UnixStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -52,6 +54,8 @@ const OF_CONNECTION: [HeaderName; 6] = [
 ];
 /// This stride visits each point from 0 to 9,999 once, in large jumps. So versions get their exact shares, evenly over time.
 const STEP: u32 = 6_181;
+/// Without this pause after a failed `accept`, a process that has no file descriptors left would spin.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) type Body = BoxBody<Bytes, hyper::Error>;
 pub(crate) type AccountTable = Vec<WorkerTable>;
@@ -178,7 +182,7 @@ impl Front {
 }
 
 /// Serves until `cancel` is cancelled, then lets open requests end.
-pub(crate) async fn serve(listener: TcpListener, front: Arc<Front>, cancel: CancellationToken) {
+pub(crate) async fn serve(listener: TcpListener, front: Arc<Front>, clock: Arc<dyn Clock>, cancel: CancellationToken) {
     let connections = TaskTracker::new();
     while let Some(accepted) = cancel.run_until_cancelled(listener.accept()).await {
         let (stream, from) = match accepted {
@@ -186,7 +190,7 @@ pub(crate) async fn serve(listener: TcpListener, front: Arc<Front>, cancel: Canc
             Err(error) => {
                 // Too many open files, or a caller who is gone already: the next one may fare better.
                 tracing::warn!(%error, "a connection was not accepted");
-                tokio::task::yield_now().await;
+                clock.sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };

@@ -66,7 +66,7 @@ pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics)
     let (health, health_address) = listen("listen.health", config.listen.health).await?;
     let (tasks, cancel, readiness) = (TaskTracker::new(), CancellationToken::new(), Readiness::new());
     tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
-    tasks.spawn(front::serve(http, front.clone(), cancel.clone()));
+    tasks.spawn(front::serve(http, front.clone(), clock.clone(), cancel.clone()));
     let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
     let (followed, summary) = (readiness.check("edge"), Arc::new(HealthSummary::new(readiness.check("workers"))));
     let shared = Shared { config: Arc::new(config), edge, front, summary, clock, folder: folder.path().to_owned() };
@@ -105,7 +105,10 @@ async fn follow(shared: Shared, edge: Check, tasks: TaskTracker, cancel: Cancell
                         known = answer.etag;
                         hand_out(plan, &mut accounts, &shared, &tasks, &cancel);
                     }
-                    Err(error) => tracing::error!(%error, "the edge's plan cannot be read: update the edge and this program alike"),
+                    Err(error) => {
+                        tracing::error!(%error, "the edge's plan cannot be read: update the edge and this program alike");
+                        cancel.run_until_cancelled(shared.clock.sleep(RETRY)).await;
+                    }
                 }
             }
             Err(error) => {
