@@ -67,7 +67,7 @@ impl FollowerTask {
     pub(crate) async fn run(self, first: Follower, stop: CancellationToken) {
         let mut opened = Ok(first);
         let mut pauses = Pauses::default();
-        while !stop.is_cancelled() {
+        while opened.is_err() || !stop.is_cancelled() {
             let ended = match opened {
                 Ok(follower) => self.run_follower(follower, &mut pauses, &stop).await,
                 Err(error) => Err(error),
