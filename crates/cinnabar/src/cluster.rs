@@ -79,10 +79,18 @@ impl Cluster {
         }
     }
 
-    /// Makes a join token as an operator would, and lets the edge join with it.
+    /// Makes a join token as an operator would, and lets the edge join with it. The token stays in a file, because the control node
+    /// recognises an interrupted join only by its token.
     async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
+        let file = config.keys.signers.with_extension("join.token");
+        if let Ok(earlier) = enrol::read_token(&file)
+            && joining::edge_with_token(config, &earlier).await.is_ok()
+        {
+            return Ok(());
+        }
         let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
         let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
+        runtime::write_secret_file(&file, token.as_bytes())?;
         Ok(joining::edge_with_token(config, &JoinToken::parse(&token)?).await?)
     }
 

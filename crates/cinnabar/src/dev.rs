@@ -53,7 +53,9 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         arguments.edges,
         arguments.data.display()
     ))?;
-    let mut cluster = Cluster::start(prepared, metrics).await.map_err(|error| {
+    // Many edges take a while to join. Nothing of the user's is written yet, and the next start goes on from here.
+    let Some(started) = signals.run_until_cancelled(Box::pin(Cluster::start(prepared, metrics))).await else { return Ok(()) };
+    let mut cluster = started.map_err(|error| {
         let is_taken =
             |cause: &(dyn Error + 'static)| cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::AddrInUse);
         let is_running = error.chain().any(is_taken);

@@ -197,7 +197,9 @@ impl Folder<'_> {
         let public = edge.keys.node.with_extension("pub");
         if !Layout::edge(edge).is_enrolled() {
             write_secret_file(&public, &enrol::envelope_key(&edge.keys.node, &OsEntropy)?.public().encode())?;
-            let certificate = self.open_authority()?.issue(&Leaf {
+            let advice = "if the CA was replaced, run `cinnabar dev` without --prepare, which lets new edges join";
+            let issuer = self.open_authority().map_err(|error| anyhow::anyhow!("{error:#}; {advice}"))?;
+            let certificate = issuer.issue(&Leaf {
                 identity: &PeerIdentity::Node { cluster: self.cluster, node: id },
                 role: Some(CertifiedRole::Edge),
                 public_key: &NodeKey::read_or_create(&edge.tls.key)?.public_key(),

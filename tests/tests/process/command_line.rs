@@ -305,7 +305,6 @@ async fn lists_that_are_empty_say_so(cli: &Cli) {
         &["secret", "list", "empty"],
         &["secret", "list", "default", "--deleted"],
         &["consumer", "token", "list", "worker/alone"],
-        &["node", "token", "list"],
         &["secrets-store", "secret", "list", "empty"],
         &["audit", "list", "--principal", "nobody"],
         &["binding", "list", "worker/alone"],
@@ -316,6 +315,8 @@ async fn lists_that_are_empty_say_so(cli: &Cli) {
         let empty = cli.ok(&[&["--format", "json"], list].concat()).await.json();
         assert!(empty == serde_json::json!([]) || empty["entries"] == serde_json::json!([]), "{list:?}: {empty}");
     }
+    let join_tokens = cli.ok(&["node", "token", "list"]).await;
+    assert_eq!(join_tokens.stdout.matches("used up").count(), 2, "both edges of dev have joined: {join_tokens:?}");
 
     let id = "00112233445566778899aabbccddeeff";
     for verb in ["roll", "revoke"] {

@@ -139,6 +139,8 @@ async fn dev_proves_itself_starts_again_after_a_long_sleep_and_obeys_the_command
     assert!(certificates.iter().all(|certificate| !certificate.is_expired(RealClock::new().wall())));
     assert_eq!(certificates.map(|certificate| certificate.public_key), keys);
 
+    // A join that was interrupted leaves a node that is registered, but has no certificate.
+    fs::remove_file(dev.path("data/tls/edge-1.pem")).unwrap();
     dev.serve().await;
     command_line_writes_binds_and_reads_at_both_edges(&mut dev).await;
 }
