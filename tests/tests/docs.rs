@@ -128,8 +128,8 @@ fn commands_page() -> String {
     grammar.build();
     let mut page = String::from(
         "# Commands and options\n\n\
-         Made of the command grammar by a test (`CINNABAR_REGENERATE=1` writes it anew): do not edit it by hand. \
-         [The command line](cli.md) shows how to use them. `--help` after any command prints what stands here.\n\n\
+         A test generates this page from the command grammar (`CINNABAR_REGENERATE=1`), so do not edit it by hand. \
+         [The command line](cli.md) shows how to use them. `--help` after any command prints the same text.\n\n\
          ## Options of every command\n",
     );
     page += &options(grammar.get_arguments().filter(|argument| argument.is_global_set()));

@@ -31,7 +31,7 @@ const CLOSING_PAUSE: Duration = Duration::from_millis(50);
 /// The methods of a voter, with its runtime hidden. [`Consensus`](crate::Consensus) is a handle of it.
 pub trait Engine: Send + Sync + 'static {
     /// Proposes a command like [`Consensus::propose`](crate::Consensus::propose), but waits no longer than `within`, and never longer than
-    /// [`Timing::deadline`]. The leader gets the same limit.
+    /// [`crate::Timing::deadline`]. The leader gets the same limit.
     ///
     /// The leader may have applied a command that this node does not have by then. The command is committed, so the call returns its reply.
     /// A linearizable read at any node shows the write, because the node asks the leader first.
@@ -101,8 +101,8 @@ pub trait Engine: Send + Sync + 'static {
     /// write or to decode must not go on.
     fn stopped(&self) -> BoxFuture<'_, StopReason>;
 
-    /// Hands leadership over, refuses new proposals, and waits up to [`Timing::drain`] for those in flight. Then it stops Raft, and flushes
-    /// and ends the writers.
+    /// Hands leadership over, refuses new proposals, and waits up to [`crate::Timing::drain`] for those in flight. Then it stops Raft, and
+    /// flushes and ends the writers.
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 

@@ -188,7 +188,7 @@ impl CheckedReply {
                 describe_role(reply.role())
             )));
         }
-        let peers = Peers(reply.control_nodes.iter().map(decode_peer).collect());
+        let peers = Peers(reply.control_nodes.iter().map(to_peer).collect());
         Ok(Self { joined: Joined { cluster, node, peers }, authority, certificates, signers })
     }
 
@@ -211,7 +211,7 @@ const fn describe_role(role: EnrolledRole) -> &'static str {
 }
 
 /// Reads a control node from an answer.
-pub(crate) fn decode_peer(node: &ControlNode) -> Peer {
+pub(crate) fn to_peer(node: &ControlNode) -> Peer {
     Peer { node: NodeId::new(node.node), address: node.address.clone(), public_key: node.public_key.to_vec() }
 }
 

@@ -31,7 +31,7 @@ use wire::internal::{RenewRequest, enrol_client::EnrolClient};
 use crate::{
     EnrolError, Layout, NodeKey, Peers, Trust,
     attempt::{AttemptError, await_answer, jittered},
-    join::{check_clock, decode_peer, write_certificates},
+    join::{check_clock, to_peer, write_certificates},
 };
 
 /// Read the certificate file this often, and before each renewal.
@@ -96,7 +96,7 @@ impl Remote {
             match await_answer(&*self.clock, client.renew(request.clone())).await {
                 Ok(reply) => {
                     let certificates = reply.certificates.iter().map(|der| der.to_vec()).collect();
-                    let peers = (!reply.control_nodes.is_empty()).then(|| Peers(reply.control_nodes.iter().map(decode_peer).collect()));
+                    let peers = (!reply.control_nodes.is_empty()).then(|| Peers(reply.control_nodes.iter().map(to_peer).collect()));
                     let authorities = reply.authorities.iter().map(|der| der.to_vec());
                     let trust = Trust::from_reply(reply.trust_version, authorities);
                     return Ok(Renewed { certificates, peers, trust });

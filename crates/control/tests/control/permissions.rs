@@ -29,15 +29,15 @@ fn said(need: Need) -> String {
 
 fn page() -> String {
     let mut text = String::from(
-        "# Who may do what\n\nMade of the table in `crates/state/src/access.rs` by a test (`CINNABAR_REGENERATE=1` writes it anew): do not edit it by hand.\n\n\
-         A call is allowed when a **role** has the operation and reaches what is touched, *and* the token has the **permission** that the\n\
-         operation takes. A role reaches the whole cluster, an account, or a store. A principal may hold several; the roles of a member are\n\
-         those of all its tokens, at once, within the reach of each token. What lies beyond a caller's reach is answered as unknown.\n\n\
-         The launch of Cloudflare's Secrets Store can be read so that a Secrets Store Admin binds secrets to Workers. Here, as in its API\n\
-         documents, it does not: whoever binds can read values by a program of their own, so binding is the Deployer's.\n\n\
+        "# Who may do what\n\nA test generates this page from `crates/state/src/access.rs` (`CINNABAR_REGENERATE=1`), so do not edit it by hand.\n\n\
+         A call needs two things: a **role** that allows the operation on its target, and a token with the right **permission**. A role\n\
+         covers the whole cluster, an account or a store, and a caller may have several. A member's roles apply to all its tokens at once,\n\
+         within the reach of each token. Anything beyond a caller's reach is reported as not found.\n\n\
+         Only Deployers and Super Administrators bind secrets, because whoever binds can read values with a program of their own. This\n\
+         follows Cloudflare's API documents, although its launch announcement suggests that a Secrets Store Admin binds too.\n\n\
          A Deployer of a single store may add its secrets to every consumer of the account, under names that are free. To replace or remove\n\
          a binding, a caller needs the store that it points to.\n\n\
-         Tokens with the permission Read look, tokens with Edit change too.\n\n## Operations\n\n| operation | permission |",
+         A token with the permission Read can only look. One with Edit can also change things.\n\n## Operations\n\n| operation | permission |",
     );
     let mark = |yes: bool| if yes { " yes |" } else { " - |" };
     for role in Role::ALL {
@@ -50,8 +50,8 @@ fn page() -> String {
         text += mark(operation.open_to_nodes());
         text += "\n";
     }
-    text += "\n## Calls\n\nSomething that a caller needs *everywhere* it needs in the whole cluster, and not only for what is touched. An account that a caller sees\n\
-             nothing of is not found, whatever is to be done with it.\n\n| call of `cinnabar.v1` | needs |\n|---|---|\n";
+    text += "\n## Calls\n\n*Everywhere* means that the role must cover the whole cluster. If a caller has no role in an account, every call about\n\
+             that account answers that it was not found.\n\n| call of `cinnabar.v1` | needs |\n|---|---|\n";
     let calls: BTreeMap<_, _> = RPCS.iter().copied().collect();
     for (call, need) in calls {
         writeln!(text, "| `{call}` | {} |", said(need)).unwrap();
