@@ -4,8 +4,8 @@
 //! if one of its grants has a role with this operation and reaches the target. In addition, the caller's token must have the
 //! permission that the operation needs.
 //!
-//! `apply` decides by this table. Control nodes check the same table earlier, to save work, and a test generates
-//! `docs/permissions.md` from it.
+//! [`CommandKind::operation`](crate::CommandKind::operation) says which operation a command is. `apply` decides by that and by this table.
+//! Control nodes ask the same two earlier, to save work, and a test generates `docs/permissions.md` from them.
 
 use std::fmt;
 

@@ -13,7 +13,7 @@ use types::{NodeId, RequestId};
 use wire::PublicError;
 use zeroize::Zeroizing;
 
-use crate::core::Core;
+use crate::{api::permissions::Need, core::Core};
 
 /// A request label from a client may have this many bytes. A longer one is replaced.
 pub(crate) const LABEL_BYTES_MAX: usize = 64;
@@ -48,6 +48,8 @@ pub(crate) struct IdempotentRequest {
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) credential: Credential,
+    /// The call's row in the table of permissions. Without one, every check of a right refuses.
+    pub(crate) need: Option<Need>,
     /// The audit log keeps this.
     pub(crate) origin: Origin,
     /// This is set if the change came with a request id.
@@ -73,7 +75,7 @@ pub(crate) struct Trace {
 
 impl Call {
     fn new(credential: Credential, origin: Origin) -> Self {
-        Self { credential, origin, sent: None, deadline: None, handed_over: false, trace: Arc::default(), first_try: false }
+        Self { credential, need: None, origin, sent: None, deadline: None, handed_over: false, trace: Arc::default(), first_try: false }
     }
 
     pub(crate) fn from_grpc(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {

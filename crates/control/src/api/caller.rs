@@ -17,7 +17,10 @@ use types::{AccountId, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
 use wire::{ErrorKind, PublicError};
 
 use crate::{
-    api::call::{Call, Credential, Trace},
+    api::{
+        call::{Call, Credential, Trace},
+        permissions::Need,
+    },
     core::Core,
     error,
     node::timing::timeout,
@@ -31,6 +34,8 @@ pub(crate) struct Caller {
     principal: Principal,
     rights: Rights,
     identity: CallerIdentity,
+    /// The table of permissions names this operation for the call.
+    needs: Option<Operation>,
     trace: Arc<Mutex<Trace>>,
 }
 
@@ -49,13 +54,14 @@ pub(crate) enum CallerIdentity {
 impl Caller {
     /// Finds the caller's token or node in the state. A missing token, an unknown one and an expired one get the same answer.
     pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, PublicError> {
+        let (needs, trace) = (call.need.and_then(Need::operation), call.trace.clone());
         match &call.credential {
             Credential::None | Credential::Malformed => Err(Self::unknown()),
             Credential::Expired => Err(Self::expired()),
             Credential::Token(hash) => {
                 let Operator { token, rights, .. } = token_in_force(state, hash, now).map_err(error::damaged)?.ok_or_else(Self::unknown)?;
                 let identity = CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires };
-                Ok(Self { principal: Principal::Operator { token: *hash }, rights, identity, trace: call.trace.clone() })
+                Ok(Self { principal: Principal::Operator { token: *hash }, rights, identity, needs, trace })
             }
             // The key in the registry identifies a node. Only control nodes may read metadata.
             Credential::Node { node, public_key } => match state.node(*node).map_err(error::damaged)? {
@@ -65,7 +71,8 @@ impl Caller {
                         principal: Principal::Node { node: *node },
                         rights: none,
                         identity: CallerIdentity::Node(*node),
-                        trace: call.trace.clone(),
+                        needs,
+                        trace,
                     })
                 }
                 _ => Err(Self::unknown()),
@@ -127,11 +134,22 @@ impl Caller {
         }
     }
 
-    /// Refuses a caller who may not do `operation` anywhere. For all others, a list shows what lies within their reach.
-    pub(crate) fn require_somewhere(&self, operation: Operation) -> Result<(), PublicError> {
+    /// Returns true if the caller has the right that its call needs on `target`.
+    pub(crate) fn may_call(&self, target: GrantScope) -> bool {
+        self.needs.is_some_and(|operation| self.may(operation, target))
+    }
+
+    fn needed_operation(&self) -> Result<Operation, PublicError> {
+        let message = "the table of permissions names no right for this call, which is a bug in Cinnabar";
+        self.needs.ok_or_else(|| PublicError::new(ErrorKind::Internal, message))
+    }
+
+    /// Refuses a caller who has the right that its call needs nowhere. For all others, a list shows what lies within their reach.
+    pub(crate) fn require_somewhere(&self) -> Result<(), PublicError> {
+        let operation = self.needed_operation()?;
         let is_relevant = |grant: &&Grant| self.may(operation, grant.scope) || self.rights.has_role(operation, grant.scope);
         match self.grants().iter().find(is_relevant) {
-            Some(grant) => self.require(operation, grant.scope),
+            Some(grant) => self.require(grant.scope),
             None if self.may(operation, GrantScope::Cluster) => Ok(()),
             None => {
                 self.trace_reach(GrantScope::Cluster);
@@ -140,9 +158,10 @@ impl Caller {
         }
     }
 
-    /// Refuses what role, reach or permission does not allow. For a change this only saves work, because `apply` checks again. For a read
-    /// it is the only check.
-    pub(crate) fn require(&self, operation: Operation, target: GrantScope) -> Result<(), PublicError> {
+    /// Refuses a caller who lacks the right that its call needs on `target`. For a change this only saves work, because `apply` checks
+    /// again. For a read it is the only check.
+    pub(crate) fn require(&self, target: GrantScope) -> Result<(), PublicError> {
+        let operation = self.needed_operation()?;
         self.trace_reach(target);
         if self.may(operation, target) {
             return Ok(());
@@ -238,10 +257,10 @@ impl Core {
         Box::pin(async move { self.identify_on_newest(call).await.and_then(|(caller, state)| read(&state, &caller)) })
     }
 
-    /// Returns the caller and the newest state, if the caller may do `operation` in the whole cluster.
-    pub(crate) async fn require_everywhere(&self, call: &Call, operation: Operation) -> Result<(Caller, State), PublicError> {
+    /// Returns the caller and the newest state, if the caller has the right that its call needs in the whole cluster.
+    pub(crate) async fn require_everywhere(&self, call: &Call) -> Result<(Caller, State), PublicError> {
         let (caller, state) = self.identify_on_newest(call).await?;
-        caller.require(operation, GrantScope::Cluster)?;
+        caller.require(GrantScope::Cluster)?;
         Ok((caller, state))
     }
 

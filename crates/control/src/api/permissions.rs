@@ -1,8 +1,10 @@
-//! Lists the right that each call of the public API needs. `docs/permissions.md` is made from this table, and
-//! `tests/tests/clients/matrix.rs` tries every call and route as every role. The node does not judge calls by this table: each operation
-//! checks the rights itself, and `apply` checks them again for changes.
+//! This table says which right each call of the public API needs. `run.rs` gives a call its row, and the operation then says only where the
+//! caller must have that right: `caller.require(store.reach())`. A call that makes a command takes the right from the kind of that command,
+//! so it cannot differ from what `apply` demands.
+//!
+//! `docs/permissions.md` is made from the table, and `tests/tests/clients/matrix.rs` tries every call and route as every role.
 
-use state::Operation;
+use state::{CommandKind, Operation};
 
 /// A call needs one of these rights. If the caller may not know about an account, the answer is always "not found".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,97 +32,113 @@ impl Need {
     }
 }
 
-/// Returns what a call needs, by its name.
+/// Returns what a call of gRPC needs. Its name is `Stores.ListDeleted`, or `stores.list_deleted` as in metrics and the audit log.
 pub fn need_of(call: &str) -> Option<Need> {
-    RPCS.iter().find(|(name, _)| *name == call).map(|(_, need)| *need)
+    find_row(RPCS, call)
 }
 
-/// Returns what an operation needs, by its name in metrics and the audit log. For `Stores.ListDeleted` that is `stores.list_deleted`.
-pub(crate) fn need_of_operation(operation: &str) -> Option<Need> {
-    let name = operation.replace('_', "");
-    RPCS.iter().find(|(call, _)| call.eq_ignore_ascii_case(&name)).map(|(_, need)| *need)
+/// Like [`need_of`], but also knows the calls that are not in the public gRPC API.
+pub(crate) fn need_of_any(call: &str) -> Option<Need> {
+    need_of(call).or_else(|| find_row(OTHER_CALLS, call))
+}
+
+fn find_row(table: &[(&str, Need)], call: &str) -> Option<Need> {
+    fn letters(name: &str) -> impl Iterator<Item = u8> {
+        name.bytes().filter(|byte| *byte != b'_').map(|byte| byte.to_ascii_lowercase())
+    }
+    table.iter().find(|(name, _)| letters(name).eq(letters(call))).map(|(_, need)| *need)
 }
 
 /// The calls that control nodes serve, as `Service.Method`, and what each needs.
 pub const RPCS: &[(&str, Need)] = &[
-    ("Accounts.Create", Need::Everywhere(Operation::ManageAccounts)),
+    ("Accounts.Create", Need::Everywhere(CommandKind::CreateAccount.operation())),
     ("Accounts.List", Need::Known),
     ("Accounts.Show", Need::Known),
     ("Accounts.ShowQuota", Need::Of(Operation::ReadMetadata)),
-    ("Accounts.SetQuota", Need::Everywhere(Operation::SetQuota)),
+    ("Accounts.SetQuota", Need::Everywhere(CommandKind::EditLimits.operation())),
     ("Audit.List", Need::Somewhere(Operation::ReadAudit)),
     ("Audit.Export", Need::Somewhere(Operation::ReadAudit)),
-    ("Bindings.Bind", Need::Of(Operation::Bind)),
-    ("Bindings.Unbind", Need::Of(Operation::Bind)),
+    ("Bindings.Bind", Need::Of(CommandKind::Bind.operation())),
+    ("Bindings.Unbind", Need::Of(CommandKind::Unbind.operation())),
     ("Bindings.List", Need::Of(Operation::ReadMetadata)),
     ("Cluster.Members", Need::Everywhere(Operation::ReadCluster)),
     ("Cluster.Status", Need::Everywhere(Operation::ReadCluster)),
-    ("Cluster.Add", Need::Everywhere(Operation::ManageMembership)),
-    ("Cluster.Promote", Need::Everywhere(Operation::ManageMembership)),
-    ("Cluster.Remove", Need::Everywhere(Operation::ManageMembership)),
-    ("Cluster.Transfer", Need::Everywhere(Operation::ManageMembership)),
+    ("Cluster.Add", Need::Everywhere(CommandKind::NoteMembership.operation())),
+    ("Cluster.Promote", Need::Everywhere(CommandKind::NoteMembership.operation())),
+    ("Cluster.Remove", Need::Everywhere(CommandKind::NoteMembership.operation())),
+    ("Cluster.Transfer", Need::Everywhere(CommandKind::NoteMembership.operation())),
     ("Cluster.ShowAuthority", Need::Known),
-    ("Cluster.RotateAuthority", Need::Everywhere(Operation::ManageAuthority)),
-    ("Cluster.FinishAuthority", Need::Everywhere(Operation::ManageAuthority)),
-    ("Consumers.Create", Need::Of(Operation::ManageConsumers)),
+    ("Cluster.RotateAuthority", Need::Everywhere(CommandKind::RotateAuthority.operation())),
+    ("Cluster.FinishAuthority", Need::Everywhere(CommandKind::FinishAuthority.operation())),
+    ("Consumers.Create", Need::Of(CommandKind::CreateConsumer.operation())),
     ("Consumers.List", Need::Of(Operation::ReadMetadata)),
-    ("Consumers.Delete", Need::Of(Operation::ManageConsumers)),
-    ("Consumers.CreateToken", Need::Of(Operation::ManageConsumers)),
-    ("Consumers.RollToken", Need::Of(Operation::ManageConsumers)),
-    ("Consumers.RevokeToken", Need::Of(Operation::ManageConsumers)),
+    ("Consumers.Delete", Need::Of(CommandKind::DeleteConsumer.operation())),
+    ("Consumers.CreateToken", Need::Of(CommandKind::CreateConsumerToken.operation())),
+    ("Consumers.RollToken", Need::Of(CommandKind::RollConsumerToken.operation())),
+    ("Consumers.RevokeToken", Need::Of(CommandKind::RevokeConsumerToken.operation())),
     ("Consumers.ListTokens", Need::Of(Operation::ReadMetadata)),
     ("Fleet.List", Need::Everywhere(Operation::ReadMetadata)),
     ("Levels.Show", Need::Everywhere(Operation::ReadMetadata)),
-    ("Levels.Raise", Need::Everywhere(Operation::RaiseLevel)),
-    ("Members.Create", Need::Of(Operation::ManageTokens)),
+    ("Levels.Raise", Need::Everywhere(CommandKind::RaiseFeatureLevel.operation())),
+    ("Members.Create", Need::Of(CommandKind::CreateMember.operation())),
     ("Members.List", Need::Somewhere(Operation::ReadTokens)),
     ("Members.Show", Need::Of(Operation::ReadTokens)),
-    ("Members.Grant", Need::Of(Operation::ManageTokens)),
-    ("Members.Revoke", Need::Of(Operation::ManageTokens)),
-    ("Members.Delete", Need::Of(Operation::ManageTokens)),
+    ("Members.Grant", Need::Of(CommandKind::GrantRole.operation())),
+    ("Members.Revoke", Need::Of(CommandKind::RevokeRole.operation())),
+    ("Members.Delete", Need::Of(CommandKind::DeleteMember.operation())),
     ("Nodes.List", Need::Everywhere(Operation::ReadCluster)),
-    ("Nodes.CreateJoinToken", Need::Everywhere(Operation::ManageJoinTokens)),
+    ("Nodes.CreateJoinToken", Need::Everywhere(CommandKind::CreateJoinToken.operation())),
     ("Nodes.ListJoinTokens", Need::Everywhere(Operation::ReadCluster)),
-    ("Nodes.RevokeJoinToken", Need::Everywhere(Operation::ManageJoinTokens)),
-    ("Nodes.Revoke", Need::Everywhere(Operation::RevokeNode)),
+    ("Nodes.RevokeJoinToken", Need::Everywhere(CommandKind::RevokeJoinToken.operation())),
+    ("Nodes.Revoke", Need::Everywhere(CommandKind::RevokeNode.operation())),
     ("Nodes.Exposure", Need::Everywhere(Operation::ReadCluster)),
     ("Receipts.WaitLive", Need::Known),
-    ("Secrets.Create", Need::Of(Operation::ManageSecrets)),
-    ("Secrets.SetValue", Need::Of(Operation::ManageSecrets)),
-    ("Secrets.Edit", Need::Of(Operation::ManageSecrets)),
+    ("Secrets.Create", Need::Of(CommandKind::CreateSecrets.operation())),
+    ("Secrets.SetValue", Need::Of(CommandKind::SetValue.operation())),
+    ("Secrets.Edit", Need::Of(CommandKind::EditSecret.operation())),
     ("Secrets.List", Need::Of(Operation::ReadMetadata)),
     ("Secrets.Show", Need::Of(Operation::ReadMetadata)),
     ("Secrets.Versions", Need::Of(Operation::ReadMetadata)),
     ("Secrets.Readers", Need::Of(Operation::ReadMetadata)),
-    ("Secrets.Delete", Need::Of(Operation::ManageSecrets)),
+    ("Secrets.Delete", Need::Of(CommandKind::DeleteSecrets.operation())),
     ("Secrets.ListDeleted", Need::Of(Operation::ReadMetadata)),
-    ("Secrets.Undelete", Need::Of(Operation::ManageSecrets)),
-    ("Secrets.Destroy", Need::Of(Operation::ManageSecrets)),
-    ("Secrets.Duplicate", Need::Of(Operation::ManageSecrets)),
-    ("Secrets.MovePointer", Need::Of(Operation::ManageSecrets)),
+    ("Secrets.Undelete", Need::Of(CommandKind::Undelete.operation())),
+    ("Secrets.Destroy", Need::Of(CommandKind::Destroy.operation())),
+    ("Secrets.Duplicate", Need::Of(CommandKind::DuplicateSecret.operation())),
+    ("Secrets.MovePointer", Need::Of(CommandKind::MovePointer.operation())),
     ("Snapshots.Save", Need::Everywhere(Operation::SaveSnapshots)),
     ("Status.Show", Need::Known),
     ("Status.WhoAmI", Need::Known),
-    ("Stores.Create", Need::Of(Operation::ManageStores)),
+    ("Stores.Create", Need::Of(CommandKind::CreateStore.operation())),
     ("Stores.List", Need::Of(Operation::ReadMetadata)),
     ("Stores.Show", Need::Of(Operation::ReadMetadata)),
-    ("Stores.Edit", Need::Of(Operation::ManageStores)),
-    ("Stores.Delete", Need::Of(Operation::ManageStores)),
+    ("Stores.Edit", Need::Of(CommandKind::EditStore.operation())),
+    ("Stores.Delete", Need::Of(CommandKind::DeleteStore.operation())),
     ("Stores.ListDeleted", Need::Of(Operation::ReadMetadata)),
     ("Stores.PreviewDelete", Need::Of(Operation::ReadMetadata)),
-    ("Stores.Undelete", Need::Of(Operation::ManageStores)),
-    ("Tokens.Create", Need::Of(Operation::ManageTokens)),
+    ("Stores.Undelete", Need::Of(CommandKind::UndeleteStore.operation())),
+    ("Tokens.Create", Need::Of(CommandKind::CreateToken.operation())),
     ("Tokens.List", Need::Somewhere(Operation::ReadTokens)),
-    ("Tokens.Roll", Need::OfSeen(Operation::ReadTokens, Operation::ManageTokens)),
-    ("Tokens.Revoke", Need::OfSeen(Operation::ReadTokens, Operation::ManageTokens)),
+    ("Tokens.Roll", Need::OfSeen(Operation::ReadTokens, CommandKind::RollOperatorToken.operation())),
+    ("Tokens.Revoke", Need::OfSeen(Operation::ReadTokens, CommandKind::RevokeOperatorToken.operation())),
     ("Workers.List", Need::Of(Operation::ReadMetadata)),
     ("Workers.Show", Need::Of(Operation::ReadMetadata)),
     ("Workers.Versions", Need::Of(Operation::ReadMetadata)),
-    ("Workers.Upload", Need::Of(Operation::DeployWorkers)),
-    ("Workers.Deploy", Need::Of(Operation::DeployWorkers)),
-    ("Workers.Edit", Need::Of(Operation::DeployWorkers)),
-    ("Workers.Delete", Need::Of(Operation::DeployWorkers)),
-    ("Workers.EditLimits", Need::Everywhere(Operation::SetQuota)),
+    ("Workers.Upload", Need::Of(CommandKind::UploadWorker.operation())),
+    ("Workers.Deploy", Need::Of(CommandKind::DeployWorker.operation())),
+    ("Workers.Edit", Need::Of(CommandKind::EditWorker.operation())),
+    ("Workers.Delete", Need::Of(CommandKind::DeleteWorker.operation())),
+    ("Workers.EditLimits", Need::Everywhere(CommandKind::EditWorkerLimits.operation())),
+];
+
+/// REST makes these calls on the way to its answers.
+const OTHER_CALLS: &[(&str, Need)] = &[
+    ("identity.user", Need::Known),
+    ("requests.find", Need::Known),
+    ("tokens.verify", Need::Known),
+    // Only those who may replace a script may read it, or store a secret for it.
+    ("workers.content", Need::Of(CommandKind::UploadWorker.operation())),
+    ("workers.secret", Need::Of(CommandKind::UploadWorker.operation())),
 ];
 
 /// The routes of REST below `/client/v4`: method, path, and the call that does the same. A route needs what its call needs.

@@ -14,6 +14,7 @@ use crate::{
     api::{
         call::{Call, IdempotentRequest},
         limits::take_place,
+        permissions::need_of_any,
     },
     audit,
     cluster::hand_over::hand_over,
@@ -60,13 +61,14 @@ changes! { false false:
 pub(crate) async fn run_read<M, R, F>(
     core: &Arc<Core>,
     operation: &'static str,
-    call: Call,
+    mut call: Call,
     message: M,
     run: impl FnOnce(Arc<Core>, Call, M) -> F,
 ) -> Result<R, PublicError>
 where
     F: Future<Output = Result<R, PublicError>> + Send,
 {
+    call.need = need_of_any(operation);
     let (started, limit) = (core.clock.monotonic(), call.time_left(core));
     let work: BoxFuture<'_, Result<R, PublicError>> = Box::pin(run(core.clone(), call.clone(), message));
     let late = || Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no answer within {limit:.1?}")));
@@ -90,6 +92,7 @@ where
     R: Message + Default + 'static,
     F: Future<Output = Result<R, PublicError>> + Send + 'static,
 {
+    call.need = need_of_any(operation);
     let (started, received) = (core.clock.monotonic(), call.clone());
     let result = async {
         call.count_change(core)?;

@@ -1,6 +1,6 @@
 //! A [`Filter`] selects the entries that are asked for, and a [`Sight`] those that the caller may see.
 
-use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, Operation, RefusalKind, State};
+use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, RefusalKind, State};
 use types::{AccountId, RequestId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
     PublicError,
@@ -18,7 +18,7 @@ impl Sight {
     /// Takes the scopes of those grants that allow the caller to read the log.
     pub(crate) fn for_caller(caller: &Caller) -> Self {
         let scopes = caller.grants().iter().map(|grant| grant.scope);
-        Self(scopes.filter(|scope| caller.may(Operation::ReadAudit, *scope)).collect())
+        Self(scopes.filter(|scope| caller.may_call(*scope)).collect())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, CommandKind, GrantScope, LimitsEdit, Operation, ReplyBody, State};
+use state::{CommandBody, CommandKind, GrantScope, LimitsEdit, ReplyBody, State};
 use types::AccountId;
 use wire::{
     PublicError,
@@ -71,7 +71,7 @@ pub(crate) async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuo
     let target = AccountTarget::parse_optional("account", message.account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, target.as_ref())?;
-    caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
+    caller.require(GrantScope::Account(account))?;
     quota(state, account)
 }
 

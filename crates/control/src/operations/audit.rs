@@ -4,7 +4,7 @@ mod export;
 
 use std::sync::Arc;
 
-use state::{Operation, State};
+use state::State;
 use wire::{PAGE_MAX, PAGE_USUAL, PublicError, parse::FieldError, v1};
 
 use crate::{
@@ -34,7 +34,7 @@ pub(crate) async fn resolve_query(core: &Core, call: &Call, filter: Option<v1::A
 pub(crate) fn require_sight(caller: &Caller) -> Result<Sight, PublicError> {
     let sight = Sight::for_caller(caller);
     if sight.is_empty() {
-        caller.require_somewhere(Operation::ReadAudit)?;
+        caller.require_somewhere()?;
     }
     Ok(sight)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, GrantScope, Operation, State, record::TrustRecord};
+use state::{CommandBody, CommandKind, GrantScope, State, record::TrustRecord};
 use types::UnixMillis;
 use wire::{ErrorKind, PublicError, v1};
 
@@ -23,7 +23,7 @@ const NAMED_MAX: usize = 1000;
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
     let (caller, state) = core.identify_on_newest(&call).await?;
-    show_authorities(&state, caller.require(Operation::ManageAuthority, GrantScope::Cluster).is_ok())
+    show_authorities(&state, caller.may(CommandKind::RotateAuthority.operation(), GrantScope::Cluster))
 }
 
 pub(crate) async fn rotate(
@@ -36,7 +36,7 @@ pub(crate) async fn rotate(
     }
     let terms = Terms { keep_ms: message.keep_ms.unwrap_or(KEPT_USUALLY_MS), drop_after_ms: None };
     for _ in 0..replace::ATTEMPTS_MAX {
-        let (caller, state) = core.require_everywhere(&call, Operation::ManageAuthority).await?;
+        let (caller, state) = core.require_everywhere(&call).await?;
         if replace::try_rotate(&core, &call, caller.principal(), &state, terms).await? {
             return show_authorities(&core.newest_state().await?, true);
         }
@@ -51,7 +51,7 @@ pub(crate) async fn finish(
     message: v1::FinishAuthorityRequest,
 ) -> Result<v1::ShowAuthorityReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
-        caller.require(Operation::ManageAuthority, GrantScope::Cluster)?;
+        caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::FinishAuthority { number: authority::issuing_number(state)?, force: message.force })
     };
     super::write::commit_command(&core, &call, plan).await?;

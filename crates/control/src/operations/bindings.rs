@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, GrantScope, Key, Operation, Page, ReplyBody, State,
+    CommandBody, Key, Page, ReplyBody, State,
     record::{BindingRecord, BoundTo},
 };
 use types::{AccountId, BindingName, ConsumerRef};
@@ -74,7 +74,7 @@ async fn missing_scope(core: &Core, call: &Call, consumer: &ConsumerTarget, targ
     let BindTarget::Secret(target) = target else { return None };
     let found = core.find(call, |state, caller| {
         let secret = resolve::secret(state, caller, target)?;
-        caller.require(Operation::Bind, secret.store.reach())?;
+        caller.require(secret.store.reach())?;
         resolve::missing_scope(state, &secret, consumer.kind)
     });
     found.await.ok()?
@@ -85,11 +85,7 @@ pub(crate) async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindReque
     let name: BindingName = parse::name("name", message.name)?;
     let plan = |state: &State, caller: &Caller| {
         let consumer = resolve::consumer(state, caller, &target)?;
-        // The caller must be allowed to bind in the store that the binding names, or in the whole account if there is no such binding.
-        // `apply` has the same rule.
-        let found = state.binding(&consumer, &name).map_err(damaged)?;
-        let reach = found.map_or(GrantScope::Account(consumer.account), |found| GrantScope::Store(consumer.account, found.target.store()));
-        caller.require(Operation::Bind, reach)?;
+        caller.require(state.reach_of_binding(&consumer, &name).map_err(damaged)?)?;
         Ok(CommandBody::Unbind { consumer, name: name.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;

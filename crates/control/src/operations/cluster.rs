@@ -9,7 +9,7 @@ mod notes;
 use std::{sync::Arc, time::Duration};
 
 use consensus::{ChangeError, Membership, Overview};
-use state::{GrantScope, MemberChange, Operation, State, record::NodeRole};
+use state::{GrantScope, MemberChange, State, record::NodeRole};
 use types::{LogIndex, NodeId, to_millis};
 use wire::{ErrorKind, PublicError, v1};
 
@@ -71,11 +71,6 @@ fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
     v1::ClusterChangeReply { member: Some(member) }
 }
 
-/// Returns the state in which to look up names. Refuses callers who may not change the membership.
-async fn require_membership_admin(core: &Core, call: &Call) -> Result<State, PublicError> {
-    core.require_everywhere(call, Operation::ManageMembership).await.map(|(_, state)| state)
-}
-
 /// Asks the leader how far each member is. Returns none if the leader does not answer, or if there has been none for longer than an
 /// election takes.
 async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
@@ -114,7 +109,7 @@ fn member_ids(members: &Membership) -> impl Iterator<Item = NodeId> {
 pub(crate) async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRequest) -> Result<v1::ClusterMembersReply, PublicError> {
     // Use this node's own view: the command is needed most when there is no majority.
     let (caller, state) = core.identify_here(&call).await?;
-    caller.require(Operation::ReadCluster, GrantScope::Cluster)?;
+    caller.require(GrantScope::Cluster)?;
     let (members, leader) = (core.consensus.membership(), core.leader().await);
     let rows = member_ids(&members).map(|node| show_member(&state, &members, leader, node)).collect();
     Ok(v1::ClusterMembersReply { members: rows, joint: members.joint })
@@ -122,7 +117,7 @@ pub(crate) async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRe
 
 pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Result<v1::ClusterStatusReply, PublicError> {
     let (caller, state) = core.identify_here(&call).await?;
-    caller.require(Operation::ReadCluster, GrantScope::Cluster)?;
+    caller.require(GrantScope::Cluster)?;
     let overview = fetch_overview(&core).await?;
     let (members, here, clocks) = (core.consensus.membership(), core.consensus.status(), core.consensus.clocks());
     let (leader, term, last_log, progress) = match overview {
@@ -149,7 +144,7 @@ pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequ
 }
 
 pub(crate) async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Result<v1::ClusterChangeReply, PublicError> {
-    let state = require_membership_admin(&core, &call).await?;
+    let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
     let precondition = |text: String| PublicError::new(ErrorKind::Precondition, text);
     let record = state.node(node).map_err(damaged)?;
@@ -178,7 +173,8 @@ pub(crate) async fn promote(
     call: Call,
     message: v1::ClusterPromoteRequest,
 ) -> Result<v1::ClusterChangeReply, PublicError> {
-    let node = find_node(&require_membership_admin(&core, &call).await?, &message.node)?;
+    let (_, state) = core.require_everywhere(&call).await?;
+    let node = find_node(&state, &message.node)?;
     let consensus = core.consensus.clone();
     let work = async move { consensus.promote(node).await.map_err(not_changed) };
     note_change(&core, &call, (Some(node), MemberChange::Promote), work).await?;
@@ -187,7 +183,8 @@ pub(crate) async fn promote(
 }
 
 pub(crate) async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemoveRequest) -> Result<v1::ClusterChangeReply, PublicError> {
-    let (node, force) = (find_node(&require_membership_admin(&core, &call).await?, &message.node)?, message.force);
+    let (_, state) = core.require_everywhere(&call).await?;
+    let (node, force) = (find_node(&state, &message.node)?, message.force);
     if node == core.node && member_ids(&core.consensus.membership()).any(|other| other != node) {
         return hand_over::remove_this_node(&core, &call, force).await;
     }
@@ -203,7 +200,7 @@ pub(crate) async fn transfer(
     call: Call,
     message: v1::ClusterTransferRequest,
 ) -> Result<v1::ClusterChangeReply, PublicError> {
-    let state = require_membership_admin(&core, &call).await?;
+    let (_, state) = core.require_everywhere(&call).await?;
     let to = if message.node.is_empty() { None } else { Some(find_node(&state, &message.node)?) };
     let consensus = core.consensus.clone();
     let work = async move { consensus.transfer(to).await.map_err(not_changed) };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seal::ConsumerToken;
-use state::{CommandBody, GrantScope, Operation, State, record::ConsumerRecord};
+use state::{CommandBody, GrantScope, State, record::ConsumerRecord};
 use types::{ConsumerRef, TokenId, UnixMillis};
 use wire::{
     PublicError,
@@ -26,7 +26,7 @@ use crate::{
 /// Finds the consumer. Refuses callers who may not manage the consumers of its account.
 fn find_managed(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
     let consumer = resolve::consumer(state, caller, target)?;
-    caller.require(Operation::ManageConsumers, GrantScope::Account(consumer.account))?;
+    caller.require(GrantScope::Account(consumer.account))?;
     Ok(consumer)
 }
 
@@ -53,7 +53,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListConsumers
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
-    caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
+    caller.require(GrantScope::Account(account))?;
     let found = state.consumers(account, after.as_ref(), size).map_err(damaged)?;
     let consumers = found.items.iter().map(|(consumer, record)| show::consumer(consumer, record)).collect();
     Ok(v1::ListConsumersReply { consumers, next_page: page_token(found.next) })
@@ -132,7 +132,7 @@ pub(crate) async fn list_tokens(
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = resolve::consumer(state, caller, &target)?;
-    caller.require(Operation::ReadMetadata, GrantScope::Account(consumer.account))?;
+    caller.require(GrantScope::Account(consumer.account))?;
     let tokens = state.consumer_tokens(&consumer).map_err(damaged)?;
     let shown = |token: &state::record::ConsumerTokenRecord| v1::ConsumerToken {
         token_id: token.token_id.to_string(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use feed::Via;
 use state::{
-    GrantScope, Operation, State,
+    GrantScope, State,
     record::{NodeRecord, NodeRole},
 };
 use types::{NodeId, Position, UnixMillis, to_millis};
@@ -20,7 +20,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequ
     let (after, size) = parse_page(message.page)?;
     // Use this node's own view, which works without a majority, too. The command is needed most then.
     let (caller, state) = core.identify_here(&call).await?;
-    caller.require(Operation::ReadMetadata, GrantScope::Cluster)?;
+    caller.require(GrantScope::Cluster)?;
     let leader = core.leader().await;
     let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
     let there = found.items.iter().filter(|(_, record)| record.revoked.is_none());

@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use state::{CommandBody, GrantScope, Operation, ReplyBody, State, record::NodeRole};
+use state::{CommandBody, GrantScope, ReplyBody, State, record::NodeRole};
 use types::{FeatureLevel, NodeId};
 use wire::{ErrorKind, PublicError, v1};
 
@@ -67,7 +67,7 @@ fn next_level(level: FeatureLevel) -> FeatureLevel {
 }
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, PublicError> {
-    let (_, state) = &core.require_everywhere(&call, Operation::ReadMetadata).await?;
+    let (_, state) = &core.require_everywhere(&call).await?;
     let (in_force, nodes) = (state.feature_level().map_err(damaged)?, list_node_levels(&core, state)?);
     let blockers = list_blockers(&core, &nodes, next_level(in_force));
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
@@ -76,7 +76,7 @@ pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -
 pub(crate) async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> Result<v1::RaiseLevelReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
         // Check the caller first, because the blockers contain names of nodes.
-        caller.require(Operation::RaiseLevel, GrantScope::Cluster)?;
+        caller.require(GrantScope::Cluster)?;
         let in_force = state.feature_level().map_err(damaged)?;
         let to = message.to.map_or(next_level(in_force), FeatureLevel::new);
         if to == next_level(in_force) {

@@ -14,7 +14,7 @@ use std::{
 };
 
 use state::{
-    CommandBody, GrantScope, Operation, State,
+    CommandBody, CommandKind, GrantScope, State,
     limits::PAGE_MAX,
     record::{SecretRecord, StoreRecord},
 };
@@ -122,7 +122,7 @@ pub(crate) async fn list_with_default_store<T: Send>(
     let read = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target)?;
         let none = state.usage(account).map_err(damaged)?.stores == 0 && state.quota(account).map_err(damaged)?.stores > 0;
-        let first = none && caller.may(Operation::ManageStores, GrantScope::Account(account));
+        let first = none && caller.may(CommandKind::CreateStore.operation(), GrantScope::Account(account));
         Ok((list(state, caller, account)?, first.then_some(account)))
     };
     match core.read(call, read).await? {
@@ -139,10 +139,7 @@ async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> R
     call.count_change(core)?;
     let name: StoreName = FIRST_STORE.parse().map_err(|error| FieldError::new("name", error))?;
     let store = StoreId::from_bytes(core.entropy.id());
-    let plan = |_: &State, caller: &Caller| {
-        caller.require(Operation::ManageStores, GrantScope::Account(account))?;
-        Ok(CommandBody::CreateStore { account, store, name: name.clone() })
-    };
+    let plan = |_: &State, _: &Caller| Ok(CommandBody::CreateStore { account, store, name: name.clone() });
     match write::commit_command(core, call, plan).await {
         // Another list created it at the same moment, or another change used up the quota.
         Err(error) if matches!(error.kind, ErrorKind::AlreadyExists | ErrorKind::QuotaExceeded) => Ok(()),
@@ -245,7 +242,7 @@ pub(crate) async fn bindings(core: Arc<Core>, call: Call, wanted: BindingsQuery)
 
 fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window: &Window) -> Result<CountedPage<v1::Binding>, PublicError> {
     if let BindingOwner::Account(account) = owner
-        && caller.may(Operation::ReadMetadata, GrantScope::Account(*account))
+        && caller.may_call(GrantScope::Account(*account))
     {
         // The caller sees all of them, so those before the page need not be read.
         let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take)).map_err(damaged)?;

@@ -37,15 +37,15 @@ impl MemberTarget {
         Self::read(field, parse::required(field, member)?)
     }
 
-    /// Finds the member, if the caller may do `operation` in its home. If the request names no home, it is the cluster for callers who
-    /// administer the cluster. For others it is their only account.
-    pub(super) fn resolve(&self, state: &State, caller: &Caller, operation: Operation) -> Result<MemberRef, PublicError> {
+    /// Finds the member, if the caller has the right that its call needs in its home. If the request names no home, it is the cluster for
+    /// callers who administer the cluster. For others it is their only account.
+    pub(super) fn resolve(&self, state: &State, caller: &Caller) -> Result<MemberRef, PublicError> {
         let account = match &self.account {
             None if caller.may(Operation::ReadTokens, GrantScope::Cluster) => None,
             account => Some(resolve::account(state, caller, account.as_ref())?),
         };
         let member = MemberRef { account, name: self.name.clone() };
-        caller.require(operation, member.home())?;
+        caller.require(member.home())?;
         Ok(member)
     }
 }
@@ -79,7 +79,7 @@ async fn change_member(
     command: impl Fn(&State, &Caller, MemberRef) -> Result<CommandBody, PublicError> + Sync,
 ) -> Result<v1::MemberReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
-        let member = wanted.resolve(state, caller, Operation::ManageTokens)?;
+        let member = wanted.resolve(state, caller)?;
         command(state, caller, member)
     };
     let (body, _) = write::commit_command(core, call, plan).await?;
@@ -108,9 +108,9 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRe
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    caller.require_somewhere(Operation::ReadTokens)?;
+    caller.require_somewhere()?;
     let home = account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
-    let seen = |member: &MemberRef| caller.may(Operation::ReadTokens, member.home());
+    let seen = |member: &MemberRef| caller.may_call(member.home());
     let found = state.members(home, after.as_ref(), size, seen).map_err(damaged)?;
     let members = found.items.iter().map(|(member, _)| show_member(state, member));
     let members = members.filter_map(Result::transpose).collect::<Result<_, _>>()?;
@@ -120,7 +120,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRe
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Result<v1::RoleMember, PublicError> {
     let wanted = MemberTarget::required("member", message.member)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let member = wanted.resolve(state, caller, Operation::ReadTokens)?;
+    let member = wanted.resolve(state, caller)?;
     let missing = || PublicError::new(ErrorKind::NotFound, format!("no member {}: `cinnabar role list` shows them", wanted.name));
     show_member(state, &member)?.ok_or_else(missing)
 }
@@ -149,7 +149,7 @@ pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleR
 pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -> Result<v1::DeleteMemberReply, PublicError> {
     let wanted = MemberTarget::required("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
-        let member = wanted.resolve(state, caller, Operation::ManageTokens)?;
+        let member = wanted.resolve(state, caller)?;
         Ok(CommandBody::DeleteMember { member })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;

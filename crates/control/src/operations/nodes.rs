@@ -12,7 +12,7 @@ use std::{
 
 use seal::JoinToken;
 use state::{
-    CommandBody, GrantScope, NewJoinToken, Operation, ReplyBody, State,
+    CommandBody, GrantScope, NewJoinToken, ReplyBody, State,
     limits::PAGE_MAX,
     record::{JoinTokenRecord, NodeRecord, NodeRole},
 };
@@ -130,7 +130,7 @@ fn generate_token(core: &Core, state: &State) -> Result<JoinToken, PublicError> 
 
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
-    let (_, state) = &core.require_everywhere(&call, Operation::ReadCluster).await?;
+    let (_, state) = &core.require_everywhere(&call).await?;
     let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
     let nodes = found.items.into_iter().map(|(node, record)| show_node(node, record)).collect();
     Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
@@ -146,13 +146,13 @@ pub(crate) async fn create_join_token(
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
     let uses = if message.uses == 0 { 1 } else { message.uses };
     let lifetime = if message.expires_in_ms == 0 { USUAL_LIFETIME_MS } else { message.expires_in_ms };
-    core.require_everywhere(&call, Operation::ManageJoinTokens).await?;
+    core.require_everywhere(&call).await?;
     let (id, state) = (TokenId::from_bytes(core.entropy.id()), wait_for_current_certificate(&core).await?);
     let token = generate_token(&core, &state)?;
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
     let plan = |_: &State, caller: &Caller| {
-        caller.require(Operation::ManageJoinTokens, GrantScope::Cluster)?;
+        caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::CreateJoinToken { token: new.clone(), hash: token.hash() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
@@ -173,7 +173,7 @@ pub(crate) async fn list_join_tokens(
     message: v1::ListJoinTokensRequest,
 ) -> Result<v1::ListJoinTokensReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
-    let (_, state) = &core.require_everywhere(&call, Operation::ReadCluster).await?;
+    let (_, state) = &core.require_everywhere(&call).await?;
     let found = state.join_tokens(after.as_ref(), size).map_err(damaged)?;
     let now = keys::now(&core, state);
     let tokens = found.items.into_iter().map(|token| show_token(token, now)).collect();
@@ -187,7 +187,7 @@ pub(crate) async fn revoke_join_token(
 ) -> Result<v1::RevokeJoinTokenReply, PublicError> {
     let token: TokenId = parse::id("token_id", &message.token_id)?;
     let plan = |_: &State, caller: &Caller| {
-        caller.require(Operation::ManageJoinTokens, GrantScope::Cluster)?;
+        caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::RevokeJoinToken { token })
     };
     write::commit_command(&core, &call, plan).await?;
@@ -206,7 +206,7 @@ pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeR
 pub(crate) async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> Result<v1::ExposureReply, PublicError> {
     let target = IdOrName::parse("node", message.node)?;
     let (after, size) = parse_page(message.page)?;
-    let (_, state) = &core.require_everywhere(&call, Operation::ReadCluster).await?;
+    let (_, state) = &core.require_everywhere(&call).await?;
     let (_, record) = revoke::find_node(state, &target)?;
     let (secrets, last) = exposure::list_exposed(state, &record, after.as_ref(), size)?;
     Ok(v1::ExposureReply { secrets, next_page: page_token(last) })

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
-    CommandBody, CommandKind, GrantScope, NewSecret, Operation, PointerMove, Principal, Reminder, ReminderEdit, ReplyBody, Stage, State,
+    CommandBody, CommandKind, GrantScope, NewSecret, PointerMove, Principal, Reminder, ReminderEdit, ReplyBody, Stage, State,
     limits::ITEMS_MAX, record::SecretRecord,
 };
 use types::{Comment, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
@@ -40,14 +40,14 @@ struct NewItem {
 /// Finds the store, if the caller may change secrets in it.
 fn changeable_store(state: &State, caller: &Caller, target: &StoreTarget) -> Result<ResolvedStore, PublicError> {
     let store = resolve::store(state, caller, target)?;
-    caller.require(Operation::ManageSecrets, store.reach())?;
+    caller.require(store.reach())?;
     Ok(store)
 }
 
 /// Finds the secret, if the caller may change it.
 fn changeable_secret(state: &State, caller: &Caller, target: &SecretTarget) -> Result<ResolvedSecret, PublicError> {
     let secret = resolve::secret(state, caller, target)?;
-    caller.require(Operation::ManageSecrets, secret.store.reach())?;
+    caller.require(secret.store.reach())?;
     Ok(secret)
 }
 
@@ -214,7 +214,8 @@ async fn find_equal_version(
         }
         let may_read = || {
             let account = GrantScope::Account(secret.store.account);
-            caller.may(Operation::Bind, secret.store.reach()) && caller.may(Operation::ManageConsumers, account)
+            caller.may(CommandKind::Bind.operation(), secret.store.reach())
+                && caller.may(CommandKind::CreateConsumerToken.operation(), account)
         };
         if !value_ids::is_written_by(current.value_id, secret.id, caller.principal()) && !may_read() {
             return Ok(None);

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use archive::ArchiveError;
-use state::{GrantScope, Operation};
+use state::GrantScope;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -27,7 +27,7 @@ pub(crate) type Parts = ReceiverStream<Result<v1::SaveSnapshotReply, Status>>;
 /// caller's token is revoked, expires or loses the right to save snapshots, however slowly the parts are read.
 pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
-    let (caller, state) = core.require_everywhere(&call, Operation::SaveSnapshots).await?;
+    let (caller, state) = core.require_everywhere(&call).await?;
     // Log this before the transfer starts: a caller who receives only a part of the state matters, too.
     tracing::info!(principal = caller.name(), peer = call.origin.peer, request = call.origin.request, position = %state.position(), "saves a snapshot");
     let busy = "this node is already saving as many snapshots as it can: try again later";
@@ -40,7 +40,7 @@ pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest
         let gone = || ArchiveError::Io { operation: "send", source: std::io::ErrorKind::BrokenPipe.into() };
         let stands = || {
             let known = Caller::identify(&core.consensus.local(), &call, core.now());
-            let allowed = known.and_then(|caller| caller.require(Operation::SaveSnapshots, GrantScope::Cluster));
+            let allowed = known.and_then(|caller| caller.require(GrantScope::Cluster));
             allowed.map_err(|error| Status::from(error.with_request_id(label.clone())))
         };
         let put = |reply: Result<v1::SaveSnapshotReply, Status>| {

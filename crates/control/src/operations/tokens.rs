@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use seal::OperatorToken;
-use state::{
-    CommandBody, Grant, GrantScope, Operation, Operator, Permission, Reply, ReplyBody, Role, State, TokenHolder, limits::PAGE_MAX,
-};
+use state::{CommandBody, Grant, GrantScope, Operator, Permission, Reply, ReplyBody, Role, State, TokenHolder, limits::PAGE_MAX};
 use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
     ErrorKind, PublicError,
@@ -111,15 +109,15 @@ fn show_token(operator: &Operator) -> v1::OperatorToken {
     }
 }
 
-/// Returns true if the caller may do `operation` in every scope that belongs to the token.
-fn reaches(caller: &Caller, operation: Operation, token: &Operator) -> bool {
-    token.managed_within().into_iter().all(|scope| caller.may(operation, scope))
+/// Returns true if the caller has the right that its call needs in every scope that belongs to the token.
+fn may_call_on(caller: &Caller, token: &Operator) -> bool {
+    token.managed_within().into_iter().all(|scope| caller.may_call(scope))
 }
 
 /// Finds the token with this name among those that the caller may change.
 fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result<TokenId, PublicError> {
-    let fits = |token: &Operator| token.token.name == *name && reaches(caller, Operation::ManageTokens, token);
-    let tokens = state::read_all_pages(|after| state.operators(after, PAGE_MAX, fits));
+    let is_meant = |token: &Operator| token.token.name == *name && may_call_on(caller, token);
+    let tokens = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_meant));
     let found: Vec<TokenId> = tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>().map_err(damaged)?;
     match found[..] {
         [token] => Ok(token),
@@ -156,13 +154,13 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateToken
     let plan = |state: &State, caller: &Caller| {
         let holder = match (&member, &name) {
             (Some(member), _) => {
-                let member = member.resolve(state, caller, Operation::ManageTokens)?;
+                let member = member.resolve(state, caller)?;
                 TokenHolder::Member(member)
             }
             (None, Some(name)) => {
                 let grants = wanted.iter().map(|grant| grant.resolve(state, caller, GrantScope::Cluster));
                 let grants = grants.collect::<Result<Vec<_>, _>>()?;
-                grants.iter().try_for_each(|grant| caller.require(Operation::ManageTokens, grant.scope))?;
+                grants.iter().try_for_each(|grant| caller.require(grant.scope))?;
                 TokenHolder::Own { name: name.clone(), grants }
             }
             (None, None) => return Err(FieldError::new("name", "is missing").into()),
@@ -203,8 +201,8 @@ fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply
 pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Result<v1::ListTokensReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    caller.require_somewhere(Operation::ReadTokens)?;
-    let seen = |token: &Operator| reaches(caller, Operation::ReadTokens, token);
+    caller.require_somewhere()?;
+    let seen = |token: &Operator| may_call_on(caller, token);
     let found = state.operators(after.as_ref(), size, seen).map_err(damaged)?;
     Ok(v1::ListTokensReply { tokens: found.items.iter().map(show_token).collect(), next_page: page_token(found.next) })
 }

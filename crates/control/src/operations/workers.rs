@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use state::{
-    CommandBody, GrantScope, NewDeployment, Operation, ReplyBody, State, WorkerLimitsEdit,
+    CommandBody, GrantScope, NewDeployment, ReplyBody, State, WorkerLimitsEdit,
     limits::WORKER_VERSION_BYTES_MAX,
     record::{
         Deployment, ModuleKind, VersionShare, WorkerBinding, WorkerContent, WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerTarget,
@@ -61,15 +61,10 @@ fn no_version(name: &WorkerName) -> PublicError {
     PublicError::new(ErrorKind::NotFound, message).about("worker")
 }
 
-/// Finds a worker, if the caller may do this with it.
-fn find_worker(
-    state: &State,
-    caller: &Caller,
-    target: &NamedWorker,
-    operation: Operation,
-) -> Result<(AccountId, WorkerRecord), PublicError> {
+/// Finds a worker, if the caller has the right that its call needs in the worker's account.
+fn find_worker(state: &State, caller: &Caller, target: &NamedWorker) -> Result<(AccountId, WorkerRecord), PublicError> {
     let account = resolve::account(state, caller, target.account.as_ref())?;
-    caller.require(operation, GrantScope::Account(account))?;
+    caller.require(GrantScope::Account(account))?;
     let record = state.worker(account, &target.name).map_err(damaged)?.ok_or_else(|| not_found(&target.name))?;
     Ok((account, record))
 }
@@ -77,9 +72,7 @@ fn find_worker(
 /// Refuses callers who may not deploy workers, before anything else is done for them.
 async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), PublicError> {
     let account = AccountTarget::parse_optional("account", account)?;
-    let check = |state: &State, caller: &Caller| {
-        caller.require(Operation::DeployWorkers, GrantScope::Account(resolve::account(state, caller, account.as_ref())?))
-    };
+    let check = |state: &State, caller: &Caller| caller.require(GrantScope::Account(resolve::account(state, caller, account.as_ref())?));
     core.read(&call, check).await
 }
 
@@ -293,7 +286,7 @@ pub(crate) async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorke
     let shares = shares.collect::<Result<Vec<_>, FieldError>>()?;
     let id = DeploymentId::from_bytes(core.entropy.id());
     let plan = |state: &State, caller: &Caller| {
-        let (account, record) = find_worker(state, caller, &target, Operation::DeployWorkers)?;
+        let (account, record) = find_worker(state, caller, &target)?;
         // A request that is repeated finds its deployment in force.
         let same = record.deployments.first().filter(|newest| newest.shares == shares && newest.message == message.message);
         let new = NewDeployment { id: same.map_or(id, |newest| newest.id), message: message.message.clone(), shares: shares.clone() };
@@ -316,7 +309,7 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerReq
     let labels = |list: Option<v1::WorkerLabels>| list.map(|list| list.labels);
     let (tags, routes) = (labels(message.tags), labels(message.routes));
     let plan = |state: &State, caller: &Caller| {
-        let (account, _) = find_worker(state, caller, &target, Operation::DeployWorkers)?;
+        let (account, _) = find_worker(state, caller, &target)?;
         Ok(CommandBody::EditWorker { account, worker: target.name.clone(), tags: tags.clone(), routes: routes.clone() })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
@@ -333,7 +326,7 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerReq
 pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteWorkerRequest) -> Result<v1::DeleteWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let plan = |state: &State, caller: &Caller| {
-        let (account, _) = find_worker(state, caller, &target, Operation::DeployWorkers)?;
+        let (account, _) = find_worker(state, caller, &target)?;
         Ok(CommandBody::DeleteWorker { account, worker: target.name.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
@@ -368,7 +361,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRe
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
-    caller.require(Operation::ReadMetadata, GrantScope::Account(account))?;
+    caller.require(GrantScope::Account(account))?;
     let workers = state.workers(account).map_err(damaged)?;
     let workers = workers.iter().map(|(name, record)| show_worker(account, name, record)).collect();
     Ok(v1::ListWorkersReply { workers, limits: Some(show_limits(state, account)?) })
@@ -377,7 +370,7 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRe
 pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Result<v1::Worker, PublicError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let (account, record) = find_worker(state, caller, &target, Operation::ReadMetadata)?;
+    let (account, record) = find_worker(state, caller, &target)?;
     Ok(show_worker(account, &target.name, &record))
 }
 
@@ -388,7 +381,7 @@ pub(crate) async fn versions(
 ) -> Result<v1::ListWorkerVersionsReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let (account, _) = find_worker(state, caller, &target, Operation::ReadMetadata)?;
+    let (account, _) = find_worker(state, caller, &target)?;
     let versions = list_versions(state, account, &target.name)?;
     Ok(v1::ListWorkerVersionsReply { versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
 }
@@ -401,7 +394,7 @@ pub(crate) async fn script(
 ) -> Result<v1::WorkerScript, PublicError> {
     let worker = parse_worker(worker)?;
     let found = core.read(&call, |state, caller| {
-        let (account, _) = find_worker(state, caller, &worker, Operation::DeployWorkers)?;
+        let (account, _) = find_worker(state, caller, &worker)?;
         let versions = list_versions(state, account, &worker.name)?;
         let named = parse_version_id(&wanted);
         let found = versions.into_iter().find(|(id, _)| wanted.is_empty() || Some(*id) == named);

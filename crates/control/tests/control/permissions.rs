@@ -29,7 +29,7 @@ fn said(need: Need) -> String {
 
 fn page() -> String {
     let mut text = String::from(
-        "# Who may do what\n\nA test generates this page from `crates/state/src/access.rs` (`CINNABAR_REGENERATE=1`), so do not edit it by hand.\n\n\
+        "# Who may do what\n\nA test generates this page from the tables by which nodes decide (`CINNABAR_REGENERATE=1`), so do not edit it by hand.\n\n\
          A call needs two things: a **role** that allows the operation on its target, and a token with the right **permission**. A role\n\
          covers the whole cluster, an account or a store, and a caller may have several. A member's roles apply to all its tokens at once,\n\
          within the reach of each token. Anything beyond a caller's reach is reported as not found.\n\n\

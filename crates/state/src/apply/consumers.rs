@@ -9,7 +9,7 @@ use super::{
     secrets::{SecretRef, find_secret},
 };
 use crate::{
-    GrantScope, Operation, Prefix, RefusalKind, ReplyBody, TypedKey,
+    CommandKind, GrantScope, Prefix, RefusalKind, ReplyBody, TypedKey,
     limits::{BINDINGS_PER_CONSUMER_MAX, CONSUMERS_PER_ACCOUNT_MAX, TOKENS_PER_CONSUMER_MAX},
     record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, UsageRecord},
 };
@@ -152,7 +152,7 @@ pub(super) fn bind(
         }
         Some(bound) => {
             // The old target may be in another store than the new one.
-            gate::permit(identity, Operation::Bind, GrantScope::Store(consumer.account, bound.target.store()))?;
+            gate::permit(identity, CommandKind::Unbind.operation(), GrantScope::Store(consumer.account, bound.target.store()))?;
             remove_binding(view, consumer, name)?;
         }
         None => {}

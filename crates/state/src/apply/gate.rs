@@ -1,14 +1,15 @@
-//! Checks who the caller is and what they may do. This module knows which operation and which reach each command needs.
+//! Checks who the caller is and what they may do. [`CommandKind::operation`](crate::CommandKind::operation) says which right a command
+//! needs. This module finds the places where the caller must have it.
 
 use types::{
-    AccountId, NodeId, StoreId, TokenId, UnixMillis,
+    AccountId, BindingName, ConsumerRef, NodeId, TokenId, UnixMillis,
     mutation::{self, Mutation},
 };
 
 use super::{Stop, Verdict, View, operators, refuse, workers};
 use crate::{
-    Command, CommandBody, GrantScope, Operation, Operator, Principal, Refusal, RefusalKind, State, TokenHolder, TypedKey,
-    record::{BindingRecord, RequestOwner},
+    Command, CommandBody, CommandKind, GrantScope, Operation, Operator, Principal, ReadError, Refusal, RefusalKind, State, TokenHolder,
+    record::RequestOwner,
     state::{managed_within, member_of},
 };
 
@@ -127,16 +128,29 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     }
 }
 
-/// The operations that a command needs, each with its reach.
+/// Lists the operations that a command needs, each with its reach.
 fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Operation, GrantScope)>> {
-    let need = match body {
+    let own = list_reaches(view, body)?.into_iter().map(|reach| (body.kind().operation(), reach));
+    // A worker can read the secrets that it is bound to. So deploying it also needs the right to bind in each of their stores.
+    let bind_in = |account: AccountId| move |store| (CommandKind::Bind.operation(), GrantScope::Store(account, store));
+    Ok(match body {
+        CommandBody::UploadWorker { account, content, .. } => own.chain(workers::bound_stores(content).map(bind_in(*account))).collect(),
+        CommandBody::DeployWorker { account, worker, deployment } => {
+            let stores = workers::list_deployed_stores(view, workers::WorkerRef { account: *account, worker }, deployment)?;
+            own.chain(stores.into_iter().map(bind_in(*account))).collect()
+        }
+        _ => own.collect(),
+    })
+}
+
+/// Lists the places that a command touches.
+fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>> {
+    let reach = match body {
         CommandBody::InitCluster(_) => return Ok(Vec::new()),
-        CommandBody::CreateAccount { .. } => (Operation::ManageAccounts, GrantScope::Cluster),
-        CommandBody::CreateStore { account, .. } => (Operation::ManageStores, GrantScope::Account(*account)),
         CommandBody::DeleteStore { account, store, .. }
         | CommandBody::UndeleteStore { account, store, .. }
-        | CommandBody::EditStore { account, store, .. } => (Operation::ManageStores, GrantScope::Store(*account, *store)),
-        CommandBody::CreateSecrets { account, store, .. }
+        | CommandBody::EditStore { account, store, .. }
+        | CommandBody::CreateSecrets { account, store, .. }
         | CommandBody::SetValue { account, store, .. }
         | CommandBody::EditSecret { account, store, .. }
         | CommandBody::DeleteSecrets { account, store, .. }
@@ -145,77 +159,47 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Operation, Gr
         | CommandBody::Destroy { account, store, .. }
         | CommandBody::CreateWithReminders { account, store, .. }
         | CommandBody::EditWithReminder { account, store, .. }
-        | CommandBody::MovePointer { account, store, .. } => (Operation::ManageSecrets, GrantScope::Store(*account, *store)),
-        CommandBody::ResealValue { account, store, .. } => (Operation::ManageDataKeys, GrantScope::Store(*account, *store)),
+        | CommandBody::MovePointer { account, store, .. }
+        | CommandBody::ResealValue { account, store, .. } => GrantScope::Store(*account, *store),
+        CommandBody::Bind { consumer, store, .. } => GrantScope::Store(consumer.account, *store),
+        CommandBody::Unbind { consumer, name } => view.state.reach_of_binding(consumer, name)?,
+        CommandBody::CreateStore { account, .. }
+        | CommandBody::MintDek { account, .. }
+        | CommandBody::UploadWorker { account, .. }
+        | CommandBody::DeployWorker { account, .. }
+        | CommandBody::DeleteWorker { account, .. }
+        | CommandBody::EditWorker { account, .. } => GrantScope::Account(*account),
         CommandBody::CreateConsumer { consumer }
         | CommandBody::DeleteConsumer { consumer }
         | CommandBody::CreateConsumerToken { consumer, .. }
         | CommandBody::RollConsumerToken { consumer, .. }
-        | CommandBody::RevokeConsumerToken { consumer, .. } => (Operation::ManageConsumers, GrantScope::Account(consumer.account)),
-        CommandBody::Bind { consumer, store, .. } => (Operation::Bind, GrantScope::Store(consumer.account, *store)),
-        CommandBody::Unbind { consumer, name } => {
-            let bound = view.read::<BindingRecord>(TypedKey::Binding { consumer: consumer.clone(), name: name.clone() })?;
-            let reach = |binding: BindingRecord| GrantScope::Store(consumer.account, binding.target.store());
-            (Operation::Bind, bound.map_or(GrantScope::Account(consumer.account), reach))
-        }
-        CommandBody::UploadWorker { account, content, .. } => {
-            return Ok(needs_to_deploy(*account, workers::bound_stores(content)));
-        }
-        CommandBody::DeployWorker { account, worker, deployment } => {
-            let at = workers::WorkerRef { account: *account, worker };
-            return Ok(needs_to_deploy(*account, workers::list_deployed_stores(view, at, deployment)?));
-        }
-        CommandBody::DeleteWorker { account, .. } | CommandBody::EditWorker { account, .. } => {
-            (Operation::DeployWorkers, GrantScope::Account(*account))
-        }
-        CommandBody::MintDek { account, .. } => (Operation::ManageDataKeys, GrantScope::Account(*account)),
-        CommandBody::RewrapDeks { .. } => (Operation::ManageDataKeys, GrantScope::Cluster),
-        CommandBody::KekEpoch { .. } => (Operation::ManageKekEpochs, GrantScope::Cluster),
-        CommandBody::RegisterNode { .. }
-        | CommandBody::SetSignerSet { .. }
-        | CommandBody::UpdateNode { .. }
-        | CommandBody::NoteCertificate { .. } => (Operation::ManageNodes, GrantScope::Cluster),
-        CommandBody::NoteMembership(_) => (Operation::ManageMembership, GrantScope::Cluster),
-        CommandBody::CreateJoinToken { .. } | CommandBody::RevokeJoinToken { .. } => (Operation::ManageJoinTokens, GrantScope::Cluster),
-        CommandBody::EnrolNode(_) => (Operation::EnrolNodes, GrantScope::Cluster),
-        CommandBody::RotateAuthority(_) | CommandBody::FinishAuthority { .. } => (Operation::ManageAuthority, GrantScope::Cluster),
-        CommandBody::RevokeNode { .. } | CommandBody::RevokeLostNode { .. } => (Operation::RevokeNode, GrantScope::Cluster),
+        | CommandBody::RevokeConsumerToken { consumer, .. } => GrantScope::Account(consumer.account),
         // Nobody may give away more than they have, so every grant must lie within the caller's own reach.
         CommandBody::CreateOperatorToken { grants, .. } | CommandBody::CreateToken { holder: TokenHolder::Own { grants, .. }, .. } => {
-            return Ok(needs_to_manage_token(managed_within(grants, None)));
+            return Ok(managed_within(grants, None));
         }
         CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. } => {
-            return Ok(needs_to_manage_token(read_token_scopes(view, *token)?));
+            return read_token_scopes(view, *token);
         }
         // All roles of a member lie within its home. So an administrator of the home can give away nothing else.
         CommandBody::CreateToken { holder: TokenHolder::Member(member), .. }
         | CommandBody::CreateMember { member, .. }
         | CommandBody::DeleteMember { member }
         | CommandBody::GrantRole { member, .. }
-        | CommandBody::RevokeRole { member, .. } => (Operation::ManageTokens, member.home()),
-        CommandBody::SetQuota { .. }
-        | CommandBody::EditQuota { .. }
-        | CommandBody::EditLimits { .. }
-        | CommandBody::EditWorkerLimits { .. } => (Operation::SetQuota, GrantScope::Cluster),
-        CommandBody::RaiseFeatureLevel { .. } => (Operation::RaiseLevel, GrantScope::Cluster),
-        CommandBody::NoteCalls(_)
-        | CommandBody::NoteReads { .. }
-        | CommandBody::RecoverAccess { .. }
-        | CommandBody::Tick
-        | CommandBody::Step { .. } => (Operation::Housekeep, GrantScope::Cluster),
+        | CommandBody::RevokeRole { member, .. } => member.home(),
+        // This is the strictest reach, so a new kind of command is safe until it gets its own line above.
+        _ => GrantScope::Cluster,
     };
-    Ok(vec![need])
+    Ok(vec![reach])
 }
 
-/// Whoever deploys a worker also needs the right to bind in each store that it reads.
-fn needs_to_deploy(account: AccountId, stores: impl IntoIterator<Item = StoreId>) -> Vec<(Operation, GrantScope)> {
-    let binds = stores.into_iter().map(|store| (Operation::Bind, GrantScope::Store(account, store)));
-    [(Operation::DeployWorkers, GrantScope::Account(account))].into_iter().chain(binds).collect()
-}
-
-/// The operations that are needed to manage a token with these scopes.
-fn needs_to_manage_token(scopes: Vec<GrantScope>) -> Vec<(Operation, GrantScope)> {
-    scopes.into_iter().map(|scope| (Operation::ManageTokens, scope)).collect()
+impl State {
+    /// Returns where a caller needs the right to remove a binding: in the store that it names, or in the whole account if there is no such
+    /// binding.
+    pub fn reach_of_binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<GrantScope, ReadError> {
+        let bound = self.binding(consumer, name)?;
+        Ok(bound.map_or(GrantScope::Account(consumer.account), |bound| GrantScope::Store(consumer.account, bound.target.store())))
+    }
 }
 
 /// Everything that a caller must administer to manage a token. It is empty if there is no such token.

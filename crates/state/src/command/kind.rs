@@ -1,4 +1,4 @@
-//! The kinds of commands, with their numbers, names and feature levels.
+//! The kinds of commands, with their numbers, names and feature levels, and the right that each of them needs.
 
 use std::fmt;
 
@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 use types::FeatureLevel;
 
 use super::CommandBody;
+use crate::Operation;
 
 macro_rules! kinds {
-    ($($kind:ident = $number:literal, $name:literal, level $level:literal;)*) => {
+    ($($kind:ident = $number:literal, $name:literal, level $level:literal, needs $operation:ident;)*) => {
         /// The kind of a command. Its number is stored in commands and audit entries, so numbers never change and are never used again.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "u16", into = "u16")]
@@ -26,6 +27,13 @@ macro_rules! kinds {
                 }
             }
 
+            /// Returns the operation that the caller must have a right to. `apply` and the early checks of control nodes both ask here.
+            pub const fn operation(self) -> Operation {
+                match self {
+                    $(Self::$kind => Operation::$operation,)*
+                }
+            }
+
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => $name,)*
@@ -36,68 +44,68 @@ macro_rules! kinds {
 }
 
 kinds! {
-    InitCluster = 1, "init-cluster", level 1;
-    CreateAccount = 2, "create-account", level 1;
-    CreateStore = 3, "create-store", level 1;
-    DeleteStore = 4, "delete-store", level 1;
-    CreateSecrets = 5, "create-secrets", level 1;
-    SetValue = 6, "set-value", level 1;
-    EditSecret = 7, "edit-secret", level 1;
-    DeleteSecrets = 8, "delete-secrets", level 1;
-    DuplicateSecret = 9, "duplicate-secret", level 1;
-    MovePointer = 10, "move-pointer", level 1;
-    ResealValue = 11, "reseal-value", level 1;
-    CreateConsumer = 12, "create-consumer", level 1;
-    DeleteConsumer = 13, "delete-consumer", level 1;
-    CreateConsumerToken = 14, "create-consumer-token", level 1;
-    RollConsumerToken = 15, "roll-consumer-token", level 1;
-    RevokeConsumerToken = 16, "revoke-consumer-token", level 1;
-    Bind = 17, "bind", level 1;
-    Unbind = 18, "unbind", level 1;
-    MintDek = 19, "mint-dek", level 1;
-    RewrapDeks = 20, "rewrap-deks", level 1;
-    KekEpoch = 21, "kek-epoch", level 1;
-    RegisterNode = 22, "register-node", level 1;
-    RevokeNode = 23, "revoke-node", level 1;
-    SetSignerSet = 24, "set-signer-set", level 1;
-    CreateOperatorToken = 25, "create-operator-token", level 1;
-    RevokeOperatorToken = 26, "revoke-operator-token", level 1;
-    SetQuota = 27, "set-quota", level 1;
-    RaiseFeatureLevel = 28, "raise-feature-level", level 1;
-    Tick = 29, "tick", level 1;
-    Step = 30, "step", level 1;
-    CreateJoinToken = 31, "create-join-token", level 1;
-    RevokeJoinToken = 32, "revoke-join-token", level 1;
-    EnrolNode = 33, "enrol-node", level 1;
-    UpdateNode = 34, "update-node", level 1;
-    EditQuota = 35, "edit-quota", level 2;
-    RotateAuthority = 36, "rotate-authority", level 1;
-    FinishAuthority = 37, "finish-authority", level 1;
-    NoteCertificate = 38, "note-certificate", level 1;
-    NoteMembership = 39, "change-membership", level 1;
-    BeginGeneration = 40, "begin-generation", level 1;
-    CreateMember = 41, "create-member", level 3;
-    DeleteMember = 42, "delete-member", level 3;
-    GrantRole = 43, "grant-role", level 3;
-    RevokeRole = 44, "revoke-role", level 3;
-    CreateToken = 45, "create-token", level 3;
-    RollOperatorToken = 46, "roll-operator-token", level 3;
-    EditLimits = 47, "edit-limits", level 3;
-    Undelete = 48, "undelete-secret", level 3;
-    Destroy = 49, "destroy-secret", level 3;
-    CreateWithReminders = 50, "create-secrets-with-reminders", level 3;
-    EditWithReminder = 51, "edit-secret-with-reminder", level 3;
-    NoteCalls = 60, "note-calls", level 3;
-    RevokeLostNode = 61, "revoke-lost-node", level 3;
-    UndeleteStore = 62, "undelete-store", level 4;
-    EditStore = 63, "edit-store", level 5;
-    RecoverAccess = 64, "recover-access", level 5;
-    NoteReads = 65, "note-reads", level 6;
-    UploadWorker = 66, "upload-worker", level 7;
-    DeployWorker = 67, "deploy-worker", level 7;
-    DeleteWorker = 68, "delete-worker", level 7;
-    EditWorker = 69, "edit-worker", level 7;
-    EditWorkerLimits = 70, "edit-worker-limits", level 7;
+    InitCluster = 1, "init-cluster", level 1, needs Housekeep;
+    CreateAccount = 2, "create-account", level 1, needs ManageAccounts;
+    CreateStore = 3, "create-store", level 1, needs ManageStores;
+    DeleteStore = 4, "delete-store", level 1, needs ManageStores;
+    CreateSecrets = 5, "create-secrets", level 1, needs ManageSecrets;
+    SetValue = 6, "set-value", level 1, needs ManageSecrets;
+    EditSecret = 7, "edit-secret", level 1, needs ManageSecrets;
+    DeleteSecrets = 8, "delete-secrets", level 1, needs ManageSecrets;
+    DuplicateSecret = 9, "duplicate-secret", level 1, needs ManageSecrets;
+    MovePointer = 10, "move-pointer", level 1, needs ManageSecrets;
+    ResealValue = 11, "reseal-value", level 1, needs ManageDataKeys;
+    CreateConsumer = 12, "create-consumer", level 1, needs ManageConsumers;
+    DeleteConsumer = 13, "delete-consumer", level 1, needs ManageConsumers;
+    CreateConsumerToken = 14, "create-consumer-token", level 1, needs ManageConsumers;
+    RollConsumerToken = 15, "roll-consumer-token", level 1, needs ManageConsumers;
+    RevokeConsumerToken = 16, "revoke-consumer-token", level 1, needs ManageConsumers;
+    Bind = 17, "bind", level 1, needs Bind;
+    Unbind = 18, "unbind", level 1, needs Bind;
+    MintDek = 19, "mint-dek", level 1, needs ManageDataKeys;
+    RewrapDeks = 20, "rewrap-deks", level 1, needs ManageDataKeys;
+    KekEpoch = 21, "kek-epoch", level 1, needs ManageKekEpochs;
+    RegisterNode = 22, "register-node", level 1, needs ManageNodes;
+    RevokeNode = 23, "revoke-node", level 1, needs RevokeNode;
+    SetSignerSet = 24, "set-signer-set", level 1, needs ManageNodes;
+    CreateOperatorToken = 25, "create-operator-token", level 1, needs ManageTokens;
+    RevokeOperatorToken = 26, "revoke-operator-token", level 1, needs ManageTokens;
+    SetQuota = 27, "set-quota", level 1, needs SetQuota;
+    RaiseFeatureLevel = 28, "raise-feature-level", level 1, needs RaiseLevel;
+    Tick = 29, "tick", level 1, needs Housekeep;
+    Step = 30, "step", level 1, needs Housekeep;
+    CreateJoinToken = 31, "create-join-token", level 1, needs ManageJoinTokens;
+    RevokeJoinToken = 32, "revoke-join-token", level 1, needs ManageJoinTokens;
+    EnrolNode = 33, "enrol-node", level 1, needs EnrolNodes;
+    UpdateNode = 34, "update-node", level 1, needs ManageNodes;
+    EditQuota = 35, "edit-quota", level 2, needs SetQuota;
+    RotateAuthority = 36, "rotate-authority", level 1, needs ManageAuthority;
+    FinishAuthority = 37, "finish-authority", level 1, needs ManageAuthority;
+    NoteCertificate = 38, "note-certificate", level 1, needs ManageNodes;
+    NoteMembership = 39, "change-membership", level 1, needs ManageMembership;
+    BeginGeneration = 40, "begin-generation", level 1, needs Housekeep;
+    CreateMember = 41, "create-member", level 3, needs ManageTokens;
+    DeleteMember = 42, "delete-member", level 3, needs ManageTokens;
+    GrantRole = 43, "grant-role", level 3, needs ManageTokens;
+    RevokeRole = 44, "revoke-role", level 3, needs ManageTokens;
+    CreateToken = 45, "create-token", level 3, needs ManageTokens;
+    RollOperatorToken = 46, "roll-operator-token", level 3, needs ManageTokens;
+    EditLimits = 47, "edit-limits", level 3, needs SetQuota;
+    Undelete = 48, "undelete-secret", level 3, needs ManageSecrets;
+    Destroy = 49, "destroy-secret", level 3, needs ManageSecrets;
+    CreateWithReminders = 50, "create-secrets-with-reminders", level 3, needs ManageSecrets;
+    EditWithReminder = 51, "edit-secret-with-reminder", level 3, needs ManageSecrets;
+    NoteCalls = 60, "note-calls", level 3, needs Housekeep;
+    RevokeLostNode = 61, "revoke-lost-node", level 3, needs RevokeNode;
+    UndeleteStore = 62, "undelete-store", level 4, needs ManageStores;
+    EditStore = 63, "edit-store", level 5, needs ManageStores;
+    RecoverAccess = 64, "recover-access", level 5, needs Housekeep;
+    NoteReads = 65, "note-reads", level 6, needs Housekeep;
+    UploadWorker = 66, "upload-worker", level 7, needs DeployWorkers;
+    DeployWorker = 67, "deploy-worker", level 7, needs DeployWorkers;
+    DeleteWorker = 68, "delete-worker", level 7, needs DeployWorkers;
+    EditWorker = 69, "edit-worker", level 7, needs DeployWorkers;
+    EditWorkerLimits = 70, "edit-worker-limits", level 7, needs SetQuota;
 }
 
 impl CommandKind {

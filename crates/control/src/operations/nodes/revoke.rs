@@ -2,7 +2,7 @@
 
 use seal::{Kek, KekName, SealError};
 use state::{
-    CommandBody, NewEpoch, NewSignerSet, Operation, State,
+    CommandBody, NewEpoch, NewSignerSet, State,
     record::{JoinTokenRecord, KekState, NodeRecord, NodeRole},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId};
@@ -42,7 +42,7 @@ pub(crate) async fn revoke(
         return Ok((node, reply));
     }
     for _ in 0..ATTEMPTS_MAX {
-        let (caller, state) = core.require_everywhere(call, Operation::RevokeNode).await?;
+        let (caller, state) = core.require_everywhere(call).await?;
         let (node, record) = find_node(&state, target)?;
         check_revocable(core, node, &record)?;
         if keep_authority && record.role != NodeRole::Control {
