@@ -274,6 +274,19 @@ mod tests {
     }
 
     #[test]
+    fn call_without_a_right_in_the_table_is_refused_whoever_calls() {
+        let (world, mut call) = (World::new(1), Call::for_test(Credential::Token(TOKEN_HASH)));
+        for (name, expected) in
+            [("nodes.list", Ok(())), ("nodes.lsit", Err(ErrorKind::Internal)), ("status.show", Err(ErrorKind::Internal))]
+        {
+            call.need = crate::api::permissions::need_of_any(name);
+            let caller = Caller::identify(&world.state, &call, UnixMillis::new(0)).unwrap();
+            assert_eq!(caller.require(GrantScope::Cluster).map_err(|error| error.kind), expected, "{name}");
+            assert_eq!(caller.may_call(GrantScope::Cluster), expected.is_ok(), "{name}");
+        }
+    }
+
+    #[test]
     fn id_of_another_account_is_answered_as_an_unknown_one_by_the_same_reads() {
         let mut world = World::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
