@@ -21,11 +21,13 @@ use tests::imports::Sources;
 const PLAN: &[(&str, &[&str])] = &[
     ("types", &[]),
     ("seams", &["types"]),
+    // Real files. It is apart from `runtime`, because programs that use `client` should not get telemetry and servers with it.
+    ("disk", &["seams"]),
     ("seal", &["types", "seams"]),
     ("state", &["types"]),
     ("store", &["types", "seams"]),
     ("wire", &["types"]),
-    ("runtime", &["types", "seams"]),
+    ("runtime", &["types", "seams", "disk"]),
     // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
     // (`runtime`). It is a crate of its own, because both servers and `cluster init` make and keep identities in the same way.
     ("enrol", &["types", "seams", "seal", "state", "wire", "runtime"]),
@@ -39,8 +41,8 @@ const PLAN: &[(&str, &[&str])] = &[
     ("workers", &["types", "seams", "runtime"]),
     ("control", SERVER),
     ("edge", &["types", "seams", "seal", "state", "store", "wire", "runtime", "enrol", "feed", "lookup", "doors", "workers"]),
-    ("client", &["types", "wire"]),
-    ("cli", &["types", "wire", "runtime", "client"]),
+    ("client", &["types", "disk", "wire"]),
+    ("cli", &["types", "disk", "wire", "runtime", "client"]),
     ("cinnabar", EVERYTHING),
     ("simulation", EVERYTHING),
     ("tests", EVERYTHING),
@@ -54,6 +56,7 @@ const SERVER: &[&str] =
 const EVERYTHING: &[&str] = &[
     "types",
     "seams",
+    "disk",
     "seal",
     "state",
     "store",

@@ -8,8 +8,8 @@ use std::{
 };
 
 use feed::SigningKey;
-use runtime::PendingFile;
 use seal::NodeKeyPair;
+use seams::PendingFile;
 use seams::sim::{DiskFaults, SimDisk, SimEntropy};
 use sha2::{Digest, Sha256};
 use state::State;
@@ -203,7 +203,7 @@ fn archive_on_a_full_disk_leaves_the_one_before_and_no_half() {
     let world = World::new(50);
     let (disk, path) = (Arc::new(SimDisk::new()), Path::new("backups/a.cbsnap"));
     let write = || {
-        let mut file = PendingFile::create_on(disk.clone(), path).map_err(ArchiveError::io("create"))?;
+        let mut file = PendingFile::create(disk.clone(), path).map_err(ArchiveError::io("create"))?;
         world.draft(&world.signing, 1).write(&mut |bytes| file.write(&bytes).map_err(ArchiveError::io("write")))?;
         file.finish().map_err(ArchiveError::io("finish"))
     };

@@ -12,8 +12,6 @@ use serde::{Deserialize, Serialize};
 use toml_edit::{DocumentMut, Item, RawString, Table, TomlError};
 use zeroize::Zeroizing;
 
-use crate::replace::replace_file;
-
 /// The context file could not be read or written, or no context could be chosen.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
@@ -176,7 +174,7 @@ impl Contexts {
         apply_changes(document.as_table_mut(), before.as_table(), after.as_table());
         let written = document.to_string();
         let text = if has_windows_lines { written.replace("\r\n", "\n").replace('\n', "\r\n") } else { written };
-        replace_file(&file, text.as_bytes(), |_| Ok(())).map_err(disk)
+        disk::replace_file(&file, text.as_bytes(), None).map_err(disk)
     }
 
     /// Returns the context called `name`, or the current one.

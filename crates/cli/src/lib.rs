@@ -22,7 +22,6 @@ mod import;
 mod keyboard;
 mod output;
 mod overview;
-mod replace;
 pub mod value;
 mod words;
 

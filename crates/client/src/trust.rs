@@ -23,8 +23,8 @@
 //!   replacement.
 
 use std::{
-    fs,
-    io::{self, Write},
+    fs, io,
+    os::unix::fs::MetadataExt,
     path::Path,
     pin::Pin,
     sync::{
@@ -237,14 +237,8 @@ pub(crate) async fn ask_every(every: Duration, client: impl Fn() -> Option<Clien
     }
 }
 
-/// Writes a list to a new file and renames that, so that a crash leaves either the old list or the new one.
+/// Replaces the list in the file. Other users may read it too, so the file keeps its mode. Certificates are no secret.
 fn write_list(path: &Path, text: &str) -> io::Result<()> {
-    let beside = path.with_extension(format!("{}.new", std::process::id()));
-    let write = || {
-        let mut file = fs::File::create(&beside)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&beside, path)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&beside)))
+    let mode = fs::metadata(path).map_or(0o644, |old| old.mode() & 0o777);
+    disk::replace_file(path, text.as_bytes(), Some(disk::FileAccess { mode, owner: None, group: None }))
 }

@@ -1,5 +1,5 @@
-//! Everything that connects a Cinnabar process to the real world: configuration, telemetry, signals, the real clock and disk, sockets and
-//! TLS.
+//! Everything that connects a Cinnabar process to the real world: configuration, telemetry, signals, the real clock, sockets and TLS.
+//! The real disk comes from the crate `disk`.
 //!
 //! All other crates are written against the traits in `seams`, and receive the implementations from here as arguments. The `main` of a
 //! server loads its configuration ([`config`]), builds TLS and listeners ([`tls`], [`listen`]), runs ([`process`], [`health`]), and at the
@@ -16,7 +16,6 @@
 mod clock;
 pub mod config;
 mod date;
-mod disk;
 mod entropy;
 mod environment;
 mod files;
@@ -24,7 +23,6 @@ pub mod health;
 mod level;
 pub mod listen;
 mod lock;
-mod pending;
 pub mod process;
 mod reserve;
 mod tasks;
@@ -42,7 +40,6 @@ pub use environment::{text_variable, variable};
 pub use files::{SecretFileError, first_entry, read_checked_file, read_secret_file, write_checked_file, write_secret_file};
 pub use level::{LEVEL_MAX_VARIABLE, LevelMaxError, feature_level_max};
 pub use lock::{DataLock, DataLockError};
-pub use pending::PendingFile;
 pub use reserve::prepare_room;
 pub use tasks::{TokioSpawn, Undrained};
 pub use text::{NotText, decode_text};

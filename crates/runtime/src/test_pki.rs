@@ -22,7 +22,6 @@ use types::{ClusterId, ConsumerRef, NodeId, UnixMillis};
 use crate::{
     SecretFileError,
     config::TlsFiles,
-    disk::FOLDER_MODE,
     tls::{IssueError, Issuer, Leaf, PeerCertificate, PeerIdentity, Validity, certificates_pem, issued_by},
     write_secret_file,
 };
@@ -71,7 +70,7 @@ impl TestPki {
     /// [`TestPki::consumer`] create new ones.
     pub fn ensure(folder: &Path, cluster: ClusterId, now: UnixMillis) -> Result<Self, TestPkiError> {
         use std::os::unix::fs::DirBuilderExt;
-        let made = fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(folder);
+        let made = fs::DirBuilder::new().recursive(true).mode(disk::FOLDER_MODE).create(folder);
         made.map_err(|source| TestPkiError::Io { operation: "create", path: folder.to_owned(), source })?;
         let pki = Self { folder: folder.to_owned(), cluster, now };
         if !pki.ca_is_usable() {

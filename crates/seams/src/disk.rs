@@ -1,6 +1,18 @@
 //! An interface to a disk that loses unsynced writes in a crash.
 
+mod pending;
+
 use std::{io, path::Path};
+
+pub use pending::PendingFile;
+
+/// Says who may use a file. An owner or group that is not given stays as it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FileAccess {
+    pub mode: u32,
+    pub owner: Option<u32>,
+    pub group: Option<u32>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OpenMode {
@@ -41,18 +53,9 @@ pub trait Disk: Send + Sync + 'static {
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut beside = path.as_os_str().to_owned();
         beside.push(".new");
-        let beside = Path::new(&beside);
-        // A crash may have left this file.
-        match self.remove_file(beside) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
-        let file = self.open(beside, OpenMode::CreateNew)?;
-        file.write_all_at(bytes, 0)?;
-        file.sync_data()?;
-        drop(file);
-        self.rename(beside, path)?;
-        self.sync_dir(path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+        let mut file = PendingFile::create_as(self, path, beside.into())?;
+        file.write(bytes)?;
+        file.finish()
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()>;
@@ -78,6 +81,11 @@ pub trait DiskFile: Send + Sync {
     /// is read. A disk without permissions returns true.
     fn is_private(&self) -> io::Result<bool> {
         Ok(true)
+    }
+
+    /// Sets mode, owner and group. A disk without permissions refuses this.
+    fn set_access(&self, _access: FileAccess) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 
     /// Fills `buffer` with the bytes from `offset` on.

@@ -1,10 +1,10 @@
 //! The interfaces between Cinnabar's logic and the outside world: clock, randomness, tasks, disk, table and transport, as traits.
 //!
-//! Consensus, log, state and feed are written against these traits. In production they run on tokio, sockets, files and sled (`runtime` and
-//! `store`). In tests the same code runs in one thread under a seed ([`sim`], behind the feature `sim`).
+//! Consensus, log, state and feed are written against these traits. In production they run on tokio, sockets, files and sled (`runtime`,
+//! `disk` and `store`). In tests the same code runs in one thread under a seed ([`sim`], behind the feature `sim`).
 //!
 //! **Invariants**
-//! 1. Nothing in this crate touches the real world. The implementations that do are in `runtime` and `store`.
+//! 1. Nothing in this crate touches the real world. The implementations that do are in `runtime`, `disk` and `store`.
 //! 2. A simulated implementation depends only on its seed and on the calls made to it.
 
 mod clock;
@@ -19,7 +19,7 @@ pub mod sim;
 
 pub use clock::{Clock, Spawn};
 pub use contained::{contained, is_contained};
-pub use disk::{Disk, DiskFile, OpenMode};
+pub use disk::{Disk, DiskFile, FileAccess, OpenMode, PendingFile};
 pub use entropy::Entropy;
 pub use futures::future::BoxFuture;
 pub use table::{Table, TableBatch, TableError, TableRead};

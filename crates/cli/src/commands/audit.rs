@@ -5,8 +5,9 @@ use std::{
     io::Write,
 };
 
+use disk::PendingFile;
 use indicatif::ProgressBar;
-use runtime::{PendingFile, RealClock};
+use runtime::RealClock;
 use serde::Serialize;
 use types::to_millis;
 use wire::v1::{self, export_audit_reply::Part};
@@ -212,7 +213,7 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
     }
     let mut parts = session.control()?.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await?;
     let to = some_or_dash(file.as_ref().map(|path| path.display()));
-    let pending = file.as_deref().map(PendingFile::create).transpose();
+    let pending = file.as_deref().map(disk::start_file).transpose();
     let mut pending = pending.map_err(|error| Failure::failed(format!("cannot create {to}: {error}")))?;
     let bar = if file.is_some() { session.out.show_spinner("exporting".to_owned()) } else { ProgressBar::hidden() };
     let (mut whole, mut end) = (false, None);

@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 use wire::v1;
 
 use super::Session;
-use crate::{Contexts, Failure, replace::replace_file};
+use crate::{Contexts, Failure};
 
 /// Programs for Cloudflare's API read the token from this variable.
 const TOKEN: &str = "CLOUDFLARE_API_TOKEN";
@@ -214,7 +214,7 @@ fn write_for_others(folders: &[PathBuf], name: &str, text: &str) -> Result<PathB
         if fs::read_to_string(&path).is_ok_and(|before| before == text) {
             return Ok(path);
         }
-        match replace_file(&path, text.as_bytes(), |_| Ok(())) {
+        match disk::replace_file(&path, text.as_bytes(), None) {
             Ok(()) => return Ok(path),
             Err(error) => refused.push(format!("{}: {error}", path.display())),
         }

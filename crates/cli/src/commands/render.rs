@@ -6,12 +6,13 @@
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt, PermissionsExt, fchown},
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::Path,
     process::Command,
     sync::Arc,
 };
 
+use disk::FileAccess;
 use nix::unistd::{Group, User};
 use runtime::process::{Hangup, cancelled_by_signals, notify_ready, with_inherited_umask};
 use tokio::time::Instant;
@@ -26,7 +27,7 @@ use super::{
     template::{self, TemplateSecret, Values},
     variables,
 };
-use crate::{Failure, RenderArgs, advice::reword_field, replace::replace_file};
+use crate::{Failure, RenderArgs, advice::reword_field};
 
 pub(super) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     if !arguments.watch {
@@ -192,12 +193,7 @@ fn write_if_changed(target: &Target, content: &[u8]) -> Result<bool, Failure> {
     if is_same && fs::symlink_metadata(&target.path).is_ok_and(is_as_wanted) {
         return Ok(false);
     }
-    let written = replace_file(&target.path, content, |file| {
-        if owner.is_some() || group.is_some() {
-            fchown(file, owner, group)?;
-        }
-        file.set_permissions(fs::Permissions::from_mode(target.mode.bits()))
-    });
+    let written = disk::replace_file(&target.path, content, Some(FileAccess { mode: target.mode.bits(), owner, group }));
     written.map_err(|error| Failure::failed(format!("cannot write {}: {error}", target.path.display())))?;
     Ok(!is_same)
 }

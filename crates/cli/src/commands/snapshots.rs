@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use runtime::PendingFile;
+use disk::PendingFile;
 use serde::Serialize;
 use wire::v1::save_snapshot_reply::Part;
 
@@ -26,7 +26,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     }
     let local = |what: &str, error: std::io::Error| Failure::failed(format!("cannot {what} {shown}: {error}; nothing is left of it"));
     let mut parts = session.control()?.save_snapshot().await?;
-    let mut file = PendingFile::create(path).map_err(|error| local("create", error))?;
+    let mut file = disk::start_file(path).map_err(|error| local("create", error))?;
     let bar = session.out.show_progress(|| {
         let style = indicatif::ProgressStyle::with_template("{msg} {bar:30} {bytes} of about {total_bytes}, {bytes_per_sec}");
         let bar = indicatif::ProgressBar::no_length().with_message("saving");
@@ -82,6 +82,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
 
 /// Syncs the file and gives it its final name.
 pub(super) async fn finish_file(file: PendingFile, name: &str) -> Result<(), Failure> {
-    let finished = tokio::task::spawn_blocking(|| file.finish()).await.map_err(|_| Failure::failed("the thread that writes ended"))?;
+    let finished =
+        tokio::task::spawn_blocking(|| file.finish_in_any_folder()).await.map_err(|_| Failure::failed("the thread that writes ended"))?;
     finished.map_err(|error| Failure::failed(format!("cannot finish {name}: {error}; nothing is left of it")))
 }

@@ -4,7 +4,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use seams::{Disk, DiskFile, OpenMode};
+use seams::{Disk, PendingFile};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -14,41 +14,25 @@ use super::{
 
 /// Writes one file, record by record. All calls block. If it is dropped before [`SnapshotWriter::finish`], it removes the unfinished file.
 pub struct SnapshotWriter {
-    disk: Arc<dyn Disk>,
-    folder: PathBuf,
-    new: PathBuf,
     path: PathBuf,
-    file: Box<dyn DiskFile>,
+    file: PendingFile,
     order: u128,
     meta: Bytes,
     chunk: ChunkBuilder,
     chunks: u32,
     records: u64,
-    len: u64,
     hash: Sha256,
-    finished: bool,
 }
 
 impl SnapshotWriter {
     pub(super) fn create(disk: Arc<dyn Disk>, folder: &Path, order: u128, meta: &[u8]) -> Result<Self, SnapshotError> {
         check_size("meta", meta.len(), META_BYTES_MAX)?;
-        let new = folder.join(format!("{order:032x}.new"));
-        let file = disk.open(&new, OpenMode::CreateNew).map_err(SnapshotError::io("create", &new))?;
-        let mut writer = Self {
-            disk,
-            folder: folder.to_owned(),
-            path: folder.join(super::folder::name(order)),
-            new,
-            file,
-            order,
-            meta: Bytes::copy_from_slice(meta),
-            chunk: ChunkBuilder::new(),
-            chunks: 0,
-            records: 0,
-            len: 0,
-            hash: Sha256::new(),
-            finished: false,
-        };
+        let path = folder.join(super::folder::name(order));
+        let file =
+            PendingFile::create_new(disk, &path, folder.join(format!("{order:032x}.new"))).map_err(SnapshotError::io("create", &path))?;
+        let meta_bytes = Bytes::copy_from_slice(meta);
+        let mut writer =
+            Self { path, file, order, meta: meta_bytes, chunk: ChunkBuilder::new(), chunks: 0, records: 0, hash: Sha256::new() };
         writer.write(&Header::encode(order, meta))?;
         Ok(writer)
     }
@@ -75,20 +59,12 @@ impl SnapshotWriter {
             self.end_chunk()?;
         }
         let hash: [u8; 32] = self.hash.finalize_reset().into();
-        let footer = Footer { chunks: self.chunks, records: self.records, len: self.len, hash };
+        let footer = Footer { chunks: self.chunks, records: self.records, len: self.file.written(), hash };
         self.write(&footer.encode())?;
-        self.file.sync_data().map_err(SnapshotError::io("sync", &self.new))?;
-        self.disk.rename(&self.new, &self.path).map_err(SnapshotError::io("rename", &self.new))?;
-        self.finished = true;
-        self.disk.sync_dir(&self.folder).map_err(SnapshotError::io("sync", &self.folder))?;
-        Ok(SnapshotInfo {
-            path: self.path.clone(),
-            order: self.order,
-            meta: self.meta.clone(),
-            records: self.records,
-            bytes: self.len,
-            hash,
-        })
+        let Self { path, file, order, meta, records, .. } = self;
+        let bytes = file.written();
+        file.finish().map_err(SnapshotError::io("finish", &path))?;
+        Ok(SnapshotInfo { path, order, meta, records, bytes, hash })
     }
 
     fn end_chunk(&mut self) -> Result<(), SnapshotError> {
@@ -101,19 +77,9 @@ impl SnapshotWriter {
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
-        self.file.write_all_at(bytes, self.len).map_err(SnapshotError::io("write", &self.new))?;
+        self.file.write(bytes).map_err(SnapshotError::io("write", &self.path))?;
         self.hash.update(bytes);
-        self.len += bytes.len() as u64;
         Ok(())
-    }
-}
-
-impl Drop for SnapshotWriter {
-    fn drop(&mut self) {
-        if !self.finished {
-            // If the file cannot be removed now, opening the folder removes it later.
-            let _ = self.disk.remove_file(&self.new);
-        }
     }
 }
 

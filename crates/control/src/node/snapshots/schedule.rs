@@ -9,9 +9,9 @@ use std::{
 };
 
 use archive::{ArchiveError, Origin};
-use runtime::{PendingFile, RealDisk, config::SnapshotsConfig};
+use runtime::{RealDisk, config::SnapshotsConfig};
 use seal::NodeKeyPair;
-use seams::Disk;
+use seams::{Disk, PendingFile};
 use state::State;
 use types::{Position, UnixMillis};
 
@@ -112,7 +112,7 @@ fn save_file(core: &Core, config: &SnapshotsConfig, node_key: &Path, state: Stat
         remove_old(&*disk, &config.folder.join(left));
     }
     let path = config.folder.join(file_name(draft.header().created, position));
-    let mut file = PendingFile::create_on(disk.clone(), &path).map_err(failed("create", &path))?;
+    let mut file = PendingFile::create(disk.clone(), &path).map_err(failed("create", &path))?;
     draft.write(&mut |bytes| file.write(&bytes).map_err(ArchiveError::io("write")))?;
     file.finish().map_err(failed("finish", &path))?;
     let written = disk.open(&path, seams::OpenMode::Read).map_err(failed("read back", &path))?;

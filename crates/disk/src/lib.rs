@@ -1,19 +1,24 @@
-//! The real disk: `std::fs`, with modes that suit a secret store.
+//! The files of the machine, with modes that suit a secret store.
+//!
+//! [`RealDisk`] is [`seams::Disk`] on `std::fs`. Commands and clients write into the folders of their users with [`replace_file`] and
+//! [`start_file`].
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions},
     io,
-    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt},
+    os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown},
     path::Path,
 };
 
 use seams::{Disk, DiskFile, OpenMode};
 
+pub use seams::FileAccess;
+
 /// The mode of new folders. Only the owner has access.
-pub(crate) const FOLDER_MODE: u32 = 0o700;
+pub const FOLDER_MODE: u32 = 0o700;
 
 /// The mode of new files. Only the owner has access.
-pub(crate) const FILE_MODE: u32 = 0o600;
+const FILE_MODE: u32 = 0o600;
 
 /// The files and folders of the machine. New folders get mode 0700, and new files 0600. The name of a new folder is durable at once.
 /// Symbolic links are followed, because a data folder may be one.
@@ -65,6 +70,24 @@ impl Disk for RealDisk {
     }
 }
 
+/// An unfinished file on this machine.
+pub type PendingFile = seams::PendingFile<&'static RealDisk>;
+
+/// Starts a file that is written piece by piece, and gets its name when it is complete.
+pub fn start_file(path: &Path) -> io::Result<PendingFile> {
+    PendingFile::create(&RealDisk, path)
+}
+
+/// Replaces a file in one step. Several processes may do that at once, and the last one wins. Without `access`, only this user can read it.
+pub fn replace_file(path: &Path, bytes: &[u8], access: Option<FileAccess>) -> io::Result<()> {
+    let mut beside = path.as_os_str().to_owned();
+    beside.push(format!(".{}", std::process::id()));
+    let mut file = PendingFile::create_as(&RealDisk, path, beside.into())?;
+    file.write(bytes)?;
+    access.map_or(Ok(()), |access| file.set_access(access))?;
+    file.finish_in_any_folder()
+}
+
 /// Adds the path to the system's error, because "No such file or directory" alone does not say which one.
 fn name_operation(operation: &str, path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("cannot {operation} {}: {error}", path.display()))
@@ -79,6 +102,15 @@ impl DiskFile for RealFile {
 
     fn is_private(&self) -> io::Result<bool> {
         Ok(self.0.metadata()?.mode() & 0o077 == 0)
+    }
+
+    fn set_access(&self, FileAccess { mode, owner, group }: FileAccess) -> io::Result<()> {
+        if owner.is_some() || group.is_some() {
+            fchown(&self.0, owner, group)?;
+        }
+        self.0.set_permissions(fs::Permissions::from_mode(mode))?;
+        // An fdatasync alone would not make these durable.
+        self.0.sync_all()
     }
 
     fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
@@ -101,8 +133,6 @@ impl DiskFile for RealFile {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
-
     use super::*;
 
     #[test]
@@ -147,5 +177,43 @@ mod tests {
         assert_eq!(RealDisk.list(temporary.path()).unwrap(), ["a", "b"]);
         RealDisk.remove_file(&temporary.path().join("a")).unwrap();
         assert_eq!(RealDisk.list(temporary.path()).unwrap(), ["b"]);
+    }
+
+    #[test]
+    fn file_given_up_leaves_the_older_one_and_nothing_beside() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("a.cbsnap");
+        let write = |content: &[u8], finish: bool| {
+            let mut file = start_file(&path).unwrap();
+            file.write(&content[..1]).unwrap();
+            file.write(&content[1..]).unwrap();
+            assert_eq!(file.written(), content.len() as u64);
+            if finish {
+                file.finish().unwrap();
+            }
+        };
+        write(b"one", false);
+        assert!(fs::read_dir(folder.path()).unwrap().next().is_none());
+        write(b"one", true);
+        write(b"two", false);
+        assert_eq!(fs::read(&path).unwrap(), b"one");
+        write(b"two", true);
+        assert_eq!(fs::read(&path).unwrap(), b"two");
+        assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn replaced_file_has_its_mode_and_follows_no_link_that_was_left_beside_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, other) = (folder.path().join("app.env"), folder.path().join("other"));
+        fs::write(&other, "theirs").unwrap();
+        for (access, mode) in [(None, 0o600), (Some(FileAccess { mode: 0o640, owner: None, group: None }), 0o640)] {
+            std::os::unix::fs::symlink(&other, folder.path().join(format!("app.env.{}", std::process::id()))).unwrap();
+            replace_file(&path, b"ours", access).unwrap();
+            assert_eq!((fs::read(&path).unwrap(), fs::read(&other).unwrap()), (b"ours".to_vec(), b"theirs".to_vec()));
+            assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, mode);
+            assert_eq!(RealDisk.list(folder.path()).unwrap(), ["app.env", "other"]);
+        }
     }
 }
