@@ -15,6 +15,7 @@ use runtime::{
 use seal::JoinToken;
 use seams::{Clock, Disk};
 use state::record::NodeRole;
+use types::Backoff;
 use zeroize::Zeroizing;
 
 use crate::failure::failed;
@@ -126,7 +127,7 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
         // Docker makes a folder where the file to mount is missing.
         return Err(Failure::usage(format!("{} is a folder, but has to be a file with a join token", file.display())));
     }
-    let (clock, mut pause, mut was_wrong) = (RealClock::new(), PAUSE_MIN, false);
+    let (clock, mut backoff, mut was_wrong) = (RealClock::new(), Backoff::new(PAUSE_MIN, PAUSE_MAX), false);
     loop {
         let is_missing = match std::fs::read(file) {
             Ok(found) => Zeroizing::new(found).trim_ascii().is_empty(),
@@ -144,8 +145,7 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
             }
         }
         tracing::warn!(file = %file.display(), "waits for the join token: make one with `cinnabar node token create`, and write it there");
-        clock.sleep(pause).await;
-        pause = (pause * 2).min(PAUSE_MAX);
+        clock.sleep(backoff.next_pause()).await;
     }
 }
 

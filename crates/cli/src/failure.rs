@@ -66,9 +66,8 @@ impl Failure {
 
 impl From<crate::ContextError> for Failure {
     fn from(error: crate::ContextError) -> Self {
-        let source = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
         let is_write = matches!(error, crate::ContextError::Disk { .. });
         let advice = if is_write { "\n  The variable CINNABAR_CONFIG can name another file." } else { "" };
-        Self::usage(format!("{error}{source}{advice}"))
+        Self::usage(format!("{}{advice}", types::with_causes(&error)))
     }
 }

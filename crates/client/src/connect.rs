@@ -25,7 +25,6 @@ use tonic::{
 use crate::{
     ConfigError, Tls,
     config::{Config, Target},
-    error::list_causes,
     server,
 };
 
@@ -47,7 +46,7 @@ struct Unconnected(#[from] io::Error);
 
 /// Tells if a call failed before any part of it was sent. The server then cannot have carried it out.
 pub(crate) fn never_sent(status: &Status) -> bool {
-    list_causes(status).any(|cause| cause.is::<Unconnected>())
+    types::list_causes(status).any(|cause| cause.is::<Unconnected>())
 }
 
 /// Connects within a time limit. tonic has such a limit too, but its error does not say that nothing was sent.

@@ -3,6 +3,7 @@
 use std::{error::Error, time::Duration};
 
 use tonic::Status;
+use types::list_causes;
 use wire::{ERROR_METADATA, ErrorKind, PublicError};
 
 /// The configuration cannot be used. The messages never show the contents of files, keys or tokens.
@@ -105,10 +106,6 @@ fn was_closed(status: &Status) -> bool {
     list_causes(status)
         .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
         .any(|error| matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof))
-}
-
-pub(crate) fn list_causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
-    std::iter::successors(status.source(), |&cause| cause.source())
 }
 
 pub(crate) fn deadline_exceeded(limit: Duration) -> PublicError {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use types::{Backoff, jitter_between};
 use wire::PublicError;
 
 /// The rule for repetitions. The pauses double from `pause` to `pause_max`. Each is a random time between half and all of that.
@@ -32,12 +33,8 @@ impl Retries {
         if !error.kind.retryable() || attempts >= self.attempts_max {
             return None;
         }
-        let doubled = self.pause.saturating_mul(1 << attempts.saturating_sub(1).min(16)).min(self.pause_max);
-        // Jitter keeps clients that failed together from coming back together.
-        let half = doubled / 2;
-        let jitter = u64::try_from(half.as_micros()).unwrap_or(u64::MAX);
-        let pause = half + Duration::from_micros(random % jitter.saturating_add(1));
-        let pause = pause.max(error.retry_after.unwrap_or_default());
+        let most = Backoff::new(self.pause, self.pause_max).pause_after(attempts.saturating_sub(1));
+        let pause = jitter_between(most / 2, most, random).max(error.retry_after.unwrap_or_default());
         (pause < left).then_some(pause)
     }
 }

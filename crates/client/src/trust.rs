@@ -211,8 +211,10 @@ enum UpdateError {
 fn run_update(client: Client) -> Pin<Box<dyn Future<Output = ()> + Send>> {
     Box::pin(async move {
         if let Err(error) = client.update_from_cluster().await {
-            let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-            tracing::warn!(%error, cause, "the cluster has a new certificate authority, but this client cannot verify it yet; it will try again");
+            tracing::warn!(
+                error = types::with_causes(&error),
+                "the cluster has a new certificate authority, but this client cannot verify it yet; it will try again"
+            );
             retry::wait(RETRY_AFTER).await;
         }
         client.trust().busy.store(false, Ordering::Release);
@@ -227,8 +229,10 @@ pub(crate) async fn ask_every(every: Duration, client: impl Fn() -> Option<Clien
         let trust = client.trust();
         if !trust.busy.swap(true, Ordering::AcqRel) {
             if let Err(error) = trust.update_from_file() {
-                let cause = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
-                tracing::warn!(%error, cause, "cannot use the list of certificate authorities in the file; this client keeps the list that it has");
+                tracing::warn!(
+                    error = types::with_causes(&error),
+                    "cannot use the list of certificate authorities in the file; this client keeps the list that it has"
+                );
             }
             trust.busy.store(false, Ordering::Release);
         }

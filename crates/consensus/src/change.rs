@@ -25,7 +25,7 @@ use crate::{
     network::{self, Change, LeaderAnswer, Timed, encode_forward},
     options::{ADDRESS_BYTES_MAX, MEMBERS_MAX},
     peer::PeerRpc,
-    voter::{Backoff, Voter},
+    voter::{RETRIES, Voter, back_off},
 };
 
 /// A member that answered within this time counts as reachable. The time is several times that of an election, so that a busy member does
@@ -68,7 +68,7 @@ impl<R: Runtime> Voter<R> {
     /// Makes a change, here or at the leader. Every change may be repeated, so this retries until the deadline.
     pub(crate) async fn change_anywhere(self: &Arc<Self>, change: Change) -> Result<NodeId, ChangeError> {
         let deadline = R::Instant::now() + self.timing.deadline;
-        let (mut backoff, mut unknown, mut attempts) = (Backoff::new(), false, 0);
+        let (mut backoff, mut unknown, mut attempts) = (RETRIES, false, 0);
         loop {
             self.check_running().map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
             let left = deadline - R::Instant::now();
@@ -100,7 +100,7 @@ impl<R: Runtime> Voter<R> {
             if R::Instant::now() + LOOK_EVERY * 4 >= deadline || self.gives_up() {
                 return Err(if unknown { ChangeError::Unknown { reason } } else { ChangeError::Unavailable { reason } });
             }
-            backoff.wait::<R>().await;
+            back_off::<R>(&mut backoff).await;
         }
     }
 
@@ -361,7 +361,7 @@ impl<R: Runtime> Voter<R> {
     /// Returns how far the members have come, as the leader sees it.
     pub(crate) async fn overview_anywhere(&self) -> Result<Overview, ReadError> {
         let deadline = R::Instant::now() + self.timing.deadline;
-        let mut backoff = Backoff::new();
+        let mut backoff = RETRIES;
         loop {
             self.check_running().map_err(ReadError::Stopped)?;
             let left = deadline - R::Instant::now();
@@ -387,7 +387,7 @@ impl<R: Runtime> Voter<R> {
             if R::Instant::now() + LOOK_EVERY * 4 >= deadline || self.gives_up() {
                 return Err(ReadError::Unavailable { reason });
             }
-            backoff.wait::<R>().await;
+            back_off::<R>(&mut backoff).await;
         }
     }
 

@@ -43,7 +43,7 @@ use crate::{
     Runtime, lock,
     network::{decode_forward, encode_forward},
     peer::PeerRpc,
-    voter::{Backoff, Voter},
+    voter::{RETRIES, Voter, back_off},
 };
 
 /// The pause between two readings of the other clocks, and the first pause while too few are known.
@@ -96,12 +96,12 @@ impl<R: Runtime> Voter<R> {
     /// Returns the stamp for the next proposal of this node. A leader that has just started first waits for readings of the other clocks.
     /// Returns none if the deadline passes meanwhile.
     pub(crate) async fn stamp(&self, deadline: R::Instant) -> Option<UnixMillis> {
-        let mut backoff = Backoff::new();
+        let mut backoff = RETRIES;
         while self.verdict() == Verdict::Unknown && self.leads() && self.has_just_started() {
             if R::Instant::now() >= deadline {
                 return None;
             }
-            backoff.wait::<R>().await;
+            back_off::<R>(&mut backoff).await;
         }
         if mutation::is_on(Mutation::OwnClockBelieved) {
             return Some(self.clock.wall());

@@ -18,7 +18,7 @@ use crate::{
     error::ReadError,
     network::{LeaderAnswer, Timed, encode_forward},
     peer::PeerRpc,
-    voter::{ATTEMPT, Backoff, RETRY_MAX, Voter},
+    voter::{ATTEMPT, RETRIES, RETRY_MAX, Voter, back_off},
 };
 
 impl<R: Runtime> Voter<R> {
@@ -28,7 +28,7 @@ impl<R: Runtime> Voter<R> {
             return Ok(self.core.shown_state());
         }
         let deadline = R::Instant::now() + self.timing.deadline;
-        let mut backoff = Backoff::new();
+        let mut backoff = RETRIES;
         loop {
             self.check_running().map_err(ReadError::Stopped)?;
             let left = deadline - R::Instant::now();
@@ -46,7 +46,7 @@ impl<R: Runtime> Voter<R> {
                 let reason = format!("no majority has confirmed a leader within {:?} ({reason})", self.timing.deadline);
                 return Err(ReadError::Unavailable { reason });
             }
-            backoff.wait::<R>().await;
+            back_off::<R>(&mut backoff).await;
         }
     }
 
@@ -65,7 +65,7 @@ impl<R: Runtime> Voter<R> {
     /// Has a majority confirm that this node leads, and returns the index that a reader must wait for.
     pub(crate) async fn read_index_here(&self, within: Duration) -> LeaderAnswer<u64> {
         let deadline = R::Instant::now() + within;
-        let mut backoff = Backoff::new();
+        let mut backoff = RETRIES;
         loop {
             let left = deadline - R::Instant::now();
             match R::timeout(left, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
@@ -85,7 +85,7 @@ impl<R: Runtime> Voter<R> {
                 Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {}
                 Err(_) => return LeaderAnswer::NotDone("no majority confirms the leader".to_owned()),
             }
-            backoff.wait::<R>().await;
+            back_off::<R>(&mut backoff).await;
         }
     }
 }

@@ -17,7 +17,7 @@ use seams::Clock;
 use serde::de::DeserializeOwned;
 use store::LogWriter;
 use tokio::sync::Semaphore;
-use types::{LogIndex, NodeId};
+use types::{Backoff, LogIndex, NodeId};
 
 use crate::{
     Runtime,
@@ -221,19 +221,13 @@ impl<R: Runtime> Voter<R> {
     }
 }
 
-/// The pauses between retries. They double, with jitter, so that callers who wait for the same election do not all come back at once.
-pub(crate) struct Backoff(Duration);
+/// The pauses between the attempts to reach a leader.
+pub(crate) const RETRIES: Backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
 
-impl Backoff {
-    pub(crate) fn new() -> Self {
-        Self(RETRY_FIRST)
-    }
-
-    pub(crate) async fn wait<R: Runtime>(&mut self) {
-        let most = self.0.as_micros() as u64;
-        // openraft draws this number from the randomness of the runtime, which a simulation seeds.
-        let draw = Config { election_timeout_min: most / 2, election_timeout_max: most, ..Config::default() };
-        R::sleep(Duration::from_micros(draw.new_rand_election_timeout::<R>())).await;
-        self.0 = (self.0 * 2).min(RETRY_MAX);
-    }
+/// Waits for the next attempt. The pause has jitter, so that callers who wait for the same election do not all come back at once.
+pub(crate) async fn back_off<R: Runtime>(backoff: &mut Backoff) {
+    let most = backoff.next_pause().as_micros() as u64;
+    // openraft draws this number from the randomness of the runtime, which a simulation seeds.
+    let draw = Config { election_timeout_min: most / 2, election_timeout_max: most, ..Config::default() };
+    R::sleep(Duration::from_micros(draw.new_rand_election_timeout::<R>())).await;
 }

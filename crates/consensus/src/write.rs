@@ -25,7 +25,7 @@ use crate::{
     network::{AppliedEntry, LeaderAnswer, ProposeCall},
     peer::{PeerError, PeerRpc},
     raft::Proposal,
-    voter::{ATTEMPT, Backoff, RETRY_MAX, Voter},
+    voter::{ATTEMPT, RETRIES, RETRY_MAX, Voter, back_off},
 };
 
 /// A leader does not propose a command for one of these reasons.
@@ -58,7 +58,7 @@ impl<R: Runtime> Voter<R> {
     ) -> Result<Reply, ProposeError> {
         let deadline = R::Instant::now() + within;
         // After a lost attempt the command may be in the log. From then on only a reply or a refusal of `apply` tells the outcome.
-        let (mut backoff, mut lost) = (Backoff::new(), false);
+        let (mut backoff, mut lost) = (RETRIES, false);
         let reason = loop {
             match self.check_running() {
                 Ok(()) => {}
@@ -85,7 +85,7 @@ impl<R: Runtime> Voter<R> {
                 break format!("the cluster did not accept it within {within:.1?} ({reason})");
             }
             metrics::counter!("cinnabar_consensus_proposal_retries_total").increment(1);
-            backoff.wait::<R>().await;
+            back_off::<R>(&mut backoff).await;
         };
         Err(if lost { ProposeError::Unknown { reason } } else { ProposeError::Unavailable { reason } })
     }
@@ -131,14 +131,14 @@ impl<R: Runtime> Voter<R> {
         let bytes = encode(&Command { stamp, ..command }).map_err(malformed)?;
         let (voter, length) = (self.clone(), bytes.len());
         let work = async move {
-            let mut backoff = Backoff::new();
+            let mut backoff = RETRIES;
             loop {
                 match voter.append_command(bytes.clone(), deadline).await {
                     // No majority has confirmed this leader yet. That takes a few milliseconds after an election.
                     LeaderAnswer::NotLeader(None) if voter.leads() && R::Instant::now() < deadline && !voter.gives_up() => {}
                     answer => return answer,
                 }
-                backoff.wait::<R>().await;
+                back_off::<R>(&mut backoff).await;
             }
         };
         Ok(self.run_tracked(length, deadline - R::Instant::now(), work).await)

@@ -9,7 +9,7 @@ use consensus::{ClockStanding, Consensus};
 use feed::Publisher;
 use runtime::{TokioSpawn, listen::Peer, tls::PeerCertificate};
 use seal::KeyRing;
-use seams::{Clock, Entropy, Spawn};
+use seams::{Clock, Entropy, Spawn, timeout};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use types::{ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, UnixMillis};
@@ -18,7 +18,7 @@ use crate::{
     api::limits::Limits,
     audit::log::Audit,
     cluster::{enrol::enrolment::Enrolment, peers::Transport, scripts::Scripts, watermarks::Standings},
-    node::{lookups::Lookups, recent::RecentChanges, timing::timeout},
+    node::{lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
 };
 

@@ -11,4 +11,3 @@ pub(crate) mod options;
 pub(crate) mod recent;
 pub(crate) mod server;
 pub(crate) mod snapshots;
-pub(crate) mod timing;

@@ -6,7 +6,7 @@ use std::{io, sync::Arc, time::Duration};
 use futures::{Stream, StreamExt};
 use lookup::{FrameLimits, Service};
 use runtime::{TokioSpawn, config::ConnectionLimits, listen::UnixConnection};
-use seams::{Clock, Spawn};
+use seams::{Clock, Spawn, timeout};
 use tokio::{io::AsyncReadExt, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use wire::frames;
@@ -64,9 +64,5 @@ pub(crate) fn split_protocols(
 /// Reads the first four bytes. Returns none if the connection ends or the time is over.
 async fn read_preface(stream: &mut UnixConnection, within: Duration, clock: &dyn Clock) -> Option<[u8; 4]> {
     let mut preface = [0; 4];
-    tokio::select! {
-        biased;
-        read = stream.read_exact(&mut preface) => read.ok().map(|_| preface),
-        () = clock.sleep(within) => None,
-    }
+    timeout(clock, within, stream.read_exact(&mut preface)).await?.ok().map(|_| preface)
 }

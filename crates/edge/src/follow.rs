@@ -10,6 +10,7 @@ use feed::{CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOp
 use seams::{Clock, Dial, Disk, Entropy};
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
+use types::Backoff;
 use wire::internal::{SubscribeDown, SubscribeUp};
 
 use crate::{glue::Glue, table::SledTables};
@@ -66,14 +67,15 @@ impl FollowerTask {
     /// can send such a proof, because this edge accepts no other certificate (`upstream.rs`).
     pub(crate) async fn run(self, first: Follower, stop: CancellationToken) {
         let mut opened = Ok(first);
-        let mut pauses = Pauses::default();
+        // Only a durable write resets these pauses. Opening the follower only reads, which does not prove that the disk can be written.
+        let mut pauses = Backoff::new(REOPEN_MIN, REOPEN_MAX);
         while opened.is_err() || !stop.is_cancelled() {
             let ended = match opened {
                 Ok(follower) => self.run_follower(follower, &mut pauses, &stop).await,
                 Err(error) => Err(error),
             };
             let Err(error) = ended else { return };
-            let (chain, pause) = (types::with_causes(&error), pauses.next());
+            let (chain, pause) = (types::with_causes(&error), pauses.next_pause());
             metrics::counter!("cinnabar_edge_follower_failures_total", "node" => self.options.node.to_string()).increment(1);
             tracing::error!(
                 error = chain,
@@ -90,7 +92,7 @@ impl FollowerTask {
         }
     }
 
-    async fn run_follower(&self, follower: Follower, pauses: &mut Pauses, stop: &CancellationToken) -> Result<(), FeedError> {
+    async fn run_follower(&self, follower: Follower, pauses: &mut Backoff, stop: &CancellationToken) -> Result<(), FeedError> {
         let status = follower.status();
         let durable = status.borrow().durable;
         let revoked = self.until_revoked(follower.status());
@@ -141,40 +143,5 @@ impl FollowerHealth {
             }
             Self::Failed(error) => Some(format!("not following: {error}")),
         }
-    }
-}
-
-/// The pauses after failures of the disk. Opening the follower only reads, so success there does not prove that the disk can be written.
-struct Pauses(Duration);
-
-impl Default for Pauses {
-    fn default() -> Self {
-        Self(REOPEN_MIN)
-    }
-}
-
-impl Pauses {
-    /// Starts again with the shortest pause, because something was written to the disk.
-    fn reset(&mut self) {
-        *self = Self::default();
-    }
-
-    fn next(&mut self) -> Duration {
-        let longer = (self.0 * 2).min(REOPEN_MAX);
-        std::mem::replace(&mut self.0, longer)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pauses_grow_until_something_has_become_durable() {
-        let mut pauses = Pauses::default();
-        let seconds: Vec<_> = (0..8).map(|_| pauses.next().as_secs()).collect();
-        assert_eq!(seconds, [1, 2, 4, 8, 16, 32, 60, 60]);
-        pauses.reset();
-        assert_eq!(pauses.next(), REOPEN_MIN);
     }
 }

@@ -1,10 +1,9 @@
 //! One call to one control node. Its failure decides whether another node is asked.
 
-use std::{error::Error, fmt::Display, future::Future, time::Duration};
+use std::{fmt::Display, future::Future, time::Duration};
 
-use futures::future::{Either, select};
 use runtime::tls::ConnectError;
-use seams::{Clock, Entropy};
+use seams::{Clock, Entropy, timeout};
 use tonic::{Response, Status};
 use wire::PublicError;
 
@@ -32,18 +31,15 @@ impl AttemptError {
 
 /// Waits for an endpoint's answer, and sorts its failure.
 pub(crate) async fn await_answer<T>(clock: &dyn Clock, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, AttemptError> {
-    match select(std::pin::pin!(call), clock.sleep(ATTEMPT_WITHIN)).await {
-        Either::Left((Ok(response), _)) => Ok(response.into_inner()),
-        Either::Left((Err(status), _)) => Err(classify_failure(&status)),
-        Either::Right(_) => Err(AttemptError::Later(format!("no answer within {ATTEMPT_WITHIN:?}"))),
-    }
+    let late = || AttemptError::Later(format!("no answer within {ATTEMPT_WITHIN:?}"));
+    let answer = timeout(clock, ATTEMPT_WITHIN, call).await.ok_or_else(late)?;
+    answer.map(Response::into_inner).map_err(|status| classify_failure(&status))
 }
 
 fn classify_failure(status: &Status) -> AttemptError {
     let public = PublicError::from_status(status);
-    let causes = std::iter::successors(Error::source(status), |cause: &&(dyn Error + 'static)| (**cause).source());
-    if let Some(error) = causes.clone().find_map(|cause| cause.downcast_ref::<ConnectError>()) {
-        let source = Error::source(error).map(|source| format!(": {source}")).unwrap_or_default();
+    if let Some(error) = types::list_causes(status).find_map(|cause| cause.downcast_ref::<ConnectError>()) {
+        let source = types::and_causes(String::new(), error);
         return match error {
             ConnectError::Handshake { .. } => {
                 AttemptError::NotBelieved(format!("the TLS handshake failed{source}{}", advise_on_clocks(&source)))
@@ -52,7 +48,7 @@ fn classify_failure(status: &Status) -> AttemptError {
         };
     }
     if public.kind.retryable() {
-        return AttemptError::Later(causes.fold(public.message, |line, cause| format!("{line}: {cause}")));
+        return AttemptError::Later(types::and_causes(public.message, status));
     }
     // The message of a refusal says what to do next.
     let request = if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };
@@ -71,6 +67,5 @@ fn advise_on_clocks(cause: &str) -> &'static str {
 
 /// Returns a random wait between half of `about` and one and a half times `about`.
 pub(crate) fn jittered(entropy: &dyn Entropy, about: Duration) -> Duration {
-    let thousandths = 500 + u32::try_from(entropy.number() % 1001).unwrap_or_default();
-    about * thousandths / 1000
+    types::jitter_between(about / 2, about * 3 / 2, entropy.number())
 }

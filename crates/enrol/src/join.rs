@@ -16,7 +16,7 @@ use runtime::{
 use seal::{JoinToken, NodeKeyPair};
 use seams::{Clock, Disk, Entropy};
 use state::record::{NodeRole, SignerSetRecord};
-use types::{ClusterId, NodeId, NodeName};
+use types::{Backoff, ClusterId, NodeId, NodeName};
 use wire::internal::{ControlNode, EnrolledRole, JoinReply, JoinRequest, enrol_client::EnrolClient};
 use zeroize::Zeroizing;
 
@@ -121,7 +121,7 @@ async fn ask_until_admitted<'a>(
     tls: &ClientTls,
     request: &JoinRequest,
 ) -> Result<(&'a HostPort, JoinReply), EnrolError> {
-    let mut wait = RETRY_MIN;
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         let (mut attempts, mut believed) = (Vec::new(), options.endpoints.is_empty());
         for endpoint in options.endpoints {
@@ -140,9 +140,9 @@ async fn ask_until_admitted<'a>(
             let what = "joining (is the token of this cluster, and are these its control nodes?)";
             return Err(EnrolError::Nowhere { what, attempts });
         }
+        let wait = backoff.next_pause();
         tracing::warn!(attempts, again_in = ?wait, "no control node has admitted this node yet");
         options.clock.sleep(jittered(options.entropy, wait)).await;
-        wait = (wait * 2).min(RETRY_MAX);
     }
 }
 

@@ -25,7 +25,7 @@ use runtime::{
 use seams::{Clock, Entropy};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
-use types::{NodeName, UnixMillis};
+use types::{Backoff, NodeName, UnixMillis};
 use wire::internal::{RenewRequest, enrol_client::EnrolClient};
 
 use crate::{
@@ -212,7 +212,7 @@ impl Renewal {
             Err(error) => {
                 memory.failures = memory.failures.saturating_add(1);
                 let most = (life / 20).clamp(RETRY_MIN, RETRY_MAX);
-                let wait = jittered(&*self.entropy, (RETRY_MIN * 2u32.saturating_pow(memory.failures.min(12) - 1)).min(most));
+                let wait = jittered(&*self.entropy, Backoff::new(RETRY_MIN, most).pause_after(memory.failures.min(12) - 1));
                 memory.retry_at = self.clock.monotonic() + wait;
                 self.log_failure(&held, &error, wait);
                 wait.min(LOOK_EVERY)
@@ -233,7 +233,7 @@ impl Renewal {
                         memory.held = Some(found);
                     }
                     Err(error) => {
-                        tracing::error!(node = %self.name, %error, cause = ?std::error::Error::source(&error), "the renewed certificate cannot be used; the old one stays in use")
+                        tracing::error!(node = %self.name, error = types::with_causes(&error), "the renewed certificate cannot be used; the old one stays in use")
                     }
                 }
             }

@@ -11,6 +11,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use seams::{
     Link, LinkClosed, RecvHalf, SendHalf,
     mutation::{self, Mutation},
+    timeout,
 };
 use types::{FeatureLevel, Generation, Hash, NodeId, Position, Revision, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
@@ -143,11 +144,8 @@ async fn serve(
 
 /// Receives the hello and checks its cluster, node, chain and feature level.
 async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Publisher, session: &Session) -> Result<Greeting, ServeEnd> {
-    let first = tokio::select! {
-        biased;
-        first = receiver.recv() => first.map_err(ServeEnd::Closed)?,
-        () = publisher.parts.clock.sleep(session.hello_within) => return Err(refuse(RefusedKind::TooSlow, "no hello came")),
-    };
+    let first = timeout(&*publisher.parts.clock, session.hello_within, receiver.recv()).await;
+    let first = first.ok_or_else(|| refuse(RefusedKind::TooSlow, "no hello came"))?.map_err(ServeEnd::Closed)?;
     let Some(Up::Hello(hello)) = first.message else {
         return Err(refuse(RefusedKind::Protocol, "the first message must be a hello"));
     };
@@ -428,14 +426,12 @@ struct Sender {
 impl Sender {
     /// Sends a message, or gives up after the deadline. Nobody then knows if the message was sent, so the stream must end.
     async fn send(&mut self, message: Message) -> Result<(), ServeEnd> {
-        tokio::select! {
-            biased;
-            sent = self.half.send(SubscribeDown { message: Some(message) }) => sent.map_err(ServeEnd::Closed),
-            () = self.publisher.parts.clock.sleep(self.within) => {
-                self.is_stuck = true;
-                Err(refuse(RefusedKind::TooSlow, "the subscriber does not read"))
-            }
-        }
+        let sending = self.half.send(SubscribeDown { message: Some(message) });
+        let Some(sent) = timeout(&*self.publisher.parts.clock, self.within, sending).await else {
+            self.is_stuck = true;
+            return Err(refuse(RefusedKind::TooSlow, "the subscriber does not read"));
+        };
+        sent.map_err(ServeEnd::Closed)
     }
 }
 

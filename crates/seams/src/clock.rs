@@ -1,8 +1,8 @@
 //! Interfaces to time and to background tasks.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, select};
 use types::UnixMillis;
 
 pub trait Clock: Send + Sync + 'static {
@@ -14,6 +14,14 @@ pub trait Clock: Send + Sync + 'static {
 
     /// Completes after `duration` of monotonic time. Dropping the future cancels the wait.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
+}
+
+/// Returns the result of `work`, or `None` if it takes longer than `limit`. Work that is ready wins, even if the time is over.
+pub async fn timeout<T>(clock: &dyn Clock, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
+    match select(pin!(work), clock.sleep(limit)).await {
+        Either::Left((result, _)) => Some(result),
+        Either::Right(_) => None,
+    }
 }
 
 /// Starts background tasks and tracks them until they end.

@@ -10,16 +10,19 @@ pub fn with_causes(error: &dyn Error) -> String {
 
 /// Appends the causes of `error` to `told`, the text that already describes the error itself.
 pub fn and_causes(mut told: String, error: &dyn Error) -> String {
-    let mut next = error.source();
-    while let Some(cause) = next {
+    for cause in list_causes(error) {
         let text = cause.to_string();
         if !told.contains(&text) {
             told.push_str(": ");
             told.push_str(&text);
         }
-        next = cause.source();
     }
     told
+}
+
+/// Lists the causes of `error`, the nearest first.
+pub fn list_causes(error: &dyn Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(error.source(), |&cause| cause.source())
 }
 
 #[cfg(test)]

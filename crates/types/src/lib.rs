@@ -10,6 +10,7 @@
 
 #![warn(missing_docs)]
 
+mod backoff;
 mod causes;
 mod consumer;
 mod hex;
@@ -22,7 +23,8 @@ mod roughly;
 mod scope;
 mod sealed;
 
-pub use causes::{and_causes, with_causes};
+pub use backoff::{Backoff, jitter_between};
+pub use causes::{and_causes, list_causes, with_causes};
 pub use consumer::{ConsumerKind, ConsumerRef, ParseConsumerError};
 pub use hex::{from_hex, to_hex};
 pub use ids::{

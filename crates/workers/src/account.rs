@@ -11,6 +11,7 @@ use runtime::config::WorkersConfig;
 use seams::Clock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use types::Backoff;
 
 use crate::{
     edge_socket::EdgeSocket,
@@ -137,16 +138,15 @@ async fn retry_left_out(shared: Shared, plan: AccountPlan, mut history: History)
     if left_out.is_empty() {
         return std::future::pending().await;
     }
-    let mut pause = LEFT_OUT_FIRST;
+    let mut backoff = Backoff::new(LEFT_OUT_FIRST, LEFT_OUT_MAX);
     loop {
-        shared.clock.sleep(pause).await;
+        shared.clock.sleep(backoff.next_pause()).await;
         for service in &left_out {
             if start::would_run(&shared, &plan, service).await {
                 history.faults.remove(service);
                 return start(shared, plan, history, Duration::ZERO).await;
             }
         }
-        pause = (pause * 2).min(LEFT_OUT_MAX);
     }
 }
 

@@ -14,7 +14,7 @@ use hyper::{
     header::{ETAG, HOST, IF_NONE_MATCH},
 };
 use hyper_util::rt::TokioIo;
-use seams::Clock;
+use seams::{Clock, timeout};
 use tokio::net::UnixStream;
 use tower::BoxError;
 
@@ -52,11 +52,8 @@ impl EdgeSocket {
 
     /// Returns none if the resource still has the tag `known` after `wait`.
     pub async fn get_if_changed(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<Answer>, SocketError> {
-        let (status, answer) = tokio::select! {
-            biased;
-            answer = self.exchange(path, known) => answer.map_err(|source| self.unreachable(source))?,
-            () = self.clock.sleep(wait + ANSWER_WITHIN) => return Err(self.unreachable("no answer in time".into())),
-        };
+        let answer = timeout(&*self.clock, wait + ANSWER_WITHIN, self.exchange(path, known)).await;
+        let (status, answer) = answer.unwrap_or_else(|| Err("no answer in time".into())).map_err(|source| self.unreachable(source))?;
         match status {
             StatusCode::OK => Ok(Some(answer)),
             StatusCode::NOT_MODIFIED => Ok(None),

@@ -10,7 +10,7 @@ use std::{
 
 use futures::StreamExt;
 use rustix::fs::{MemfdFlags, memfd_create};
-use seams::Clock;
+use seams::{Clock, timeout};
 use tempfile::TempDir;
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 use tokio_util::codec::{FramedRead, LinesCodec};
@@ -72,11 +72,7 @@ impl Process {
         let codec = || LinesCodec::new_with_max_length(LINE_BYTES_MAX);
         let (mut out, mut err) = (FramedRead::new(out, codec()), FramedRead::new(err, codec()));
         let within = START_WITHIN + START_WITHIN_EACH * u32::try_from(sockets).unwrap_or(u32::MAX);
-        tokio::select! {
-            biased;
-            ended = wait_until_listening(&mut out, &mut err, sockets, &logs) => ended?,
-            () = clock.sleep(within) => return Err(StartError::Late(within)),
-        }
+        timeout(clock, within, wait_until_listening(&mut out, &mut err, sockets, &logs)).await.ok_or(StartError::Late(within))??;
         tokio::spawn(async move {
             // Both end with the process.
             let (out, err) = (logs.follow(out), logs.follow(err));
@@ -99,10 +95,8 @@ impl Process {
             // It may have ended by itself.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
-        tokio::select! {
-            biased;
-            _ = self.child.wait() => {}
-            () = clock.sleep(DRAIN) => drop(self.child.start_kill()),
+        if timeout(clock, DRAIN, self.child.wait()).await.is_none() {
+            drop(self.child.start_kill());
         }
     }
 }

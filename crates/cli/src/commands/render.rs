@@ -16,6 +16,7 @@ use disk::FileAccess;
 use nix::unistd::{Group, User};
 use runtime::process::{Hangup, cancelled_by_signals, notify_ready, with_inherited_umask};
 use tokio::time::Instant;
+use types::Backoff;
 use wire::v1;
 use zeroize::Zeroizing;
 
@@ -57,16 +58,18 @@ async fn render_files(session: &Session, arguments: RenderArgs) -> Result<(), Fa
     notify_ready("the files are written");
     let mut failure = broken;
     let mut said: Option<String> = None;
-    let mut retry_after = RETRY_AFTER;
+    let mut backoff = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX);
     loop {
         let text = failure.as_ref().map(ToString::to_string);
         if let Some(new) = text.as_ref().filter(|new| said.as_ref() != Some(new)) {
             session.out.say(new);
         }
         said = text;
-        let retry_at = failure.is_some().then(|| Instant::now() + retry_after);
         // A command may have an effect even if it fails, such as a restart. So the pauses between the attempts grow.
-        retry_after = if failure.is_some() { (retry_after * 2).min(RETRY_AFTER_MAX) } else { RETRY_AFTER };
+        let retry_at = failure.is_some().then(|| Instant::now() + backoff.next_pause());
+        if failure.is_none() {
+            backoff.reset();
+        }
         seen = wait_for_new_tags(&edge, seen, retry_at).await;
         failure = write_all(session, &plan, &edge, &mut commands).await.unwrap_or_else(Some);
     }

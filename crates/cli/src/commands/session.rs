@@ -236,8 +236,7 @@ impl Session {
 
 /// Makes the failure for a context whose address, certificate or token cannot be used.
 fn explain_bad_context(error: ConfigError) -> Failure {
-    let cause = std::error::Error::source(&error).map(|cause| format!(": {cause}")).unwrap_or_default();
-    Failure::usage(format!("the context cannot be used: {error}{cause}"))
+    Failure::usage(format!("the context cannot be used: {}", types::with_causes(&error)))
 }
 
 /// Describes an incomplete wait. Every edge that the asked control node knows holds the position. But it does not hear some other nodes,

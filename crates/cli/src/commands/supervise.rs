@@ -21,6 +21,7 @@ use tokio::{
     sync::mpsc,
     task::JoinHandle,
 };
+use types::Backoff;
 
 use super::{
     Session,
@@ -77,7 +78,7 @@ pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), F
 
 /// Waits until there are new values with which the command can start. Returns the variables that it will get.
 async fn wait_until_restart(session: &Session, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Vec<Variable> {
-    let mut retry_after = RETRY_AFTER;
+    let mut backoff = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX);
     loop {
         let other = wait_for_new_values(session, edge, arguments, held).await;
         let after = draw_delay(arguments.spread);
@@ -87,12 +88,12 @@ async fn wait_until_restart(session: &Session, edge: &EdgeReader, arguments: &Ex
             return next;
         }
         // A service that runs with old values is better than one that cannot start with the new ones.
+        let retry_after = backoff.next_pause();
         let seconds = retry_after.as_secs();
         session.out.say(&format!(
             "the command could not start with its new values, so it goes on with the old ones; the next attempt is in {seconds} s"
         ));
         pause(retry_after).await;
-        retry_after = (retry_after * 2).min(RETRY_AFTER_MAX);
     }
 }
 

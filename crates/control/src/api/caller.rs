@@ -9,6 +9,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use seams::mutation::{self, Mutation};
+use seams::timeout;
 use state::{
     Grant, GrantScope, Operation, Operator, Permission, Principal, Rights, State,
     record::{NodeRole, RequestOwner},
@@ -23,7 +24,6 @@ use crate::{
     },
     core::Core,
     error,
-    node::timing::timeout,
 };
 
 /// [`Core::identify_here`] waits this long for the newest state before it checks whether there is a leader.

@@ -5,7 +5,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use prost::Message;
-use seams::Spawn;
+use seams::{Spawn, timeout};
 use types::RequestId;
 use wire::{ErrorKind, PublicError, parse};
 use zeroize::Zeroizing;
@@ -20,7 +20,6 @@ use crate::{
     cluster::hand_over::hand_over,
     core::Core,
     keys,
-    node::timing::timeout,
 };
 
 /// A message that asks for a change. It may carry an id, by which a retry is recognised.

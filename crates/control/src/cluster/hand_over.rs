@@ -17,6 +17,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use consensus::PeerError;
 use prost::Message;
+use seams::timeout;
 use types::NodeId;
 use wire::{
     ErrorKind, PublicError, REQUEST_BYTES_MAX,
@@ -29,7 +30,6 @@ use crate::{
     api::call::{Call, Credential},
     cluster::peers::classify_failure,
     core::Core,
-    node::timing::timeout,
 };
 
 /// A request grows by at most this much when it is handed over.

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use feed::Liveness;
+use seams::timeout;
 use state::{State, record::NodeRole};
 use types::{NodeId, Position};
 
 use super::watermarks::PeerCalls;
-use crate::{core::Core, node::timing::timeout};
+use crate::core::Core;
 
 /// Check this often whether a silent control node is still a member.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

@@ -6,11 +6,12 @@ use std::{
 };
 
 use runtime::health::Check;
+use seams::timeout;
 use state::State;
 use types::{NodeId, to_millis};
 use wire::{ErrorKind, PublicError};
 
-use crate::{core::Core, error::damaged, node::timing::timeout};
+use crate::{core::Core, error::damaged};
 
 /// Report a missing leader only after this time, which is longer than an ordinary election.
 const TOLD_AFTER: Duration = Duration::from_secs(5);

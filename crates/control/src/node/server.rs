@@ -370,8 +370,7 @@ fn read_key<T, E: std::error::Error + Send + Sync + 'static>(
 
 fn log_end(what: &str, result: Result<(), impl Into<Box<dyn std::error::Error + Send + Sync>>>) {
     if let Err(error) = result {
-        let error = error.into();
-        tracing::error!(what, %error, cause = ?error.source(), "a server ended with an error");
+        tracing::error!(what, error = types::with_causes(&*error.into()), "a server ended with an error");
     }
 }
 

@@ -9,6 +9,7 @@ mod notes;
 use std::{sync::Arc, time::Duration};
 
 use consensus::{ChangeError, Membership, Overview};
+use seams::timeout;
 use state::{GrantScope, MemberChange, State, record::NodeRole};
 use types::{LogIndex, NodeId, to_millis};
 use wire::{ErrorKind, PublicError, v1};
@@ -19,7 +20,6 @@ use crate::{
     cluster::{enrol::signers, hand_over},
     core::Core,
     error::{damaged, not_read},
-    node::timing::timeout,
 };
 
 /// `status` waits this long for an election before it reports that there is no leader.

@@ -15,7 +15,7 @@ use futures::FutureExt;
 use seams::{BoxFuture, Clock, Dial, DialError, Entropy, Link, LinkClosed};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
-use types::{ClusterId, FeatureLevel, NodeId, Position, UnixMillis, to_millis};
+use types::{Backoff, ClusterId, FeatureLevel, NodeId, Position, UnixMillis, jitter_between, to_millis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
 use super::{DurablePosition, FollowerCore, KeyReceiver, core::SET_OVERHEAD, turns::PeerTurns};
@@ -412,9 +412,8 @@ impl Follower {
 
     /// Returns a random wait, so that a thousand edges do not come back at once. Its limit doubles with each failure.
     fn backoff(&self, failures: u32) -> Duration {
-        let bound = self.options.backoff_min.saturating_mul(1 << failures.min(16)).min(self.options.backoff_max);
-        let micros = u64::try_from(bound.as_micros()).unwrap_or(u64::MAX).max(1);
-        Duration::from_micros(self.parts.entropy.number() % micros)
+        let bound = Backoff::new(self.options.backoff_min, self.options.backoff_max).pause_after(failures);
+        jitter_between(Duration::ZERO, bound, self.parts.entropy.number())
     }
 }
 

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::body::{Body, HttpBody};
 use http_body_util::BodyExt;
+use seams::timeout;
 use serde::{
     Deserialize,
     de::{DeserializeOwned, IgnoredAny},
@@ -13,7 +14,7 @@ use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError};
 use zeroize::Zeroizing;
 
-use crate::{core::Core, node::timing::timeout};
+use crate::core::Core;
 
 /// A body must arrive within this time. A slower client can send less at once.
 const WITHIN: Duration = Duration::from_secs(30);

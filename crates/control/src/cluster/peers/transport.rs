@@ -18,7 +18,7 @@ use runtime::{
     config::{HostPort, TlsFiles},
     tls::{ClientTls, ConnectError, Expect, PeerCertificate, ServerCheck},
 };
-use seams::Clock;
+use seams::{Clock, timeout};
 use tonic::{Code, Status, transport::Channel};
 use types::{ClusterId, NodeId};
 use wire::internal::{RaftCall, RaftRequest, raft_client::RaftClient};
@@ -27,7 +27,6 @@ use super::{
     MESSAGE_BYTES_MAX, Registry, Standing,
     stream::{Appends, Opening},
 };
-use crate::node::timing::timeout;
 
 /// Calls of the same lane share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -208,12 +207,8 @@ impl PeerTransport for Transport {
 /// Decides whether a failed call may have arrived. Nothing was done for certain in two cases only: there was no connection, or the peer
 /// refused the caller.
 pub(crate) fn classify_failure(to: NodeId, status: &Status) -> PeerError {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        if error.downcast_ref::<ConnectError>().is_some() {
-            return PeerError::Unreachable { to, reason: types::with_causes(error) };
-        }
-        cause = error.source();
+    if let Some(error) = types::list_causes(status).find(|cause| cause.is::<ConnectError>()) {
+        return PeerError::Unreachable { to, reason: types::with_causes(error) };
     }
     match status.code() {
         Code::Unauthenticated | Code::PermissionDenied | Code::FailedPrecondition => {

@@ -3,12 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use seams::Entropy;
+use seams::{Entropy, timeout};
 use tokio_util::sync::CancellationToken;
-use types::NodeId;
+use types::{Backoff, NodeId, jitter_between};
 
 use super::{Exchange, PeerCalls, SILENCE_MAX};
-use crate::node::timing::timeout;
 
 /// Look this often for control nodes that came or went.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -63,7 +62,7 @@ struct PeerListener {
 impl PeerListener {
     /// Listens until `stop` is cancelled, and starts again after each failure.
     async fn listen(self, stop: CancellationToken) -> NodeId {
-        let mut pause = RETRY_FIRST;
+        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
             let heard = tokio::select! {
                 biased;
@@ -73,16 +72,16 @@ impl PeerListener {
             self.exchange.mark_silent(self.node);
             if heard.any {
                 tracing::warn!(node = %self.node, reason = heard.end, "a control node has fallen silent: the positions of its edges are shown as last reported");
-                pause = RETRY_FIRST;
+                backoff.reset();
             } else {
                 tracing::debug!(node = %self.node, reason = heard.end, "a control node can't be heard; it is tried again");
             }
+            let pause = backoff.next_pause();
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                () = self.exchange.clock.sleep(self.jittered(pause)) => {}
+                () = self.exchange.clock.sleep(jitter_between(pause / 2, pause, self.entropy.number())) => {}
             }
-            pause = (pause * 2).min(RETRY_MAX);
         }
         self.exchange.mark_silent(self.node);
         self.node
@@ -108,12 +107,6 @@ impl PeerListener {
             }
             any = true;
         }
-    }
-
-    fn jittered(&self, pause: Duration) -> Duration {
-        let mut byte = [0];
-        self.entropy.fill(&mut byte);
-        pause - pause * u32::from(byte[0]) / 512
     }
 }
 

@@ -13,6 +13,7 @@
 use std::{sync::Arc, time::Duration};
 
 use feed::Sight;
+use seams::timeout;
 use types::NodeId;
 
 use super::{Exchange, PeerCalls, ROWS_MAX};
@@ -47,11 +48,8 @@ pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
 async fn ask_about_edges(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[NodeId]) {
     let mut known = vec![Sight { ago: None, unsure: true }; nodes.len()];
     for other in calls.other_members().into_iter().filter(|other| exchange.standings.is_heard(*other)) {
-        let told = tokio::select! {
-            biased;
-            told = calls.ask_last_seen(other, nodes.to_vec()) => told.map_err(|error| format!("{error}: {}", error.source)),
-            () = exchange.clock.sleep(ANSWER_WITHIN) => Err("no answer".to_owned()),
-        };
+        let told = timeout(&*exchange.clock, ANSWER_WITHIN, calls.ask_last_seen(other, nodes.to_vec())).await;
+        let told = told.ok_or_else(|| "no answer".to_owned()).and_then(|told| told.map_err(|error| types::with_causes(&error)));
         match told {
             Ok(sights) => known.iter_mut().zip(sights).for_each(|(known, told)| *known = latest_sight(*known, told)),
             Err(reason) => {

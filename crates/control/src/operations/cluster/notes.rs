@@ -9,6 +9,7 @@
 
 use std::{future::Future, sync::Arc, time::Duration};
 
+use seams::timeout;
 use state::{ChangePhase, CommandBody, MemberChange, MemberNote};
 use types::NodeId;
 use wire::PublicError;
@@ -16,7 +17,6 @@ use wire::PublicError;
 use crate::{
     api::{call::Call, run::run_detached},
     core::Core,
-    node::timing::timeout,
 };
 
 /// A note keeps at most this many bytes of a reason.
