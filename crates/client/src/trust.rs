@@ -27,13 +27,11 @@ use std::{
     os::unix::fs::MetadataExt,
     path::Path,
     pin::Pin,
-    sync::{
-        PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU32, Ordering},
-    },
+    sync::atomic::{AtomicBool, AtomicU32, Ordering},
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use tonic::{Response, metadata::MetadataMap};
 use wire::{TRUST_METADATA, v1};
 
@@ -92,17 +90,17 @@ impl Trust {
     }
 
     pub(crate) fn routes<T>(&self, look: impl FnOnce(&[Route]) -> T) -> T {
-        look(&self.routes.read().unwrap_or_else(PoisonError::into_inner))
+        look(&self.routes.read())
     }
 
     fn config(&self) -> Config {
-        self.config.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.config.read().clone()
     }
 
     /// Switches to a new list. Calls use these routes from now on.
     fn switch_list(&self, config: Config, routes: Vec<Route>, version: u32) {
-        *self.routes.write().unwrap_or_else(PoisonError::into_inner) = routes;
-        *self.config.write().unwrap_or_else(PoisonError::into_inner) = config;
+        *self.routes.write() = routes;
+        *self.config.write() = config;
         self.held.store(version, Ordering::Release);
         tracing::info!(version, "the cluster has replaced its certificate authority, and this client now trusts the new list");
     }
@@ -145,7 +143,7 @@ impl Client {
             return;
         }
         let trust = self.trust();
-        match &trust.config.read().unwrap_or_else(PoisonError::into_inner).trust_seen {
+        match &trust.config.read().trust_seen {
             Some(seen) => drop(seen.fetch_max(named, Ordering::Relaxed)),
             None if named > trust.held.load(Ordering::Acquire) && !trust.busy.swap(true, Ordering::AcqRel) => {
                 drop(tokio::spawn(run_update(self.clone())))

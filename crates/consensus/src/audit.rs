@@ -23,21 +23,15 @@
 mod parts;
 mod proof;
 
-use std::{
-    collections::VecDeque,
-    io,
-    path::PathBuf,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::VecDeque, io, path::PathBuf, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use seams::Disk;
 use state::AuditEntry;
 use store::LogError;
 use types::{Hash, LogIndex, UnixMillis};
 
-use crate::lock;
 use parts::{LentPart, Parts};
 pub use proof::{AuditFault, CutSignature, CutSigner, audit_head_signing_bytes, verify_entries};
 
@@ -180,7 +174,7 @@ impl AuditLog {
     pub fn read(&self, sequences: std::ops::Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let (mut entries, mut bytes, mut at) = (Vec::new(), 0, sequences.start);
         while at < sequences.end && (bytes < bytes_max || entries.is_empty()) {
-            let Some(LentPart { from, end, reader }) = lock(&self.parts).lend_part_from(at)? else { break };
+            let Some(LentPart { from, end, reader }) = self.parts.lock().lend_part_from(at)? else { break };
             let range = at.saturating_sub(from)..reader.next_index().min(sequences.end.saturating_sub(from));
             let mut missing = range.clone();
             for (place, entry) in reader.read(range, bytes_max - bytes.min(bytes_max))? {
@@ -202,7 +196,7 @@ impl AuditLog {
     pub fn read_last(&self, sequences: std::ops::Range<u64>, count_max: u64) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let mut high = sequences.end;
         while sequences.start < high {
-            let Some(LentPart { from, reader, .. }) = lock(&self.parts).lend_part_before(high)? else { break };
+            let Some(LentPart { from, reader, .. }) = self.parts.lock().lend_part_before(high)? else { break };
             let end = (from + reader.next_index()).min(high);
             let start = end.saturating_sub(count_max).max(from).max(sequences.start);
             if start < end {
@@ -217,25 +211,25 @@ impl AuditLog {
     /// Writes the entries that are only in memory, so that [`AuditLog::read`] returns everything that was emitted. Blocks.
     pub fn store_waiting(&self) -> io::Result<()> {
         // Another call may have taken the entries out already. It writes them under the lock of the parts, and readers wait for that lock.
-        if lock(&self.waiting).entries.is_empty() { self.check_not_failed() } else { self.sync() }
+        if self.waiting.lock().entries.is_empty() { self.check_not_failed() } else { self.sync() }
     }
 
     /// Returns the first stored sequence and the one that comes next. Entries between them may be missing.
     pub fn bounds(&self) -> (u64, u64) {
-        let parts = lock(&self.parts);
+        let parts = self.parts.lock();
         (parts.first(), parts.next())
     }
 
     /// Returns the sequence at which to start reading for entries of this time or later. It is past the end if there are none. Blocks.
     pub fn seek(&self, time: UnixMillis) -> Result<u64, Arc<LogError>> {
         // These are two statements, so that the lock is not held while the disk is read.
-        let part = lock(&self.parts).begun_before(time)?;
-        let Some(LentPart { from, reader, .. }) = part else { return Ok(lock(&self.parts).first()) };
+        let part = self.parts.lock().begun_before(time)?;
+        let Some(LentPart { from, reader, .. }) = part else { return Ok(self.parts.lock().first()) };
         let (mut low, mut high) = (0, reader.next_index());
         while low < high {
             let middle = low.midpoint(high);
             let stored = reader.read(middle..middle + 1, 1)?.pop();
-            let entry = stored.map(|(_, stored)| lock(&self.parts).decode("a part", &stored)).transpose()?;
+            let entry = stored.map(|(_, stored)| self.parts.lock().decode("a part", &stored)).transpose()?;
             if entry.is_some_and(|entry| entry.time < time) { low = middle + 1 } else { high = middle }
         }
         Ok(from + low)
@@ -243,23 +237,23 @@ impl AuditLog {
 
     /// Returns the record of the last cut, if there was one.
     pub fn cut(&self) -> Option<AuditCut> {
-        lock(&self.parts).cut()
+        self.parts.lock().cut()
     }
 
     /// Returns the size on disk, in bytes.
     pub fn bytes(&self) -> u64 {
-        lock(&self.parts).bytes()
+        self.parts.lock().bytes()
     }
 
     fn check_not_failed(&self) -> io::Result<()> {
-        lock(&self.waiting).failed.clone().map_or(Ok(()), |failed| Err(io::Error::other(failed)))
+        self.waiting.lock().failed.clone().map_or(Ok(()), |failed| Err(io::Error::other(failed)))
     }
 }
 
 impl AuditSink for AuditLog {
     fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool> {
         self.check_not_failed()?;
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         waiting.now = waiting.now.max(now);
         for entry in entries {
             // Replay emits entries again that are stored or waiting already.
@@ -283,15 +277,15 @@ impl AuditSink for AuditLog {
 
     fn sync(&self) -> io::Result<()> {
         // Hold this lock to the end, so that entries are stored in the order in which they are taken out.
-        let mut parts = lock(&self.parts);
+        let mut parts = self.parts.lock();
         self.check_not_failed()?;
         let (entries, now) = {
-            let mut waiting = lock(&self.waiting);
+            let mut waiting = self.waiting.lock();
             waiting.weight = 0;
             (std::mem::take(&mut waiting.entries), waiting.now)
         };
         let stored = parts.store(entries).and_then(|()| parts.keep_bounds(now));
-        let mut waiting = lock(&self.waiting);
+        let mut waiting = self.waiting.lock();
         if let Err(error) = &stored {
             waiting.failed = Some(format!("the audit log has stopped: {}", types::with_causes(error)));
         }
@@ -304,6 +298,6 @@ impl AuditSink for AuditLog {
 
     fn close(&self) -> io::Result<()> {
         self.sync()?;
-        lock(&self.parts).close().map_err(io::Error::other)
+        self.parts.lock().close().map_err(io::Error::other)
     }
 }

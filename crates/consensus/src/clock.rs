@@ -40,7 +40,7 @@ use seams::mutation::{self, Mutation};
 use types::{NodeId, UnixMillis};
 
 use crate::{
-    Runtime, lock,
+    Runtime,
     network::{decode_forward, encode_forward},
     peer::PeerRpc,
     voter::{RETRIES, Voter, back_off},
@@ -106,8 +106,8 @@ impl<R: Runtime> Voter<R> {
         if mutation::is_on(Mutation::OwnClockBelieved) {
             return Some(self.clock.wall());
         }
-        let log_time = lock(&self.core.shown).last_time();
-        let mut known = lock(&self.clocks);
+        let log_time = self.core.shown.lock().last_time();
+        let mut known = self.clocks.lock();
         let (time, stamps) = self.next_stamp(&known, log_time);
         known.stamps = stamps;
         Some(time)
@@ -115,8 +115,8 @@ impl<R: Runtime> Voter<R> {
 
     /// Returns the stamp that a proposal would get now, without giving it.
     pub(crate) fn time_now(&self) -> UnixMillis {
-        let log_time = lock(&self.core.shown).last_time();
-        self.next_stamp(&lock(&self.clocks), log_time).0
+        let log_time = self.core.shown.lock().last_time();
+        self.next_stamp(&self.clocks.lock(), log_time).0
     }
 
     fn next_stamp(&self, known: &ClockReadings, log_time: UnixMillis) -> (UnixMillis, Stamps) {
@@ -132,14 +132,14 @@ impl<R: Runtime> Voter<R> {
     }
 
     fn has_just_started(&self) -> bool {
-        let begun = lock(&self.clocks).begun;
+        let begun = self.clocks.lock().begun;
         self.clock.monotonic().saturating_sub(begun) < KNOWN_WITHIN && self.check_running().is_ok() && !self.gives_up()
     }
 
     fn verdict(&self) -> Verdict {
         let (own, _) = self.own_offset();
         let (verdict, alone) = {
-            let known = lock(&self.clocks);
+            let known = self.clocks.lock();
             (known.judge_own_clock(own), known.nodes.is_empty())
         };
         if !alone {
@@ -147,7 +147,7 @@ impl<R: Runtime> Voter<R> {
         }
         // The first membership, or new voters, may have come only a moment ago. A node that is no longer alone is not its own majority.
         let members = self.members();
-        let mut known = lock(&self.clocks);
+        let mut known = self.clocks.lock();
         if known.nodes.is_empty() {
             known.store(self.node, &members, &[]);
         }
@@ -162,7 +162,7 @@ impl<R: Runtime> Voter<R> {
     pub(crate) fn clocks_now(&self) -> Clocks {
         let verdict = self.verdict();
         let (own, _) = self.own_offset();
-        let known = lock(&self.clocks);
+        let known = self.clocks.lock();
         let (standing, base) = match verdict {
             Verdict::Agrees => (ClockStanding::Agrees, median_offset(own, &known.others)),
             Verdict::Differs { majority } => (ClockStanding::Differs { ahead_ms: own.saturating_sub(majority) }, majority),
@@ -195,8 +195,8 @@ impl<R: Runtime> Voter<R> {
         let (members, (own, _)) = (self.members(), self.own_offset());
         let others = members.voters.iter().filter(|(node, _)| *node != self.node);
         let read = join_all(others.map(async |(node, address)| (*node, self.read_clock(*node, address).await))).await;
-        let (now, log_time) = (self.clock.monotonic(), lock(&self.core.shown).last_time());
-        let mut known = lock(&self.clocks);
+        let (now, log_time) = (self.clock.monotonic(), self.core.shown.lock().last_time());
+        let mut known = self.clocks.lock();
         known.store(self.node, &members, &read);
         known.own_then = Some(own);
         known.stamps.note_log_time(log_time, now);
@@ -213,7 +213,7 @@ impl<R: Runtime> Voter<R> {
     /// Reports the verdict in the metrics, and a lasting change of it once in the log.
     fn report_verdict(&self, verdict: Verdict) {
         let (own, now) = self.own_offset();
-        let mut known = lock(&self.clocks);
+        let mut known = self.clocks.lock();
         let wrong = matches!(verdict, Verdict::Differs { .. } | Verdict::Split);
         let base = if let Verdict::Differs { majority } = verdict { majority } else { median_offset(own, &known.others) };
         metrics::gauge!("cinnabar_consensus_clock_agrees").set(if wrong { 0.0 } else { 1.0 });
@@ -251,7 +251,7 @@ impl<R: Runtime> Voter<R> {
     async fn give_way(&self, majority: i64) {
         let now = self.clock.monotonic();
         let able = {
-            let mut known = lock(&self.clocks);
+            let mut known = self.clocks.lock();
             let lasting = known.wrong_since.is_some_and(|since| now.saturating_sub(since) >= TOLD_AFTER);
             let lately = known.handed_over_at.is_some_and(|at| now.saturating_sub(at) < HAND_OVER_EVERY);
             if !lasting || lately || !self.leads() || self.gives_up() {

@@ -16,7 +16,6 @@ use crate::{
     clock::Clocks,
     error::{ProposeError, ReadError, StopReason},
     format::FormatError,
-    lock,
     members::{ChangeError, Membership, Overview, Status},
     network::{Change, ProposeCall, Timed, decode_forward, encode_forward},
     peer::{PeerError, PeerRpc},
@@ -201,12 +200,12 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             self.check_running().map_err(ReadError::Stopped)?;
             let applied = self.raft.metrics().borrow_watched().last_applied;
             self.core.file_wanted.store(true, Ordering::Relaxed);
-            *lock(&self.core.file_trouble) = None;
+            *self.core.file_trouble.lock() = None;
             self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
             let deadline = R::Instant::now() + self.timing.deadline;
             while self.raft.metrics().borrow_watched().snapshot < applied {
                 self.check_running().map_err(ReadError::Stopped)?;
-                if let Some(reason) = lock(&self.core.file_trouble).clone() {
+                if let Some(reason) = self.core.file_trouble.lock().clone() {
                     return Err(ReadError::Unavailable { reason });
                 }
                 if R::Instant::now() >= deadline {
@@ -243,7 +242,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             applied: index(metrics.last_applied),
             snapshot: index(metrics.snapshot),
             purged: index(metrics.purged),
-            snapshot_trouble: lock(&self.core.file_trouble).clone(),
+            snapshot_trouble: self.core.file_trouble.lock().clone(),
             in_flight: self.limits.proposals_max.saturating_sub(self.slots.available_permits()),
         }
     }

@@ -9,13 +9,14 @@
 //! 1. While a proposal waits, a carrier task runs. The task ends only when nothing waits.
 //! 2. A proposal that has waited past its deadline is not proposed any more.
 
-use std::{collections::VecDeque, sync::Mutex};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 use futures::channel::oneshot;
+use parking_lot::Mutex;
 
 use crate::{
-    Runtime, lock,
+    Runtime,
     network::{AppliedEntry, LeaderAnswer},
 };
 
@@ -46,7 +47,7 @@ impl<R: Runtime> Gather<R> {
 
     /// Adds a proposal. Returns true if it needs a new carrier.
     pub(crate) fn push(&self, waiting: Waiting<R>) -> bool {
-        let mut inner = lock(&self.0);
+        let mut inner = self.0.lock();
         inner.waiting.push_back(waiting);
         let free = inner.carriers < GROUPS_MAX;
         inner.carriers += usize::from(free);
@@ -55,7 +56,7 @@ impl<R: Runtime> Gather<R> {
 
     /// Takes the next group. If there is none, the carrier ends.
     pub(crate) fn take_group(&self) -> Option<Vec<Waiting<R>>> {
-        let mut inner = lock(&self.0);
+        let mut inner = self.0.lock();
         let (mut group, mut bytes) = (Vec::new(), 0);
         while group.len() < GROUP_COMMANDS_MAX
             && let Some(next) = inner.waiting.pop_front_if(|next| group.is_empty() || bytes + next.command.len() <= GROUP_BYTES_MAX)

@@ -73,10 +73,3 @@ pub use options::{Applied, Bootstrap, Limits, Options, Timing};
 pub use peer::{PeerError, PeerRpc, PeerTransport, Unconnected};
 pub use seed::seed;
 pub use store::Drive;
-
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Locks, and ignores poisoning. The guarded values are replaced as a whole, so a task that panicked has not left one half changed.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}

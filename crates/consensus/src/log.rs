@@ -13,17 +13,18 @@ use std::{
     fmt::Debug,
     io,
     ops::{Bound, RangeBounds},
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use futures::{Stream, stream};
 use openraft::{LogState, OptionalSend, RaftLogReader, storage::RaftLogStorage};
+use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use store::{LogError, LogReader, LogWriter, Slot, completion};
 
 use crate::{
-    Runtime, format, lock,
+    Runtime, format,
     offload::Offload,
     raft::{Entry, IoFlushed, LogId, Types, Vote, log_id},
 };
@@ -55,7 +56,7 @@ impl SnapshotMark {
     /// Notes that a file up to `id` is durable.
     pub(crate) fn raise(&self, id: LogId) {
         if let Some(reach) = &self.0 {
-            let mut reach = lock(reach);
+            let mut reach = reach.lock();
             if reach.newest < Some(id) {
                 reach.before = reach.newest.replace(id);
             }
@@ -66,7 +67,7 @@ impl SnapshotMark {
     /// nothing may be purged yet.
     fn purgeable(&self, upto: LogId, next: u64) -> io::Result<Option<LogId>> {
         let Some(reach) = &self.0 else { return Ok(Some(upto)) };
-        let reach = lock(reach);
+        let reach = reach.lock();
         if reach.newest < Some(upto) {
             let detail = format!("refused to purge the log up to entry {}: no durable snapshot file reaches there", upto.index);
             return Err(io::Error::other(detail));

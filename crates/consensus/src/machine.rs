@@ -19,13 +19,14 @@ use std::{
     collections::BTreeMap,
     io,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
 
 use futures::{Stream, TryStreamExt, channel::oneshot};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, storage::RaftStateMachine};
+use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use state::{AuditEntry, ChangeSet, Command, CommandBody, State};
 use tokio::sync::SetOnce;
@@ -35,7 +36,6 @@ use crate::{
     Runtime,
     audit::AuditSink,
     error::StopReason,
-    lock,
     offload::Offload,
     options::Applied,
     raft::{Answer, EntryResponder, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types},
@@ -79,7 +79,7 @@ impl Shared {
 
     /// Returns the state as applied here.
     pub(crate) fn shown_state(&self) -> State {
-        lock(&self.shown).clone()
+        self.shown.lock().clone()
     }
 
     /// Checks that this voter supports the feature level of a state that others made.
@@ -194,7 +194,7 @@ impl<R: Runtime> Machine<R> {
         self.emit_audit(batch.audit)
             .await
             .map_err(|error| StopReason(format!("could not write to the audit log: {}", types::with_causes(&error))))?;
-        *lock(&self.core.shown) = self.state.clone();
+        *self.core.shown.lock() = self.state.clone();
         for (responder, answer) in batch.answers {
             responder.send(answer);
         }
@@ -299,7 +299,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
         self.state = state;
         self.standing = standing;
         self.above = LogSinceSnapshot::default();
-        *lock(&self.core.shown) = self.state.clone();
+        *self.core.shown.lock() = self.state.clone();
         self.core.applied.replaced(&self.state);
         Ok(())
     }
@@ -336,7 +336,7 @@ impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for SnapshotBuilder<R> {
                 core.audit.sync()?;
             }
             let written = snapshots.write(&standing, &state);
-            *lock(&core.file_trouble) = written.as_ref().err().map(|error| types::with_causes(error));
+            *core.file_trouble.lock() = written.as_ref().err().map(|error| types::with_causes(error));
             Ok(written.unwrap_or_else(|error| {
                 metrics::counter!("cinnabar_consensus_snapshots_failed_total").increment(1);
                 tracing::error!(error = %types::with_causes(&error), "could not write a snapshot file. No data is lost, and the node will try again. Check the free space on its disk");

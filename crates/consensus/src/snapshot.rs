@@ -9,12 +9,13 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use bytes::{BufMut, Bytes};
+use parking_lot::Mutex;
 use seams::{Disk, DiskFile, OpenMode};
 use state::{Key, State};
 use store::{SnapshotError, SnapshotFolder, SnapshotReader};
@@ -22,7 +23,6 @@ use store::{SnapshotError, SnapshotFolder, SnapshotReader};
 use crate::{
     error::StartError,
     format::{self, FormatError, Reader},
-    lock,
     log::SnapshotMark,
     raft::{LogId, SnapshotMeta, StoredMembership},
 };
@@ -166,7 +166,7 @@ impl Snapshots {
         for error in damaged {
             tracing::error!(error = %types::with_causes(&error), "a snapshot file is damaged. Trying the one before it");
             if let SnapshotError::Damaged { file, .. } = error {
-                lock(&self.damaged).push(file);
+                self.damaged.lock().push(file);
             }
         }
         let Some(contents) = newest else { return Ok(None) };
@@ -178,7 +178,7 @@ impl Snapshots {
 
     /// Writes the state as a file, which is durable on return. One older file is kept.
     pub(crate) fn write(&self, standing: &LogPlace, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
-        let _alone = lock(&self.writing);
+        let _alone = self.writing.lock();
         self.write_alone(standing, state)
     }
 
@@ -194,7 +194,7 @@ impl Snapshots {
         }
         let info = writer.finish().map_err(failed)?;
         let newest = self.remember(standing, &info.path)?;
-        for damaged in std::mem::take(&mut *lock(&self.damaged)).into_iter().filter(|damaged| *damaged != info.path) {
+        for damaged in std::mem::take(&mut *self.damaged.lock()).into_iter().filter(|damaged| *damaged != info.path) {
             self.remove_if_there(&damaged)?;
         }
         self.folder.keep_newest(2).map_err(failed)?;
@@ -205,7 +205,7 @@ impl Snapshots {
 
     fn remember(&self, standing: &LogPlace, path: &Path) -> io::Result<(SnapshotMeta, SnapshotFile)> {
         let newest = (meta_of(standing), self.open_file(path)?);
-        *lock(&self.newest) = Some(newest.clone());
+        *self.newest.lock() = Some(newest.clone());
         if let Some(id) = standing.applied {
             self.mark.raise(id);
         }
@@ -219,13 +219,13 @@ impl Snapshots {
 
     /// Returns the newest durable file.
     pub(crate) fn newest(&self) -> Option<(SnapshotMeta, SnapshotFile)> {
-        lock(&self.newest).clone()
+        self.newest.lock().clone()
     }
 
     /// Loads a file that openraft hands back for installation, and makes it this voter's own. The file is durable on return.
     pub(crate) fn install(&self, file: &SnapshotFile) -> io::Result<(LogPlace, State)> {
         let (standing, state) = SnapshotReader::open(self.disk.as_ref(), &file.path).and_then(Contents::read).map_err(failed)?.check()?;
-        let _alone = lock(&self.writing);
+        let _alone = self.writing.lock();
         let is_newer = self.newest().is_none_or(|(meta, _)| meta.last_log_id < standing.applied);
         match file.path.starts_with(&self.incoming) {
             // openraft ends if this fails, so write nothing here that may not fit on the disk. The file has been durable since it was

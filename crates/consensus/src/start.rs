@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
 };
@@ -12,6 +12,7 @@ use openraft::{
     BasicNode, Config, SnapshotPolicy,
     errors::{InitializeError, RaftError},
 };
+use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use store::{Drive, LogOptions, LogWriter};
 use tokio::sync::{Semaphore, SetOnce};

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -13,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use futures::future::select;
 use openraft::{BasicNode, Config, Instant as _, async_runtime::watch::WatchReceiver as _, errors::ForwardToLeader};
+use parking_lot::Mutex;
 use seams::Clock;
 use serde::de::DeserializeOwned;
 use store::LogWriter;

@@ -22,11 +22,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use feed::KeyReceiver;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{SecretFileError, read_secret_file, write_secret_file};
 use seal::{KekName, KeyRing, NodeKeyPair, open_envelope};
 use seams::{Disk, Entropy, OpenMode};
@@ -266,7 +267,7 @@ impl EdgeKeys {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

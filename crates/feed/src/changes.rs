@@ -3,8 +3,9 @@
 //! Tokio's `watch` spreads its waiters over slots that it picks at random, so they wake in a different order in each run. A simulation must
 //! repeat exactly under the same seed, so it needs this fixed order.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The value, for those who change it. Clones share it.
@@ -23,7 +24,7 @@ struct Shared<T> {
 
 impl<T> Shared<T> {
     fn lock(&self) -> MutexGuard<'_, (u64, T)> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
+        self.current.lock()
     }
 }
 
@@ -104,13 +105,13 @@ mod tests {
             let (mut changes, order) = (changing.changes(), order.clone());
             waiting.push(async move {
                 changes.changed().await;
-                order.lock().unwrap().push(number);
+                order.lock().push(number);
             });
         }
         use futures::StreamExt;
         assert!(waiting.next().now_or_never().is_none());
         changing.change(|()| ());
         while waiting.next().now_or_never().flatten().is_some() {}
-        assert_eq!(*order.lock().unwrap(), (0..20).collect::<Vec<_>>());
+        assert_eq!(*order.lock(), (0..20).collect::<Vec<_>>());
     }
 }

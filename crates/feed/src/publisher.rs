@@ -12,13 +12,14 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use seams::Clock;
 use state::{ChangeSet, CheckpointStatement, Keyspace, Propagated, RevocationStatement, SealStatement, State};
 use types::{ClusterId, Hash, NodeId, Position, UnixMillis};
@@ -254,7 +255,7 @@ impl Publisher {
         }
         drop(inner);
         // If the lock is taken, somebody is planning a snapshot and has dropped the old ones already.
-        if let Ok(mut cuts) = self.cuts.try_lock() {
+        if let Some(mut cuts) = self.cuts.try_lock() {
             self.drop_old_cuts(&mut cuts);
         }
         self.wake.change(|round| *round += 1);
@@ -375,7 +376,7 @@ impl Publisher {
     /// else it makes a new one. `base` is the state that the subscriber holds. If a snapshot of that state is kept, the new one has only
     /// the differences. This call reads the whole state, so it blocks.
     pub(crate) fn cut_snapshot(&self, resume: Option<PartialSnapshot>, base: Option<(Position, Hash)>) -> Result<Arc<Cut>, NoSigner> {
-        let mut cuts = self.cuts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cuts = self.cuts.lock();
         self.drop_old_cuts(&mut cuts);
         let inner = self.lock();
         if !inner.may_sign {
@@ -448,11 +449,11 @@ impl Publisher {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     fn lock_cache(&self) -> MutexGuard<'_, SignedCache> {
-        self.signed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.signed.lock()
     }
 }
 

@@ -3,12 +3,10 @@
 
 use std::{
     collections::HashMap,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
+use parking_lot::Mutex;
 use types::{ConsumerRef, SecretId, StoreId};
 
 use crate::prepared::ReadBy;
@@ -69,7 +67,7 @@ impl ReaderTable {
     fn add(&self, store: StoreId, secret: SecretId, reader: &ConsumerRef) -> bool {
         // Ids are random, so any byte distributes them evenly.
         let shard = &self.shards[usize::from(secret.as_bytes()[0]) % SHARDS];
-        let mut shard = shard.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shard = shard.lock();
         if shard.secrets.get(&secret).is_some_and(|(_, readers)| readers.contains(reader)) {
             return true;
         }
@@ -85,7 +83,7 @@ impl ReaderTable {
     pub fn take(&self) -> Vec<SecretReader> {
         let mut taken = Vec::new();
         for shard in &self.shards {
-            let Shard { secrets, .. } = std::mem::take(&mut *shard.lock().unwrap_or_else(PoisonError::into_inner));
+            let Shard { secrets, .. } = std::mem::take(&mut *shard.lock());
             for (secret, (store, readers)) in secrets {
                 taken.extend(readers.into_iter().map(|reader| SecretReader { store, secret, reader }));
             }

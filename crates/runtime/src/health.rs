@@ -13,7 +13,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -25,6 +25,7 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -70,13 +71,13 @@ impl Readiness {
 
     /// True if there is at least one check, and every check is ready.
     pub fn is_ready(&self) -> bool {
-        let checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let checks = self.0.lock();
         !checks.is_empty() && !checks.values().any(|state| matches!(state, CheckState::NotReady(_)))
     }
 
     /// Returns one line for each check, ordered by name: `[+] disk ready`, `[!] feed ready, but reason`, or `[-] feed not ready: reason`.
     pub fn report(&self) -> String {
-        let checks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let checks = self.0.lock();
         let lines = checks.iter().map(|(name, state)| match state {
             CheckState::Ready => format!("[+] {name} ready\n"),
             CheckState::Limited(reason) => format!("[!] {name} ready, but {reason}\n"),
@@ -103,7 +104,7 @@ impl Check {
     }
 
     fn set(&self, state: CheckState) {
-        self.checks.lock().unwrap_or_else(PoisonError::into_inner).insert(self.name, state);
+        self.checks.lock().insert(self.name, state);
     }
 }
 

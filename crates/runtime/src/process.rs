@@ -153,7 +153,7 @@ fn safe_panic_message(info: &PanicHookInfo<'_>) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Mutex, PoisonError};
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -193,12 +193,12 @@ mod tests {
     fn panic_message_that_was_formatted_is_withheld() {
         static SEEN: Mutex<Vec<&str>> = Mutex::new(Vec::new());
         let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(|info| SEEN.lock().unwrap_or_else(PoisonError::into_inner).push(safe_panic_message(info))));
+        std::panic::set_hook(Box::new(|info| SEEN.lock().push(safe_panic_message(info))));
         let value = String::from("s3cret");
         let _ = std::panic::catch_unwind(|| panic!("a literal"));
         let _ = std::panic::catch_unwind(|| panic!("value {value}"));
         std::panic::set_hook(before);
-        let seen = SEEN.lock().unwrap().clone();
+        let seen = SEEN.lock().clone();
         assert!(seen.contains(&"a literal"), "{seen:?}");
         assert!(seen.iter().any(|message| message.starts_with("withheld")) && !seen.iter().any(|message| message.contains("s3cret")));
     }

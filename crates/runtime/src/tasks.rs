@@ -1,11 +1,8 @@
 //! Background tasks on tokio. Each one is known by name until it has ended.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use seams::{BoxFuture, Spawn};
 use tokio::runtime::Handle;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -55,7 +52,7 @@ impl TokioSpawn {
         if tokio::time::timeout(deadline, self.tracker.wait()).await.is_ok() {
             return Ok(());
         }
-        let tasks = self.running.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect();
+        let tasks = self.running.lock().keys().copied().collect();
         self.abandon.cancel();
         Err(Undrained { deadline, tasks })
     }
@@ -83,14 +80,14 @@ struct Entry {
 
 impl Entry {
     fn new(name: &'static str, running: &Running) -> Self {
-        *running.lock().unwrap_or_else(PoisonError::into_inner).entry(name).or_default() += 1;
+        *running.lock().entry(name).or_default() += 1;
         Self { name, running: running.clone() }
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut running = self.running.lock();
         if let Some(count) = running.get_mut(self.name) {
             *count -= 1;
             if *count == 0 {
@@ -128,6 +125,6 @@ mod tests {
         let error = tasks.drain(Duration::ZERO).await.unwrap_err();
         assert_eq!(error.to_string(), "these tasks did not end within 0ns and were stopped: stuck");
         tasks.tracker.wait().await;
-        assert!(tasks.running.lock().unwrap().is_empty());
+        assert!(tasks.running.lock().is_empty());
     }
 }

@@ -2,14 +2,12 @@
 
 use std::{
     os::fd::AsFd,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tracing_subscriber::{EnvFilter, filter::ParseError, util::TryInitError};
 
@@ -135,7 +133,7 @@ impl std::fmt::Debug for Metrics {
 /// Starts recording. A second call returns the same metrics, so that several servers may share a process.
 pub fn init_metrics() -> Result<Metrics, TelemetryError> {
     static INSTALLED: Mutex<Option<Metrics>> = Mutex::new(None);
-    let mut installed = INSTALLED.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut installed = INSTALLED.lock();
     if let Some(metrics) = &*installed {
         return Ok(metrics.clone());
     }

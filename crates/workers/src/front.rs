@@ -6,7 +6,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU32, Ordering},
     },
     task::{Context, Poll},
@@ -28,6 +28,7 @@ use hyper_util::{
     client::legacy::Client,
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
+use parking_lot::Mutex;
 use seams::Clock;
 use tokio::net::{TcpListener, UnixStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -106,7 +107,7 @@ impl Front {
 
     /// Sends the account's requests by this table from now on.
     pub(crate) fn set_table(&self, account: &str, workers: AccountTable) {
-        let _alone = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.changing.lock();
         let mut accounts = Table::clone(&self.table.load());
         accounts.insert(account.to_owned(), workers);
         self.table.store(Arc::new(accounts));

@@ -1,10 +1,8 @@
 //! Sums up the health of all accounts' workers for `/readyz`.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use runtime::health::Check;
 
 /// The state of an account's workers. Anyone can read the reasons.
@@ -28,13 +26,13 @@ impl HealthSummary {
     }
 
     pub(crate) fn set(&self, account: &str, health: AccountHealth) {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner).insert(account.to_owned(), health);
+        self.accounts.lock().insert(account.to_owned(), health);
         self.update_check();
     }
 
     /// Updates the check. Before the first call nobody knows which accounts there are, and the check is not ready.
     pub(crate) fn update_check(&self) {
-        let accounts = self.accounts.lock().unwrap_or_else(PoisonError::into_inner);
+        let accounts = self.accounts.lock();
         let (mut missing, mut down) = (Vec::new(), Vec::new());
         for health in accounts.values() {
             match health {

@@ -3,14 +3,10 @@
 //! The folder of a file shows what the file is for: the Raft log, the audit log, an edge's log, or something else. sled opens its own
 //! files, so the syncs of its tables are not counted, although they use the same disk.
 
-use std::{
-    io,
-    path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{RealClock, RealDisk};
 use seams::{Clock, Disk, DiskFile, OpenMode};
 
@@ -72,7 +68,7 @@ impl CountingDisk {
     }
 
     fn lock(&self, what: FilePurpose) -> MutexGuard<'_, Latencies> {
-        self.syncs[what as usize].lock().unwrap_or_else(PoisonError::into_inner)
+        self.syncs[what as usize].lock()
     }
 }
 

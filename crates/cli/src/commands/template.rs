@@ -12,10 +12,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior};
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 use crate::Failure;
@@ -47,7 +48,7 @@ pub(super) fn fill(
         environment.add_function(function, move |name: String| look_up(&values, &missing, TemplateSecret { name, previous }));
     }
     let filled = environment.template_from_named_str("template", source).and_then(|template| template.render(()));
-    let missing = std::mem::take(&mut *missing.lock().unwrap_or_else(PoisonError::into_inner));
+    let missing = std::mem::take(&mut *missing.lock());
     if !missing.is_empty() {
         // Ignore an error in this run, because a missing value may have caused it.
         return Ok(Err(missing));
@@ -63,7 +64,7 @@ fn look_up(values: &Values, missing: &Mutex<BTreeSet<TemplateSecret>>, wanted: T
         }),
         Some(None) => Ok(String::new()),
         None => {
-            missing.lock().unwrap_or_else(PoisonError::into_inner).insert(wanted);
+            missing.lock().insert(wanted);
             Ok(String::new())
         }
     }

@@ -1,15 +1,15 @@
 //! Answers the calls of other voters.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
+use parking_lot::Mutex;
 
 use super::calls::{self, SnapshotAnswer, SnapshotChunk};
 use crate::{
     Runtime,
     format::FormatError,
-    lock,
     offload::Offload,
     peer::{PeerError, PeerRpc},
     raft::{LogId, Raft, Snapshot, Vote},
@@ -84,7 +84,7 @@ impl<R: Runtime> Server<R> {
         let vote = chunk.vote;
         let Some(mut transfer) = self.transfer_for(&chunk).await else {
             // This is not the next chunk of the running transfer. Tell the leader where to go on.
-            let received = lock(&self.incoming).as_ref().filter(|transfer| transfer.is_of(&chunk)).map_or(0, |held| held.file.received);
+            let received = self.incoming.lock().as_ref().filter(|transfer| transfer.is_of(&chunk)).map_or(0, |held| held.file.received);
             return Ok(SnapshotAnswer { vote, received }.encode());
         };
         let (bytes, length, meta) = (chunk.bytes, chunk.length, chunk.meta);
@@ -101,7 +101,7 @@ impl<R: Runtime> Server<R> {
         let received = transfer.file.received;
         if received < length {
             // Another transfer may have begun while this chunk was written. Discard that one, with its file.
-            let given_up = lock(&self.incoming).replace(transfer);
+            let given_up = self.incoming.lock().replace(transfer);
             self.discard(given_up).await;
             return Ok(SnapshotAnswer { vote, received }.encode());
         }
@@ -124,12 +124,12 @@ impl<R: Runtime> Server<R> {
             return None;
         }
         if chunk.offset == 0 {
-            let given_up = lock(&self.incoming).take();
+            let given_up = self.incoming.lock().take();
             self.discard(given_up).await;
             let file = self.snapshots.incoming();
             return Some(Transfer { vote: chunk.vote, last_log_id: chunk.meta.last_log_id, length: chunk.length, file });
         }
-        lock(&self.incoming).take_if(|transfer| transfer.is_of(chunk) && transfer.file.received == chunk.offset)
+        self.incoming.lock().take_if(|transfer| transfer.is_of(chunk) && transfer.file.received == chunk.offset)
     }
 
     /// Removes the file of a transfer that was given up. Large files take a while, so this needs a thread for disk work.

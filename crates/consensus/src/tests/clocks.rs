@@ -13,7 +13,7 @@ use super::{
     commands::{create_account, create_account_once, init},
     rig::{Rig, SimClock, simulate},
 };
-use crate::{ClockStanding, Consensus, Runtime, lock};
+use crate::{ClockStanding, Consensus, Runtime};
 
 const HOUR: i64 = 3_600_000;
 const WEEK: i64 = 7 * 24 * HOUR;
@@ -127,7 +127,7 @@ fn log_time_stays_with_the_majority_whichever_clock_steps() {
                 }
                 let wrong = entropy.number() as usize % VOTERS.len();
                 cluster.rigs[wrong].skew.set(STEPS[entropy.number() as usize % STEPS.len()]);
-                lock(&cluster.net.cut).clear();
+                cluster.net.cut.lock().clear();
                 if round % 3 == 2 {
                     cluster.net.isolate(cluster.nodes()[entropy.number() as usize % VOTERS.len()], &cluster.nodes());
                 }
@@ -138,7 +138,7 @@ fn log_time_stays_with_the_majority_whichever_clock_steps() {
             }
         })
         .await;
-        lock(&cluster.net.cut).clear();
+        cluster.net.cut.lock().clear();
         cluster.rigs.iter().for_each(|rig| rig.skew.set(0));
         watched(&cluster, u64::MAX / 2, async {
             within(20, "all agree again", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStanding::Agrees)).await;
@@ -188,7 +188,7 @@ fn without_a_majority_of_clocks_log_time_goes_on_from_the_last_stamp() {
                 assert!(cluster.voters[leader].propose(create_account_once(1)).await.is_ok());
                 assert_eq!(cluster.voters[leader].status().leader, Some(cluster.nodes()[leader]), "nobody is known to be better");
                 // The clock of the voter that comes back decides.
-                lock(&cluster.net.cut).clear();
+                cluster.net.cut.lock().clear();
                 within(15, "leadership leaves it", async || !leads(&cluster, leader).await).await;
             })
             .await;

@@ -3,13 +3,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use openraft_rt_sim::SimRuntime;
+use parking_lot::Mutex;
 use seams::{
     Entropy,
     sim::{DiskFaults, SimEntropy},
@@ -21,7 +22,7 @@ use super::{
     commands::{account_id, create_account_once, init, set_quota},
     rig::{Heard, Rig, simulate},
 };
-use crate::{Consensus, Limits, PeerError, PeerRpc, PeerTransport, ProposeError, ReadError, Runtime, lock};
+use crate::{Consensus, Limits, PeerError, PeerRpc, PeerTransport, ProposeError, ReadError, Runtime};
 
 /// A network that delays and loses calls, and can be cut in one direction.
 pub(super) struct Net {
@@ -53,11 +54,11 @@ impl PeerTransport for Port {
         let (net, from) = (self.net.clone(), self.from);
         Box::pin(async move {
             if rpc == PeerRpc::Snapshot {
-                lock(&net.parts).push(request.clone());
+                net.parts.lock().push(request.clone());
             }
             net.travel(from, to).await?;
-            let peer = lock(&net.voters).get(&to).cloned().ok_or(PeerError::Unreachable { to, reason: "down".to_owned() })?;
-            if lock(&net.hung).contains(&to) {
+            let peer = net.voters.lock().get(&to).cloned().ok_or(PeerError::Unreachable { to, reason: "down".to_owned() })?;
+            if net.hung.lock().contains(&to) {
                 std::future::pending::<()>().await;
             }
             let answer = peer.handle(rpc, request).await?;
@@ -71,7 +72,7 @@ impl Net {
     async fn travel(&self, from: NodeId, to: NodeId) -> Result<(), PeerError> {
         SimRuntime::sleep(Duration::from_micros(100 + self.entropy.number() % 2_000)).await;
         let lost = self.entropy.number() % 100 < self.loss_percent;
-        if lost || lock(&self.cut).contains(&(from, to)) {
+        if lost || self.cut.lock().contains(&(from, to)) {
             Err(PeerError::Unreachable { to, reason: "cut or lost".to_owned() })
         } else {
             Ok(())
@@ -80,11 +81,11 @@ impl Net {
 
     /// Removes a voter from the network, as if its process were gone.
     pub(super) fn forget(&self, node: NodeId) {
-        lock(&self.voters).remove(&node);
+        self.voters.lock().remove(&node);
     }
 
     pub(super) fn isolate(&self, node: NodeId, others: &[NodeId]) {
-        lock(&self.cut).extend(others.iter().filter(|other| **other != node).flat_map(|other| [(node, *other), (*other, node)]));
+        self.cut.lock().extend(others.iter().filter(|other| **other != node).flat_map(|other| [(node, *other), (*other, node)]));
     }
 }
 
@@ -138,7 +139,7 @@ impl Cluster {
         let port = Port { net: self.net.clone(), from: rig.node };
         let options = rig.options(heard.clone(), Arc::new(port), Arc::new(rig.skew.clone()));
         let voter = Consensus::start_on::<SimRuntime>(options).await.unwrap();
-        lock(&self.net.voters).insert(rig.node, voter.clone());
+        self.net.voters.lock().insert(rig.node, voter.clone());
         (heard, voter)
     }
 
@@ -252,7 +253,7 @@ pub(super) fn leader_without_majority_neither_acknowledges_nor_reads() {
         assert!(matches!(written, ProposeError::Unavailable { .. } | ProposeError::Unknown { .. }), "{written}");
         // Meanwhile the other two voters go on, and nothing disturbs their term.
         assert!(cluster.write(2).await);
-        lock(&cluster.net.cut).clear();
+        cluster.net.cut.lock().clear();
         cluster.agree().await;
     });
 }
@@ -270,7 +271,7 @@ fn voter_far_behind_gets_a_snapshot_and_follows_on() {
         }
         let leader = &cluster.voters[cluster.leader().await];
         assert!(leader.status().purged > cluster.voters[behind].status().last_log, "the log that it would need is gone");
-        lock(&cluster.net.cut).clear();
+        cluster.net.cut.lock().clear();
         cluster.agree().await;
         // The voter must also start from its own files.
         cluster.voters[behind].shutdown().await;
@@ -298,7 +299,7 @@ fn voter_lives_on_while_the_leaders_snapshot_does_not_fit_and_needs_room_for_one
         let rig = &cluster.rigs[behind];
         let used: u64 = rig.disk.files().iter().map(|path| size(rig, path)).sum();
         rig.disk.set_faults(DiskFaults { capacity: Some(used + snapshot / 2), ..DiskFaults::default() });
-        lock(&cluster.net.cut).clear();
+        cluster.net.cut.lock().clear();
         SimRuntime::sleep(Duration::from_secs(10)).await;
         assert!(cluster.voters[behind].status().last_log < cluster.voters[cluster.leader().await].status().purged, "it cannot follow yet");
         rig.disk.set_faults(DiskFaults { capacity: Some(used + snapshot * 3 / 2), ..DiskFaults::default() });
@@ -323,7 +324,7 @@ pub(super) fn snapshot_that_is_received_takes_the_place_of_all_that_was_there() 
         }
         let leader = cluster.leader().await;
         assert!(cluster.voters[leader].status().purged > cluster.voters[behind].status().last_log, "the log that it would need is gone");
-        lock(&cluster.net.cut).clear();
+        cluster.net.cut.lock().clear();
         let newest = cluster.voters[behind].linearizable().await.unwrap();
         assert_eq!(newest.record_count(), State::from_records(newest.records()).unwrap().record_count());
         while cluster.voters.iter().any(|voter| voter.local().applied_index() != newest.applied_index()) {
@@ -346,9 +347,9 @@ fn snapshot_that_comes_twice_or_damaged_leaves_no_file_behind() {
         for number in 1..=LONG_AWAY {
             assert!(cluster.write(number).await);
         }
-        lock(&cluster.net.cut).clear();
+        cluster.net.cut.lock().clear();
         cluster.agree().await;
-        let parts = lock(&cluster.net.parts).clone();
+        let parts = cluster.net.parts.lock().clone();
         let left = || -> Vec<_> {
             let files = cluster.rigs[behind].disk.files();
             files.into_iter().filter(|path| path.components().any(|part| part.as_os_str() == "incoming")).collect()

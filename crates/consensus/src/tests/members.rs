@@ -10,7 +10,7 @@ use super::{
     commands::{account_id, create_account_once},
     rig::simulate,
 };
-use crate::{ChangeError, Consensus, Membership, Runtime, lock};
+use crate::{ChangeError, Consensus, Membership, Runtime};
 
 fn now() -> Duration {
     SimInstant::try_now().map(SimInstant::elapsed_since_start).unwrap_or_default()
@@ -158,7 +158,7 @@ fn change_that_only_the_leader_has_is_not_done_however_often_it_is_asked_for() {
         let other = &cluster.voters[(leader + 1) % 3];
         until("another leader", || other.status().leader.is_some_and(|led| led != cluster.nodes()[leader])).await;
         assert!(!other.membership().holds(NodeId::new(4)));
-        lock(&cluster.net.cut).clear();
+        cluster.net.cut.lock().clear();
         cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await.unwrap();
         until("all know", || cluster.voters.iter().all(|voter| voter.membership().holds(NodeId::new(4)))).await;
     });
@@ -274,7 +274,7 @@ fn voter_that_was_cut_off_does_not_disturb_when_it_returns() {
         // This is as long as several elections.
         SimRuntime::sleep(Duration::from_secs(6)).await;
         assert!(cluster.voters[leader].propose(create_account_once(1)).await.is_ok());
-        lock(&cluster.net.cut).clear();
+        cluster.net.cut.lock().clear();
         cluster.agree().await;
         SimRuntime::sleep(Duration::from_secs(2)).await;
         for voter in &cluster.voters {
@@ -290,14 +290,14 @@ fn peer_that_hangs_holds_up_neither_writes_nor_reads() {
         assert!(cluster.write(0).await);
         cluster.agree().await;
         let leader = cluster.leader().await;
-        lock(&cluster.net.hung).insert(cluster.nodes()[(leader + 1) % 3]);
+        cluster.net.hung.lock().insert(cluster.nodes()[(leader + 1) % 3]);
         for number in 1..=50 {
             let started = now();
             cluster.voters[leader].propose(create_account_once(number)).await.unwrap();
             cluster.voters[leader].linearizable().await.unwrap();
             assert!(now() - started < Duration::from_millis(100), "{:?}", now() - started);
         }
-        lock(&cluster.net.hung).clear();
+        cluster.net.hung.lock().clear();
         cluster.agree().await;
     });
 }

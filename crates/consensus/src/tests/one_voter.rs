@@ -1,12 +1,10 @@
 //! Tests one voter: what it acknowledged survives every crash, and damage is repaired or refused.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use openraft_rt_sim::SimRuntime;
+use parking_lot::Mutex;
 use seams::{
     Entropy,
     sim::{DiskFaults, SimEntropy},
@@ -18,7 +16,7 @@ use super::{
     commands::{account_id, create_account, create_account_once, create_store, init, raise_level, update_level},
     rig::{Heard, Rig, simulate},
 };
-use crate::{Drive, Limits, ProposeError, ReadError, Runtime, StartError, lock};
+use crate::{Drive, Limits, ProposeError, ReadError, Runtime, StartError};
 
 async fn ready(rig: &Rig, heard: &Arc<Heard>) -> crate::Consensus {
     let voter = rig.start(heard.clone()).await.unwrap();
@@ -66,7 +64,7 @@ pub(super) fn crash_again_and_again(seed: u64) {
             let voter = rig.start(heard.clone()).await.unwrap();
             // Read at once, while the log may still hold more than is known to be committed.
             let state = voter.linearizable().await.unwrap();
-            for (number, position) in lock(&acknowledged).iter() {
+            for (number, position) in acknowledged.lock().iter() {
                 assert!(state.position() >= *position, "seed {seed}: a read went back");
                 assert!(
                     state.account(account_id(*number)).unwrap().is_some(),
@@ -86,7 +84,7 @@ pub(super) fn crash_again_and_again(seed: u64) {
                         // Spread the writes over the time in which the power may fail, even if nothing waits for the disk.
                         SimRuntime::sleep(Duration::from_micros(number * 701 % 3_000)).await;
                         if let Ok(reply) = voter.propose(create_account_once(number)).await {
-                            lock(&acknowledged).push((number, reply.position));
+                            acknowledged.lock().push((number, reply.position));
                         }
                     }
                 }));
@@ -99,7 +97,7 @@ pub(super) fn crash_again_and_again(seed: u64) {
         }
         rig.crash(entropy.number());
     }
-    assert!(!lock(&acknowledged).is_empty(), "seed {seed}: nothing was acknowledged, so nothing was tested");
+    assert!(!acknowledged.lock().is_empty(), "seed {seed}: nothing was acknowledged, so nothing was tested");
     // A voter that ends in good order has stored everything that replay made again.
     let state = simulate(seed, async {
         let voter = ready(&rig, &Arc::default()).await;

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicI64, Ordering},
     },
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use openraft_rt_sim::{SimInstant, SimRuntime};
+use parking_lot::Mutex;
 use seams::{
     Clock, Disk, OpenMode,
     sim::{SimDisk, SimEntropy},
@@ -22,7 +23,6 @@ use types::{Hash, NodeId, Position, UnixMillis};
 
 use crate::{
     Applied, AuditLog, AuditOptions, Bootstrap, Consensus, Drive, Limits, Options, PeerTransport, Runtime, StartError, Timing, Unconnected,
-    lock,
 };
 
 /// Shows the time of the simulated runtime.
@@ -81,11 +81,11 @@ struct Inner {
 
 impl Applied for Heard {
     fn replaced(&self, state: &State) {
-        lock(&self.inner).at = Some(state.position());
+        self.inner.lock().at = Some(state.position());
     }
 
     fn applied(&self, sets: &[Arc<ChangeSet>], state: &State) {
-        let mut inner = lock(&self.inner);
+        let mut inner = self.inner.lock();
         for set in sets {
             let position = set.header.position;
             let before = inner.at.replace(position);
@@ -98,19 +98,19 @@ impl Applied for Heard {
 
     fn ticked(&self, state: &State, time: UnixMillis) {
         assert!(state.last_time() >= time);
-        lock(&self.inner).ticks.push(time);
+        self.inner.lock().ticks.push(time);
     }
 }
 
 impl Heard {
     /// Returns the hash of each change set, by position.
     pub(super) fn sets(&self) -> BTreeMap<Position, Hash> {
-        lock(&self.inner).sets.clone()
+        self.inner.lock().sets.clone()
     }
 
     /// Returns the times of the ticks.
     pub(super) fn ticks(&self) -> Vec<UnixMillis> {
-        lock(&self.inner).ticks.clone()
+        self.inner.lock().ticks.clone()
     }
 }
 

@@ -1,12 +1,10 @@
 //! A [`Call`] says who calls, from where, how long the caller waits, and which label the answer gets. All of this is known before any state
 //! is read.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use http::HeaderMap;
+use parking_lot::{Mutex, MutexGuard};
 use runtime::listen::Peer;
 use state::{GrantScope, Origin};
 use types::{NodeId, RequestId};
@@ -106,7 +104,7 @@ impl Call {
     }
 
     pub(crate) fn lock_trace(&self) -> MutexGuard<'_, Trace> {
-        self.trace.lock().unwrap_or_else(PoisonError::into_inner)
+        self.trace.lock()
     }
 
     /// Counts a change against the limit of its token. A call that was handed over was already counted at the node that received it.

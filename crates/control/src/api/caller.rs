@@ -1,13 +1,10 @@
 //! Identifies callers, on a state that is new enough for the answer. Only [`Caller::identify`] makes a [`Caller`], so an operation that
 //! takes one knows that it was authenticated.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use seams::timeout;
 use state::{
@@ -192,7 +189,7 @@ impl Caller {
 
     /// Tells the audit log what the caller asks about.
     pub(crate) fn trace_reach(&self, reach: GrantScope) {
-        self.trace.lock().unwrap_or_else(PoisonError::into_inner).reach = Some(reach);
+        self.trace.lock().reach = Some(reach);
     }
 
     /// Returns true if the caller may know that something in `account` exists.

@@ -15,11 +15,12 @@ use std::{
     hash::Hash,
     net::{IpAddr, Ipv4Addr},
     num::NonZeroU32,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use governor::{Quota, RateLimiter, middleware::NoOpMiddleware, nanos::Nanos, state::StateStore};
+use parking_lot::Mutex;
 use runtime::{config::Rates, listen::network};
 use seams::{
     Clock,
@@ -147,7 +148,7 @@ impl<K: Ord + Clone> StateStore for Buckets<K> {
     where
         F: Fn(Option<Nanos>) -> Result<(T, Nanos), E>,
     {
-        let mut cells = self.cells.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cells = self.cells.lock();
         let before = cells.get(key).copied();
         let (answer, after) = decide(before)?;
         if before.is_none() && cells.len() >= self.most {
@@ -273,7 +274,7 @@ mod tests {
             clock.advance(Duration::from_nanos(1));
         }
         waits(limits.count_write(&token(0)));
-        let held = limits.writes.unwrap().0.into_state_store().cells.into_inner().unwrap().len();
+        let held = limits.writes.unwrap().0.into_state_store().cells.into_inner().len();
         assert!(held <= TOKENS_MAX, "{held}");
     }
 }

@@ -1,10 +1,8 @@
 //! Calls wait in this table until they are noted. Calls that are alike share a row with a count.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
 use state::{CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal, Origin, RefusalKind};
 use tokio::sync::Notify;
 use types::{AccountId, StoreId, UnixMillis};
@@ -39,7 +37,7 @@ fn shorten(text: &str) -> String {
 impl Notes {
     /// Counts a call in the row of those that are alike, or begins that row.
     pub(super) fn count(&self, alike: RowKey, now: UnixMillis, origin: &Origin) {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.lock();
         table.refused |= alike.4.is_some();
         let full = table.rows.len() >= NOTE_ROWS_MAX;
         match table.rows.get_mut(&alike) {
@@ -59,12 +57,12 @@ impl Notes {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner).rows.is_empty()
+        self.table.lock().rows.is_empty()
     }
 
     /// Takes all rows out of the table if it is time for a note. That is at once after a refusal, and otherwise if `reads` is set.
     pub(super) fn take(&self, reads: bool) -> Option<(Vec<CallRow>, u64)> {
-        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut table = self.table.lock();
         if table.rows.is_empty() || !(reads || table.refused) {
             return None;
         }

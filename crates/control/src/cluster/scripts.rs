@@ -9,12 +9,13 @@
 use std::{
     collections::{BTreeSet, HashMap},
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
+use parking_lot::Mutex;
 use store::scripts::{ScriptFiles, hash_of_script};
 use types::{Hash, NodeId};
 use wire::{
@@ -138,7 +139,7 @@ impl Core {
         }
         let (now, mut outdated) = (self.clock.monotonic(), Vec::new());
         {
-            let mut unused = self.scripts.unused.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut unused = self.scripts.unused.lock();
             unused.retain(|hash, _| held.contains(hash) && !named.contains(hash));
             for hash in held.difference(&named) {
                 let since = *unused.entry(*hash).or_insert(now);

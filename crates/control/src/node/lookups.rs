@@ -22,10 +22,11 @@ mod doors;
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
 };
 
 use lookup::{Checkpoint, Serving};
+use parking_lot::Mutex;
 use seal::KeyRing;
 use seams::Clock;
 use state::State;
@@ -55,7 +56,7 @@ impl Lookups {
 
     /// Shows the state after a batch was applied, or after the whole state was replaced.
     pub(crate) fn applied(&self, state: &State) {
-        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let open = self.open.lock();
         if *open {
             self.show(state);
         }
@@ -63,7 +64,7 @@ impl Lookups {
 
     /// Takes the time of a tick that was applied. The age counts from it.
     pub(crate) fn ticked(&self, time: UnixMillis) {
-        if *self.open.lock().unwrap_or_else(PoisonError::into_inner) {
+        if *self.open.lock() {
             self.serving.record_checkpoint(Checkpoint::received(time, &**self.serving.clock()));
         }
     }
@@ -71,7 +72,7 @@ impl Lookups {
     /// Shows the state from now on. `local` returns the newest one. It is called under the lock, so that it cannot replace a newer batch
     /// that was shown meanwhile.
     pub(super) fn open(&self, local: impl FnOnce() -> State) {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open.lock();
         *open = true;
         self.show(&local());
     }

@@ -1,10 +1,8 @@
 //! Remembers at which position a secret was changed lately. The secret is `pending` until every edge has reached that position.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
+use parking_lot::Mutex;
 use state::{ChangeSet, TypedKey};
 use types::{Position, SecretId};
 
@@ -56,7 +54,7 @@ impl RecentChanges {
         inner.changed.get(&secret).copied().unwrap_or(inner.floor)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Inner> {
+        self.0.lock()
     }
 }

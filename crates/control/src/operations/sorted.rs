@@ -1,10 +1,8 @@
 //! Remembers how lists are sorted, for clients that read page after page.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::VecDeque, sync::Arc};
 
+use parking_lot::Mutex;
 use state::{State, record::SecretRecord};
 use types::{Position, Scope, SecretId, StoreId};
 use wire::PublicError;
@@ -50,12 +48,12 @@ pub(crate) struct SortedIds {
 
 impl SortCache {
     pub(crate) fn find(&self, question: &SortQuery) -> Option<Arc<SortedIds>> {
-        let lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lists = self.0.lock();
         lists.iter().find(|(asked, _)| asked == question).map(|(_, ids)| ids.clone())
     }
 
     pub(crate) fn insert(&self, question: SortQuery, ids: &Arc<SortedIds>) {
-        let mut lists = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lists = self.0.lock();
         if lists.len() >= SORTED_MAX {
             lists.pop_front();
         }

@@ -18,10 +18,11 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use seams::{TableBatch, TableError, TableRead};
 use state::{LargeValue, LargeValues, Unreadable};
 use types::Hash;
@@ -203,7 +204,7 @@ impl Values {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -3,12 +3,13 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use http_body_util::BodyExt;
+use parking_lot::{Mutex, MutexGuard};
 use tonic::body::Body;
 use types::ConsumerRef;
 
@@ -77,7 +78,7 @@ impl Places {
     }
 
     fn lock_holders(&self) -> MutexGuard<'_, HashMap<Holder, usize>> {
-        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holders.lock()
     }
 }
 

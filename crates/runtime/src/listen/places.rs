@@ -21,12 +21,13 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, Ipv6Addr, SocketAddr},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::Instant};
 use tokio_util::sync::CancellationToken;
 
@@ -96,13 +97,13 @@ impl Entrance {
 
     /// Returns advice for people if callers were turned away within the last minute.
     pub fn describe_recent_refusals(&self) -> Option<&'static str> {
-        let last = self.crowded.lock().unwrap_or_else(PoisonError::into_inner).last;
+        let last = self.crowded.lock().last;
         last.is_some_and(|last| last.elapsed() < REPORT_FOR)
             .then_some("callers were turned away in the last minute, because all connections are in use. Look for a service that leaks connections, or raise `connections_max`")
     }
 
     fn record_refusal(&self, from: Holder) {
-        if self.crowded.lock().unwrap_or_else(PoisonError::into_inner).record(Instant::now()) {
+        if self.crowded.lock().record(Instant::now()) {
             tracing::warn!(%from, "all connections are in use, so connections of this caller are refused or closed. If it holds many, look for a leak; otherwise raise connections_max");
         }
     }
@@ -258,7 +259,7 @@ fn limit_to_descriptors(wanted: usize, files: Option<u64>) -> usize {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Table> {
         // No call can panic halfway through a change, so the table is valid even if the lock is poisoned.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 }
 

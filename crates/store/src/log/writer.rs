@@ -1,12 +1,9 @@
 //! The writing side of the log: a bounded queue of operations, which are written in groups.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
-    thread::JoinHandle,
-};
+use std::{collections::VecDeque, sync::Arc, thread::JoinHandle};
 
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use seams::Disk;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -84,7 +81,7 @@ impl Inner {
 
 impl Shared {
     pub(super) fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Writes one group, or prepares the next segment if the queue is empty. Returns false if there was nothing to do, or if another thread
@@ -167,14 +164,14 @@ impl Shared {
         let _guard = DiedGuard(self);
         loop {
             while self.write_group() {}
-            let inner = self.lock();
+            let mut inner = self.lock();
             // Another thread may be writing a group with `append_here`. It gives the log back, and wakes this thread if work is left.
             let lent = inner.log.is_none() && inner.failed.is_none();
             if inner.queue.is_empty() && inner.closing && !lent {
                 break;
             }
             if inner.queue.is_empty() || lent {
-                drop(self.wake.wait(inner).unwrap_or_else(PoisonError::into_inner));
+                self.wake.wait(&mut inner);
             }
         }
         self.finish();
@@ -234,7 +231,7 @@ impl LogWriter {
             let runner = shared.clone();
             let spawned = std::thread::Builder::new().name("log".into()).spawn(move || runner.run());
             let thread = spawned.map_err(LogError::io("start the thread for", &shared.options.folder))?;
-            *shared.thread.lock().unwrap_or_else(PoisonError::into_inner) = Some(thread);
+            *shared.thread.lock() = Some(thread);
         }
         let reader = LogReader { shared: shared.clone() };
         Ok((Self { _open: Arc::new(CloseOnDrop(shared.clone())), shared }, reader))
@@ -324,7 +321,9 @@ impl LogWriter {
     /// Gets the queued operations written, in the way that [`Drive`] says.
     fn drive(&self) {
         match self.shared.drive {
-            Drive::Thread => self.shared.wake.notify_all(),
+            Drive::Thread => {
+                self.shared.wake.notify_all();
+            }
             Drive::Inline => while self.shared.write_group() {},
             Drive::Manual => {}
         }
@@ -348,7 +347,7 @@ impl LogWriter {
     pub fn close(&self) -> Result<(), Arc<LogError>> {
         self.shared.lock().closing = true;
         self.shared.wake.notify_all();
-        let thread = self.shared.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.shared.thread.lock().take();
         match thread {
             // `close` was called from within a `done`, on the log's own thread. The thread cannot join itself, and ends on its own.
             Some(thread) if thread.thread().id() == std::thread::current().id() => {}

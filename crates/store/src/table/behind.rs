@@ -7,11 +7,12 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     thread::JoinHandle,
     time::Duration,
 };
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use seams::{Table, TableBatch, TableError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError, watch};
 
@@ -113,7 +114,7 @@ struct Queued {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 
     /// Writes the waiting batches, up to the merge limit. Returns false if there was nothing to do, or if another thread is writing.
@@ -181,13 +182,14 @@ impl Shared {
         loop {
             let mut inner = self.lock();
             while inner.table.is_some() && inner.queue.is_empty() && !inner.closing {
-                inner = self.wake.wait(inner).unwrap_or_else(PoisonError::into_inner);
+                self.wake.wait(&mut inner);
             }
             if inner.table.is_none() || inner.queue.is_empty() {
                 break;
             }
             let lingers = |inner: &mut Inner| !inner.closing && !inner.hurried && inner.bytes < self.options.enough_bytes();
-            drop(self.wake.wait_timeout_while(inner, self.options.linger, lingers).unwrap_or_else(PoisonError::into_inner));
+            self.wake.wait_while_for(&mut inner, lingers, self.options.linger);
+            drop(inner);
             while self.write_merged() {}
         }
         self.drop_table();
@@ -277,7 +279,9 @@ impl WriteBehind {
         };
         match self.shared.drive {
             // Wake the thread for the first batch, and again when enough bytes have come. In between, let it wait.
-            Drive::Thread if wakes => self.shared.wake.notify_all(),
+            Drive::Thread if wakes => {
+                self.shared.wake.notify_all();
+            }
             Drive::Inline => while self.shared.write_merged() {},
             Drive::Thread | Drive::Manual => {}
         }
@@ -302,7 +306,7 @@ impl WriteBehind {
     pub fn close(&self) -> Result<(), WriteBehindError> {
         self.shared.lock().closing = true;
         self.shared.wake.notify_all();
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         match thread {
             Some(thread) => {
                 let _ = thread.join();

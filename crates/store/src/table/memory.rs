@@ -1,10 +1,8 @@
 //! A table in memory. A simulated crash takes away the batches that were not flushed.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use seams::{Entropy, Table, TableBatch, TableError, TableRead};
 
 use super::check_sizes;
@@ -40,7 +38,7 @@ impl MemTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, Content> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -6,10 +6,11 @@ use std::{
     ops::Bound,
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
-    sync::{Arc, PoisonError, RwLock},
+    sync::Arc,
     time::Duration,
 };
 
+use parking_lot::RwLock;
 use seams::{Table, TableBatch, TableError, TableRead};
 
 use super::{check_sizes, failed, io_failed};
@@ -98,7 +99,7 @@ struct Database(RwLock<Option<sled::Db>>);
 
 impl Database {
     fn call<T>(&self, operation: &'static str, call: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, TableError> {
-        let db = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let db = self.0.read();
         let db = db.as_ref().ok_or_else(|| failed(operation, "the table is closed"))?;
         call_sled(operation, || call(db))
     }
@@ -279,7 +280,7 @@ impl SledTable {
         let before = copying.before;
         drop(copying);
         File::open(&fresh).and_then(|folder| folder.sync_all()).map_err(io_failed("sync"))?;
-        let mut slot = self.db.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut slot = self.db.0.write();
         close_db(slot.take())?;
         wait_until_free(&self.folder)?;
         wait_until_free(&fresh)?;
@@ -370,7 +371,7 @@ impl Table for SledTable {
 
 impl Drop for SledTable {
     fn drop(&mut self) {
-        let db = self.db.0.write().unwrap_or_else(PoisonError::into_inner).take();
+        let db = self.db.0.write().take();
         let _ = close_db(db);
     }
 }

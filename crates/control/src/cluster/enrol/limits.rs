@@ -1,13 +1,9 @@
 //! Limits the work that enrolment can cause. Anyone who can reach the port may call `Join`. Even a node that is revoked, or whose
 //! certificate has expired, can ask for a renewal, and each costs a few signatures and a question to the leader.
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use runtime::listen::network;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use types::NodeId;
@@ -87,7 +83,7 @@ impl<K: Ord> Attempts<K> {
 
     /// Counts an attempt. If it is one too many, returns how long to wait.
     fn count(&self, key: K, now: Duration) -> Result<(), Duration> {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         if recent.len() >= self.keys_max && !recent.contains_key(&key) {
             recent.retain(|_, (since, _)| now.saturating_sub(*since) < self.window);
             if recent.len() >= self.keys_max {

@@ -2,12 +2,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
+    sync::{Arc, OnceLock, Weak},
     time::Duration,
 };
 
 use ::enrol::Peers;
 use consensus::Consensus;
+use parking_lot::Mutex;
 use runtime::{
     config::HostPort,
     tls::{CertifiedRole, PeerCertificate, Registered},
@@ -122,7 +123,7 @@ impl Registry {
         }
         let name = consensus.local().node(node).ok().flatten().map(|record| record.name);
         let Some(moved) = name.and_then(|name| self.moved.get(&name)) else { return Some(known) };
-        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut left = self.left.lock();
         // Once there is a majority again, each node reports its new address. From then on, the address in the log counts.
         let has_told = *left.entry(node).or_insert_with(|| known.clone()) != known;
         Some(if has_told { known } else { moved.to_string() })

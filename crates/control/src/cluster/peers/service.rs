@@ -1,9 +1,6 @@
 //! The answering side: checks the caller before it reads a message, and then passes the message to consensus.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use consensus::{PeerError, PeerRpc};
@@ -11,6 +8,7 @@ use futures::{
     StreamExt,
     stream::{self, BoxStream},
 };
+use parking_lot::Mutex;
 use runtime::{
     listen::Peer,
     tls::{PeerCertificate, PeerIdentity},
@@ -67,7 +65,7 @@ impl RaftService {
         });
         checked.map_err(|reason| {
             metrics::counter!("cinnabar_peer_calls_refused_total").increment(1);
-            let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut refused = self.refused.lock();
             if refused.insert(certificate.identity.clone(), reason.clone()).as_ref() != Some(&reason) {
                 tracing::warn!(peer = %certificate.identity, reason, "refuses this node's calls for Raft");
             }

@@ -1,11 +1,6 @@
 //! The calling side: connections to other control nodes.
 
-use std::{
-    collections::HashMap,
-    error::Error,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, error::Error, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::{PeerError, PeerRpc, PeerTransport};
@@ -14,6 +9,7 @@ use futures::{
     future::{BoxFuture, ready},
     stream::{self, BoxStream},
 };
+use parking_lot::{Mutex, MutexGuard};
 use runtime::{
     config::{HostPort, TlsFiles},
     tls::{ClientTls, ConnectError, Expect, PeerCertificate, ServerCheck},
@@ -111,7 +107,7 @@ impl Transport {
 
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, Peer>> {
         // Entries are replaced as a whole, so a panic elsewhere leaves none half-changed.
-        self.0.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.peers.lock()
     }
 
     /// Returns a channel to a control node. It connects to no other node, and only while that node is in good standing.

@@ -5,11 +5,11 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use feed::{Changes, Changing};
+use parking_lot::{Mutex, MutexGuard};
 use types::{FeatureLevel, NodeId, Position, UnixMillis};
 
 /// A control node's report about itself.
@@ -136,6 +136,6 @@ impl Standings {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
