@@ -104,7 +104,7 @@ pub enum ArchiveError {
     #[error("the archive does not contain a valid state: use another copy")]
     Load(#[from] state::LoadError),
     #[error("a record of the archive cannot be read")]
-    Record(#[from] state::ReadError),
+    Record(#[from] state::RecordError),
     #[error("the archive's {what} does not match its header: use another copy")]
     Differs { what: &'static str },
     /// The signature is wrong, or the chain of signer sets that leads to it.

@@ -153,8 +153,8 @@ pub struct KeyEpochs {
 pub fn key_epochs(opened: &OpenedArchive, key: &NodeKeyPair) -> Result<KeyEpochs, ArchiveError> {
     let (cluster, mut found) = (opened.checked.header.cluster, KeyEpochs::default());
     let recipient = match opened.opened_as {
-        Recipient::Node(node) => state::Recipient::Node(node),
-        Recipient::Recovery => state::Recipient::Recovery,
+        Recipient::Node(node) => state::EnvelopeHolder::Node(node),
+        Recipient::Recovery => state::EnvelopeHolder::Recovery,
     };
     for epoch in state::read_all_pages(|after| opened.state.all_kek_epochs(after, PAGE_MAX)) {
         let epoch = epoch?;
@@ -177,7 +177,7 @@ fn check_and_count_records(records: &[(Key, Bytes)]) -> Result<Contents, Archive
     for (key, value) in records {
         let Some(keyspace) = key.keyspace() else { continue };
         *counts.entry(keyspace.number()).or_insert(0) += 1;
-        check_record(keyspace, value).map_err(|source| state::ReadError::Format { key: key.clone(), source })?;
+        check_record(keyspace, value).map_err(|source| state::RecordError::Format { key: key.clone(), source })?;
     }
     let count = |keyspace: Keyspace| counts.get(&keyspace.number()).copied().unwrap_or_default();
     Ok(Contents {

@@ -103,7 +103,7 @@ impl World {
             operator: "first-operator".parse().unwrap(),
             domain: KeyDomain::global(),
             commitment: [7; 32],
-            envelopes: vec![(state::Recipient::Node(NODE), EnvelopeRecord { bytes: vec![1; 40] })],
+            envelopes: vec![(state::EnvelopeHolder::Node(NODE), EnvelopeRecord { bytes: vec![1; 40] })],
             nodes: vec![node],
             authority: AuthorityRecord { certificate: vec![8; 60], envelopes: Vec::new() },
             recovery: Some(RecoveryRecord { signing_key: public.signing, envelope_key: public.opening.encode(), first_set }),

@@ -30,9 +30,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub(crate) struct Watchers {
     /// Used in place of the machine's disk.
     pub(crate) disk: Option<Arc<dyn Disk>>,
-    pub(crate) control: Option<Arc<dyn control::Observer>>,
+    pub(crate) control: Option<Arc<dyn control::ControlObserver>>,
     /// The observers of the edges, by number.
-    pub(crate) edges: Vec<Arc<dyn edge::Observer>>,
+    pub(crate) edges: Vec<Arc<dyn edge::EdgeObserver>>,
 }
 
 pub(crate) struct Cluster {

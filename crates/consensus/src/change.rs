@@ -121,7 +121,7 @@ impl<R: Runtime> Voter<R> {
         match change {
             Change::Add { node, address } => members.address(NodeId::new(*node)) == Some(address),
             Change::Promote { node } => !members.joint && members.votes(NodeId::new(*node)),
-            Change::Remove { node, .. } => !members.joint && !members.holds(NodeId::new(*node)),
+            Change::Remove { node, .. } => !members.joint && !members.is_member(NodeId::new(*node)),
             Change::Transfer { .. } => false,
         }
     }
@@ -187,7 +187,7 @@ impl<R: Runtime> Voter<R> {
         if members.votes(NodeId::new(node)) {
             return Ok(node);
         }
-        if !members.holds(NodeId::new(node)) {
+        if !members.is_member(NodeId::new(node)) {
             return Err(LeaderAnswer::Refused(format!(
                 "node {node} is not a member of the cluster. Add it first with `cinnabar cluster add`"
             )));
@@ -218,7 +218,7 @@ impl<R: Runtime> Voter<R> {
 
     async fn remove_member(&self, node: u64, force: bool, interrupted: bool, deadline: R::Instant) -> Result<u64, Unfinished> {
         let (members, id) = (self.members(), NodeId::new(node));
-        if !members.holds(id) {
+        if !members.is_member(id) {
             // The interrupted change may have been this removal.
             return if interrupted {
                 Ok(node)

@@ -32,7 +32,7 @@ impl Deref for Consensus {
 
 impl Consensus {
     /// Starts a voter on the tokio runtime. It opens the log, loads the state from the newest snapshot file, and replays the log up to the
-    /// committed hint. When this returns, [`Engine::local`] is at least as new as that hint.
+    /// committed hint. When this returns, [`Engine::local_state`] is at least as new as that hint.
     ///
     /// # Errors
     /// [`StartError`]. Nothing is left running.

@@ -44,7 +44,7 @@ pub trait Engine: Send + Sync + 'static {
     fn linearizable(&self) -> BoxFuture<'_, Result<State, ReadError>>;
 
     /// Returns the state as applied here, which may be behind. It never goes back while the process lives.
-    fn local(&self) -> State;
+    fn local_state(&self) -> State;
 
     /// Waits until this node has applied everything that was committed before the call. After that, the local state is at least as new as
     /// any state that this voter showed before a restart, even if its own disk did not have the last entries yet.
@@ -128,7 +128,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
         Box::pin(self.read())
     }
 
-    fn local(&self) -> State {
+    fn local_state(&self) -> State {
         self.core.shown_state()
     }
 

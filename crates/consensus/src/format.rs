@@ -54,27 +54,27 @@ impl Reader {
         FormatError::Malformed { form: self.form, detail }
     }
 
-    fn need(&self, bytes: usize) -> Result<(), FormatError> {
+    fn require_bytes(&self, bytes: usize) -> Result<(), FormatError> {
         if self.rest.remaining() < bytes { Err(self.malformed("it ends too early")) } else { Ok(()) }
     }
 
     pub(crate) fn u8(&mut self) -> Result<u8, FormatError> {
-        self.need(1)?;
+        self.require_bytes(1)?;
         Ok(self.rest.get_u8())
     }
 
     fn u16(&mut self) -> Result<u16, FormatError> {
-        self.need(2)?;
+        self.require_bytes(2)?;
         Ok(self.rest.get_u16_le())
     }
 
     pub(crate) fn u32(&mut self) -> Result<u32, FormatError> {
-        self.need(4)?;
+        self.require_bytes(4)?;
         Ok(self.rest.get_u32_le())
     }
 
     pub(crate) fn u64(&mut self) -> Result<u64, FormatError> {
-        self.need(8)?;
+        self.require_bytes(8)?;
         Ok(self.rest.get_u64_le())
     }
 
@@ -87,7 +87,7 @@ impl Reader {
     }
 
     pub(crate) fn take(&mut self, bytes: usize) -> Result<Bytes, FormatError> {
-        self.need(bytes)?;
+        self.require_bytes(bytes)?;
         Ok(self.rest.split_to(bytes))
     }
 

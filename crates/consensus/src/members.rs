@@ -30,7 +30,7 @@ impl Membership {
     }
 
     /// Tells whether `node` is a voter or a learner.
-    pub fn holds(&self, node: NodeId) -> bool {
+    pub fn is_member(&self, node: NodeId) -> bool {
         self.address(node).is_some()
     }
 }

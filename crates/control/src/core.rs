@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use types::{ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, UnixMillis};
 
 use crate::{
-    api::limits::Limits,
+    api::limits::RateLimits,
     audit::log::Audit,
     cluster::{enrol::enrolment::Enrolment, peers::Transport, scripts::Scripts, watermarks::Standings},
     node::{lookups::Lookups, recent::RecentChanges},
@@ -51,7 +51,7 @@ pub(crate) struct Core {
     pub(crate) tasks: Arc<TokioSpawn>,
     /// Each change in progress holds a permit. When none is left, the next change is refused with `busy`.
     pub(crate) changes: Arc<Semaphore>,
-    pub(crate) limits: Limits,
+    pub(crate) limits: RateLimits,
     pub(crate) sorted: SortCache,
     /// Each archive in progress holds a permit.
     pub(crate) saves: Arc<Semaphore>,

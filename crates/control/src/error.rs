@@ -63,13 +63,13 @@ pub(crate) fn not_sealed(error: SealError) -> PublicError {
 
 /// Converts the error of a read of this node's own state. The log names the damaged record, and the caller learns only that this node
 /// cannot read it.
-pub(crate) fn damaged(error: state::ReadError) -> PublicError {
+pub(crate) fn damaged(error: state::RecordError) -> PublicError {
     match &error {
-        state::ReadError::Format { source, .. } => {
+        state::RecordError::Format { source, .. } => {
             tracing::error!(%error, cause = %source, "a record of this node's state is damaged; replace the node, as docs/operating.md describes");
             PublicError::new(ErrorKind::Internal, "a record of this node's state is damaged; its log names the record")
         }
-        state::ReadError::Unreadable { source, .. } => {
+        state::RecordError::Unreadable { source, .. } => {
             tracing::warn!(%error, cause = %source, "a large value cannot be read now");
             PublicError::new(ErrorKind::Unavailable, "a value cannot be read from this node's disk now; ask another node")
         }

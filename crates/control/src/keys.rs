@@ -9,7 +9,7 @@ use feed::Handover;
 use seal::{DekWrap, Kek, KekName, NodePublicKey, RootProvider, SealError, ValueContext};
 use seams::Entropy;
 use state::{
-    NewDek, Recipient, SealedInput, SealingDek, State,
+    EnvelopeHolder, NewDek, SealedInput, SealingDek, State,
     limits::PAGE_MAX,
     record::{DekRecord, EnvelopeRecord, KekEpochRecord, KekState, NodeRole, WrappedDek},
 };
@@ -81,7 +81,7 @@ impl SealingKey {
 pub(crate) fn active_epoch(core: &Core, state: &State) -> Result<KekEpoch, PublicError> {
     let active = state.active_kek_epoch(&core.domain).map_err(damaged)?;
     let active = active.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
-    if !core.ring.holds(&core.domain, active.n) {
+    if !core.ring.has_epoch(&core.domain, active.n) {
         // A new epoch comes together with its envelope for this node, so the ring may be able to take it now.
         refresh_ring(core, state);
     }
@@ -91,28 +91,28 @@ pub(crate) fn active_epoch(core: &Core, state: &State) -> Result<KekEpoch, Publi
 /// Returns true if this node lacks the key epoch that new values need.
 pub(crate) fn lacks_active_epoch(core: &Core) -> bool {
     // If the cluster has no epoch, or its records cannot be read, the operation itself reports that.
-    active_epoch(core, &core.consensus.local()).is_ok_and(|epoch| !core.ring.holds(&core.domain, epoch))
+    active_epoch(core, &core.consensus.local_state()).is_ok_and(|epoch| !core.ring.has_epoch(&core.domain, epoch))
 }
 
 /// Opens every epoch that this root key wraps, or that is sealed for this node, and puts it into the ring. If the active epoch is then
 /// still missing, the node is locked.
 pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(), UnlockError> {
-    let (ring, domain, state) = (&core.ring, &core.domain, &core.consensus.local());
+    let (ring, domain, state) = (&core.ring, &core.domain, &core.consensus.local_state());
     for epoch in all_epochs(state)? {
-        if epoch.state == KekState::Destroyed || ring.holds(&epoch.domain, epoch.n) {
+        if epoch.state == KekState::Destroyed || ring.has_epoch(&epoch.domain, epoch.n) {
             continue;
         }
         let commitment = Hash::from_bytes(epoch.commitment);
         if let Some(root) = root
-            && let Some(envelope) = state.envelope(&epoch.domain, epoch.n, Recipient::Root(root.root_key_id()))?
+            && let Some(envelope) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Root(root.root_key_id()))?
         {
             ring.unlock_kek(root, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
-        } else if let Some(envelope) = state.envelope(&epoch.domain, epoch.n, Recipient::Node(core.node))? {
+        } else if let Some(envelope) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(core.node))? {
             ring.open_envelope(core.node, &core.enrolment.envelope_key, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
         }
     }
     match state.active_kek_epoch(domain)? {
-        Some(active) if !ring.holds(domain, active.n) => Err(UnlockError::NoKey {
+        Some(active) if !ring.has_epoch(domain, active.n) => Err(UnlockError::NoKey {
             epoch: active.n,
             root: root.map(RootProvider::root_key_id).map_or_else(|| "no root key".to_owned(), |id| format!("root key {id}")),
         }),
@@ -129,14 +129,14 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
     };
     let mut problems = Vec::new();
     for epoch in epochs {
-        match (epoch.state, core.ring.holds(&epoch.domain, epoch.n)) {
+        match (epoch.state, core.ring.has_epoch(&epoch.domain, epoch.n)) {
             (KekState::Destroyed, true) => {
                 core.ring.remove_kek(&epoch.domain, epoch.n);
                 tracing::info!(domain = %epoch.domain, epoch = %epoch.n, "dropped a key epoch that was destroyed");
             }
             (KekState::Destroyed, false) | (_, true) => {}
             (_, false) => {
-                let envelope = match state.envelope(&epoch.domain, epoch.n, Recipient::Node(core.node)) {
+                let envelope = match state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(core.node)) {
                     Ok(Some(envelope)) => envelope,
                     Ok(None) => continue,
                     Err(error) => {
@@ -155,7 +155,7 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
     problems
 }
 
-pub(crate) fn all_epochs(state: &State) -> Result<Vec<KekEpochRecord>, state::ReadError> {
+pub(crate) fn all_epochs(state: &State) -> Result<Vec<KekEpochRecord>, state::RecordError> {
     state::read_all_pages(|after| state.all_kek_epochs(after, PAGE_MAX)).collect()
 }
 
@@ -174,17 +174,17 @@ pub(crate) enum UnlockError {
         root: String,
     },
     #[error("cannot read the key epochs")]
-    Read(#[from] state::ReadError),
+    Read(#[from] state::RecordError),
 }
 
 /// Gives each subscribing edge the envelopes that are sealed for it.
 pub(crate) struct Envelopes;
 
 impl Handover for Envelopes {
-    fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<internal::Envelope>, state::ReadError> {
+    fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<internal::Envelope>, state::RecordError> {
         let mut envelopes = Vec::new();
         for epoch in all_epochs(state)?.into_iter().filter(|epoch| epoch.state != KekState::Destroyed) {
-            if let Some(found) = state.envelope(&epoch.domain, epoch.n, Recipient::Node(node))? {
+            if let Some(found) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(node))? {
                 let domain = epoch.domain.to_string();
                 envelopes.push(internal::Envelope { domain, epoch: epoch.n.get(), envelope: found.bytes.into() });
             }
@@ -221,7 +221,7 @@ pub(crate) fn open_value(
 pub(crate) struct NewKek {
     pub(crate) kek: Kek,
     pub(crate) commitment: [u8; 32],
-    pub(crate) envelopes: Vec<(Recipient, EnvelopeRecord)>,
+    pub(crate) envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
 }
 
 impl NewKek {
@@ -237,7 +237,7 @@ impl NewKek {
         let mut envelopes = Vec::new();
         if let Some(root) = root {
             let wrapped = root.wrap_kek(entropy, name, &kek)?.as_bytes().to_vec();
-            envelopes.push((Recipient::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped }));
+            envelopes.push((EnvelopeHolder::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped }));
         }
         for (recipient, key) in recipients {
             let bytes = seal::seal_envelope(entropy, name, recipient, &key, &kek)?;
@@ -248,10 +248,10 @@ impl NewKek {
 }
 
 /// Converts a recipient to the form that the state uses in its keys.
-pub(crate) const fn stored_recipient(recipient: seal::Recipient) -> Recipient {
+pub(crate) const fn stored_recipient(recipient: seal::Recipient) -> EnvelopeHolder {
     match recipient {
-        seal::Recipient::Node(node) => Recipient::Node(node),
-        seal::Recipient::Recovery => Recipient::Recovery,
+        seal::Recipient::Node(node) => EnvelopeHolder::Node(node),
+        seal::Recipient::Recovery => EnvelopeHolder::Recovery,
     }
 }
 

@@ -37,5 +37,5 @@ pub use api::permissions::{Need, ROUTES, RPCS, need_of};
 pub use api::rest::forms::{Form as RestForm, Read as RestRead, forms as rest_forms};
 pub use audit::exported as exported_audit_entry;
 pub use cluster::bootstrap::BootstrapError;
-pub use node::options::{ControlOptions, Observer};
+pub use node::options::{ControlObserver, ControlOptions};
 pub use node::{error::ControlError, server::Control};

@@ -111,11 +111,11 @@ fn with_connection(mut request: http::Request<Body>) -> http::Request<Body> {
 }
 
 /// Converts the identity of a peer for lookups. The certificate of a node does not count, because nodes are not consumers.
-pub(crate) fn convert_peer(peer: &Peer) -> lookup::Connection {
+pub(crate) fn convert_peer(peer: &Peer) -> lookup::ProvenPeer {
     let identity = match peer.identity() {
         Some(PeerIdentity::Consumer { consumer, .. }) => Some(consumer.clone()),
         Some(PeerIdentity::Node { .. }) | None => None,
     };
     let not_after = peer.certificate().map(|certificate| certificate.not_after);
-    lookup::Connection { identity, not_after, uid: peer.uid(), has_called: peer.keeps_place() }
+    lookup::ProvenPeer { identity, not_after, uid: peer.uid(), has_called: peer.keeps_place() }
 }

@@ -3,12 +3,12 @@
 //! where systemd loads the credentials of its units.
 //!
 //! [`Doors::bind`] reserves the addresses before anything is served. [`Offer`] lists the services, and [`Doors::open`] serves them. A layer
-//! turns the identity that the transport has proved ([`runtime::listen::Peer`]) into a [`lookup::Connection`]. The services check the
+//! turns the identity that the transport has proved ([`runtime::listen::Peer`]) into a [`lookup::ProvenPeer`]. The services check the
 //! tokens.
 //!
 //! **Invariants**
 //! 1. The identity of a caller comes from the transport: the kernel reports a uid, or a certificate was verified. Nothing that a caller
-//!    sends becomes a [`lookup::Connection`].
+//!    sends becomes a [`lookup::ProvenPeer`].
 //! 2. The certificate of a node gives no permission to read secrets.
 //!
 //! **Concurrency**: each door has its own task. When the token of the tasks is cancelled, the doors refuse new calls and let open calls

@@ -1,6 +1,6 @@
 //! This module converts the `[[peer]]` rules of the configuration.
 
-use lookup::{Authenticator, PeerPattern, PeerRule};
+use lookup::{Authenticator, LocalUserRule, PeerPattern};
 use runtime::config::{self, ConsumerPattern};
 
 /// Creates an authenticator that accepts certificates, tokens, and uids by these rules.
@@ -12,7 +12,7 @@ pub fn authenticator(peers: &[config::PeerRule]) -> Authenticator {
                 ConsumerPattern::Kind(kind) => PeerPattern::Kind(*kind),
                 ConsumerPattern::One(kind, name) => PeerPattern::One(*kind, name.clone()),
             };
-            PeerRule { uid: rule.uid, account: rule.account, pattern }
+            LocalUserRule { uid: rule.uid, account: rule.account, pattern }
         })
     });
     Authenticator::new(rules.collect())
@@ -20,7 +20,7 @@ pub fn authenticator(peers: &[config::PeerRule]) -> Authenticator {
 
 #[cfg(test)]
 mod tests {
-    use lookup::{Connection, ConsumerTarget};
+    use lookup::{ConsumerTarget, ProvenPeer};
     use types::{AccountId, ConsumerRef};
     use wire::parse::IdOrName;
 
@@ -43,7 +43,7 @@ mod tests {
             let rule = config::PeerRule { uid: 1000, account: own, consumers: patterns.iter().map(|text| text.parse().unwrap()).collect() };
             let ConsumerRef { kind, name, .. } = ConsumerRef::parse(account, consumer).unwrap();
             let wanted = ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), kind, name };
-            let caller = authenticator(&[rule]).verify_caller(&Connection { uid: Some(uid), ..Connection::default() }, None, Some(wanted));
+            let caller = authenticator(&[rule]).verify_caller(&ProvenPeer { uid: Some(uid), ..ProvenPeer::default() }, None, Some(wanted));
             assert_eq!(caller.is_ok(), allowed, "{patterns:?} {uid} {consumer}");
         }
     }

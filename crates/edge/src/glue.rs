@@ -7,7 +7,7 @@ use lookup::{Checkpoint, Serving};
 use state::Root;
 use types::{NodeId, Position};
 
-use crate::{Observer, keys::EdgeKeys, revoked::RevocationMark};
+use crate::{EdgeObserver, keys::EdgeKeys, revoked::RevocationMark};
 
 /// Receives what the follower publishes.
 pub(crate) struct Glue {
@@ -15,7 +15,7 @@ pub(crate) struct Glue {
     pub(crate) serving: Arc<Serving>,
     pub(crate) keys: Arc<EdgeKeys>,
     pub(crate) mark: Arc<RevocationMark>,
-    pub(crate) observer: Option<Arc<dyn Observer>>,
+    pub(crate) observer: Option<Arc<dyn EdgeObserver>>,
 }
 
 impl Glue {

@@ -188,7 +188,7 @@ impl EdgeKeys {
     pub(crate) fn missing(&self) -> Vec<EpochName> {
         let inner = self.lock();
         let usable = inner.announced.iter().filter(|record| matches!(record.state, KekState::Active | KekState::Retired));
-        let missing = usable.filter(|record| !self.ring.holds(&record.domain, record.n));
+        let missing = usable.filter(|record| !self.ring.has_epoch(&record.domain, record.n));
         missing.map(|record| (record.domain.clone(), record.n)).collect()
     }
 
@@ -227,7 +227,7 @@ impl EdgeKeys {
     fn open_waiting(&self, inner: &mut Inner) {
         for record in &inner.announced {
             let epoch = (record.domain.clone(), record.n);
-            if record.state == KekState::Destroyed || self.ring.holds(&record.domain, record.n) {
+            if record.state == KekState::Destroyed || self.ring.has_epoch(&record.domain, record.n) {
                 continue;
             }
             let Some(envelope) = inner.waiting.remove(&epoch) else { continue };
@@ -283,7 +283,7 @@ impl KeyReceiver for EdgeKeys {
                 continue;
             };
             let epoch = (domain, KekEpoch::new(envelope.epoch));
-            if self.ring.holds(&epoch.0, epoch.1) {
+            if self.ring.has_epoch(&epoch.0, epoch.1) {
                 continue;
             }
             if inner.waiting.len() >= WAITING_MAX && !inner.waiting.contains_key(&epoch) {
@@ -299,7 +299,7 @@ impl KeyReceiver for EdgeKeys {
         self.write_envelopes(&mut inner);
     }
 
-    fn holds(&self) -> Vec<proto::KeyEpoch> {
+    fn held_epochs(&self) -> Vec<proto::KeyEpoch> {
         let held = self.ring.epochs().into_iter();
         held.map(|(domain, epoch)| proto::KeyEpoch { domain: domain.to_string(), epoch: epoch.get() }).collect()
     }

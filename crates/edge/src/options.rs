@@ -8,7 +8,7 @@ use types::{FeatureLevel, Position};
 
 /// Is told about positions as they pass through the edge, to measure propagation. The calls come from the threads that do the work, so they
 /// must return at once.
-pub trait Observer: Send + Sync + 'static {
+pub trait EdgeObserver: Send + Sync + 'static {
     /// Everything up to `position` is verified in memory. It is not durable yet, and lookups do not see it.
     fn verified(&self, position: Position);
 
@@ -28,7 +28,7 @@ pub struct EdgeOptions {
     pub disk: Arc<dyn Disk>,
     pub metrics: Metrics,
     /// An observer for measurements. There is none in production.
-    pub observer: Option<Arc<dyn Observer>>,
+    pub observer: Option<Arc<dyn EdgeObserver>>,
     /// The highest feature level that this node accepts, at most that of the build. If there is none, the environment decides
     /// ([`runtime::feature_level_max`]).
     pub level_max: Option<FeatureLevel>,

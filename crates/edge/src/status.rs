@@ -139,7 +139,7 @@ impl Checks {
         set(&self.synced, status.position.is_some(), "no complete copy yet");
         if status.serving && status.clock_behind > CLOCK_BEHIND_MAX {
             let behind = roughly(status.clock_behind);
-            self.fresh.limited(format!(
+            self.fresh.ready_with_limits(format!(
                 "this node's clock is at least {behind} behind, so the age of the copy is not known: set the clock with `chronyc makestep`"
             ));
         } else {
@@ -148,14 +148,14 @@ impl Checks {
         match status.crowded {
             _ if self.draining.load(Ordering::Relaxed) => {}
             _ if status.lost => self.accepting.not_ready("the file of a UNIX socket is gone and cannot be created again: the log says why"),
-            Some(why) => self.accepting.limited(why),
+            Some(why) => self.accepting.ready_with_limits(why),
             None => self.accepting.ready(),
         }
         set(&self.unlocked, status.unlocked, "a key epoch in use is missing");
         // An edge that cannot follow, or cannot store anything, still serves its copy. So it stays ready while the copy is young enough.
         match (status.keeping, status.connected) {
-            (false, _) => self.following.limited("new changes cannot be stored on this edge's disk: the log says why"),
-            (true, false) => self.following.limited("no stream to the control plane: the log says why"),
+            (false, _) => self.following.ready_with_limits("new changes cannot be stored on this edge's disk: the log says why"),
+            (true, false) => self.following.ready_with_limits("no stream to the control plane: the log says why"),
             (true, true) => self.following.ready(),
         }
     }

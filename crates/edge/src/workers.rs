@@ -22,7 +22,7 @@ use bytes::Bytes;
 use lookup::{Authenticator, Serving};
 use runtime::{config::HostPort, listen::Peer, tls::ClientTls};
 use state::{
-    Propagated, ReadError, Root,
+    Propagated, RecordError, Root,
     limits::{PAGE_MAX, WORKER_VERSION_BYTES_MAX},
     record::{BindingTarget, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
@@ -120,7 +120,7 @@ fn unusable(_: io::Error) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, "this edge cannot use its folder of scripts, and its log says why")
 }
 
-fn damaged(error: ReadError) -> PublicError {
+fn damaged(error: RecordError) -> PublicError {
     tracing::error!(error = &error as &dyn std::error::Error, "cannot read which workers to run");
     PublicError::new(ErrorKind::Unavailable, "this edge cannot read which workers to run, and its log says why")
 }
@@ -198,7 +198,7 @@ async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, r
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from(content)).into_response())
 }
 
-fn account_plan(state: &Propagated, account: AccountId) -> Result<AccountPlan, ReadError> {
+fn account_plan(state: &Propagated, account: AccountId) -> Result<AccountPlan, RecordError> {
     let mut workers = Vec::new();
     for (name, record) in state.workers(account)? {
         workers.extend(worker_plan(state, account, &name, &record)?);
@@ -207,7 +207,12 @@ fn account_plan(state: &Propagated, account: AccountId) -> Result<AccountPlan, R
 }
 
 /// Returns none if it was never deployed.
-fn worker_plan(state: &Propagated, account: AccountId, name: &WorkerName, record: &WorkerRecord) -> Result<Option<WorkerPlan>, ReadError> {
+fn worker_plan(
+    state: &Propagated,
+    account: AccountId,
+    name: &WorkerName,
+    record: &WorkerRecord,
+) -> Result<Option<WorkerPlan>, RecordError> {
     let Some(newest) = record.deployments.first() else { return Ok(None) };
     let bound = bound_by_hand(state, account, name)?;
     let mut versions = Vec::new();
@@ -221,7 +226,7 @@ fn worker_plan(state: &Propagated, account: AccountId, name: &WorkerName, record
 }
 
 /// Lists what `cinnabar bind worker/NAME` has bound. Every version finds it in `env`, unless it has something else of that name.
-fn bound_by_hand(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, ReadError> {
+fn bound_by_hand(state: &Propagated, account: AccountId, name: &WorkerName) -> Result<Vec<BindingPlan>, RecordError> {
     let consumer = ConsumerRef::worker(account, name);
     let mut bound = Vec::new();
     for binding in state::read_all_pages(|after| state.bindings(&consumer, after, PAGE_MAX, |_| true)) {

@@ -255,13 +255,13 @@ impl Renewal {
             None => {
                 tracing::info!(node = %self.name, ?lacking, "the certificate lacks names that the configuration has, so this node requests a new one");
                 let check = self.readiness.check("names in the certificate");
-                check.limited(format!("the certificate lacks {}; a new one is requested", lacking.join(", ")));
+                check.ready_with_limits(format!("the certificate lacks {}; a new one is requested", lacking.join(", ")));
                 memory.lacking = Some(check);
                 memory.due = memory.due.min(self.clock.wall());
             }
             Some(check) => {
                 tracing::warn!(node = %self.name, ?lacking, "the new certificate lacks these names, too: an edge does not get the names of control nodes, nor wildcards");
-                check.limited(format!("the control plane refused {}: they may be names of control nodes", lacking.join(", ")));
+                check.ready_with_limits(format!("the control plane refused {}: they may be names of control nodes", lacking.join(", ")));
             }
         }
     }

@@ -30,7 +30,7 @@ use seams::Clock;
 use tokio::sync::Notify;
 use types::{FeatureLevel, NodeId, Position};
 
-use self::row::{LocalStream, Moment, NodeReports, StreamReport, ago, moment, since};
+use self::row::{LocalStream, Moment, NodeReports, StreamReport, ago, since, to_moment};
 use crate::changes::{Changes, Changing};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -400,7 +400,7 @@ impl Acks {
     }
 
     fn now(&self) -> Moment {
-        moment(self.clock.monotonic())
+        to_moment(self.clock.monotonic())
     }
 
     fn wake_waiters(&self) {

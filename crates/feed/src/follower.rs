@@ -120,7 +120,7 @@ pub trait KeyReceiver: Send + Sync + 'static {
     fn received(&self, envelopes: Vec<proto::Envelope>);
 
     /// Returns the epochs whose keys the node already has.
-    fn holds(&self) -> Vec<proto::KeyEpoch>;
+    fn held_epochs(&self) -> Vec<proto::KeyEpoch>;
 }
 
 /// Takes no keys, for tests.
@@ -130,7 +130,7 @@ pub struct NoKeys;
 impl KeyReceiver for NoKeys {
     fn received(&self, _envelopes: Vec<proto::Envelope>) {}
 
-    fn holds(&self) -> Vec<proto::KeyEpoch> {
+    fn held_epochs(&self) -> Vec<proto::KeyEpoch> {
         Vec::new()
     }
 }

@@ -69,7 +69,7 @@ pub trait Handover: Send + Sync + 'static {
     ///
     /// # Errors
     /// A record cannot be read. The stream then ends, because the subscriber would stay locked and not know why.
-    fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<proto::Envelope>, state::ReadError>;
+    fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<proto::Envelope>, state::RecordError>;
 }
 
 /// Supplies no envelopes, for tests.
@@ -77,7 +77,7 @@ pub trait Handover: Send + Sync + 'static {
 pub struct NoHandover;
 
 impl Handover for NoHandover {
-    fn envelopes(&self, _state: &State, _node: NodeId) -> Result<Vec<proto::Envelope>, state::ReadError> {
+    fn envelopes(&self, _state: &State, _node: NodeId) -> Result<Vec<proto::Envelope>, state::RecordError> {
         Ok(Vec::new())
     }
 }

@@ -6,7 +6,7 @@
 //! expires.
 //!
 //! **Invariants**
-//! 1. The identity in a certificate and the uid come from the transport ([`Connection`]), and never from the data of the peer.
+//! 1. The identity in a certificate and the uid come from the transport ([`ProvenPeer`]), and never from the data of the peer.
 //! 2. Only the hash of a token is kept. Its text is dropped after parsing.
 
 use std::{collections::BTreeSet, fmt};
@@ -22,7 +22,7 @@ use crate::{LookupError, prepared::hash_key};
 /// The identity that the transport has proved. The server puts it into the extensions of each request. If it is missing, nothing was
 /// proved.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Connection {
+pub struct ProvenPeer {
     /// The consumer in the peer's verified certificate (`spiffe://CLUSTER/account/A/KIND/NAME`).
     pub identity: Option<ConsumerRef>,
     /// The time when that certificate expires. The connection may stay open longer, but then proves nothing.
@@ -53,7 +53,7 @@ impl PeerPattern {
 
 /// A `[[peer]]` rule of the configuration. Processes of `uid` may act as the consumers of `account` that match `pattern`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerRule {
+pub struct LocalUserRule {
     pub uid: u32,
     pub account: AccountId,
     pub pattern: PeerPattern,
@@ -63,7 +63,7 @@ pub struct PeerRule {
 #[derive(Clone, Debug, Default)]
 pub struct Authenticator {
     /// The rules for callers on the UNIX socket, in the order of the configuration. Without rules, a uid proves nothing.
-    peers: Vec<PeerRule>,
+    peers: Vec<LocalUserRule>,
 }
 
 /// A verified caller. Only [`Authenticator::verify_caller`] creates it.
@@ -94,7 +94,7 @@ impl fmt::Debug for Caller {
 }
 
 impl Authenticator {
-    pub fn new(peers: Vec<PeerRule>) -> Self {
+    pub fn new(peers: Vec<LocalUserRule>) -> Self {
         Self { peers }
     }
 
@@ -103,7 +103,7 @@ impl Authenticator {
     /// Each lookup checks later if the proof stands for `wanted`.
     pub fn verify_caller(
         &self,
-        connection: &Connection,
+        connection: &ProvenPeer,
         bearer: Option<&str>,
         wanted: Option<ConsumerTarget>,
     ) -> Result<Caller, LookupError> {
@@ -117,7 +117,7 @@ impl Authenticator {
         Ok(Caller { hash, proof, wanted })
     }
 
-    fn rules_for_uid(&self, uid: u32) -> impl Iterator<Item = &PeerRule> {
+    fn rules_for_uid(&self, uid: u32) -> impl Iterator<Item = &LocalUserRule> {
         self.peers.iter().filter(move |rule| rule.uid == uid)
     }
 
@@ -127,7 +127,7 @@ impl Authenticator {
         if let Some(wanted) = wanted {
             // The name of an account is compared later, when there is a state that knows it.
             let account = wanted.account.as_ref().and_then(|account| account.id);
-            let allows = |rule: &&PeerRule| account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted);
+            let allows = |rule: &&LocalUserRule| account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted);
             let mut accounts: Vec<_> = self.rules_for_uid(uid).filter(allows).map(|rule| rule.account).collect();
             accounts.sort();
             accounts.dedup();
@@ -140,7 +140,7 @@ impl Authenticator {
         let mut rules = self.rules_for_uid(uid);
         match (rules.next(), rules.next()) {
             (None, _) => Err(not_mapped()),
-            (Some(PeerRule { account, pattern: PeerPattern::One(kind, name), .. }), None) => {
+            (Some(LocalUserRule { account, pattern: PeerPattern::One(kind, name), .. }), None) => {
                 Ok(ConsumerRef { account: *account, kind: *kind, name: name.clone() })
             }
             _ => Err(LookupError::PeerAmbiguous { uid }),

@@ -8,14 +8,14 @@ use tonic::{
 };
 use wire::parse::ConsumerTarget;
 
-use crate::{Authenticator, Caller, Connection, LookupError, ServiceOptions};
+use crate::{Authenticator, Caller, LookupError, ProvenPeer, ServiceOptions};
 
 /// The longest `authorization` metadata that is read. No token is nearly as long.
 const AUTHORIZATION_BYTES_MAX: usize = 512;
 
 /// The proof of the connection, the bearer token, and the deadline of the call.
 pub struct Credential {
-    connection: Connection,
+    connection: ProvenPeer,
     bearer: Option<Result<zeroize::Zeroizing<String>, LookupError>>,
     timeout: Option<Duration>,
 }
@@ -29,7 +29,7 @@ impl Credential {
     /// Reads the credential before the message has arrived, or from a request of plain HTTP.
     pub(crate) fn from_head(headers: &HeaderMap, extensions: &Extensions) -> Self {
         Self {
-            connection: extensions.get::<Connection>().cloned().unwrap_or_default(),
+            connection: extensions.get::<ProvenPeer>().cloned().unwrap_or_default(),
             bearer: headers.get("authorization").map(|value| parse_bearer(value.as_bytes())),
             timeout: parse_timeout(headers),
         }
@@ -37,7 +37,7 @@ impl Credential {
 
     /// Creates the credential of a connection in frames. `authorization` is the text that gRPC sends as metadata. It is empty if the caller
     /// has no token.
-    pub(crate) fn in_frames(connection: Connection, authorization: &[u8]) -> Self {
+    pub(crate) fn in_frames(connection: ProvenPeer, authorization: &[u8]) -> Self {
         let bearer = (!authorization.is_empty()).then(|| parse_bearer(authorization));
         Self { connection, bearer, timeout: None }
     }

@@ -13,7 +13,7 @@
 
 use std::time::Duration;
 
-use state::ReadError;
+use state::RecordError;
 use types::{BindingName, ConsumerRef, KekEpoch, KeyDomain, Position, Scope, SecretName, roughly};
 use wire::{
     ErrorKind, PublicError,
@@ -189,14 +189,14 @@ impl LookupError {
 }
 
 /// A record that cannot be decoded means that this copy is damaged. The log gets the details.
-impl From<ReadError> for LookupError {
-    fn from(error: ReadError) -> Self {
+impl From<RecordError> for LookupError {
+    fn from(error: RecordError) -> Self {
         match &error {
-            ReadError::Format { source, .. } => {
+            RecordError::Format { source, .. } => {
                 tracing::error!(%error, cause = %source, "a record of the served state cannot be read: this copy is damaged");
                 Self::Damaged
             }
-            ReadError::Unreadable { source, .. } => {
+            RecordError::Unreadable { source, .. } => {
                 tracing::warn!(%error, cause = %source, "a large value cannot be read now");
                 Self::Unreadable
             }

@@ -35,7 +35,7 @@ mod serving;
 mod watch;
 
 pub use age::{Age, Checkpoint};
-pub use caller::{Authenticator, Caller, Connection, PeerPattern, PeerRule};
+pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer};
 pub use credential::Credential;
 pub use error::LookupError;
 pub use found::{OpenedValue, Tag};

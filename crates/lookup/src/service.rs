@@ -1,7 +1,7 @@
 //! This service offers lookups over gRPC: `Get`, `GetMany`, `List`, `Watch` and the pipelined `Stream`. It also answers lookups in frames
 //! (`frames.rs`) and over plain HTTP (`http.rs`).
 //!
-//! The server that mounts [`Service`] puts a [`Connection`](crate::Connection) into the extensions of each request. The other part of a
+//! The server that mounts [`Service`] puts a [`ProvenPeer`](crate::ProvenPeer) into the extensions of each request. The other part of a
 //! credential is the `authorization` metadata. `Stream` has no task and no channel of its own. Its reply stream pulls the request stream,
 //! so the flow control of HTTP/2 limits the work in progress, and replies that are ready together leave in one frame. A unary reply has no
 //! such limit: it is in memory until its reader has taken it. So the bytes of replies with values are counted (`bounds.rs`).

@@ -4,16 +4,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Returns a moment in milliseconds since 1970 as a date with seconds, such as `2026-12-22T06:20:36Z`.
 pub fn date(millis: u64) -> String {
-    humantime::format_rfc3339_seconds(moment(millis)).to_string()
+    humantime::format_rfc3339_seconds(to_system_time(millis)).to_string()
 }
 
 /// Like [`date`], but with milliseconds.
 pub fn date_in_millis(millis: u64) -> String {
-    humantime::format_rfc3339_millis(moment(millis)).to_string()
+    humantime::format_rfc3339_millis(to_system_time(millis)).to_string()
 }
 
 /// RFC 3339 ends with the year 9999, and the library panics behind it. So a later moment is shown as the last one.
-fn moment(millis: u64) -> SystemTime {
+fn to_system_time(millis: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(millis.min(253_402_300_799_999))
 }
 

@@ -94,7 +94,7 @@ impl Check {
     }
 
     /// Reports that the condition holds, but that a person should look. Anyone can read the reason.
-    pub fn limited(&self, reason: impl Into<String>) {
+    pub fn ready_with_limits(&self, reason: impl Into<String>) {
         self.set(CheckState::Limited(reason.into()));
     }
 

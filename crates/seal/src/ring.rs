@@ -134,7 +134,7 @@ impl KeyRing {
         there
     }
 
-    pub fn holds(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
+    pub fn has_epoch(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
         self.epoch(domain, epoch).is_ok()
     }
 

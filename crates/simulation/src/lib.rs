@@ -372,9 +372,9 @@ impl World {
         };
         self.oracle.ended(&state);
         let (at, root) = (state.position(), state.state_root());
-        let same = |voter: &Arc<Voter>| voter.local().is_some_and(|local| local.position() == at && local.state_root() == root);
+        let same = |voter: &Arc<Voter>| voter.local_state().is_some_and(|local| local.position() == at && local.state_root() == root);
         if !until(|| self.fleet.alive().iter().all(same), HEAL_MAX).await {
-            let at = |voter: &Arc<Voter>| (voter.node, voter.local().map(|local| local.position()), voter.status());
+            let at = |voter: &Arc<Voter>| (voter.node, voter.local_state().map(|local| local.position()), voter.status());
             let all: Vec<_> = self.fleet.alive().iter().map(at).collect();
             return self.history.violated("healing", format_args!("not all voters hold {}: {all:?}", state.position()));
         }
@@ -404,7 +404,7 @@ impl World {
 
     /// Checks that voters that have applied the same entries hold the same records, including those that no edge receives.
     async fn holds_one_state(&self) {
-        let all = || self.fleet.alive().iter().filter_map(|voter| voter.local()).collect::<Vec<_>>();
+        let all = || self.fleet.alive().iter().filter_map(|voter| voter.local_state()).collect::<Vec<_>>();
         // Ticks go on, but at some moment all voters have applied the same entries.
         let level = || all().windows(2).all(|pair| pair[0].applied_index() == pair[1].applied_index());
         if !until(level, HEAL_MAX).await {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use consensus::ProposeError;
-use lookup::{Authenticator, Caller, Connection};
+use lookup::{Authenticator, Caller, ProvenPeer};
 use openraft::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 use seal::ConsumerToken;
@@ -272,7 +272,7 @@ impl Client {
         let (authenticator, text) = (Authenticator::default(), token.text());
         let account = Some(AccountTarget { id: Some(own.consumer.account), name: None });
         let named = ConsumerTarget { account, kind: own.consumer.kind, name: own.consumer.name.clone() };
-        let caller = |named| authenticator.verify_caller(&Connection::default(), Some(text.expose()), named).expect("a token");
+        let caller = |named| authenticator.verify_caller(&ProvenPeer::default(), Some(text.expose()), named).expect("a token");
         let known = Token { hash, caller: caller(None), naming: caller(Some(named)) };
         own.made += 1;
         let body = CommandBody::CreateConsumerToken { consumer: own.consumer.clone(), token: id, hash, expires: None };

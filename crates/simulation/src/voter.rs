@@ -248,8 +248,8 @@ impl Voter {
     }
 
     /// Returns the state that the running process has applied.
-    pub(super) fn local(&self) -> Option<State> {
-        self.now().map(|running| running.consensus.local())
+    pub(super) fn local_state(&self) -> Option<State> {
+        self.now().map(|running| running.consensus.local_state())
     }
 
     /// Returns the time on the running process's wall clock.

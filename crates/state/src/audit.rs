@@ -156,6 +156,6 @@ impl AuditEntry {
 
     /// The hash of an entry's stored bytes.
     pub fn hash_of(stored: &[u8]) -> Hash {
-        Digest::new("cinnabar audit entry v1").part(stored).end()
+        Digest::new("cinnabar audit entry v1").add_part(stored).end()
     }
 }

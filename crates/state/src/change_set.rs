@@ -68,7 +68,7 @@ impl ChangeSetHeader {
 
     /// The hash that the set must have. It covers a label and the stored bytes of this header.
     pub fn hash(&self) -> Hash {
-        Digest::new("cinnabar change set v1").part(&self.encode()).end()
+        Digest::new("cinnabar change set v1").add_part(&self.encode()).end()
     }
 }
 
@@ -83,10 +83,10 @@ pub struct Change {
 impl Change {
     /// The leaf of this change in the Merkle tree of its set.
     pub fn leaf(&self) -> Hash {
-        let leaf = Digest::new("cinnabar change v1").part(self.key.as_bytes());
+        let leaf = Digest::new("cinnabar change v1").add_part(self.key.as_bytes());
         match &self.value {
-            Some(value) => leaf.part(&[1]).part(value),
-            None => leaf.part(&[0]),
+            Some(value) => leaf.add_part(&[1]).add_part(value),
+            None => leaf.add_part(&[0]),
         }
         .end()
     }

@@ -11,10 +11,10 @@ pub(crate) struct Digest(Sha256);
 
 impl Digest {
     pub(crate) fn new(label: &str) -> Self {
-        Self(Sha256::new()).part(label.as_bytes())
+        Self(Sha256::new()).add_part(label.as_bytes())
     }
 
-    pub(crate) fn part(mut self, bytes: &[u8]) -> Self {
+    pub(crate) fn add_part(mut self, bytes: &[u8]) -> Self {
         self.0.update((bytes.len() as u32).to_be_bytes());
         self.0.update(bytes);
         self
@@ -51,10 +51,10 @@ mod tests {
 
     #[test]
     fn digest_parts_do_not_run_into_each_other() {
-        let one = Digest::new("l").part(b"ab").part(b"c").end();
-        assert_ne!(one, Digest::new("l").part(b"a").part(b"bc").end());
-        assert_ne!(one, Digest::new("la").part(b"b").part(b"c").end());
-        assert_eq!(one, Digest::new("l").part(b"ab").part(b"c").end());
+        let one = Digest::new("l").add_part(b"ab").add_part(b"c").end();
+        assert_ne!(one, Digest::new("l").add_part(b"a").add_part(b"bc").end());
+        assert_ne!(one, Digest::new("la").add_part(b"b").add_part(b"c").end());
+        assert_eq!(one, Digest::new("l").add_part(b"ab").add_part(b"c").end());
     }
 
     #[test]

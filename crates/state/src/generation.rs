@@ -34,8 +34,8 @@ use sha2::{Digest as _, Sha256};
 use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, UnixMillis};
 
 use crate::{
-    AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, Change, ChangeSet, CommandKind, Key, Keyspace, NewNode, Origin, Prefix,
-    Propagated, ReadError, Recipient, State, Statement, StatementError, TypedKey, Write,
+    AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, Change, ChangeSet, CommandKind, EnvelopeHolder, Key, Keyspace, NewNode, Origin,
+    Prefix, Propagated, RecordError, State, Statement, StatementError, TypedKey, Write,
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, SIGNERS_MAX},
     record::{AuditHeadRecord, GenerationRecord, MemberKey, NodeRecord, SettingsRecord, SignerSetRecord},
     statement::Fields,
@@ -139,7 +139,7 @@ impl SignerSetRecord {
 impl Propagated {
     /// The first signer set of the current generation; `None` in an empty state. A node that joins pins this set, and follows the
     /// chain of signer sets from there.
-    pub fn first_signer_set(&self) -> Result<Option<SignerSetRecord>, ReadError> {
+    pub fn first_signer_set(&self) -> Result<Option<SignerSetRecord>, RecordError> {
         let begun = self.generation_record(self.generation())?.and_then(|record| SignedGeneration::decode(&record.signed).ok());
         self.signer_set_by_version(begun.map_or(1, |signed| signed.statement.signer_set))
     }
@@ -188,7 +188,7 @@ pub struct NewGeneration {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GenerationError {
     #[error("beginning a generation: the restored state does not decode")]
-    Damaged(#[from] ReadError),
+    Damaged(#[from] RecordError),
     #[error("cannot restore this archive: it has no cluster in it")]
     Empty,
     #[error("cannot restore this archive: its cluster had no recovery key, so no edge could trust the restored one")]
@@ -303,7 +303,7 @@ fn collect_records(
     }
     let envelopes = Prefix::keyspace(Keyspace::Envelope);
     for (key, _) in restored.scan_control(&envelopes) {
-        if let Ok(TypedKey::Envelope { recipient: Recipient::Node(node), .. }) = key.decode()
+        if let Ok(TypedKey::Envelope { recipient: EnvelopeHolder::Node(node), .. }) = key.decode()
             && beginning.remove.contains(&node)
         {
             records.insert(key.clone(), None);

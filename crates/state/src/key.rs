@@ -111,7 +111,7 @@ keyspaces! {
     /// Remembered requests by age.
     0x85 => RequestAge { index: LogIndex },
     /// Envelopes of KEK epochs, one per recipient.
-    0x86 => Envelope { domain: KeyDomain, epoch: KekEpoch, recipient: Recipient },
+    0x86 => Envelope { domain: KeyDomain, epoch: KekEpoch, recipient: EnvelopeHolder },
     /// The number of values that a data key has sealed.
     0x87 => DekUses { account: AccountId, dek: DekId },
     /// The number of data keys that an epoch wraps.
@@ -209,7 +209,7 @@ impl fmt::Display for JobId {
 
 /// The recipient of an envelope.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Recipient {
+pub enum EnvelopeHolder {
     /// A root key. Its provider can open the envelope.
     Root(RootKeyId),
     /// A node. It opens the envelope with its envelope key.
@@ -287,7 +287,7 @@ pub struct Prefix(Key);
 impl Key {
     /// Takes stored bytes without checking them. [`Key::decode`] does that.
     pub fn from_bytes(bytes: impl AsRef<[u8]>) -> Self {
-        Writer::empty().raw(bytes.as_ref()).end()
+        Writer::empty().put_bytes(bytes.as_ref()).end()
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -385,37 +385,37 @@ impl Prefix {
 
     /// All stores of an account, by name.
     pub fn store_names(account: AccountId) -> Self {
-        Self(Writer::new(Keyspace::StoreName).raw(account.as_bytes()).end())
+        Self(Writer::new(Keyspace::StoreName).put_bytes(account.as_bytes()).end())
     }
 
     /// All secrets of a store, by id.
     pub fn secrets(store: StoreId) -> Self {
-        Self(Writer::new(Keyspace::Secret).raw(store.as_bytes()).end())
+        Self(Writer::new(Keyspace::Secret).put_bytes(store.as_bytes()).end())
     }
 
     /// All secrets of a store, by name.
     pub fn secret_names(store: StoreId) -> Self {
-        Self(Writer::new(Keyspace::SecretName).raw(store.as_bytes()).end())
+        Self(Writer::new(Keyspace::SecretName).put_bytes(store.as_bytes()).end())
     }
 
     /// All consumers of an account, by kind and name.
     pub fn consumers(account: AccountId) -> Self {
-        Self(Writer::new(Keyspace::Consumer).raw(account.as_bytes()).end())
+        Self(Writer::new(Keyspace::Consumer).put_bytes(account.as_bytes()).end())
     }
 
     /// All workers of an account, by name.
     pub fn workers(account: AccountId) -> Self {
-        Self(Writer::new(Keyspace::Worker).raw(account.as_bytes()).end())
+        Self(Writer::new(Keyspace::Worker).put_bytes(account.as_bytes()).end())
     }
 
     /// All versions of a worker, by id.
     pub fn worker_versions(account: AccountId, worker: &WorkerName) -> Self {
-        Self(Writer::new(Keyspace::WorkerVersion).raw(account.as_bytes()).name(worker.as_str()).name(None).end())
+        Self(Writer::new(Keyspace::WorkerVersion).put_bytes(account.as_bytes()).name(worker.as_str()).name(None).end())
     }
 
     /// All bindings of an account.
     pub fn bindings_of_account(account: AccountId) -> Self {
-        Self(Writer::new(Keyspace::Binding).raw(account.as_bytes()).end())
+        Self(Writer::new(Keyspace::Binding).put_bytes(account.as_bytes()).end())
     }
 
     /// All bindings of a consumer.
@@ -440,7 +440,7 @@ impl Prefix {
 
     /// All members of an account, by name. `None` stands for the members of the cluster.
     pub fn members(account: Option<AccountId>) -> Self {
-        Self(Writer::new(Keyspace::Member).home(account).end())
+        Self(Writer::new(Keyspace::Member).put_home(account).end())
     }
 
     /// All tokens of a member.
@@ -450,17 +450,17 @@ impl Prefix {
 
     /// All deleted secrets of a store, by id.
     pub fn deleted(store: StoreId) -> Self {
-        Self(Writer::new(Keyspace::Deleted).raw(store.as_bytes()).end())
+        Self(Writer::new(Keyspace::Deleted).put_bytes(store.as_bytes()).end())
     }
 
     /// All deleted secrets of an account, the oldest first.
     pub fn deleted_of(account: AccountId) -> Self {
-        Self(Writer::new(Keyspace::DeletedOf).raw(account.as_bytes()).end())
+        Self(Writer::new(Keyspace::DeletedOf).put_bytes(account.as_bytes()).end())
     }
 
     /// All deleted stores of an account, by id.
     pub fn deleted_stores(account: AccountId) -> Self {
-        Self(Writer::new(Keyspace::DeletedStore).raw(account.as_bytes()).end())
+        Self(Writer::new(Keyspace::DeletedStore).put_bytes(account.as_bytes()).end())
     }
 
     /// All tokens of a consumer.

@@ -58,11 +58,11 @@ pub use format::FormatError;
 pub use generation::{
     GenerationError, GenerationPlan, GenerationStatement, NewGeneration, REVISIONS_SPARED, SignedGeneration, begin_generation,
 };
-pub use key::{JobId, Key, KeyError, Keyspace, Prefix, Recipient, ReminderKind, TypedKey};
+pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey};
 pub use large::{Content, LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
-    BUCKETS, Basis, ChainError, ChainHead, Propagated, ReadError, Root, StateLoader, bucket_hash, bucket_of, leaf as record_hash,
+    BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, Root, StateLoader, bucket_hash, bucket_of, leaf as record_hash,
     root_of_buckets,
 };
 pub use reads::{Read, trace_reads};

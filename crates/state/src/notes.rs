@@ -57,7 +57,7 @@ pub enum NotedPrincipal {
 impl CallNotes {
     /// The hash of a note's stored bytes. The node's next note contains it as `previous`.
     pub fn hash_of(stored: &[u8]) -> Hash {
-        Digest::new("cinnabar note of calls v1").part(stored).end()
+        Digest::new("cinnabar note of calls v1").add_part(stored).end()
     }
 
     /// Checks that the number of rows and the lengths of texts are within their bounds.

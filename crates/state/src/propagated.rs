@@ -27,7 +27,7 @@ use types::{ChainId, Generation, Hash, Position, UnixMillis};
 pub use accept::ChainError;
 pub use buckets::{BUCKETS, bucket_hash, bucket_of, leaf, root_of_buckets};
 pub use changed::Basis;
-pub use readers::ReadError;
+pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content};
 
 use crate::{ChangeSet, Content, Key, LargeValues, Prefix, SealStatement, Signed, map::Records};

@@ -24,7 +24,7 @@ pub use preview::DeletionPreview;
 pub(crate) use preview::trim_to_fit;
 
 use crate::{
-    AuditEntry, ChangeSet, Content, JobId, Key, Prefix, Propagated, ReadError, Recipient, Refusal, Reply, TypedKey,
+    AuditEntry, ChangeSet, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError, Refusal, Reply, TypedKey,
     format::Stored,
     limits::Quota,
     map::Records,
@@ -140,7 +140,7 @@ impl State {
         content.and_then(Content::inline)
     }
 
-    pub(crate) fn read_control<T: Stored>(&self, key: TypedKey) -> Result<Option<T>, ReadError> {
+    pub(crate) fn read_control<T: Stored>(&self, key: TypedKey) -> Result<Option<T>, RecordError> {
         let key = key.encode();
         self.control.get(&key).map(|content| decode_content(&key, content)).transpose()
     }
@@ -164,12 +164,12 @@ impl State {
     }
 
     /// Finds an operator's token by its SHA-256, even if it has expired.
-    pub fn operator_by_token(&self, hash: [u8; 32]) -> Result<Option<OperatorTokenRecord>, ReadError> {
+    pub fn operator_by_token(&self, hash: [u8; 32]) -> Result<Option<OperatorTokenRecord>, RecordError> {
         self.read_control(TypedKey::OperatorToken { hash })
     }
 
     /// Finds an operator's token by its public id, even if it has expired.
-    pub fn operator_by_id(&self, token: TokenId) -> Result<Option<OperatorTokenRecord>, ReadError> {
+    pub fn operator_by_id(&self, token: TokenId) -> Result<Option<OperatorTokenRecord>, RecordError> {
         match self.read_control(TypedKey::OperatorTokenId { token })? {
             Some(hash) => self.operator_by_token(hash),
             None => Ok(None),
@@ -177,32 +177,32 @@ impl State {
     }
 
     /// Finds a join token by the hash of its secret, even if it can no longer be used.
-    pub fn join_token(&self, hash: [u8; 32]) -> Result<Option<JoinTokenRecord>, ReadError> {
+    pub fn join_token(&self, hash: [u8; 32]) -> Result<Option<JoinTokenRecord>, RecordError> {
         self.read_control(TypedKey::JoinToken { hash })
     }
 
     /// The certificate authority that issues now; `None` in an empty state.
-    pub fn authority(&self) -> Result<Option<AuthorityRecord>, ReadError> {
+    pub fn authority(&self) -> Result<Option<AuthorityRecord>, RecordError> {
         self.read_control(TypedKey::Authority)
     }
 
     /// The number of the certificate authority that issued a node's certificate.
-    pub fn certified_by(&self, node: NodeId) -> Result<u32, ReadError> {
+    pub fn certified_by(&self, node: NodeId) -> Result<u32, RecordError> {
         let record: Option<CertifiedRecord> = self.read_control(TypedKey::Certified { node })?;
         Ok(record.map_or(1, |record| record.authority))
     }
 
-    pub fn audit_head(&self) -> Result<AuditHeadRecord, ReadError> {
+    pub fn audit_head(&self) -> Result<AuditHeadRecord, RecordError> {
         Ok(self.read_control(TypedKey::AuditHead)?.unwrap_or_default())
     }
 
     /// The envelope of a KEK epoch for one recipient.
-    pub fn envelope(&self, domain: &KeyDomain, epoch: KekEpoch, recipient: Recipient) -> Result<Option<EnvelopeRecord>, ReadError> {
+    pub fn envelope(&self, domain: &KeyDomain, epoch: KekEpoch, recipient: EnvelopeHolder) -> Result<Option<EnvelopeRecord>, RecordError> {
         self.read_control(TypedKey::Envelope { domain: domain.clone(), epoch, recipient })
     }
 
     /// The quota in force for an account: its own, or the cluster's default.
-    pub fn quota(&self, account: AccountId) -> Result<Quota, ReadError> {
+    pub fn quota(&self, account: AccountId) -> Result<Quota, RecordError> {
         match self.read_control(TypedKey::Quota { account })? {
             Some(quota) => Ok(quota),
             None => Ok(self.settings()?.map(|settings| settings.quota).unwrap_or_default()),
@@ -210,17 +210,17 @@ impl State {
     }
 
     /// The feature level in force; 1 in an empty state.
-    pub fn feature_level(&self) -> Result<FeatureLevel, ReadError> {
+    pub fn feature_level(&self) -> Result<FeatureLevel, RecordError> {
         Ok(self.settings()?.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
     }
 
     /// How many stores, secrets and consumers an account has.
-    pub fn usage(&self, account: AccountId) -> Result<UsageRecord, ReadError> {
+    pub fn usage(&self, account: AccountId) -> Result<UsageRecord, RecordError> {
         Ok(self.read_control(TypedKey::Usage { account })?.unwrap_or_default())
     }
 
     /// How many accounts, nodes, operator tokens and remembered requests the cluster has.
-    pub fn totals(&self) -> Result<TotalsRecord, ReadError> {
+    pub fn totals(&self) -> Result<TotalsRecord, RecordError> {
         Ok(self.read_control(TypedKey::Totals)?.unwrap_or_default())
     }
 
@@ -233,13 +233,13 @@ impl State {
     }
 
     /// How many values were sealed under a data key.
-    pub fn dek_uses(&self, account: AccountId, dek: DekId) -> Result<u64, ReadError> {
+    pub fn dek_uses(&self, account: AccountId, dek: DekId) -> Result<u64, RecordError> {
         Ok(self.read_control(TypedKey::DekUses { account, dek })?.unwrap_or_default())
     }
 
     /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply` refuses a key for
     /// its use count, its era or the end of its grace period, but never for its age.
-    pub fn sealing_dek(&self, account: AccountId, now: UnixMillis) -> Result<SealingDek, ReadError> {
+    pub fn sealing_dek(&self, account: AccountId, now: UnixMillis) -> Result<SealingDek, RecordError> {
         let current = self.account(account)?.and_then(|account| account.current_dek);
         let (Some(id), Some(settings)) = (current, self.settings()?) else { return Ok(SealingDek::Mint { replaces: current }) };
         let dek = self.dek(account, id)?.filter(|dek| {
@@ -254,7 +254,7 @@ impl State {
     }
 
     /// The answer that a request got the first time; `None` if it is not remembered.
-    pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, ReadError> {
+    pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, RecordError> {
         self.read_control(TypedKey::Request { owner, request })
     }
 

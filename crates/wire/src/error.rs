@@ -64,7 +64,7 @@ impl PublicError {
     }
 
     #[must_use]
-    pub fn about(mut self, subject: impl Into<String>) -> Self {
+    pub fn with_subject(mut self, subject: impl Into<String>) -> Self {
         self.subject = subject.into();
         self
     }
@@ -133,7 +133,7 @@ mod tests {
         for kind in ErrorKind::all() {
             let error = PublicError::new(kind, format!("what went wrong: {kind:?}, in Zürich"))
                 .with_request_id("0123456789abcdef0123456789abcdef")
-                .about("secrets[0].name")
+                .with_subject("secrets[0].name")
                 .with_retry_after(Duration::from_millis(250));
             let status = Status::from(error.clone());
             assert_eq!((status.code(), status.message()), (kind.code(), error.message.as_str()));

@@ -55,7 +55,7 @@ impl From<FieldError> for PublicError {
     fn from(error: FieldError) -> Self {
         let kind = if error.too_large { ErrorKind::TooLarge } else { ErrorKind::InvalidArgument };
         let message = error.to_string();
-        Self::new(kind, message).about(error.field)
+        Self::new(kind, message).with_subject(error.field)
     }
 }
 

@@ -43,7 +43,7 @@ impl HealthSummary {
         }
         match (down.is_empty(), missing.is_empty()) {
             (false, _) => self.check.not_ready(down.join("; ")),
-            (true, false) => self.check.limited(missing.join("; ")),
+            (true, false) => self.check.ready_with_limits(missing.join("; ")),
             (true, true) => self.check.ready(),
         }
     }

@@ -113,7 +113,7 @@ async fn follow(shared: Shared, edge: Check, tasks: TaskTracker, cancel: Cancell
             }
             Err(error) => {
                 tracing::warn!(error = &error as &dyn std::error::Error, "what runs goes on; the edge is asked again");
-                edge.limited("the edge does not answer: workers go on, but cannot read secrets");
+                edge.ready_with_limits("the edge does not answer: workers go on, but cannot read secrets");
                 cancel.run_until_cancelled(shared.clock.sleep(RETRY)).await;
             }
         }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use edge::{Edge, EdgeOptions, Observer};
+use edge::{Edge, EdgeObserver, EdgeOptions};
 use enrol::{JoinOptions, Layout};
 use runtime::{OsEntropy, RealClock, RealDisk, config::EdgeConfig, telemetry};
 use seams::{Clock, Disk};
@@ -55,7 +55,7 @@ impl Watcher {
     }
 }
 
-impl Observer for Watcher {
+impl EdgeObserver for Watcher {
     fn verified(&self, position: Position) {
         self.note(Moment::Verified, position);
     }

@@ -12,7 +12,7 @@ use runtime::{
 };
 use seal::{NodeKeyPair, RecoveryKey};
 use seams::Clock;
-use state::Recipient;
+use state::EnvelopeHolder;
 use tests::process::{Cli, Fleet, Reader, Role, until};
 use types::{ClusterId, ConsumerRef, NodeId, Position};
 use wire::{ErrorKind, v1};
@@ -40,7 +40,7 @@ impl Thief {
         let pair = NodeKeyPair::from_file_bytes(&fs::read(fleet.data(node).join("identity/envelope.key")).unwrap()).unwrap();
         let PeerIdentity::Node { cluster, node } = own(fleet, node).identity else { panic!("a node's certificate") };
         let authority = state.authority().unwrap().unwrap();
-        let envelope = authority.envelope(Recipient::Node(node)).unwrap();
+        let envelope = authority.envelope(EnvelopeHolder::Node(node)).unwrap();
         let key = seal::open_authority(cluster, node, &pair, &envelope.bytes).unwrap();
         let issuer = Issuer::open(&authority.certificate, key.expose()).unwrap();
         let ca_pem = certificates_pem([authority.certificate.as_slice()]);

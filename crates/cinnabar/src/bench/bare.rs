@@ -10,7 +10,7 @@ use consensus::{AuditLog, AuditOptions, Bootstrap, Consensus, Drive, Limits, Opt
 use runtime::{OsEntropy, RealClock};
 use seams::{Clock, Disk, Entropy};
 use state::{
-    Command, CommandBody, FEATURE_LEVEL_MAX, InitCluster, NewDek, NewNode, NewSecret, Origin, Principal, Recipient, RequestKey,
+    Command, CommandBody, EnvelopeHolder, FEATURE_LEVEL_MAX, InitCluster, NewDek, NewNode, NewSecret, Origin, Principal, RequestKey,
     SealedInput, Stage,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, SettingsRecord, WrappedDek},
 };
@@ -129,7 +129,7 @@ impl BareVoter {
             domain: KeyDomain::global(),
             commitment: [2; 32],
             envelopes: vec![(
-                Recipient::Root(RootKeyId::from_bytes(OsEntropy.id())),
+                EnvelopeHolder::Root(RootKeyId::from_bytes(OsEntropy.id())),
                 EnvelopeRecord { bytes: random_bytes(ENVELOPE_BYTES) },
             )],
             nodes: vec![node],

@@ -13,7 +13,7 @@ use client::{Client, Frames};
 use http_body_util::{BodyExt, Empty};
 use hyper::{Request, client::conn::http1, header::HOST};
 use hyper_util::rt::TokioIo;
-use lookup::{Authenticator, Caller, Connection, Lookup, PeerPattern, PeerRule, Stage};
+use lookup::{Authenticator, Caller, LocalUserRule, Lookup, PeerPattern, ProvenPeer, Stage};
 use runtime::RealClock;
 use seams::Clock;
 use tokio::net::UnixStream;
@@ -165,7 +165,7 @@ async fn measure_transport(
         Transport::Many => (format!("a call for {batch}; times of the call"), batch as u64),
     };
     let row = Measurement::from_calls(what, callers, &all.latencies, each, span.length());
-    Ok(row.also("cpu us", all.processor_us / each as f64))
+    Ok(row.with_figure("cpu us", all.processor_us / each as f64))
 }
 
 /// A caller and its requests, which it repeats in turn.
@@ -296,9 +296,9 @@ impl DirectLookups {
     ) -> Result<Self> {
         // Identify the caller as the edge does, by rules like those in its configuration.
         let uid = rustix::process::getuid().as_raw();
-        let authenticator = Authenticator::new(vec![PeerRule { uid, account, pattern: PeerPattern::Any }]);
-        let connection = Connection { uid: Some(uid), ..Connection::default() };
-        let with_token = authenticator.verify_caller(&Connection::default(), Some(token), None)?;
+        let authenticator = Authenticator::new(vec![LocalUserRule { uid, account, pattern: PeerPattern::Any }]);
+        let connection = ProvenPeer { uid: Some(uid), ..ProvenPeer::default() };
+        let with_token = authenticator.verify_caller(&ProvenPeer::default(), Some(token), None)?;
         let (mut by_uid, mut by_token) = (Vec::new(), Vec::new());
         for number in 0..secrets {
             let (reader, wanted) = (records.reader(number), LookupTarget::try_from(records.wanted(number))?);

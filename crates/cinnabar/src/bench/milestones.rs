@@ -70,7 +70,7 @@ impl Track {
         from..to.max(from)
     }
 
-    fn moment(&self, number: usize) -> Result<Duration> {
+    fn time_of_change(&self, number: usize) -> Result<Duration> {
         let nanos = self.moments.get(number).map_or(0, |moment| moment.load(Ordering::Relaxed));
         if nanos == 0 { Err(anyhow::anyhow!("change {number} never came")) } else { Ok(Duration::from_nanos(nanos)) }
     }
@@ -114,21 +114,21 @@ impl Milestones {
 
     /// Returns when the control node applied the change.
     pub(super) fn applied(&self, number: usize) -> Result<Duration> {
-        self.applied.moment(number)
+        self.applied.time_of_change(number)
     }
 
     /// Returns when the change got this mark at each edge.
     pub(super) fn reached(&self, mark: Mark, number: usize) -> Result<Vec<Duration>> {
-        self.edges.iter().map(|tracks| tracks[mark as usize].moment(number)).collect()
+        self.edges.iter().map(|tracks| tracks[mark as usize].time_of_change(number)).collect()
     }
 
     /// Returns the observer for the control node.
-    pub(super) fn control(self: &Arc<Self>) -> Arc<dyn control::Observer> {
+    pub(super) fn control(self: &Arc<Self>) -> Arc<dyn control::ControlObserver> {
         Arc::new(ControlWatcher(self.clone()))
     }
 
     /// Returns the observers for the edges, by number.
-    pub(super) fn edges(self: &Arc<Self>) -> Vec<Arc<dyn edge::Observer>> {
+    pub(super) fn edges(self: &Arc<Self>) -> Vec<Arc<dyn edge::EdgeObserver>> {
         (0..self.edges.len()).map(|edge| Arc::new(EdgeWatcher(self.clone(), edge)) as _).collect()
     }
 
@@ -149,7 +149,7 @@ impl Milestones {
 
 struct ControlWatcher(Arc<Milestones>);
 
-impl control::Observer for ControlWatcher {
+impl control::ControlObserver for ControlWatcher {
     fn applied(&self, position: Position) {
         let now = self.0.clock.monotonic();
         if let Some(number) = self.0.number(position) {
@@ -166,7 +166,7 @@ impl control::Observer for ControlWatcher {
 
 struct EdgeWatcher(Arc<Milestones>, usize);
 
-impl edge::Observer for EdgeWatcher {
+impl edge::EdgeObserver for EdgeWatcher {
     fn verified(&self, position: Position) {
         self.0.mark(self.1, Mark::Verified, position);
     }

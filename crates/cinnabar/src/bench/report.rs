@@ -100,7 +100,7 @@ impl Measurement {
     }
 
     #[must_use]
-    pub(super) fn also(mut self, name: &'static str, value: f64) -> Self {
+    pub(super) fn with_figure(mut self, name: &'static str, value: f64) -> Self {
         self.also.insert(name, value);
         self
     }
@@ -256,7 +256,7 @@ mod tests {
         let round = |us: u64, also: f64| {
             let mut latencies = Latencies::new().unwrap();
             latencies.record(Duration::from_micros(us));
-            Measurement::new("x", 1, &latencies, Some(Duration::from_micros(us))).also("entries/fsync", also)
+            Measurement::new("x", 1, &latencies, Some(Duration::from_micros(us))).with_figure("entries/fsync", also)
         };
         let row = Measurement::median(&[round(100, 3.0), round(900, 1.0), round(200, 2.0)]).unwrap();
         assert_eq!((row.count, row.also["entries/fsync"]), (3, 2.0));

@@ -52,7 +52,7 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Repor
     let began = ground.clock.monotonic();
     records.wait_live(last).await?;
     let behind = ground.clock.monotonic() - began;
-    report.rows.push(row.also("s until the edge has it", behind.as_secs_f64()));
+    report.rows.push(row.with_figure("s until the edge has it", behind.as_secs_f64()));
     for ((what, name), empty) in [("control node, filled", control.as_str()), ("edge, filled", EDGE)].into_iter().zip(empty) {
         report.rows.push(Footprint::measure(&fleet, name)?.add_to(Measurement::state(what)?, secrets, Some(&empty?)));
     }
@@ -77,7 +77,7 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Repor
         }
         let sent = count_snapshot_bytes(&fleet).await?;
         let row = measure_start(&mut fleet, "edge with an empty disk: start to ready", EDGE, secrets).await?;
-        rows.push(row.also("MiB received", (count_snapshot_bytes(&fleet).await? - sent) / MIB));
+        rows.push(row.with_figure("MiB received", (count_snapshot_bytes(&fleet).await? - sent) / MIB));
         bar.inc(1);
         measured.push(rows);
     }
@@ -125,7 +125,7 @@ async fn fill(ground: &Ground, fleet: &Fleet, arguments: &BenchScale) -> Result<
     let row = Measurement::new(format!("fill, {SECRETS_A_CALL} secrets a call"), FILLERS, &latencies, None);
     let rate = f64::from(arguments.secrets) / took.as_secs_f64();
     let row = Measurement { count: u64::from(arguments.secrets), per_second: Some(rate), ..row };
-    Ok((row.also("s", took.as_secs_f64()), records, last.context("nothing was filled")?))
+    Ok((row.with_figure("s", took.as_secs_f64()), records, last.context("nothing was filled")?))
 }
 
 /// Starts a stopped node, and measures it when it is ready.
@@ -160,15 +160,15 @@ impl Footprint {
     /// Adds these figures to a row. If those of an empty node are given, it also adds the difference for each secret.
     fn add_to(&self, row: Measurement, secrets: u32, empty: Option<&Self>) -> Measurement {
         let row = row
-            .also("MiB resident", self.resident as f64 / MIB)
-            .also("MiB at most", self.peak as f64 / MIB)
-            .also("MiB on disk", self.disk as f64 / MIB);
+            .with_figure("MiB resident", self.resident as f64 / MIB)
+            .with_figure("MiB at most", self.peak as f64 / MIB)
+            .with_figure("MiB on disk", self.disk as f64 / MIB);
         let each = |now: u64, before: u64| now.saturating_sub(before) as f64 / f64::from(secrets.max(1));
         match empty {
             None => row,
-            Some(empty) => {
-                row.also("B resident/secret", each(self.resident, empty.resident)).also("B on disk/secret", each(self.disk, empty.disk))
-            }
+            Some(empty) => row
+                .with_figure("B resident/secret", each(self.resident, empty.resident))
+                .with_figure("B on disk/secret", each(self.disk, empty.disk)),
         }
     }
 }

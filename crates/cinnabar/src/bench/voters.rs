@@ -84,16 +84,16 @@ async fn measure_span(
     let writes = all.all.max(1) as f64;
     let mean = |figure: fn(&Counts) -> f64| followers.iter().map(figure).sum::<f64>() / followers.len().max(1) as f64;
     let row = Measurement::new(what, writers, &all.latencies, Some(span.length()))
-        .also("leader commit us", leader.commit_seconds / leader.commits.max(1.0) * 1e6)
-        .also("entries/fsync", writes / leader.raft_syncs.max(1.0))
-        .also("leader fsyncs/write", leader.raft_syncs / writes)
-        .also("all fsyncs/write", did.iter().map(|counts| counts.syncs).sum::<f64>() / writes)
-        .also("leader cpu us", leader.processor.as_secs_f64() * 1e6 / writes);
+        .with_figure("leader commit us", leader.commit_seconds / leader.commits.max(1.0) * 1e6)
+        .with_figure("entries/fsync", writes / leader.raft_syncs.max(1.0))
+        .with_figure("leader fsyncs/write", leader.raft_syncs / writes)
+        .with_figure("all fsyncs/write", did.iter().map(|counts| counts.syncs).sum::<f64>() / writes)
+        .with_figure("leader cpu us", leader.processor.as_secs_f64() * 1e6 / writes);
     Ok(match followers {
         [] => row,
         _ => row
-            .also("follower fsyncs/write", mean(|counts| counts.raft_syncs) / writes)
-            .also("follower cpu us", mean(|counts| counts.processor.as_secs_f64()) * 1e6 / writes),
+            .with_figure("follower fsyncs/write", mean(|counts| counts.raft_syncs) / writes)
+            .with_figure("follower cpu us", mean(|counts| counts.processor.as_secs_f64()) * 1e6 / writes),
     })
 }
 

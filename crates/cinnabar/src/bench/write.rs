@@ -96,7 +96,7 @@ where
     let elapsed = ground.clock.monotonic() - started;
     let groups = syncs.iter().find(|(what, _)| *what == FilePurpose::RaftLog).map_or(0, |(_, latencies)| latencies.count());
     let row = Measurement::new(what, writers, &all.latencies, Some(span.length()));
-    let row = row.also("entries/fsync", all.all as f64 / groups.max(1) as f64).also("cpu us", all.processor_us);
+    let row = row.with_figure("entries/fsync", all.all as f64 / groups.max(1) as f64).with_figure("cpu us", all.processor_us);
     let mut rows = vec![row];
     rows.extend(disk::rows(&syncs, elapsed).into_iter().map(|row| row.part_of(writers)));
     Ok(rows)

@@ -34,7 +34,7 @@ use seal::{FileRoot, KekName, NodeKeyPair, NodePublicKey, RecoveryKey, RootProvi
 use seams::{Clock, Disk, Entropy as _};
 use serde::Serialize;
 use state::{
-    FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode, REVISIONS_SPARED, Recipient, State, TypedKey, Write,
+    EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode, REVISIONS_SPARED, State, TypedKey, Write,
     limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
     record::{AuthorityRecord, EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
@@ -263,7 +263,7 @@ fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
     let record =
         state.authority()?.context("the archive has no certificate authority: restore it as a separate cluster, with --new-cluster")?;
     let envelope = record
-        .envelope(Recipient::Recovery)
+        .envelope(EnvelopeHolder::Recovery)
         .context("the archive's certificate authority is not sealed for the recovery key; begin apart from it by --new-cluster")?;
     let key = seal::open_authority(plan.cluster, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
         .context("cannot take over the certificate authority")?;
@@ -301,8 +301,8 @@ fn seal_authority(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), authori
     let record = AuthorityRecord {
         certificate: authority.issuer.certificate().to_vec(),
         envelopes: vec![
-            (Recipient::Node(node), sealed(node.into(), to)?),
-            (Recipient::Recovery, sealed(seal::Recipient::Recovery, plan.recovery.opening().public())?),
+            (EnvelopeHolder::Node(node), sealed(node.into(), to)?),
+            (EnvelopeHolder::Recovery, sealed(seal::Recipient::Recovery, plan.recovery.opening().public())?),
         ],
     };
     Ok(Write { key: TypedKey::Authority.encode(), value: Some(record.encode()) })
@@ -324,7 +324,7 @@ fn open_epochs(plan: &Plan<'_>, state: &State) -> Result<Vec<Epoch>> {
             continue;
         }
         let name = KekName { cluster: plan.cluster, domain: &epoch.domain, epoch: epoch.n };
-        let envelope = state.envelope(&epoch.domain, epoch.n, Recipient::Recovery)?;
+        let envelope = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Recovery)?;
         let envelope = envelope.with_context(|| {
             format!("key epoch {} of {} is not sealed for the recovery key: its values can't be restored", epoch.n, epoch.domain)
         })?;
@@ -342,10 +342,10 @@ fn open_epochs(plan: &Plan<'_>, state: &State) -> Result<Vec<Epoch>> {
 fn replace_active_epochs(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], epochs: &mut Vec<Epoch>) -> Result<Vec<Write>> {
     let stays = |record: &NodeRecord| !plan.new_cluster && record.role == NodeRole::Edge && record.revoked.is_none();
     let edges = registry.iter().filter(|(_, record)| stays(record)).take(EDGES_AT_ONCE);
-    let mut recipients = vec![(Recipient::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
+    let mut recipients = vec![(EnvelopeHolder::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
     recipients.extend(edges.filter_map(|(edge, record)| {
         let key = NodePublicKey::decode(&record.envelope_key).ok()?;
-        Some((Recipient::Node(*edge), seal::Recipient::Node(*edge), key))
+        Some((EnvelopeHolder::Node(*edge), seal::Recipient::Node(*edge), key))
     }));
     // Leave out a random count of numbers. An edge that has a key accepts no other key for the same number. The cluster may have used the
     // next numbers after the archive was saved, in a revocation or in another restore.
@@ -390,7 +390,7 @@ fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: &Fil
         let name = KekName { cluster: plan.cluster, domain, epoch: number };
         let for_node = seal::seal_envelope(&OsEntropy, &name, node, to, kek)?;
         let for_root = root.wrap_kek(&OsEntropy, &name, kek)?.as_bytes().to_vec();
-        for (recipient, bytes) in [(Recipient::Node(node), for_node), (Recipient::Root(root.root_key_id()), for_root)] {
+        for (recipient, bytes) in [(EnvelopeHolder::Node(node), for_node), (EnvelopeHolder::Root(root.root_key_id()), for_root)] {
             let key = TypedKey::Envelope { domain: domain.clone(), epoch: number, recipient };
             writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
         }

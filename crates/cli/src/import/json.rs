@@ -181,7 +181,7 @@ impl Node {
 struct TreeReader<'a>(&'a Cell<usize>);
 
 impl TreeReader<'_> {
-    fn part(self, node: Node) -> Part {
+    fn at_current_line(self, node: Node) -> Part {
         Part { line: self.0.get(), node }
     }
 }
@@ -202,27 +202,27 @@ impl<'de> Visitor<'de> for TreeReader<'_> {
     }
 
     fn visit_unit<E: Error>(self) -> Result<Part, E> {
-        Ok(self.part(Node::Null))
+        Ok(self.at_current_line(Node::Null))
     }
 
     fn visit_bool<E: Error>(self, _: bool) -> Result<Part, E> {
-        Ok(self.part(Node::Bool))
+        Ok(self.at_current_line(Node::Bool))
     }
 
     fn visit_i64<E: Error>(self, _: i64) -> Result<Part, E> {
-        Ok(self.part(Node::Number))
+        Ok(self.at_current_line(Node::Number))
     }
 
     fn visit_u64<E: Error>(self, _: u64) -> Result<Part, E> {
-        Ok(self.part(Node::Number))
+        Ok(self.at_current_line(Node::Number))
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<Part, E> {
-        Ok(self.part(Node::Number))
+        Ok(self.at_current_line(Node::Number))
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Part, E> {
-        Ok(self.part(Node::Text(Zeroizing::new(text.to_owned()))))
+        Ok(self.at_current_line(Node::Text(Zeroizing::new(text.to_owned()))))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Part, A::Error> {

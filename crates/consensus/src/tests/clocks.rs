@@ -39,7 +39,7 @@ async fn watched<T>(cluster: &Cluster, behind_max_ms: u64, run: impl Future<Outp
     let watch = async {
         loop {
             let middle = middle(cluster).get();
-            let times = cluster.voters.iter().map(|voter| voter.local().last_time().get());
+            let times = cluster.voters.iter().map(|voter| voter.local_state().last_time().get());
             let newest = times.max().unwrap();
             assert!(newest <= middle + AHEAD_MAX_MS, "log time is {} ms ahead", newest - middle);
             assert!(newest == 0 || newest + behind_max_ms >= middle, "log time is {} ms behind", middle - newest);
@@ -205,7 +205,7 @@ fn cluster_that_slept_a_week_goes_on_in_the_present() {
         SimRuntime::sleep(Duration::from_secs(3)).await;
         cluster.rigs.iter().for_each(|rig| rig.skew.set(WEEK));
         within(5, "the log is in the present", async || {
-            let time = cluster.voters[leader].local().last_time();
+            let time = cluster.voters[leader].local_state().last_time();
             time.get() + 2_000 > middle(&cluster).get()
         })
         .await;
@@ -222,11 +222,11 @@ fn voter_alone_follows_its_clock_and_slows_down_when_it_went_back() {
         voter.propose(init(&[1])).await.unwrap();
         rig.skew.set(WEEK);
         voter.propose(create_account(1)).await.unwrap();
-        let ahead = voter.local().last_time();
+        let ahead = voter.local_state().last_time();
         assert!(ahead.since(SimClock.wall()) > Duration::from_millis(WEEK as u64 - 100));
         rig.skew.set(0);
         SimRuntime::sleep(Duration::from_secs(60)).await;
-        let gone = voter.local().last_time().since(ahead);
+        let gone = voter.local_state().last_time().since(ahead);
         assert!((Duration::from_secs(5)..Duration::from_secs(7)).contains(&gone), "{gone:?}");
     });
 }

@@ -185,7 +185,7 @@ impl Cluster {
     pub(super) async fn agree_but(&self, out: &[usize]) {
         loop {
             let counted = self.voters.iter().enumerate().filter(|(index, _)| !out.contains(index));
-            let states: Vec<_> = counted.map(|(_, voter)| voter.local()).collect();
+            let states: Vec<_> = counted.map(|(_, voter)| voter.local_state()).collect();
             if states.windows(2).all(|pair| pair[0].position() == pair[1].position()) {
                 assert!(
                     states
@@ -327,12 +327,12 @@ pub(super) fn snapshot_that_is_received_takes_the_place_of_all_that_was_there() 
         cluster.net.cut.lock().clear();
         let newest = cluster.voters[behind].linearizable().await.unwrap();
         assert_eq!(newest.record_count(), State::from_records(newest.records()).unwrap().record_count());
-        while cluster.voters.iter().any(|voter| voter.local().applied_index() != newest.applied_index()) {
+        while cluster.voters.iter().any(|voter| voter.local_state().applied_index() != newest.applied_index()) {
             SimRuntime::sleep(Duration::from_millis(50)).await;
-            assert!(cluster.voters.iter().all(|voter| voter.local().applied_index() <= newest.applied_index()), "nobody writes");
+            assert!(cluster.voters.iter().all(|voter| voter.local_state().applied_index() <= newest.applied_index()), "nobody writes");
         }
         for voter in &cluster.voters {
-            assert!(voter.local().records().eq(newest.records()), "each holds the same, what control nodes alone hold included");
+            assert!(voter.local_state().records().eq(newest.records()), "each holds the same, what control nodes alone hold included");
         }
     });
 }

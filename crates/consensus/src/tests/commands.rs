@@ -1,7 +1,7 @@
 //! Commands to propose.
 
 use state::{
-    Command, CommandBody, InitCluster, NewNode, Origin, Principal, Recipient, RequestKey,
+    Command, CommandBody, EnvelopeHolder, InitCluster, NewNode, Origin, Principal, RequestKey,
     limits::Quota,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, SettingsRecord},
 };
@@ -47,7 +47,7 @@ pub(super) fn init(voters: &[u64]) -> Command {
         operator: PrincipalName::new("root").unwrap(),
         domain: KeyDomain::global(),
         commitment: [3; 32],
-        envelopes: vec![(Recipient::Root(RootKeyId::from_bytes([4; 16])), EnvelopeRecord { bytes: vec![5; 64] })],
+        envelopes: vec![(EnvelopeHolder::Root(RootKeyId::from_bytes([4; 16])), EnvelopeRecord { bytes: vec![5; 64] })],
         nodes: voters.iter().map(node).collect(),
         authority: AuthorityRecord { certificate: vec![1], envelopes: Vec::new() },
         recovery: None,

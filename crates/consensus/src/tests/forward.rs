@@ -30,7 +30,7 @@ fn write_at_any_node_is_read_there_at_once_and_everywhere_after() {
             for (index, voter) in cluster.voters.iter().enumerate() {
                 let number = 1 + index as u64;
                 voter.propose(create_account(number)).await.unwrap();
-                assert!(voter.local().account(account_id(number)).unwrap().is_some(), "who wrote at node {number} reads it there");
+                assert!(voter.local_state().account(account_id(number)).unwrap().is_some(), "who wrote at node {number} reads it there");
                 for other in &cluster.voters {
                     let state = other.linearizable().await.unwrap();
                     assert!(state.account(account_id(number)).unwrap().is_some(), "acknowledged at node {number}");

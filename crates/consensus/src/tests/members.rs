@@ -47,7 +47,8 @@ fn learner_catches_up_by_a_snapshot_is_promoted_and_votes() {
         // Ask a node that does not lead.
         let asked = (cluster.leader().await + 1) % 3;
         cluster.voters[asked].add_learner(NodeId::new(4), "voter-4").await.unwrap();
-        until("the learner has everything", || cluster.voters[fourth].local().account(account_id(LONG_AWAY)).unwrap().is_some()).await;
+        until("the learner has everything", || cluster.voters[fourth].local_state().account(account_id(LONG_AWAY)).unwrap().is_some())
+            .await;
         let membership = cluster.voters[fourth].membership();
         assert_eq!((voters(&membership), membership.learners.len()), (vec![1, 2, 3], 1));
         promoted(&cluster.voters[asked], 4).await;
@@ -101,7 +102,7 @@ fn voter_whose_disk_is_lost_is_replaced_under_a_new_identity() {
             .await;
             cluster.voters[new].propose(create_account_once(LONG_AWAY + 2)).await.unwrap();
             cluster.agree_but(&[lost]).await;
-            let state = cluster.voters[new].local();
+            let state = cluster.voters[new].local_state();
             for number in 1..=LONG_AWAY + 2 {
                 assert!(state.account(account_id(number)).unwrap().is_some(), "account {number} was acknowledged and is gone");
             }
@@ -154,13 +155,13 @@ fn change_that_only_the_leader_has_is_not_done_however_often_it_is_asked_for() {
             let answer = cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await;
             assert!(matches!(answer, Err(ChangeError::Unknown { .. } | ChangeError::Unavailable { .. })), "{answer:?}");
         }
-        assert!(cluster.voters[leader].membership().holds(NodeId::new(4)), "it is in the leader's log, and nowhere else");
+        assert!(cluster.voters[leader].membership().is_member(NodeId::new(4)), "it is in the leader's log, and nowhere else");
         let other = &cluster.voters[(leader + 1) % 3];
         until("another leader", || other.status().leader.is_some_and(|led| led != cluster.nodes()[leader])).await;
-        assert!(!other.membership().holds(NodeId::new(4)));
+        assert!(!other.membership().is_member(NodeId::new(4)));
         cluster.net.cut.lock().clear();
         cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await.unwrap();
-        until("all know", || cluster.voters.iter().all(|voter| voter.membership().holds(NodeId::new(4)))).await;
+        until("all know", || cluster.voters.iter().all(|voter| voter.membership().is_member(NodeId::new(4)))).await;
     });
 }
 
@@ -176,7 +177,7 @@ fn removal_of_the_leader_hands_over_first_and_writes_go_on() {
         other.remove(node, false).await.unwrap();
         other.propose(create_account_once(1)).await.unwrap();
         assert!(now() - started < Duration::from_millis(500), "no election timeout was waited for: {:?}", now() - started);
-        assert!(!other.membership().holds(node));
+        assert!(!other.membership().is_member(node));
         assert!(other.status().leader.is_some_and(|leader| leader != node));
     });
 }

@@ -21,7 +21,7 @@ use crate::{Drive, Limits, ProposeError, ReadError, Runtime, StartError};
 async fn ready(rig: &Rig, heard: &Arc<Heard>) -> crate::Consensus {
     let voter = rig.start(heard.clone()).await.unwrap();
     voter.recovered().await.unwrap();
-    if voter.local().settings().unwrap().is_none() {
+    if voter.local_state().settings().unwrap().is_none() {
         voter.propose(init(&[1])).await.unwrap();
     }
     voter
@@ -39,7 +39,7 @@ pub(super) fn proposal_is_applied_and_read_back_by_who_was_answered() {
         let heard = Arc::new(Heard::default());
         let voter = ready(&rig, &heard).await;
         let reply = voter.propose(create_account(1)).await.unwrap();
-        assert!(voter.local().position() >= reply.position);
+        assert!(voter.local_state().position() >= reply.position);
         assert!(voter.linearizable().await.unwrap().account(account_id(1)).unwrap().is_some());
         let refused = voter.propose(create_account(1)).await.unwrap_err();
         assert!(matches!(&refused, ProposeError::Refused(refusal) if refusal.kind == RefusalKind::AlreadyExists), "{refused}");
@@ -102,7 +102,7 @@ pub(super) fn crash_again_and_again(seed: u64) {
     let state = simulate(seed, async {
         let voter = ready(&rig, &Arc::default()).await;
         voter.shutdown().await;
-        voter.local()
+        voter.local_state()
     });
     check_audit(&rig, &state);
 }
@@ -131,7 +131,7 @@ fn audit_log_is_cut_by_size_and_its_chain_goes_on_from_the_cut() {
             for number in 1..=60 {
                 voter.propose(create_account(round * 100 + number)).await.unwrap();
             }
-            check_audit(&rig, &voter.local());
+            check_audit(&rig, &voter.local_state());
         });
         let before = rig.audit_entries().0;
         rig.crash(round);
@@ -144,7 +144,7 @@ fn audit_log_is_cut_by_size_and_its_chain_goes_on_from_the_cut() {
         let voter = ready(&rig, &Arc::default()).await;
         voter.shutdown().await;
         let (cut, entries) = rig.audit_entries();
-        let state = voter.local();
+        let state = voter.local_state();
         check_audit(&rig, &state);
         assert_eq!(entries.last().map(|last| last.sequence), Some(state.audit_head().unwrap().sequence));
         assert!(cut.is_some_and(|cut| cut.sequence + 1 == entries[0].sequence), "{cut:?}");
@@ -183,13 +183,13 @@ fn restart_loads_the_newest_snapshot_file_and_replays_what_came_after() {
         voter.snapshot().await.unwrap();
         voter.propose(create_account(31)).await.unwrap();
         voter.shutdown().await;
-        voter.local().state_root()
+        voter.local_state().state_root()
     });
     let heard = Arc::new(Heard::default());
     simulate(2, async {
         let voter = rig.start(heard.clone()).await.unwrap();
         voter.recovered().await.unwrap();
-        assert_eq!((voter.local().state_root(), heard.sets().len()), (root, 1));
+        assert_eq!((voter.local_state().state_root(), heard.sets().len()), (root, 1));
     });
 }
 
@@ -246,7 +246,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
             voter.propose(create_account(number)).await.unwrap();
         }
         voter.propose(create_store(1, 1)).await.unwrap();
-        let result = (voter.local().state_root(), voter.status().purged);
+        let result = (voter.local_state().state_root(), voter.status().purged);
         voter.shutdown().await;
         result
     });
@@ -257,7 +257,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
     simulate(2, async {
         let voter = rig.start(Arc::new(())).await.unwrap();
         voter.recovered().await.unwrap();
-        assert_eq!(voter.local().state_root(), root);
+        assert_eq!(voter.local_state().state_root(), root);
         voter.snapshot().await.unwrap();
         voter.shutdown().await;
     });
@@ -266,7 +266,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
     simulate(3, async {
         let voter = rig.start(Arc::new(())).await.unwrap();
         voter.recovered().await.unwrap();
-        assert_eq!(voter.local().state_root(), root);
+        assert_eq!(voter.local_state().state_root(), root);
     });
 }
 
@@ -305,7 +305,7 @@ fn audit_log_keeps_each_entry_once_through_crashes() {
     }
     simulate(99, async {
         let voter = ready(&rig, &Arc::default()).await;
-        let head = voter.local().audit_head().unwrap();
+        let head = voter.local_state().audit_head().unwrap();
         voter.shutdown().await;
         let audit = rig.audit();
         let entries = audit.read(1..u64::MAX, usize::MAX).unwrap();
@@ -346,7 +346,7 @@ fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
         let voter = rig.start(Arc::new(())).await.unwrap();
         let reason = voter.stopped().await;
         assert!(reason.to_string().contains("feature level 99"), "{reason}");
-        assert!(voter.local().account(account_id(1)).unwrap().is_some());
+        assert!(voter.local_state().account(account_id(1)).unwrap().is_some());
         assert!(matches!(voter.propose(create_account(3)).await, Err(ProposeError::Stopped(_))));
     });
 }
@@ -364,15 +364,15 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
         assert!(matches!(lost, ProposeError::Unknown { .. }), "{lost}");
         let reason = voter.stopped().await.to_string();
         assert!(reason.contains(text), "{reason}");
-        assert_eq!(voter.local().feature_level().unwrap().get(), 1);
-        assert!(voter.local().account(account_id(1)).unwrap().is_some());
+        assert_eq!(voter.local_state().feature_level().unwrap().get(), 1);
+        assert!(voter.local_state().account(account_id(1)).unwrap().is_some());
     });
     // After an update, the voter applies the command that stopped it. The older build cannot go on from there, neither by the log nor by a
     // snapshot file.
     for (round, refused) in [(0, text), (1, "the state is of feature level 2, this node knows up to 1")] {
         simulate(2 + round, async {
             let voter = ready(&rig, &Arc::default()).await;
-            assert_eq!(voter.local().feature_level().unwrap().get(), 2);
+            assert_eq!(voter.local_state().feature_level().unwrap().get(), 2);
             if round == 1 {
                 voter.snapshot().await.unwrap();
             }
@@ -409,15 +409,15 @@ fn caller_that_hangs_up_does_not_stop_its_proposal() {
     simulate(1, async {
         let heard = Arc::new(Heard::default());
         let voter = ready(&rig, &heard).await;
-        let before = voter.local().position();
+        let before = voter.local_state().position();
         {
             let mut proposal = Box::pin(voter.propose(create_account(1)));
             assert!(futures::poll!(&mut proposal).is_pending());
         }
-        while voter.local().position() == before {
+        while voter.local_state().position() == before {
             SimRuntime::sleep(Duration::from_millis(1)).await;
         }
-        assert!(voter.local().account(account_id(1)).unwrap().is_some());
+        assert!(voter.local_state().account(account_id(1)).unwrap().is_some());
     });
 }
 

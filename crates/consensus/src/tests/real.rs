@@ -69,13 +69,13 @@ fn voter_on_real_files_keeps_its_state_through_restarts_and_a_damaged_snapshot_f
                 voter.propose(init(&[1])).await.unwrap();
             }
             for number in 1..=round * 200 {
-                assert!(voter.local().account(account_id(number)).unwrap().is_some(), "round {round}: account {number}");
+                assert!(voter.local_state().account(account_id(number)).unwrap().is_some(), "round {round}: account {number}");
             }
             let writers = (1..=200).map(|number| voter.propose(create_account(round * 200 + number)));
             for result in futures::future::join_all(writers).await {
                 result.unwrap();
             }
-            assert_eq!(voter.linearizable().await.unwrap().state_root(), voter.local().state_root());
+            assert_eq!(voter.linearizable().await.unwrap().state_root(), voter.local_state().state_root());
             voter.shutdown().await;
         });
         if round > 0 {
@@ -92,16 +92,16 @@ fn voter_seeded_with_a_state_from_elsewhere_goes_on_from_it_alone() {
         let voter = start(before.path()).await;
         voter.propose(init(&[1])).await.unwrap();
         voter.propose(create_account(1)).await.unwrap();
-        let state = voter.local();
+        let state = voter.local_state();
         voter.shutdown().await;
         let seed = || crate::seed(Arc::new(RealDisk), folder.path(), NodeId::new(1), "127.0.0.1:0", &state);
         seed().unwrap();
         assert_eq!(seed().unwrap_err().kind(), std::io::ErrorKind::AlreadyExists);
         for account in 2..=3 {
             let voter = start(folder.path()).await;
-            assert!(voter.local().applied_index() >= state.applied_index());
+            assert!(voter.local_state().applied_index() >= state.applied_index());
             for there in 1..account {
-                assert!(voter.local().account(account_id(there)).unwrap().is_some(), "account {there}");
+                assert!(voter.local_state().account(account_id(there)).unwrap().is_some(), "account {there}");
             }
             voter.propose(create_account(account)).await.unwrap();
             voter.shutdown().await;

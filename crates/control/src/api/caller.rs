@@ -37,7 +37,7 @@ pub(crate) struct Caller {
 }
 
 /// Looks up a token, and returns `None` if it is unknown or has expired. Both look the same, so that a caller cannot tell them apart.
-pub(crate) fn token_in_force(state: &State, hash: &[u8; 32], now: UnixMillis) -> Result<Option<Operator>, state::ReadError> {
+pub(crate) fn token_in_force(state: &State, hash: &[u8; 32], now: UnixMillis) -> Result<Option<Operator>, state::RecordError> {
     let valid = |operator: &Operator| operator.token.expires.is_none_or(|expires| expires > now.max(state.last_time()));
     Ok(state.operator(*hash)?.filter(valid))
 }
@@ -225,7 +225,7 @@ impl Core {
         Box::pin(async move {
             require_credential(call)?;
             let on = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
-            match on(&self.consensus.local()) {
+            match on(&self.consensus.local_state()) {
                 // The local state may be behind, so it refuses only requests that are wrong in themselves. A caller that it does not know
                 // may be known by now. One that it knows may be revoked, and must not learn from the error what this node holds.
                 Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {

@@ -84,14 +84,14 @@ async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Reque
     next.run(Request::from_parts(head, body)).await
 }
 
-/// An unknown token may have been made at another node a moment ago, and is then just as valid here. [`Limits`](crate::api::limits::Limits)
+/// An unknown token may have been made at another node a moment ago, and is then just as valid here. The rate limits
 /// bound how often this node catches up for one, and a caller above the limit is told to wait.
 ///
 /// An expired token takes the same path as an unknown one, so that the time until the refusal does not tell them apart.
 async fn catch_up_for_unknown_token(core: &Core, head: &Parts) -> Result<(), PublicError> {
     let Some(token) = read_token(&head.headers).filter(|_| core.is_open()) else { return Ok(()) };
     let is_unknown = || match &token {
-        Credential::Token(hash) => matches!(token_in_force(&core.consensus.local(), hash, core.now()), Ok(None)),
+        Credential::Token(hash) => matches!(token_in_force(&core.consensus.local_state(), hash, core.now()), Ok(None)),
         _ => true,
     };
     if !is_unknown() {
@@ -143,14 +143,14 @@ pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) ->
     if let Some(OverLimit(error)) = extensions.get() {
         return Err(error.clone());
     }
-    let known = Caller::identify(&core.consensus.local(), call, core.now()).map(drop);
+    let known = Caller::identify(&core.consensus.local_state(), call, core.now()).map(drop);
     // Note refusals of expired tokens, because their owner is known. Unknown callers are not noted.
     known.inspect_err(|error| audit::note_refusal(core, call, "door", error))
 }
 
 fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
     let (id, certificate) = core.certified_node(peer)?;
-    let record = core.consensus.local().node(id).ok()??;
+    let record = core.consensus.local_state().node(id).ok()??;
     let is_valid = !certificate.is_expired(core.now()) && record.revoked.is_none() && record.public_key == certificate.public_key;
     is_valid.then_some(CallingNode { id, role: record.role })
 }

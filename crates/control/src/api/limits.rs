@@ -35,7 +35,7 @@ const TOKENS_MAX: usize = 16_384;
 /// This many addresses are remembered because they sent unknown tokens.
 const ADDRESSES_MAX: usize = 16_384;
 
-pub(crate) struct Limits {
+pub(crate) struct RateLimits {
     writes: Option<Limit<[u8; 32]>>,
     strangers: Option<Limit<IpAddr>>,
     all_strangers: Option<Limit<()>>,
@@ -53,7 +53,7 @@ fn show_counters() {
     metrics::counter!("cinnabar_control_failed_logins_total").increment(0);
 }
 
-impl Limits {
+impl RateLimits {
     pub(crate) fn new(rates: &Rates, clock: &Arc<dyn Clock>) -> Self {
         let quota = |per: fn(NonZeroU32) -> Quota, number: u32| NonZeroU32::new(number).map(per);
         let writes = quota(Quota::per_second, rates.writes_per_second)
@@ -178,9 +178,9 @@ mod tests {
 
     use super::*;
 
-    fn limits(rates: Rates) -> (Limits, Arc<ManualClock>) {
+    fn limits(rates: Rates) -> (RateLimits, Arc<ManualClock>) {
         let clock = Arc::new(ManualClock::at(UnixMillis::new(0)));
-        (Limits::new(&rates, &(clock.clone() as Arc<dyn Clock>)), clock)
+        (RateLimits::new(&rates, &(clock.clone() as Arc<dyn Clock>)), clock)
     }
 
     fn address(number: u32) -> Option<IpAddr> {

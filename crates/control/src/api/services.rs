@@ -43,7 +43,7 @@ where
         response.metadata_mut().insert(wire::REQUEST_ID_METADATA, label);
     }
     // A client with an older list of authorities fetches the new one while the old one is still valid.
-    if let Ok(Some(trust)) = core.consensus.local().trust() {
+    if let Ok(Some(trust)) = core.consensus.local_state().trust() {
         response.metadata_mut().insert(wire::TRUST_METADATA, trust.version.into());
     }
     Ok(response)

@@ -59,11 +59,11 @@ const fn noted_refusal(kind: ErrorKind) -> Option<RefusalKind> {
 fn principal(core: &Core, call: &Call) -> Option<NotedPrincipal> {
     match &call.credential {
         Credential::Token(hash) => {
-            let record = core.consensus.local().operator_by_token(*hash).ok().flatten()?;
+            let record = core.consensus.local_state().operator_by_token(*hash).ok().flatten()?;
             Some(NotedPrincipal::Operator { token: record.token_id, name: record.name })
         }
         Credential::Node { node, public_key } => {
-            let record = core.consensus.local().node(*node).ok().flatten()?;
+            let record = core.consensus.local_state().node(*node).ok().flatten()?;
             (record.public_key == *public_key).then_some(NotedPrincipal::Node { node: *node })
         }
         Credential::None | Credential::Malformed | Credential::Expired => None,
@@ -200,7 +200,7 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
 /// Proposes the oldest note for the audit log. If the log cannot take it now, the note stays in the spool.
 async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>> {
     let Some((index, stored)) = spool.oldest()? else { return Ok(()) };
-    let level = core.consensus.local().feature_level().ok().filter(|level| *level >= CommandKind::NoteCalls.level());
+    let level = core.consensus.local_state().feature_level().ok().filter(|level| *level >= CommandKind::NoteCalls.level());
     let Some(level) = level else { return Ok(()) };
     let hash = CallNotes::hash_of(&stored);
     let Ok(notes) = CallNotes::decode(&stored) else {

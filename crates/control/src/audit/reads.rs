@@ -28,7 +28,7 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: ReadsReport) -> Resu
 /// Proposes the reads that the state does not know yet.
 pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<(), PublicError> {
     let new = {
-        let state = core.consensus.local();
+        let state = core.consensus.local_state();
         let needed = CommandKind::NoteReads.level();
         if state.feature_level().map_err(damaged)? < needed {
             return Err(PublicError::new(

@@ -21,7 +21,7 @@ impl Core {
         loop {
             heard.read_latest();
             if self.heard_elsewhere().is_empty() {
-                let live = self.publisher.acks().wait_live(position, |node| counts_for_receipts(&self.consensus.local(), node)).await;
+                let live = self.publisher.acks().wait_live(position, |node| counts_for_receipts(&self.consensus.local_state(), node)).await;
                 if self.heard_elsewhere().is_empty() {
                     return live;
                 }
@@ -41,7 +41,7 @@ impl Core {
 
     /// Counts the edges on which `position` is live now.
     pub(crate) fn count_live(&self, position: Position) -> Liveness {
-        let state = self.consensus.local();
+        let state = self.consensus.local_state();
         self.publisher.acks().count_live(position, |node| counts_for_receipts(&state, node))
     }
 
@@ -67,7 +67,7 @@ impl Core {
 
     /// Names up to `most` edges that do not hold `position` yet.
     pub(crate) fn name_edges_behind(&self, position: Position, most: usize) -> Vec<String> {
-        let state = self.consensus.local();
+        let state = self.consensus.local_state();
         let rows = self.publisher.acks().rows().into_iter();
         let behind =
             rows.filter(|row| row.active && counts_for_receipts(&state, row.node) && row.durable.is_none_or(|durable| durable < position));
@@ -75,7 +75,7 @@ impl Core {
     }
 
     pub(crate) fn name_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
-        let state = self.consensus.local();
+        let state = self.consensus.local_state();
         let name = |node: NodeId| state.node(node).ok().flatten().map_or_else(|| node.to_string(), |record| record.name.to_string());
         nodes.into_iter().map(name).collect()
     }

@@ -57,7 +57,7 @@ impl Core {
     /// has been no leader. Otherwise a clock that was set back would make the state look young. If the clock is behind the last tick, for
     /// example after a restart with a wrong clock, the age is unknown, and the state is not used.
     pub(crate) fn state_within_lease(&self) -> Result<State, PublicError> {
-        let state = self.consensus.local();
+        let state = self.consensus.local_state();
         let lease = state.settings().map_err(damaged)?.map_or(Duration::ZERO, |settings| Duration::from_millis(settings.lease_ms));
         let (wall, tick) = (self.clock.wall(), state.last_time());
         let age = wall.since(tick).max(self.time_without_leader());
@@ -97,7 +97,7 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
 }
 
 fn explain_no_leader(core: &Core) -> String {
-    if !core.consensus.membership().holds(core.node) {
+    if !core.consensus.membership().is_member(core.node) {
         return "not a member of the cluster, so there is no leader here".to_owned();
     }
     let unheard = core.name_unheard_voters();

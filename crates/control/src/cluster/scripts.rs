@@ -127,7 +127,7 @@ impl Core {
     /// Fetches the files that versions name and this node lacks, and removes those that no version names any more. `reported` holds the
     /// missing files that the log has named already.
     async fn compare_scripts(&self, reported: &mut BTreeSet<Hash>) -> Result<(), PublicError> {
-        let named = self.consensus.local().worker_scripts().map_err(damaged)?;
+        let named = self.consensus.local_state().worker_scripts().map_err(damaged)?;
         let held: BTreeSet<Hash> = self.scripts.files.run(ScriptFiles::list).await.map_err(unusable)?.into_iter().collect();
         reported.retain(|hash| named.contains(hash) && !held.contains(hash));
         for hash in named.difference(&held) {

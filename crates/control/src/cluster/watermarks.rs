@@ -83,7 +83,7 @@ impl Exchange {
     pub(crate) fn new(core: &Arc<Core>, tls: ServerTls) -> Arc<Self> {
         let standing = core.clone();
         let own = move || Standing {
-            applied: standing.consensus.local().position(),
+            applied: standing.consensus.local_state().position(),
             level: standing.level_max,
             unlocked: !standing.ring.is_locked(),
             // Read this each time, because certificates are renewed while the node runs.

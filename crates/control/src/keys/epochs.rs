@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use runtime::health::Check;
 use seal::{NodePublicKey, RootProvider as _, SealError};
 use state::{
-    CommandBody, KekStep, Recipient, State,
+    CommandBody, EnvelopeHolder, KekStep, State,
     record::{EnvelopeRecord, KekState},
 };
 use types::{KekEpoch, KeyDomain};
@@ -40,7 +40,7 @@ pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
     // These were found in the last round. Log each problem only once.
     let mut problems: Vec<String> = Vec::new();
     loop {
-        let state = core.consensus.local();
+        let state = core.consensus.local_state();
         let found = keys::refresh_ring(&core, &state);
         for problem in found.iter().filter(|problem| !problems.contains(problem)) {
             tracing::error!(problem, "a key epoch that was sealed for this node does not open");
@@ -76,7 +76,7 @@ pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
 
 /// Returns true if this node holds the active epoch, which new values need.
 pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
-    state.active_kek_epoch(&core.domain).ok().flatten().is_some_and(|active| core.ring.holds(&core.domain, active.n))
+    state.active_kek_epoch(&core.domain).ok().flatten().is_some_and(|active| core.ring.has_epoch(&core.domain, active.n))
 }
 
 fn read_mark(state: &State) -> Option<Mark> {
@@ -115,7 +115,7 @@ async fn seal_envelopes(
     domain: &KeyDomain,
     epoch: KekEpoch,
     recipients: Vec<(seal::Recipient, NodePublicKey)>,
-) -> Result<Vec<(Recipient, EnvelopeRecord)>, PublicError> {
+) -> Result<Vec<(EnvelopeHolder, EnvelopeRecord)>, PublicError> {
     let (ring, entropy, domain) = (core.ring.clone(), core.entropy.clone(), domain.clone());
     let work = tokio::task::spawn_blocking(move || {
         let one = |(recipient, key): (seal::Recipient, NodePublicKey)| {
@@ -134,21 +134,21 @@ fn missing_for_root(
     state: &State,
     domain: &KeyDomain,
     epoch: KekEpoch,
-) -> Result<Option<(Recipient, EnvelopeRecord)>, PublicError> {
+) -> Result<Option<(EnvelopeHolder, EnvelopeRecord)>, PublicError> {
     let Some(id) = core.enrolment.root_id else { return Ok(None) };
-    if state.envelope(domain, epoch, Recipient::Root(id)).map_err(damaged)?.is_some() {
+    if state.envelope(domain, epoch, EnvelopeHolder::Root(id)).map_err(damaged)?.is_some() {
         return Ok(None);
     }
     let Some(root) = core.enrolment.root() else { return Ok(None) };
     let wrapped = core.ring.wrap_kek(&*core.entropy, &root, domain, epoch).map_err(not_sealed)?;
-    Ok(Some((Recipient::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped.as_bytes().to_vec() })))
+    Ok(Some((EnvelopeHolder::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped.as_bytes().to_vec() })))
 }
 
 async fn add_envelopes(
     core: &Core,
     domain: &KeyDomain,
     epoch: KekEpoch,
-    envelopes: Vec<(Recipient, EnvelopeRecord)>,
+    envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
 ) -> Result<(), PublicError> {
     let count = envelopes.len();
     let body = CommandBody::KekEpoch { domain: domain.clone(), epoch, step: KekStep::AddEnvelopes { envelopes } };

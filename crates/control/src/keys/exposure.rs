@@ -84,8 +84,8 @@ fn list_exposed_versions(
     state: &State,
     record: &SecretRecord,
     until: UnixMillis,
-    sealed: impl Fn(ValueId) -> Result<Option<ValueRecord>, state::ReadError>,
-) -> Result<Vec<u64>, state::ReadError> {
+    sealed: impl Fn(ValueId) -> Result<Option<ValueRecord>, state::RecordError>,
+) -> Result<Vec<u64>, state::RecordError> {
     let mut versions = Vec::new();
     for entry in &record.versions {
         let Some(value) = sealed(entry.value_id)? else { continue };

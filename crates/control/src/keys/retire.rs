@@ -40,7 +40,7 @@ pub(crate) async fn retire_epochs(core: &Core, pause: &mut Duration) {
     }
     // Each step needs the state that the previous one left.
     while !core.tasks.token().is_cancelled() {
-        match propose_next_step(core, &core.consensus.local()).await {
+        match propose_next_step(core, &core.consensus.local_state()).await {
             Ok(true) => {}
             Ok(false) => return,
             Err(error) => {
@@ -92,7 +92,7 @@ fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpo
     };
     let Some(over) = epochs.iter().find(is_over) else { return Ok(None) };
     let Some(active) = state.active_kek_epoch(&over.domain).map_err(damaged)? else { return Ok(None) };
-    let held = |epoch: &KekEpochRecord| core.ring.holds(&epoch.domain, epoch.n);
+    let held = |epoch: &KekEpochRecord| core.ring.has_epoch(&epoch.domain, epoch.n);
     if now.get().saturating_sub(active.created.get()) < SETTLED_MS || !held(&active) || !held(over) {
         return Ok(None);
     }

@@ -66,10 +66,10 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     // A majority has just confirmed a leader.
     replayed.ready();
     majority.ready();
-    if core.consensus.membership().holds(core.node) {
+    if core.consensus.membership().is_member(core.node) {
         member.ready();
     }
-    match core.consensus.local().settings()? {
+    match core.consensus.local_state().settings()? {
         Some(settings) if settings.cluster != core.cluster => {
             let path = config.node.data_dir.clone();
             return Err(ControlError::OtherCluster { path, held: settings.cluster, certificate: core.cluster });
@@ -109,7 +109,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
         core.clock.sleep(LOOK_EVERY).await;
     }
     housekeeping::report_address_and_level(core).await;
-    core.publisher.acks().expect_nodes(list_edges(&core.consensus.local())?);
+    core.publisher.acks().expect_nodes(list_edges(&core.consensus.local_state())?);
     let file = config.node.data_dir.join("marks");
     marks::restore(&core.publisher, &file);
     core.spawn("keep marks", marks::save_periodically(core.clone(), file));
@@ -152,11 +152,11 @@ async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance)
     loop {
         match entrance.describe_recent_refusals() {
             None => accepting.ready(),
-            Some(why) => accepting.limited(why),
+            Some(why) => accepting.ready_with_limits(why),
         }
         match core.consensus.status().snapshot_trouble {
             None => snapshot_file.ready(),
-            Some(trouble) => snapshot_file.limited(format!("the last one was not written, so the log grows: {trouble}")),
+            Some(trouble) => snapshot_file.ready_with_limits(format!("the last one was not written, so the log grows: {trouble}")),
         }
         if !core.pause(LOOK_EVERY).await {
             return;
@@ -175,7 +175,7 @@ async fn tell_address(core: &Core, known: &str) {
 }
 
 /// Lists the edges in the registry that are not revoked.
-fn list_edges(state: &State) -> Result<Vec<NodeId>, state::ReadError> {
+fn list_edges(state: &State) -> Result<Vec<NodeId>, state::RecordError> {
     let nodes: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
     Ok(nodes.into_iter().map(|(node, _)| node).filter(|node| counts_for_receipts(state, *node)).collect())
 }

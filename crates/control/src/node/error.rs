@@ -59,5 +59,5 @@ pub enum ControlError {
     #[error(transparent)]
     Lock(#[from] DataLockError),
     #[error("cannot read this node's state")]
-    State(#[from] state::ReadError),
+    State(#[from] state::RecordError),
 }

@@ -10,7 +10,7 @@ use types::{ClusterId, NodeId, UnixMillis};
 
 use crate::{
     keys::Envelopes,
-    node::{lookups::Lookups, options::Observer, recent::RecentChanges},
+    node::{lookups::Lookups, options::ControlObserver, recent::RecentChanges},
 };
 
 pub(crate) struct AppliedFanOut {
@@ -18,7 +18,7 @@ pub(crate) struct AppliedFanOut {
     pub(crate) recent: Arc<RecentChanges>,
     /// This is set if the node serves lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
-    pub(crate) observer: Option<Arc<dyn Observer>>,
+    pub(crate) observer: Option<Arc<dyn ControlObserver>>,
 }
 
 impl Applied for AppliedFanOut {

@@ -26,7 +26,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         }
         replace::maintain_authorities(&core).await;
         retire::retire_epochs(&core, &mut retire_after).await;
-        while let Some(job) = core.consensus.local().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
+        while let Some(job) = core.consensus.local_state().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
             if let Err(error) = core.propose_own(CommandBody::Step { job }).await {
                 tracing::warn!(%job, kind = error.kind.name(), reason = error.message, "a background step was not taken; it is tried again");
                 break;
@@ -38,7 +38,7 @@ pub(crate) async fn run(core: Arc<Core>) {
 /// Counts the secrets whose reminder is overdue: by kind, without names. The cost grows with their number, which is bounded.
 fn count_overdue(core: &Core) {
     let now = core.consensus.time();
-    for (kind, count) in core.consensus.local().overdue(now, OVERDUE_MAX) {
+    for (kind, count) in core.consensus.local_state().overdue(now, OVERDUE_MAX) {
         metrics::gauge!("cinnabar_control_secrets_overdue", "kind" => kind.name()).set(count as f64);
     }
 }
@@ -46,7 +46,7 @@ fn count_overdue(core: &Core) {
 /// Reports this node's address and feature level if the registry has others, for example after an update. A node that is not registered
 /// reports nothing.
 pub(crate) async fn report_address_and_level(core: &Core) {
-    let Some(record) = core.consensus.local().node(core.node).ok().flatten() else { return };
+    let Some(record) = core.consensus.local_state().node(core.node).ok().flatten() else { return };
     let (node, address, feature_level) = (core.node, Some(core.advertised.clone()), core.level_max);
     if record.revoked.is_some() || record.address == address && record.feature_level == feature_level {
         return;

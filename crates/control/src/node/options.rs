@@ -8,7 +8,7 @@ use types::{FeatureLevel, NodeId, Position};
 
 /// Hears of positions as they are applied and acknowledged, for measurements. Each call comes on the thread that does the work, so it must
 /// return at once.
-pub trait Observer: Send + Sync + 'static {
+pub trait ControlObserver: Send + Sync + 'static {
     /// Everything up to `position` is committed and applied here. The feed and the lookups hear of it after this.
     fn applied(&self, position: Position);
 
@@ -28,7 +28,7 @@ pub struct ControlOptions {
     /// `/metrics` shows these.
     pub metrics: Metrics,
     /// Only measurements need this.
-    pub observer: Option<Arc<dyn Observer>>,
+    pub observer: Option<Arc<dyn ControlObserver>>,
     /// The node supports feature levels up to this one, and no more than its build does. If it is `None`, the environment sets the limit
     /// ([`runtime::feature_level_max`]).
     pub level_max: Option<FeatureLevel>,

@@ -186,7 +186,7 @@ impl Control {
             standings: Arc::new(Standings::default()),
             lookups,
             scripts: Scripts::new(script_files),
-            limits: limits::Limits::new(&config.rates, &clock),
+            limits: limits::RateLimits::new(&config.rates, &clock),
             clock,
             entropy,
             tasks: tasks.clone(),
@@ -249,7 +249,7 @@ impl Control {
                 core.consensus.shutdown().await;
                 return Err(error);
             }
-            tracing::info!(%node, %address, %health, position = %core.consensus.local().position(), "the control node serves");
+            tracing::info!(%node, %address, %health, position = %core.consensus.local_state().position(), "the control node serves");
         } else {
             tracing::info!(%node, %address, %health, "the control node waits for the others");
             let waiting = core.clone();
@@ -294,7 +294,7 @@ impl Control {
 
     /// Returns the newest position that this node has applied.
     pub fn position(&self) -> types::Position {
-        self.core.consensus.local().position()
+        self.core.consensus.local_state().position()
     }
 
     /// Waits until the voter stops by itself, or cannot be brought up, and returns the reason. The process should then end.

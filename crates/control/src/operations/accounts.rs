@@ -49,7 +49,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccou
     let plan = |_: &State, _: &Caller| Ok(CommandBody::CreateAccount { account, name: name.clone() });
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::AccountCreated { account } = reply.body else { return Err(crate::error::unexpected()) };
-    let account = Some(show_account(&core.consensus.local(), account)?);
+    let account = Some(show_account(&core.consensus.local_state(), account)?);
     Ok(v1::CreateAccountReply { account, receipt: Some(reply.position.into()) })
 }
 
@@ -122,5 +122,5 @@ pub(crate) async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuota
         Some(CommandBody::EditLimits { account: Some(account), .. }) => account,
         _ => return Ok(v1::SetQuotaReply { quota: None }),
     };
-    Ok(v1::SetQuotaReply { quota: Some(quota(&core.consensus.local(), account)?) })
+    Ok(v1::SetQuotaReply { quota: Some(quota(&core.consensus.local_state(), account)?) })
 }

@@ -62,7 +62,7 @@ pub(crate) async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) 
     let ReplyBody::Bound { target } = reply.body else { return Err(unexpected()) };
     let receipt = Some(reply.position.into());
     let Some(CommandBody::Bind { consumer, .. }) = body else { return Ok(v1::BindReply { binding: None, receipt }) };
-    let state = core.consensus.local();
+    let state = core.consensus.local_state();
     // The same binding may have existed before. Its record then has the earlier time.
     let record = state.binding(&consumer, &name).map_err(damaged)?.filter(|record| record.target == target);
     let record = record.unwrap_or(BindingRecord { target, created: reply.time });
@@ -129,7 +129,7 @@ impl BindingOwner {
         caller: &Caller,
         after: Option<&Key>,
         size: usize,
-    ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, state::ReadError> {
+    ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, state::RecordError> {
         let may = |account| move |record: &BindingRecord| caller.sees_store(account, record.target.store());
         match self {
             Self::Account(account) => state.bindings_of_account(*account, after, size, may(*account)),

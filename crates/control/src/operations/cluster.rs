@@ -63,9 +63,9 @@ fn show_member(state: &State, members: &Membership, leader: Option<NodeId>, node
 
 /// Shows a member after a change, as this node knows it now.
 fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
-    let (state, members) = (core.consensus.local(), core.consensus.membership());
+    let (state, members) = (core.consensus.local_state(), core.consensus.membership());
     let mut member = show_member(&state, &members, core.consensus.status().leader, node);
-    if !members.holds(node) {
+    if !members.is_member(node) {
         member.role = v1::MemberRole::Unspecified.into();
     }
     v1::ClusterChangeReply { member: Some(member) }
@@ -88,7 +88,7 @@ async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> R
         Err(error @ ChangeError::Refused { .. }) => {
             // Wait for the newest state, because this node's log then has the newest membership, too.
             core.newest_state().await?;
-            if core.consensus.membership().holds(node) {
+            if core.consensus.membership().is_member(node) {
                 return Err(not_changed(error));
             }
             Some(error)

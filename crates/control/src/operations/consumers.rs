@@ -156,7 +156,7 @@ fn token_reply(
     let expires = match body {
         Some(CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. }) if first => expires,
         Some(CommandBody::CreateConsumerToken { consumer, .. } | CommandBody::RollConsumerToken { consumer, .. }) => {
-            let tokens = core.consensus.local().consumer_tokens(&consumer).map_err(damaged)?;
+            let tokens = core.consensus.local_state().consumer_tokens(&consumer).map_err(damaged)?;
             tokens.into_iter().find(|token| token.token_id == *stored).and_then(|token| token.expires)
         }
         _ => None,

@@ -89,6 +89,6 @@ pub(crate) async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRe
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::LevelRaised = reply.body else { return Err(unexpected()) };
-    let in_force = core.consensus.local().feature_level().map_err(damaged)?;
+    let in_force = core.consensus.local_state().feature_level().map_err(damaged)?;
     Ok(v1::RaiseLevelReply { in_force: in_force.get(), receipt: Some(reply.position.into()) })
 }

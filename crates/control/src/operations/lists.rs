@@ -62,7 +62,7 @@ impl Window {
     /// Counts all entries of a list that is in order already, and shows those in the window.
     pub(super) fn select<E, T>(
         &self,
-        entries: impl Iterator<Item = Result<E, state::ReadError>>,
+        entries: impl Iterator<Item = Result<E, state::RecordError>>,
         show: impl Fn(E) -> Result<T, PublicError>,
     ) -> Result<CountedPage<T>, PublicError> {
         let mut list = CountedPage { items: Vec::new(), total: 0 };

@@ -85,7 +85,7 @@ async fn change_member(
     let (body, _) = write::commit_command(core, call, plan).await?;
     let member = match body {
         Some(CommandBody::CreateMember { member, .. } | CommandBody::GrantRole { member, .. } | CommandBody::RevokeRole { member, .. }) => {
-            show_member(&core.consensus.local(), &member)?
+            show_member(&core.consensus.local_state(), &member)?
         }
         _ => None,
     };

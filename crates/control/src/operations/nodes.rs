@@ -161,7 +161,7 @@ pub(crate) async fn create_join_token(
         return Ok(v1::JoinTokenReply { token_id: made.to_string(), token: token.text().expose().to_owned(), expires_ms: expires.get() });
     }
     // The log already had this request. Its token was shown with the first reply and is stored nowhere, so it cannot be shown again.
-    let state = core.consensus.local();
+    let state = core.consensus.local_state();
     let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>().map_err(damaged)?;
     let expires_ms = tokens.iter().find(|token| token.token_id == made).map_or(0, |token| token.expires.get());
     Ok(v1::JoinTokenReply { token_id: made.to_string(), token: String::new(), expires_ms })
@@ -196,7 +196,7 @@ pub(crate) async fn revoke_join_token(
 
 pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> Result<v1::RevokeNodeReply, PublicError> {
     let (node, reply) = revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
-    let state = core.consensus.local();
+    let state = core.consensus.local_state();
     let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
     let void = revoke::list_join_tokens(&state, node)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = void.map(|token| token.token_id.to_string()).collect();

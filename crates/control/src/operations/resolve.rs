@@ -51,7 +51,7 @@ pub(crate) const OR_HIDDEN: &str = ", or this token may not see it";
 
 /// Answers a caller who may see all things of this kind, so the thing does not exist.
 fn not_there(subject: &'static str, what: impl std::fmt::Display) -> PublicError {
-    PublicError::new(ErrorKind::NotFound, format!("there is no {what}")).about(subject)
+    PublicError::new(ErrorKind::NotFound, format!("there is no {what}")).with_subject(subject)
 }
 
 /// Answers that nothing was found. `sees_all` says whether the caller would see the thing if it existed. It must depend only on the caller.
@@ -83,7 +83,7 @@ pub(crate) fn account(state: &State, caller: &Caller, target: Option<&AccountTar
 ///
 /// If the caller's grants name accounts, exactly these are read. So the number of reads reveals nothing about other accounts. There is no
 /// index of accounts by name, so for a caller who sees all accounts, all are searched.
-fn account_by_name(state: &State, caller: &Caller, name: &AccountName) -> Result<Option<AccountId>, state::ReadError> {
+fn account_by_name(state: &State, caller: &Caller, name: &AccountName) -> Result<Option<AccountId>, state::RecordError> {
     let found = match caller.visible_accounts() {
         None => state.accounts_named(name)?,
         Some(seen) => {

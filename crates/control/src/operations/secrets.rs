@@ -100,7 +100,7 @@ async fn with_subject(core: &Core, call: &Call, target: &StoreTarget, names: &[S
         Ok(None)
     });
     match found.await {
-        Ok(Some(subject)) => error.about(subject),
+        Ok(Some(subject)) => error.with_subject(subject),
         _ => error,
     }
 }

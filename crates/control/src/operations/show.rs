@@ -128,7 +128,7 @@ pub(crate) fn secret_now(core: &Core, state: &State, id: SecretId, record: &Secr
 
 /// Shows a secret as it is after a write. If it is gone by now, the write was still done, and the secret is shown as deleted.
 pub(crate) fn secret_after(core: &Core, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
-    let state = core.consensus.local();
+    let state = core.consensus.local_state();
     let Some(record) = state.secret_even_deleting(store, id).map_err(damaged)? else {
         // The leader has applied the write, but this node may not have when the caller's time was over. The secret is not deleted then.
         let status = if state.position() < written { v1::SecretStatus::Pending } else { v1::SecretStatus::Deleted };
@@ -150,7 +150,7 @@ pub(crate) fn secret_at_version(
     if shown.current_version == version.get() {
         return Ok(shown);
     }
-    let record = core.consensus.local().secret_even_deleting(store, id).map_err(damaged)?;
+    let record = core.consensus.local_state().secret_even_deleting(store, id).map_err(damaged)?;
     let entry = record.as_ref().and_then(|record| record.version(version));
     let (tag, modified_ms) = entry.map_or((0, shown.modified_ms), |entry| (entry.value_id.tag(), entry.created.get()));
     Ok(v1::Secret { current_version: version.get(), tag, modified_ms, ..shown })
@@ -159,7 +159,7 @@ pub(crate) fn secret_at_version(
 /// Shows a secret that was just created. If this node has not applied that yet, the answer is made from the request. Otherwise clients that
 /// manage resources, such as Terraform, would take the empty fields for the secret's.
 pub(crate) fn created(core: &Core, store: StoreId, new: &RequestedSecret<'_>, written: Position) -> Result<v1::Secret, PublicError> {
-    let state = core.consensus.local();
+    let state = core.consensus.local_state();
     if state.position() >= written {
         return secret_after(core, store, new.id, written);
     }

@@ -39,7 +39,7 @@ pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest
         let part = |part| v1::SaveSnapshotReply { part: Some(part) };
         let gone = || ArchiveError::Io { operation: "send", source: std::io::ErrorKind::BrokenPipe.into() };
         let stands = || {
-            let known = Caller::identify(&core.consensus.local(), &call, core.now());
+            let known = Caller::identify(&core.consensus.local_state(), &call, core.now());
             let allowed = known.and_then(|caller| caller.require(GrantScope::Cluster));
             allowed.map_err(|error| Status::from(error.with_request_id(label.clone())))
         };

@@ -21,7 +21,7 @@ use crate::{
 const EDGES_SHOWN_MAX: usize = 10_000;
 
 fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
-    let state = core.consensus.local();
+    let state = core.consensus.local_state();
     let head = state.position();
     let rows: BTreeMap<NodeId, feed::AckRow> = core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
     let mut shown = Vec::new();

@@ -43,7 +43,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Shows a store as it is after a change. Returns none if it is gone by now.
 fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, PublicError> {
-    let state = core.consensus.local();
+    let state = core.consensus.local_state();
     let record = state.store_even_deleting(store).map_err(damaged)?;
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
@@ -97,7 +97,7 @@ pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStore
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
-    let kept = core.consensus.local().deleted_store(store).map_err(damaged)?;
+    let kept = core.consensus.local_state().deleted_store(store).map_err(damaged)?;
     Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept: kept.map(|found| show::deleted_store(store, &found)) })
 }
 

@@ -150,7 +150,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateToken
     let reach = reach.collect::<Result<Vec<_>, _>>()?;
     let (id, token) = (TokenId::from_bytes(core.entropy.id()), OperatorToken::generate(&*core.entropy));
     let hash = token.hash();
-    let expires = compute_end("expires_in_ms", keys::now(&core, &core.consensus.local()), message.expires_in_ms)?;
+    let expires = compute_end("expires_in_ms", keys::now(&core, &core.consensus.local_state()), message.expires_in_ms)?;
     let plan = |state: &State, caller: &Caller| {
         let holder = match (&member, &name) {
             (Some(member), _) => {
@@ -189,7 +189,7 @@ fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply
         }
         _ => return Err(unexpected()),
     };
-    let record = core.consensus.local().operator_by_id(made).map_err(damaged)?;
+    let record = core.consensus.local_state().operator_by_id(made).map_err(damaged)?;
     Ok(v1::TokenReply {
         token_id: made.to_string(),
         token: if first { token.text().expose().to_owned() } else { String::new() },
@@ -232,7 +232,7 @@ pub(crate) async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequ
     let token = OperatorToken::generate(&*core.entropy);
     let (fresh, hash) = (TokenId::from_bytes(core.entropy.id()), token.hash());
     let id = if message.keep_id { meant.unwrap_or(fresh) } else { fresh };
-    let now = keys::now(&core, &core.consensus.local());
+    let now = keys::now(&core, &core.consensus.local_state());
     let (expires, old_until) = (compute_end("expires_in_ms", now, message.expires_in_ms)?, compute_end("grace_ms", now, message.grace_ms)?);
     // Only a repeated request has no token here. It gets its first answer, so this id is not used.
     let replaces = meant.unwrap_or(fresh);

@@ -53,12 +53,12 @@ fn parse_worker(worker: Option<v1::WorkerRef>) -> Result<NamedWorker, PublicErro
 }
 
 fn not_found(name: &WorkerName) -> PublicError {
-    PublicError::new(ErrorKind::NotFound, format!("no worker {name}, or none that this token may see")).about("worker")
+    PublicError::new(ErrorKind::NotFound, format!("no worker {name}, or none that this token may see")).with_subject("worker")
 }
 
 fn no_version(name: &WorkerName) -> PublicError {
     let message = format!("{name} has no such version: `cinnabar worker versions {name}` lists those that are kept");
-    PublicError::new(ErrorKind::NotFound, message).about("worker")
+    PublicError::new(ErrorKind::NotFound, message).with_subject("worker")
 }
 
 /// Finds a worker, if the caller has the right that its call needs in the worker's account.
@@ -165,7 +165,7 @@ pub(crate) async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorke
     let uploaded = match body {
         // Find the version by its number. For a repeated request the plan has another id if it builds on a version that came since.
         Some(CommandBody::UploadWorker { account, worker, .. }) => {
-            let versions = list_versions(&core.consensus.local(), account, &worker)?;
+            let versions = list_versions(&core.consensus.local_state(), account, &worker)?;
             versions.iter().find(|(_, record)| record.number == number).map(|(id, record)| show_version(*id, record))
         }
         _ => None,
@@ -295,7 +295,7 @@ pub(crate) async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorke
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let shown = match body {
         Some(CommandBody::DeployWorker { account, worker, deployment }) => {
-            let record = core.consensus.local().worker(account, &worker).map_err(damaged)?;
+            let record = core.consensus.local_state().worker(account, &worker).map_err(damaged)?;
             record.and_then(|record| record.deployments.iter().find(|known| known.id == deployment.id).map(show_deployment))
         }
         _ => None,
@@ -315,7 +315,7 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerReq
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let shown = match body {
         Some(CommandBody::EditWorker { account, worker, .. }) => {
-            core.consensus.local().worker(account, &worker).map_err(damaged)?.map(|record| show_worker(account, &worker, &record))
+            core.consensus.local_state().worker(account, &worker).map_err(damaged)?.map(|record| show_worker(account, &worker, &record))
         }
         _ => None,
     };
@@ -346,7 +346,7 @@ pub(crate) async fn edit_limits(
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let limits = match body {
-        Some(CommandBody::EditWorkerLimits { account, .. }) => Some(show_limits(&core.consensus.local(), account)?),
+        Some(CommandBody::EditWorkerLimits { account, .. }) => Some(show_limits(&core.consensus.local_state(), account)?),
         _ => None,
     };
     Ok(v1::EditWorkerLimitsReply { limits, receipt: Some(reply.position.into()) })

@@ -95,7 +95,7 @@ impl Core {
         body: CommandBody,
     ) -> BoxFuture<'a, Result<Reply, PublicError>> {
         Box::pin(async move {
-            let state = self.consensus.local();
+            let state = self.consensus.local_state();
             let request = call.sent.as_ref().map(|sent| -> Result<RequestKey, PublicError> {
                 Ok(RequestKey { id: sent.id, fingerprint: self.fingerprint(&state, sent)? })
             });

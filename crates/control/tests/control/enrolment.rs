@@ -212,12 +212,12 @@ async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
     assert_eq!((set.version, set.keys.len(), set.key_of(NodeId::new(2))), (2, 2, Some(&[7; 32])));
     feed::verify_successor(CLUSTER, &state.signer_set_by_version(1).unwrap().unwrap(), &set).unwrap();
     let authority = state.authority().unwrap().unwrap();
-    let envelope = authority.envelope(state::Recipient::Node(NodeId::new(2))).unwrap();
+    let envelope = authority.envelope(state::EnvelopeHolder::Node(NodeId::new(2))).unwrap();
     let key = seal::open_authority(CLUSTER, NodeId::new(2), &newcomer.envelope_key, &envelope.bytes).unwrap();
     enrol::Issuer::open(&authority.certificate, key.expose()).unwrap();
     let domain = types::KeyDomain::global();
     let epoch = state.active_kek_epoch(&domain).unwrap().unwrap();
-    let envelope = state.envelope(&domain, epoch.n, state::Recipient::Node(NodeId::new(2))).unwrap().unwrap();
+    let envelope = state.envelope(&domain, epoch.n, state::EnvelopeHolder::Node(NodeId::new(2))).unwrap().unwrap();
     let ring = seal::KeyRing::new(CLUSTER);
     let commitment = Hash::from_bytes(epoch.commitment);
     ring.open_envelope(NodeId::new(2), &newcomer.envelope_key, &domain, epoch.n, &commitment, &envelope.bytes).unwrap();
@@ -310,9 +310,9 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     let domain = types::KeyDomain::global();
     let active = state.active_kek_epoch(&domain).unwrap().unwrap();
     assert_eq!(active.n.get(), 2);
-    assert!(state.envelope(&domain, active.n, state::Recipient::Recovery).unwrap().is_some());
+    assert!(state.envelope(&domain, active.n, state::EnvelopeHolder::Recovery).unwrap().is_some());
     for epoch in [1, 2] {
-        let held = state.envelope(&domain, types::KekEpoch::new(epoch), state::Recipient::Node(NodeId::new(2))).unwrap();
+        let held = state.envelope(&domain, types::KekEpoch::new(epoch), state::EnvelopeHolder::Node(NodeId::new(2))).unwrap();
         assert!(held.is_none(), "epoch {epoch}");
     }
     log.close().await;

@@ -78,9 +78,9 @@ fn envelope_is_used_only_when_the_chain_has_announced_its_key() {
     keys.received(vec![envelope]);
     assert!(keys.ring.is_locked() && node.files().is_empty(), "nothing proves it yet");
     keys.follow(&chain(&[&record]));
-    assert!(keys.ring.holds(&record.domain, record.n));
+    assert!(keys.ring.has_epoch(&record.domain, record.n));
     assert_eq!(node.files(), ["global-eu-1.envelope"]);
-    assert_eq!(keys.holds(), [proto::KeyEpoch { domain: "global-eu".into(), epoch: 1 }]);
+    assert_eq!(keys.held_epochs(), [proto::KeyEpoch { domain: "global-eu".into(), epoch: 1 }]);
     assert!(keys.missing().is_empty());
 }
 
@@ -92,7 +92,7 @@ fn envelope_that_came_after_the_announcement_is_used_and_kept_at_once() {
     keys.follow(&chain(&[&record]));
     assert_eq!(keys.missing(), [(domain(), KekEpoch::new(1))]);
     keys.received(vec![envelope]);
-    assert!(keys.ring.holds(&record.domain, record.n));
+    assert!(keys.ring.has_epoch(&record.domain, record.n));
     assert_eq!(node.files(), ["global-eu-1.envelope"]);
 }
 
@@ -108,7 +108,7 @@ fn envelope_kept_opens_after_a_restart_without_the_control_plane() {
     let keys = node.start();
     assert!(keys.ring.is_locked());
     keys.follow(&chain(&[&record]));
-    assert!(keys.ring.holds(&record.domain, record.n));
+    assert!(keys.ring.has_epoch(&record.domain, record.n));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn envelope_of_another_key_is_refused_and_a_good_one_takes_its_place() {
         assert!(keys.ring.is_locked());
     }
     keys.received(vec![good]);
-    assert!(keys.ring.holds(&record.domain, record.n));
+    assert!(keys.ring.has_epoch(&record.domain, record.n));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn destroyed_epoch_is_dropped_from_the_ring_and_the_disk() {
     assert_eq!(node.files(), ["global-eu-1.envelope", "global-eu-2.envelope"]);
     let destroyed = KekEpochRecord { state: KekState::Destroyed, ..record };
     keys.follow(&chain(&[&destroyed, &active]));
-    assert!(keys.ring.holds(&destroyed.domain, destroyed.n), "the state before is still read");
+    assert!(keys.ring.has_epoch(&destroyed.domain, destroyed.n), "the state before is still read");
     keys.drop_old_keys();
     assert_eq!(keys.ring.epochs(), [(domain(), KekEpoch::new(2))]);
     assert_eq!(node.files(), ["global-eu-2.envelope"]);

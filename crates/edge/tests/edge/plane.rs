@@ -27,8 +27,8 @@ use runtime::{
 use seal::{ConsumerToken, DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContext, commitment};
 use seams::{Clock, Entropy, Link, LinkClosed, RecvHalf, SendHalf};
 use state::{
-    Command, CommandBody, GenerationPlan, InitCluster, NewDek, NewEpoch, NewNode, NewSecret, Origin, Principal, REVISIONS_SPARED,
-    Recipient, SealedInput, Stage, State, begin_generation,
+    Command, CommandBody, EnvelopeHolder, GenerationPlan, InitCluster, NewDek, NewEpoch, NewNode, NewSecret, Origin, Principal,
+    REVISIONS_SPARED, SealedInput, Stage, State, begin_generation,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, WrappedDek},
 };
 use tokio::{net::TcpListener, runtime::Handle, sync::mpsc};
@@ -87,7 +87,7 @@ pub(crate) struct Plane {
 struct Envelopes(Vec<u8>);
 
 impl Handover for Envelopes {
-    fn envelopes(&self, _state: &State, _node: NodeId) -> Result<Vec<proto::Envelope>, state::ReadError> {
+    fn envelopes(&self, _state: &State, _node: NodeId) -> Result<Vec<proto::Envelope>, state::RecordError> {
         Ok(vec![proto::Envelope { domain: domain().to_string(), epoch: epoch().get(), envelope: self.0.clone().into() }])
     }
 }
@@ -130,7 +130,7 @@ impl Plane {
             operator: "operator".parse::<types::PrincipalName>().unwrap(),
             domain: domain(),
             commitment: *announced.as_bytes(),
-            envelopes: vec![(Recipient::Node(EDGE), EnvelopeRecord { bytes: envelope.clone() })],
+            envelopes: vec![(EnvelopeHolder::Node(EDGE), EnvelopeRecord { bytes: envelope.clone() })],
             nodes: vec![
                 node(CONTROL, "control-1", NodeRole::Control, vec![]),
                 node(EDGE, "edge-1", NodeRole::Edge, node_key.public().encode()),

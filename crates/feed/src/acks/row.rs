@@ -18,12 +18,12 @@ pub(super) type Moment = i64;
 /// that a report takes.
 const BOTH_LIVE_MS: i64 = 1000;
 
-pub(super) fn moment(now: Duration) -> Moment {
+pub(super) fn to_moment(now: Duration) -> Moment {
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
 }
 
 pub(super) fn ago(now: Moment, duration: Duration) -> Moment {
-    now.saturating_sub(moment(duration))
+    now.saturating_sub(to_moment(duration))
 }
 
 pub(super) fn since(now: Moment, then: Moment) -> Duration {

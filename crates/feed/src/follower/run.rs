@@ -323,7 +323,7 @@ impl Follower {
             feature_level: self.options.level.get(),
             resume: core.resume(),
             software: env!("CARGO_PKG_VERSION").into(),
-            holds: self.parts.keys.holds(),
+            holds: self.parts.keys.held_epochs(),
             held_back: synced.is_some() && core.published().is_none(),
             marks: marks_to_proto(core.marks()),
         })

@@ -390,7 +390,7 @@ async fn checkpoint_is_signed_only_for_a_tick_near_this_nodes_clock() {
 struct ByPosition;
 
 impl Handover for ByPosition {
-    fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<Envelope>, state::ReadError> {
+    fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<Envelope>, state::RecordError> {
         let epoch = state.position().revision.get() as u32 / 100;
         Ok(vec![Envelope { domain: node.to_string(), epoch, envelope: Bytes::from_static(b"sealed") }])
     }

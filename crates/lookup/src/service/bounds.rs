@@ -30,7 +30,7 @@ use super::{
     Service,
     places::{Place, hold_until_sent},
 };
-use crate::{Connection, Credential, LookupError, credential::CallId};
+use crate::{Credential, LookupError, ProvenPeer, credential::CallId};
 
 /// This is enough for 256 of the longest names.
 const MANY_NAMES_BYTES_MAX: usize = 256 << 10;
@@ -73,7 +73,7 @@ impl Bounded {
     /// Returns the server with the size limit for this sender. An unknown sender also gets a permit, to hold during its call.
     fn choose_server<B>(&self, request: &http::Request<B>) -> Result<(&LookupServer<Service>, Option<OwnedSemaphorePermit>), LookupError> {
         let may_be_large = MANY_NAMES.iter().any(|call| request.uri().path().ends_with(call));
-        let connection = request.extensions().get::<Connection>();
+        let connection = request.extensions().get::<ProvenPeer>();
         if !may_be_large && connection.is_some_and(|connection| connection.has_called) {
             return Ok((&self.usual, None));
         }

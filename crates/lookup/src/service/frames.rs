@@ -20,7 +20,7 @@ use super::{
     Service,
     pipeline::{Decided, StreamLookups},
 };
-use crate::{Connection, Credential, LookupError};
+use crate::{Credential, LookupError, ProvenPeer};
 
 /// The buffer space for one read.
 const READ_BYTES: usize = 16 << 10;
@@ -64,7 +64,7 @@ impl Service {
     pub async fn serve_frames<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         mut io: S,
-        connection: Connection,
+        connection: ProvenPeer,
         limits: FrameLimits,
         known: impl FnOnce(),
     ) {
@@ -83,7 +83,7 @@ impl Service {
     async fn run_session<S>(
         self,
         io: &mut S,
-        (connection, known): (Connection, impl FnOnce()),
+        (connection, known): (ProvenPeer, impl FnOnce()),
         limits: FrameLimits,
         out: &mut Vec<u8>,
     ) -> Result<(), End>
@@ -147,7 +147,7 @@ impl Service {
 }
 
 /// Reads the first frame, which says who calls.
-async fn read_hello<S: AsyncRead + Unpin>(io: &mut S, received: &mut BytesMut, connection: Connection) -> Result<Credential, End> {
+async fn read_hello<S: AsyncRead + Unpin>(io: &mut S, received: &mut BytesMut, connection: ProvenPeer) -> Result<Credential, End> {
     loop {
         if let Some((hello, rest)) = frames::split(received, frames::REQUEST_BYTES_MAX)? {
             let (credential, used) = (Credential::in_frames(connection, hello), received.len() - rest.len());

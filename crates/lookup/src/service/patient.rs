@@ -6,7 +6,7 @@ use types::ConsumerRef;
 use wire::parse::{FreshnessTarget, LookupTarget};
 
 use super::Service;
-use crate::{Connection, LookupError, OpenedValue, prepare::Query};
+use crate::{LookupError, OpenedValue, ProvenPeer, prepare::Query};
 
 /// The time between two attempts without a new root. A key may have arrived, or the clock may be right again.
 const TRY_EVERY: Duration = Duration::from_secs(1);
@@ -19,7 +19,7 @@ impl Service {
         wanted: &LookupTarget,
         patience: Duration,
     ) -> Result<OpenedValue, LookupError> {
-        let connection = Connection { identity: Some(consumer), ..Connection::default() };
+        let connection = ProvenPeer { identity: Some(consumer), ..ProvenPeer::default() };
         let caller = self.authenticator.verify_caller(&connection, None, None)?;
         let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
         let is_temporary = |error: LookupError| error.kind().retryable() && !error.is_final();

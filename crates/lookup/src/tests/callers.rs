@@ -6,7 +6,7 @@ use types::AccountName;
 use wire::{ErrorKind, parse::IdOrName};
 
 use super::world::*;
-use crate::{Authenticator, Caller, Connection, ConsumerTarget, FreshnessTarget, LookupError, PeerPattern, PeerRule};
+use crate::{Authenticator, Caller, ConsumerTarget, FreshnessTarget, LocalUserRule, LookupError, PeerPattern, ProvenPeer};
 
 fn get(world: &World, caller: &Caller) -> Result<(String, u64), LookupError> {
     opened(world.lookup.get(caller, &wanted("API_KEY"), unbounded()))
@@ -56,7 +56,7 @@ fn token_newer_than_the_copy_is_not_synced_when_the_request_demands_its_position
 #[test]
 fn token_of_a_bad_form_is_refused_without_repeating_it() {
     for text in ["", "cbc_", "cbc_aaaa", "cbo_aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", "hunter2"] {
-        let error = Authenticator::default().verify_caller(&Connection::default(), Some(text), None).unwrap_err();
+        let error = Authenticator::default().verify_caller(&ProvenPeer::default(), Some(text), None).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unauthenticated, "{text}");
         assert!(!error.to_string().contains("hunter2") && !error.to_string().contains("aaaa"), "{error}");
     }
@@ -64,13 +64,13 @@ fn token_of_a_bad_form_is_refused_without_repeating_it() {
 
 #[test]
 fn caller_without_any_proof_is_unauthenticated() {
-    let error = Authenticator::default().verify_caller(&Connection::default(), None, Some(target("worker/web"))).unwrap_err();
+    let error = Authenticator::default().verify_caller(&ProvenPeer::default(), None, Some(target("worker/web"))).unwrap_err();
     assert_eq!(error, LookupError::Unauthenticated);
 }
 
 #[test]
 fn token_that_is_sent_decides_alone() {
-    let connection = Connection { identity: Some(consumer("worker/web")), not_after: None, uid: Some(0), has_called: false };
+    let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after: None, uid: Some(0), has_called: false };
     assert!(Authenticator::default().verify_caller(&connection, Some("cbc_bad"), None).is_err());
 }
 
@@ -88,7 +88,7 @@ fn certificate_reads_while_its_consumer_exists() {
 fn certificate_reads_no_longer_than_it_lasts_though_its_connection_does() {
     let world = World::new();
     let not_after = Some(START.plus(Duration::from_secs(60)));
-    let connection = Connection { identity: Some(consumer("worker/web")), not_after, uid: None, has_called: false };
+    let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after, uid: None, has_called: false };
     let caller = Authenticator::default().verify_caller(&connection, None, None).unwrap();
     assert!(get(&world, &caller).is_ok());
     assert_eq!(world.lookup.whoami(&caller).unwrap().1, not_after);
@@ -107,7 +107,7 @@ fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
     world.publish();
     let get_as = |act_as: ConsumerTarget| {
         let text = token.text();
-        let caller = Authenticator::default().verify_caller(&Connection::default(), Some(text.expose()), Some(act_as)).unwrap();
+        let caller = Authenticator::default().verify_caller(&ProvenPeer::default(), Some(text.expose()), Some(act_as)).unwrap();
         get(&world, &caller)
     };
     let by_id = |account| Some(IdOrName { id: Some(account), name: None });
@@ -129,7 +129,7 @@ fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
 #[test]
 fn uid_acts_as_the_consumers_that_the_rules_allow() {
     let world = World::new();
-    let rule = |uid, account, pattern| PeerRule { uid, account, pattern };
+    let rule = |uid, account, pattern| LocalUserRule { uid, account, pattern };
     let one = |text: &str| PeerPattern::One(consumer(text).kind, consumer(text).name);
     let authenticator = Authenticator::new(vec![
         rule(1000, ACCOUNT, one("worker/web")),
@@ -141,7 +141,7 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
     ]);
     let act = |uid, wanted: Option<ConsumerTarget>| {
         let caller = authenticator.verify_caller(
-            &Connection { identity: None, not_after: None, uid: Some(uid), has_called: false },
+            &ProvenPeer { identity: None, not_after: None, uid: Some(uid), has_called: false },
             None,
             wanted,
         )?;

@@ -10,7 +10,7 @@ use super::{
     grpc::get,
     world::{ACCOUNT, World, at, consumer},
 };
-use crate::{Authenticator, Connection, FrameLimits, PeerPattern, PeerRule, Service, ServiceOptions};
+use crate::{Authenticator, FrameLimits, LocalUserRule, PeerPattern, ProvenPeer, Service, ServiceOptions};
 
 const LIMITS: FrameLimits =
     FrameLimits { hello_timeout: Duration::from_secs(5), write_timeout: Duration::from_secs(30), age_max: Duration::from_secs(3600) };
@@ -21,7 +21,7 @@ struct Framed {
     stop: CancellationToken,
     service: Service,
     /// The transport has proved this about the callers.
-    connection: Connection,
+    connection: ProvenPeer,
     pipe_bytes: usize,
 }
 
@@ -45,7 +45,7 @@ impl Framed {
         world.publish();
         let (stop, node) = (CancellationToken::new(), "edge-1".parse().unwrap());
         let service = Service::new(world.lookup.clone(), Authenticator::default(), node, options, stop.clone());
-        Self { world, token, stop, service, connection: Connection::default(), pipe_bytes: 1 << 20 }
+        Self { world, token, stop, service, connection: ProvenPeer::default(), pipe_bytes: 1 << 20 }
     }
 
     /// Opens a connection after its preface.
@@ -106,7 +106,7 @@ async fn frames_of_a_user_with_several_consumers_are_answered_for_the_one_that_e
     let secret = framed.world.secret("OTHER", "workers", "of the other");
     framed.world.bind("worker/other", "API_KEY", framed.world.to_secret(secret));
     framed.world.publish();
-    let peers = vec![PeerRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
+    let peers = vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let (node, options) = ("edge-1".parse().unwrap(), ServiceOptions::default());
     framed.service = Service::new(framed.world.lookup.clone(), Authenticator::new(peers), node, options, framed.stop.clone());
     framed.connection.uid = Some(7);

@@ -17,7 +17,7 @@ use wire::{
 };
 
 use super::world::*;
-use crate::{Authenticator, Connection, PeerPattern, PeerRule, Service, ServiceOptions};
+use crate::{Authenticator, LocalUserRule, PeerPattern, ProvenPeer, Service, ServiceOptions};
 
 pub(super) struct Grpc {
     pub(super) world: World,
@@ -27,7 +27,7 @@ pub(super) struct Grpc {
     _folder: tempfile::TempDir,
 }
 
-pub(super) async fn grpc(peers: Vec<PeerRule>, options: ServiceOptions) -> Grpc {
+pub(super) async fn grpc(peers: Vec<LocalUserRule>, options: ServiceOptions) -> Grpc {
     let mut world = World::new();
     let token = world.token("worker/web", None).text().expose().to_owned();
     world.publish();
@@ -39,7 +39,7 @@ pub(super) async fn grpc(peers: Vec<PeerRule>, options: ServiceOptions) -> Grpc 
     let service = Service::new(world.lookup.clone(), Authenticator::new(peers), node, options, stop.clone());
     let with_peer = |mut request: Request<()>| {
         let uid = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|peer| peer.uid());
-        request.extensions_mut().insert(Connection { identity: None, not_after: None, uid, has_called: false });
+        request.extensions_mut().insert(ProvenPeer { identity: None, not_after: None, uid, has_called: false });
         Ok::<_, Status>(request)
     };
     let routes = tonic::service::interceptor::InterceptedService::new(service.into_server(), with_peer);
@@ -119,7 +119,7 @@ async fn grpc_get_many_of_a_token_that_nobody_knows_is_no_good_answer() {
 async fn grpc_uid_acts_as_the_consumer_that_the_request_names() {
     let folder = tempfile::tempdir().unwrap();
     let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(folder.path()).unwrap());
-    let rule = PeerRule { uid, account: ACCOUNT, pattern: PeerPattern::Any };
+    let rule = LocalUserRule { uid, account: ACCOUNT, pattern: PeerPattern::Any };
     let mut grpc = grpc(vec![rule], ServiceOptions::default()).await;
     let named = v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") };
     assert_eq!(grpc.client.get(named).await.unwrap().into_inner().value, b"first");

@@ -7,7 +7,7 @@ use super::{
     grpc::{Grpc, grpc},
     world::{ACCOUNT, at},
 };
-use crate::{Authenticator, Connection, PeerPattern, PeerRule, Service, ServiceOptions};
+use crate::{Authenticator, LocalUserRule, PeerPattern, ProvenPeer, Service, ServiceOptions};
 
 struct Http {
     grpc: Grpc,
@@ -15,7 +15,7 @@ struct Http {
 }
 
 impl Http {
-    async fn new(peers: Vec<PeerRule>) -> Self {
+    async fn new(peers: Vec<LocalUserRule>) -> Self {
         let grpc = grpc(vec![], ServiceOptions::default()).await;
         let (node, stop) = ("edge-1".parse().unwrap(), tokio_util::sync::CancellationToken::new());
         let authenticator = Authenticator::new(peers);
@@ -39,7 +39,7 @@ async fn ask(service: Service, path: String, headers: Vec<(String, String)>) -> 
     for (name, value) in headers {
         request = request.header(name, value);
     }
-    let connection = Connection { uid: Some(7), ..Connection::default() };
+    let connection = ProvenPeer { uid: Some(7), ..ProvenPeer::default() };
     let response = service.answer_http(&request.extension(connection).body(()).unwrap(), &|| {}).await;
     let (head, body) = response.into_parts();
     let bytes = body.collect().await.unwrap().to_bytes().to_vec();
@@ -82,7 +82,7 @@ async fn value_stands_alone_in_the_body_and_its_version_position_and_tag_in_head
 
 #[tokio::test]
 async fn user_who_may_be_several_consumers_is_the_one_that_has_the_binding() {
-    let any = PeerRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any };
+    let any = LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any };
     let mut http = Http::new(vec![any]).await;
     assert_eq!(http.ask("/v1/secrets/API_KEY", &[]).await.2, b"first");
     assert_eq!(http.ask("/v1/consumers/worker/web/secrets/API_KEY", &[]).await.2, b"first");

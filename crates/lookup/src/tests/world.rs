@@ -25,7 +25,7 @@ use types::{
 };
 
 use crate::{
-    Authenticator, Caller, Checkpoint, Connection, ConsumerTarget, FreshnessTarget, Lookup, LookupError, LookupTarget, OpenedValue,
+    Authenticator, Caller, Checkpoint, ConsumerTarget, FreshnessTarget, Lookup, LookupError, LookupTarget, OpenedValue, ProvenPeer,
     ReaderTable, Serving, VersionChoice,
 };
 
@@ -87,12 +87,12 @@ pub(super) fn at(revision: u64) -> Position {
 
 /// Returns the caller for a certificate.
 pub(super) fn certified(text: &str) -> Caller {
-    let connection = Connection { identity: Some(consumer(text)), not_after: None, uid: None, has_called: false };
+    let connection = ProvenPeer { identity: Some(consumer(text)), not_after: None, uid: None, has_called: false };
     Authenticator::default().verify_caller(&connection, None, None).unwrap()
 }
 
 pub(super) fn bearer(token: &ConsumerToken) -> Caller {
-    Authenticator::default().verify_caller(&Connection::default(), Some(token.text().expose()), None).unwrap()
+    Authenticator::default().verify_caller(&ProvenPeer::default(), Some(token.text().expose()), None).unwrap()
 }
 
 /// Returns the plaintext, so that outcomes can be compared and printed.

@@ -127,9 +127,9 @@ fn ring_locked_holds_nothing() {
     world.install(&ring, 1);
     let minted = world.mint(&ring, 1);
     let sealed = world.seal(&ring, &minted, b"text");
-    assert!(!ring.is_locked() && ring.holds(&world.domain, KekEpoch::new(1)));
+    assert!(!ring.is_locked() && ring.has_epoch(&world.domain, KekEpoch::new(1)));
     ring.lock();
-    assert!(ring.is_locked() && !ring.holds(&world.domain, KekEpoch::new(1)));
+    assert!(ring.is_locked() && !ring.has_epoch(&world.domain, KekEpoch::new(1)));
     assert!(matches!(world.open(&ring, &minted, &sealed), Err(SealError::KeyUnavailable { .. })));
 }
 

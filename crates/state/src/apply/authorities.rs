@@ -7,7 +7,7 @@ use types::NodeId;
 
 use super::{Identity, Verdict, View, enrolment, refuse};
 use crate::{
-    Keyspace, Prefix, Recipient, RefusalKind, ReplyBody, RotateAuthority, TypedKey,
+    EnvelopeHolder, Keyspace, Prefix, RefusalKind, ReplyBody, RotateAuthority, TypedKey,
     limits::{FORMER_AUTHORITIES_MAX, WRAP_BYTES_MAX},
     record::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, TrustRecord},
 };
@@ -71,15 +71,15 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
 fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRecord) -> Verdict<()> {
     for (recipient, _) in &new.envelopes {
         match recipient {
-            Recipient::Recovery => {}
-            Recipient::Node(node) if view.is_active_control_node(*node)? => {}
-            Recipient::Node(_) | Recipient::Root(_) => {
+            EnvelopeHolder::Recovery => {}
+            EnvelopeHolder::Node(node) if view.is_active_control_node(*node)? => {}
+            EnvelopeHolder::Node(_) | EnvelopeHolder::Root(_) => {
                 let message = format!("the new certificate authority's key is sealed for {recipient:?}, which must not have it");
                 return refuse(RefusalKind::Precondition, message);
             }
         }
     }
-    let lacks = |(recipient, _): &&(Recipient, _)| new.envelope(*recipient).is_none();
+    let lacks = |(recipient, _): &&(EnvelopeHolder, _)| new.envelope(*recipient).is_none();
     match before.envelopes.iter().find(lacks) {
         Some((recipient, _)) => refuse(
             RefusalKind::Precondition,

@@ -4,7 +4,7 @@ use types::{NodeId, TokenId};
 
 use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, refuse};
 use crate::{
-    EnrolNode, Keyspace, NewJoinToken, NewNode, Prefix, Recipient, RefusalKind, ReplyBody, TypedKey,
+    EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, RefusalKind, ReplyBody, TypedKey,
     limits::{JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, WRAP_BYTES_MAX},
     record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
@@ -141,7 +141,7 @@ fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
         let epoch = view.read::<KekEpochRecord>(TypedKey::KekEpoch { domain: one.domain.clone(), epoch: one.epoch })?;
         // An epoch that was destroyed meanwhile is not needed any more.
         if epoch.is_some_and(|epoch| epoch.state != KekState::Destroyed) {
-            keks::put_envelopes(view, &one.domain, one.epoch, &[(Recipient::Node(node), one.envelope.clone())])?;
+            keks::put_envelopes(view, &one.domain, one.epoch, &[(EnvelopeHolder::Node(node), one.envelope.clone())])?;
         }
     }
     match (role, &enrol.authority, &enrol.signer_set) {
@@ -160,17 +160,17 @@ fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
 
 fn share_authority(view: &mut View<'_>, node: NodeId, envelope: &EnvelopeRecord) -> Verdict<()> {
     let mut authority = view.authority()?;
-    authority.envelopes.push((Recipient::Node(node), envelope.clone()));
+    authority.envelopes.push((EnvelopeHolder::Node(node), envelope.clone()));
     put_authority(view, authority)
 }
 
 /// Deletes a node's envelope of the authority's key. Returns whether it had one.
 pub(super) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Verdict<bool> {
     let Some(mut authority) = view.read::<AuthorityRecord>(TypedKey::Authority)? else { return Ok(false) };
-    if authority.envelope(Recipient::Node(node)).is_none() {
+    if authority.envelope(EnvelopeHolder::Node(node)).is_none() {
         return Ok(false);
     }
-    authority.envelopes.retain(|(recipient, _)| *recipient != Recipient::Node(node));
+    authority.envelopes.retain(|(recipient, _)| *recipient != EnvelopeHolder::Node(node));
     put_authority(view, authority)?;
     Ok(true)
 }

@@ -8,7 +8,7 @@ use types::{
 
 use super::{Stop, Verdict, View, operators, refuse, workers};
 use crate::{
-    Command, CommandBody, CommandKind, GrantScope, Operation, Operator, Principal, ReadError, Refusal, RefusalKind, State, TokenHolder,
+    Command, CommandBody, CommandKind, GrantScope, Operation, Operator, Principal, RecordError, Refusal, RefusalKind, State, TokenHolder,
     record::RequestOwner,
     state::{managed_within, member_of},
 };
@@ -196,7 +196,7 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
 impl State {
     /// Returns where a caller needs the right to remove a binding: in the store that it names, or in the whole account if there is no such
     /// binding.
-    pub fn reach_of_binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<GrantScope, ReadError> {
+    pub fn reach_of_binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<GrantScope, RecordError> {
         let bound = self.binding(consumer, name)?;
         Ok(bound.map_or(GrantScope::Account(consumer.account), |bound| GrantScope::Store(consumer.account, bound.target.store())))
     }

@@ -4,7 +4,7 @@ use types::{KekEpoch, KeyDomain};
 
 use super::{Verdict, View, refuse};
 use crate::{
-    KekStep, Keyspace, NewEpoch, Prefix, Recipient, RefusalKind, ReplyBody, TypedKey,
+    EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, RefusalKind, ReplyBody, TypedKey,
     limits::{ENVELOPES_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
     record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
@@ -119,7 +119,7 @@ pub(super) fn put_envelopes(
     view: &mut View<'_>,
     domain: &KeyDomain,
     epoch: KekEpoch,
-    envelopes: &[(Recipient, EnvelopeRecord)],
+    envelopes: &[(EnvelopeHolder, EnvelopeRecord)],
 ) -> Verdict<()> {
     if envelopes.len() > ENVELOPES_MAX {
         return refuse(RefusalKind::TooLarge, format!("{} envelopes; at most {ENVELOPES_MAX} are allowed", envelopes.len()));
@@ -129,7 +129,7 @@ pub(super) fn put_envelopes(
             let message = format!("an envelope of {} bytes; 1 to {WRAP_BYTES_MAX} are allowed", envelope.bytes.len());
             return refuse(RefusalKind::InvalidArgument, message);
         }
-        if let Recipient::Node(node) = recipient {
+        if let EnvelopeHolder::Node(node) = recipient {
             check_key_holder(view, *node)?;
         }
         view.put(TypedKey::Envelope { domain: domain.clone(), epoch, recipient: *recipient }, envelope);

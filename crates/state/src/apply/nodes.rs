@@ -6,8 +6,8 @@ use types::{FeatureLevel, NodeId, VALUE_BYTES_MAX};
 
 use super::{Verdict, View, authorities, enrolment, keks, limits, readers, refuse};
 use crate::{
-    CallNotes, ChangePhase, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode, NewSignerSet, Prefix,
-    Recipient, RefusalKind, ReplyBody, Role, TypedKey,
+    CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode,
+    NewSignerSet, Prefix, RefusalKind, ReplyBody, Role, TypedKey,
     limits::{ADDRESS_BYTES_MAX, LABELS_MAX, NODES_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
     record::{KekState, NodeRecord, NodeRole, OperatorTokenRecord, SettingsRecord, SignerSetRecord},
 };
@@ -197,7 +197,7 @@ pub(super) fn revoke(
     stop_signing(view, node, signer_set)?;
     let opened = drop_envelopes(view, node)?;
     for epoch in epochs {
-        if epoch.envelopes.iter().any(|(recipient, _)| *recipient == Recipient::Node(node)) {
+        if epoch.envelopes.iter().any(|(recipient, _)| *recipient == EnvelopeHolder::Node(node)) {
             return refuse(RefusalKind::InvalidArgument, format!("the new epoch has an envelope for node {node}, which is being revoked"));
         }
         keks::announce(view, epoch, KekState::Active)?;
@@ -229,7 +229,7 @@ fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Verdict<BTreeSet<types::
     let mut opened = BTreeSet::new();
     for key in view.state.keys(&Prefix::keyspace(Keyspace::Envelope)) {
         if let TypedKey::Envelope { domain, epoch, recipient } = &key
-            && *recipient == Recipient::Node(node)
+            && *recipient == EnvelopeHolder::Node(node)
         {
             if view.state.active_kek_epoch(domain)?.is_some_and(|active| active.n == *epoch) {
                 opened.insert(domain.clone());

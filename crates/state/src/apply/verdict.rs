@@ -2,7 +2,7 @@
 
 use types::{FeatureLevel, LogIndex};
 
-use crate::{ReadError, Refusal, RefusalKind};
+use crate::{RecordError, Refusal, RefusalKind};
 
 /// The reason why this node cannot continue. It must stop before it applies the command, and must neither answer callers nor
 /// serve its state as the newest one.
@@ -18,7 +18,7 @@ pub enum Halt {
         known: FeatureLevel,
     },
     #[error("applying a command: the state is damaged")]
-    Damaged(#[from] ReadError),
+    Damaged(#[from] RecordError),
     #[error("applying a command: the state is damaged: {what}")]
     Broken { what: &'static str },
 }

@@ -10,7 +10,7 @@ use types::{
 };
 
 use crate::{
-    CallNotes, Grant, GrantScope, JobId, MemberRef, Permission, Recipient,
+    CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
     limits::Quota,
     record::{
         AuthorityRecord, BoundTo, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SetSignature, SettingsRecord,
@@ -194,7 +194,7 @@ pub struct NewEpoch {
     pub epoch: KekEpoch,
     /// Lets a node check the key that it opened.
     pub commitment: [u8; 32],
-    pub envelopes: Vec<(Recipient, EnvelopeRecord)>,
+    pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
 }
 
 /// A step in the life of a KEK epoch. An epoch is announced, becomes active, retires and is destroyed, in this order.
@@ -204,12 +204,12 @@ pub enum KekStep {
     Announce {
         /// Lets a node check the key that it opened.
         commitment: [u8; 32],
-        envelopes: Vec<(Recipient, EnvelopeRecord)>,
+        envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
     },
     /// Adds envelopes for recipients that have none, such as a new node.
     AddEnvelopes {
         /// One envelope per recipient.
-        envelopes: Vec<(Recipient, EnvelopeRecord)>,
+        envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
     },
     /// New data keys are wrapped under it from now on. The epoch that was active retires.
     Activate,
@@ -236,7 +236,7 @@ pub struct InitCluster {
     /// The key domain of the first KEK epoch, which is active at once.
     pub domain: KeyDomain,
     pub commitment: [u8; 32],
-    pub envelopes: Vec<(Recipient, EnvelopeRecord)>,
+    pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
     pub nodes: Vec<NewNode>,
     /// The certificate authority. Its private key is encrypted for the first control nodes and for the recovery key.
     pub authority: AuthorityRecord,

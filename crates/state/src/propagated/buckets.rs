@@ -56,11 +56,11 @@ pub fn root_of_buckets(hashes: &[Hash]) -> Option<Hash> {
 
 /// The hash of a record. The hash of its bucket covers it.
 pub fn leaf(key: &Key, value: &[u8]) -> Hash {
-    Digest::new("cinnabar record v1").part(key.as_bytes()).part(value).end()
+    Digest::new("cinnabar record v1").add_part(key.as_bytes()).add_part(value).end()
 }
 
 fn hash_of_leaves<'a>(leaves: impl ExactSizeIterator<Item = &'a Hash>) -> Hash {
-    Digest::new("cinnabar bucket v1").part(&(leaves.len() as u32).to_be_bytes()).hashes(leaves).end()
+    Digest::new("cinnabar bucket v1").add_part(&(leaves.len() as u32).to_be_bytes()).hashes(leaves).end()
 }
 
 fn node_hash(children: &[Hash]) -> Hash {

@@ -18,7 +18,7 @@ use crate::{
 
 /// A record exists, but it cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ReadError {
+pub enum RecordError {
     /// It is damaged and the state root did not show that, or it has a newer format.
     #[error("the record under {key:?} does not decode")]
     Format {
@@ -35,15 +35,15 @@ pub enum ReadError {
     },
 }
 
-pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, ReadError> {
-    format::decode(T::WHAT, T::FORMAT, bytes).map_err(|source| ReadError::Format { key: key.clone(), source })
+pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, RecordError> {
+    format::decode(T::WHAT, T::FORMAT, bytes).map_err(|source| RecordError::Format { key: key.clone(), source })
 }
 
 /// Decodes a record, wherever its bytes are.
-pub(crate) fn decode_content<T: Stored>(key: &Key, content: &Content) -> Result<T, ReadError> {
+pub(crate) fn decode_content<T: Stored>(key: &Key, content: &Content) -> Result<T, RecordError> {
     match content {
         Content::Inline(bytes) => decode(key, bytes),
-        Content::Large(large) => decode(key, &large.read(key).map_err(|source| ReadError::Unreadable { key: key.clone(), source })?),
+        Content::Large(large) => decode(key, &large.read(key).map_err(|source| RecordError::Unreadable { key: key.clone(), source })?),
     }
 }
 
@@ -51,7 +51,7 @@ macro_rules! readers {
     ($($(#[$doc:meta])* $name:ident($($arg:ident: $type:ty),*) -> $record:ty = $key:expr;)*) => {
         $(
             $(#[$doc])*
-            pub fn $name(&self, $($arg: $type),*) -> Result<Option<$record>, ReadError> {
+            pub fn $name(&self, $($arg: $type),*) -> Result<Option<$record>, RecordError> {
                 self.read_key(&$key.encode())
             }
         )*
@@ -59,16 +59,16 @@ macro_rules! readers {
 }
 
 impl Propagated {
-    fn read_key<T: Stored>(&self, key: &Key) -> Result<Option<T>, ReadError> {
+    fn read_key<T: Stored>(&self, key: &Key) -> Result<Option<T>, RecordError> {
         self.get(key).map(|content| decode_content(key, content)).transpose()
     }
 
-    pub fn consumer(&self, consumer: &ConsumerRef) -> Result<Option<ConsumerRecord>, ReadError> {
+    pub fn consumer(&self, consumer: &ConsumerRef) -> Result<Option<ConsumerRecord>, RecordError> {
         self.read_key(&TypedKey::consumer(consumer))
     }
 
     /// The target of a consumer's binding.
-    pub fn binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<Option<BindingRecord>, ReadError> {
+    pub fn binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<Option<BindingRecord>, RecordError> {
         self.read_key(&TypedKey::binding(consumer, name))
     }
 
@@ -110,7 +110,7 @@ impl Propagated {
     }
 
     /// A sealed value, but only if it is in memory.
-    pub fn value_inline(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, ReadError> {
+    pub fn value_inline(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, RecordError> {
         let key = TypedKey::Value { secret, value }.encode();
         self.get(&key).and_then(Content::inline).map(|bytes| decode(&key, bytes)).transpose()
     }
@@ -121,7 +121,7 @@ impl Propagated {
     }
 
     /// The signer set in force; `None` in an empty state.
-    pub fn signer_set(&self) -> Result<Option<SignerSetRecord>, ReadError> {
+    pub fn signer_set(&self) -> Result<Option<SignerSetRecord>, RecordError> {
         match self.settings()? {
             Some(settings) => self.signer_set_by_version(settings.signer_set),
             None => Ok(None),
@@ -129,7 +129,7 @@ impl Propagated {
     }
 
     /// The KEK epoch of a domain that new data keys are wrapped under.
-    pub fn active_kek_epoch(&self, domain: &KeyDomain) -> Result<Option<KekEpochRecord>, ReadError> {
+    pub fn active_kek_epoch(&self, domain: &KeyDomain) -> Result<Option<KekEpochRecord>, RecordError> {
         for (key, content) in self.scan(&Prefix::kek_epochs(domain)) {
             let epoch: KekEpochRecord = decode_content(key, content)?;
             if epoch.state == KekState::Active {
@@ -140,12 +140,12 @@ impl Propagated {
     }
 
     /// A store, unless it is being deleted.
-    pub fn store(&self, store: StoreId) -> Result<Option<StoreRecord>, ReadError> {
+    pub fn store(&self, store: StoreId) -> Result<Option<StoreRecord>, RecordError> {
         Ok(self.store_even_deleting(store)?.filter(|record| !record.deleting))
     }
 
     /// A store by its name in an account, with its id.
-    pub fn store_by_name(&self, account: AccountId, name: &StoreName) -> Result<Option<(StoreId, StoreRecord)>, ReadError> {
+    pub fn store_by_name(&self, account: AccountId, name: &StoreName) -> Result<Option<(StoreId, StoreRecord)>, RecordError> {
         match self.store_id(account, name)? {
             Some(store) => Ok(self.store(store)?.map(|record| (store, record))),
             None => Ok(None),
@@ -153,7 +153,7 @@ impl Propagated {
     }
 
     /// A secret, unless it or its store is being deleted.
-    pub fn secret(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, ReadError> {
+    pub fn secret(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, RecordError> {
         match self.store(store)? {
             Some(_) => Ok(self.secret_even_deleting(store, secret)?.filter(|record| !record.deleting)),
             None => Ok(None),
@@ -161,7 +161,7 @@ impl Propagated {
     }
 
     /// Returns the scopes that count for a secret: its own, or those of its store.
-    pub fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, ReadError> {
+    pub fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, RecordError> {
         match secret.scopes {
             SecretScopes::Own(own) => Ok(own),
             SecretScopes::OfStore => Ok(self.store_scopes(secret.store)?.unwrap_or(ScopeSet::WORKERS)),
@@ -169,7 +169,7 @@ impl Propagated {
     }
 
     /// A secret by its name in a store, with its id.
-    pub fn secret_by_name(&self, store: StoreId, name: &SecretName) -> Result<Option<(SecretId, SecretRecord)>, ReadError> {
+    pub fn secret_by_name(&self, store: StoreId, name: &SecretName) -> Result<Option<(SecretId, SecretRecord)>, RecordError> {
         match self.secret_id(store, name)? {
             Some(secret) => Ok(self.secret(store, secret)?.map(|record| (secret, record))),
             None => Ok(None),

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, NodeName, PrincipalName, TokenId, UnixMillis};
 
 use super::{EnvelopeRecord, NodeRole};
-use crate::{Recipient, format::stored};
+use crate::{EnvelopeHolder, format::stored};
 
 /// The certificate authority that issues now, one record. Control only. Its private key is encrypted for each control node and for the
 /// recovery key. So every control node can issue certificates, even a locked one.
@@ -16,12 +16,12 @@ pub struct AuthorityRecord {
     #[serde(with = "crate::packed::vec")]
     pub certificate: Vec<u8>,
     /// The private key, in one envelope for each recipient, by rising recipient.
-    pub envelopes: Vec<(Recipient, EnvelopeRecord)>,
+    pub envelopes: Vec<(EnvelopeHolder, EnvelopeRecord)>,
 }
 stored!(AuthorityRecord, "an authority record");
 
 impl AuthorityRecord {
-    pub fn envelope(&self, recipient: Recipient) -> Option<&EnvelopeRecord> {
+    pub fn envelope(&self, recipient: EnvelopeHolder) -> Option<&EnvelopeRecord> {
         self.envelopes.iter().find(|(one, _)| *one == recipient).map(|(_, envelope)| envelope)
     }
 }

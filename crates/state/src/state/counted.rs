@@ -4,7 +4,7 @@
 use types::{AccountId, BindingName, ConsumerRef, SecretId, StoreId};
 
 use crate::{
-    Prefix, Propagated, ReadError, TypedKey,
+    Prefix, Propagated, RecordError, TypedKey,
     limits::PAGE_MAX,
     propagated::decode_content as decode,
     record::{BindingRecord, SecretRecord},
@@ -12,7 +12,7 @@ use crate::{
 
 impl Propagated {
     /// How many secrets a store has, without those that are being deleted.
-    pub fn count_secrets(&self, store: StoreId) -> Result<usize, ReadError> {
+    pub fn count_secrets(&self, store: StoreId) -> Result<usize, RecordError> {
         Ok(match self.store(store)? {
             Some(_) => self.scan_skipping(&Prefix::secret_names(store), usize::MAX).0,
             None => 0,
@@ -20,7 +20,7 @@ impl Propagated {
     }
 
     /// Secrets of a store by name. The first `skip` are left out, and at most `limit` and at most [`PAGE_MAX`] are returned.
-    pub fn secrets_from(&self, store: StoreId, skip: usize, limit: usize) -> Result<Vec<(SecretId, SecretRecord)>, ReadError> {
+    pub fn secrets_from(&self, store: StoreId, skip: usize, limit: usize) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
         let mut found = Vec::new();
         if self.store(store)?.is_none() {
             return Ok(found);
@@ -46,7 +46,7 @@ impl Propagated {
         account: AccountId,
         skip: usize,
         limit: usize,
-    ) -> Result<Vec<(ConsumerRef, BindingName, BindingRecord)>, ReadError> {
+    ) -> Result<Vec<(ConsumerRef, BindingName, BindingRecord)>, RecordError> {
         let mut found = Vec::new();
         for (key, content) in self.scan_skipping(&Prefix::bindings_of_account(account), skip).1.take(limit.min(PAGE_MAX)) {
             if let Ok(TypedKey::Binding { consumer, name }) = key.decode() {

@@ -4,7 +4,7 @@ use types::{AccountId, SecretId, StoreId, UnixMillis, ValueId};
 
 use super::{Page, State, lists::page};
 use crate::{
-    Key, Keyspace, Prefix, ReadError, ReminderKind, TypedKey,
+    Key, Keyspace, Prefix, RecordError, ReminderKind, TypedKey,
     propagated::decode_content as decode,
     record::{DeletedRecord, DeletedStoreRecord, ReminderRecord, ValueRecord},
 };
@@ -22,7 +22,7 @@ pub struct DeletedStore {
 
 impl State {
     /// A deleted secret that can be undeleted.
-    pub fn deleted_secret(&self, store: StoreId, secret: SecretId) -> Result<Option<DeletedRecord>, ReadError> {
+    pub fn deleted_secret(&self, store: StoreId, secret: SecretId) -> Result<Option<DeletedRecord>, RecordError> {
         if self.store(store)?.is_none() {
             return Ok(None);
         }
@@ -31,7 +31,12 @@ impl State {
     }
 
     /// The deleted secrets of a store that can be undeleted, by id.
-    pub fn deleted_secrets(&self, store: StoreId, after: Option<&Key>, limit: usize) -> Result<Page<(SecretId, DeletedRecord)>, ReadError> {
+    pub fn deleted_secrets(
+        &self,
+        store: StoreId,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Page<(SecretId, DeletedRecord)>, RecordError> {
         if self.store(store)?.is_none() {
             return Ok(Page { items: Vec::new(), next: None });
         }
@@ -51,8 +56,8 @@ impl State {
         &self,
         after: Option<&Key>,
         limit: usize,
-        keep: impl Fn(SecretId, &DeletedRecord) -> Result<Option<T>, ReadError>,
-    ) -> Result<Page<(SecretId, DeletedRecord, T)>, ReadError> {
+        keep: impl Fn(SecretId, &DeletedRecord) -> Result<Option<T>, RecordError>,
+    ) -> Result<Page<(SecretId, DeletedRecord, T)>, RecordError> {
         let all = Prefix::keyspace(Keyspace::Deleted);
         page(self.scan_control_after(&all, after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Deleted { store, secret }) => {
@@ -70,12 +75,12 @@ impl State {
     }
 
     /// The record of a deleted store that can be undeleted.
-    pub fn deleted_store_record(&self, account: AccountId, store: StoreId) -> Result<Option<DeletedStoreRecord>, ReadError> {
+    pub fn deleted_store_record(&self, account: AccountId, store: StoreId) -> Result<Option<DeletedStoreRecord>, RecordError> {
         self.read_control(TypedKey::DeletedStore { account, store })
     }
 
     /// A deleted store, with the number of its secrets that can be undeleted. This has to read all of them.
-    pub fn deleted_store(&self, store: StoreId) -> Result<Option<DeletedStore>, ReadError> {
+    pub fn deleted_store(&self, store: StoreId) -> Result<Option<DeletedStore>, RecordError> {
         let (mut secrets, mut last) = (0, None);
         for (key, content) in self.scan_control(&Prefix::deleted(store)) {
             let DeletedRecord { until, secret, .. } = decode(key, content)?;
@@ -95,7 +100,7 @@ impl State {
         after: Option<&Key>,
         limit: usize,
         keep: impl Fn(StoreId) -> bool,
-    ) -> Result<Page<(StoreId, DeletedStore)>, ReadError> {
+    ) -> Result<Page<(StoreId, DeletedStore)>, RecordError> {
         let all = Prefix::deleted_stores(account);
         page(self.scan_control_after(&all, after), limit, |key, _| match key.decode() {
             Ok(TypedKey::DeletedStore { store, .. }) if keep(store) => Ok(self.deleted_store(store)?.map(|found| (store, found))),
@@ -104,7 +109,7 @@ impl State {
     }
 
     /// Returns whether any deleted secret of a store can be undeleted at this time.
-    pub(crate) fn keeps_any(&self, store: StoreId, now: UnixMillis) -> Result<bool, ReadError> {
+    pub(crate) fn keeps_any(&self, store: StoreId, now: UnixMillis) -> Result<bool, RecordError> {
         for (key, content) in self.scan_control(&Prefix::deleted(store)) {
             if now < decode::<DeletedRecord>(key, content)?.until {
                 return Ok(true);
@@ -114,12 +119,12 @@ impl State {
     }
 
     /// A sealed value of a deleted secret.
-    pub fn deleted_value(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, ReadError> {
+    pub fn deleted_value(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, RecordError> {
         self.read_control(TypedKey::DeletedValue { secret, value })
     }
 
     /// The reminder of a secret, if it has one.
-    pub fn reminder(&self, store: StoreId, secret: SecretId) -> Result<Option<ReminderRecord>, ReadError> {
+    pub fn reminder(&self, store: StoreId, secret: SecretId) -> Result<Option<ReminderRecord>, RecordError> {
         self.read_control(TypedKey::Reminder { store, secret })
     }
 

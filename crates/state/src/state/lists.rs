@@ -8,7 +8,7 @@ use types::{
 
 use super::State;
 use crate::{
-    Content, Key, Keyspace, Prefix, Propagated, ReadError, TypedKey,
+    Content, Key, Keyspace, Prefix, Propagated, RecordError, TypedKey,
     limits::PAGE_MAX,
     propagated::decode_content as decode,
     record::{
@@ -31,8 +31,8 @@ pub struct Page<T> {
 pub(super) fn page<'a, T>(
     records: impl Iterator<Item = (&'a Key, &'a Content)>,
     limit: usize,
-    mut item: impl FnMut(&'a Key, &'a Content) -> Result<Option<T>, ReadError>,
-) -> Result<Page<T>, ReadError> {
+    mut item: impl FnMut(&'a Key, &'a Content) -> Result<Option<T>, RecordError>,
+) -> Result<Page<T>, RecordError> {
     let limit = limit.clamp(1, PAGE_MAX);
     let (mut items, mut last) = (Vec::new(), None);
     for (key, content) in records {
@@ -48,7 +48,9 @@ pub(super) fn page<'a, T>(
 }
 
 /// Reads a whole list, page by page.
-pub fn read_all_pages<T>(mut page: impl FnMut(Option<&Key>) -> Result<Page<T>, ReadError>) -> impl Iterator<Item = Result<T, ReadError>> {
+pub fn read_all_pages<T>(
+    mut page: impl FnMut(Option<&Key>) -> Result<Page<T>, RecordError>,
+) -> impl Iterator<Item = Result<T, RecordError>> {
     let (mut items, mut after, mut has_more) = (Vec::new().into_iter(), None, true);
     std::iter::from_fn(move || {
         loop {
@@ -74,7 +76,7 @@ pub fn read_all_pages<T>(mut page: impl FnMut(Option<&Key>) -> Result<Page<T>, R
 
 impl Propagated {
     /// All nodes by number, revoked ones included.
-    pub fn each_node(&self) -> impl Iterator<Item = Result<(NodeId, NodeRecord), ReadError>> {
+    pub fn each_node(&self) -> impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>> {
         read_all_pages(|after| self.nodes(after, PAGE_MAX))
     }
 
@@ -84,7 +86,7 @@ impl Propagated {
         after: Option<&Key>,
         limit: usize,
         keep: impl Fn(AccountId) -> bool,
-    ) -> Result<Page<(AccountId, AccountRecord)>, ReadError> {
+    ) -> Result<Page<(AccountId, AccountRecord)>, RecordError> {
         page(self.scan_after(&Prefix::keyspace(Keyspace::Account), after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Account { account }) if keep(account) => Ok(Some((account, decode(key, content)?))),
             _ => Ok(None),
@@ -92,7 +94,7 @@ impl Propagated {
     }
 
     /// Finds all accounts with this name.
-    pub fn accounts_named(&self, name: &AccountName) -> Result<Vec<AccountId>, ReadError> {
+    pub fn accounts_named(&self, name: &AccountName) -> Result<Vec<AccountId>, RecordError> {
         let all = Prefix::keyspace(Keyspace::Account);
         let mut found = Vec::new();
         for (key, content) in self.scan(&all) {
@@ -112,7 +114,7 @@ impl Propagated {
         after: Option<&Key>,
         limit: usize,
         keep: impl Fn(StoreId) -> bool,
-    ) -> Result<Page<(StoreId, StoreRecord)>, ReadError> {
+    ) -> Result<Page<(StoreId, StoreRecord)>, RecordError> {
         page(self.scan_after(&Prefix::store_names(account), after), limit, |key, content| {
             let store: StoreId = decode(key, content)?;
             if !keep(store) {
@@ -123,7 +125,7 @@ impl Propagated {
     }
 
     /// The secrets of a store, by name, without those that are being deleted.
-    pub fn secrets(&self, store: StoreId, after: Option<&Key>, limit: usize) -> Result<Page<(SecretId, SecretRecord)>, ReadError> {
+    pub fn secrets(&self, store: StoreId, after: Option<&Key>, limit: usize) -> Result<Page<(SecretId, SecretRecord)>, RecordError> {
         if self.store(store)?.is_none() {
             return Ok(Page { items: Vec::new(), next: None });
         }
@@ -139,8 +141,8 @@ impl Propagated {
         &self,
         after: Option<&Key>,
         limit: usize,
-        keep: impl Fn(SecretId, &SecretRecord) -> Result<Option<T>, ReadError>,
-    ) -> Result<Page<(SecretId, SecretRecord, T)>, ReadError> {
+        keep: impl Fn(SecretId, &SecretRecord) -> Result<Option<T>, RecordError>,
+    ) -> Result<Page<(SecretId, SecretRecord, T)>, RecordError> {
         page(self.scan_after(&Prefix::keyspace(Keyspace::Secret), after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Secret { secret, .. }) => {
                 let record: SecretRecord = decode(key, content)?;
@@ -156,7 +158,7 @@ impl Propagated {
         account: AccountId,
         after: Option<&Key>,
         limit: usize,
-    ) -> Result<Page<(ConsumerRef, ConsumerRecord)>, ReadError> {
+    ) -> Result<Page<(ConsumerRef, ConsumerRecord)>, RecordError> {
         page(self.scan_after(&Prefix::consumers(account), after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Consumer { consumer }) => Ok(Some((consumer, decode(key, content)?))),
             _ => Ok(None),
@@ -170,7 +172,7 @@ impl Propagated {
         after: Option<&Key>,
         limit: usize,
         keep: impl Fn(&BindingRecord) -> bool,
-    ) -> Result<Page<(BindingName, BindingRecord)>, ReadError> {
+    ) -> Result<Page<(BindingName, BindingRecord)>, RecordError> {
         page(self.scan_after(&Prefix::bindings(consumer), after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Binding { name, .. }) => Ok(Some(decode(key, content)?).filter(&keep).map(|record| (name, record))),
             _ => Ok(None),
@@ -184,7 +186,7 @@ impl Propagated {
         after: Option<&Key>,
         limit: usize,
         keep: impl Fn(&BindingRecord) -> bool,
-    ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, ReadError> {
+    ) -> Result<Page<(ConsumerRef, BindingName, BindingRecord)>, RecordError> {
         page(self.scan_after(&Prefix::bindings_of_account(account), after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Binding { consumer, name }) => {
                 Ok(Some(decode(key, content)?).filter(&keep).map(|record| (consumer, name, record)))
@@ -195,7 +197,7 @@ impl Propagated {
 
     /// Lists the workers of an account, sorted by name. There are at most
     /// [`WORKERS_PER_ACCOUNT_MAX`](crate::limits::WORKERS_PER_ACCOUNT_MAX).
-    pub fn workers(&self, account: AccountId) -> Result<Vec<(WorkerName, WorkerRecord)>, ReadError> {
+    pub fn workers(&self, account: AccountId) -> Result<Vec<(WorkerName, WorkerRecord)>, RecordError> {
         let all = Prefix::workers(account);
         let found = self.scan(&all).filter_map(|(key, content)| match key.decode() {
             Ok(TypedKey::Worker { worker, .. }) => Some(decode(key, content).map(|record| (worker, record))),
@@ -210,7 +212,7 @@ impl Propagated {
         &self,
         account: AccountId,
         worker: &WorkerName,
-    ) -> Result<Vec<(WorkerVersionId, WorkerVersionRecord)>, ReadError> {
+    ) -> Result<Vec<(WorkerVersionId, WorkerVersionRecord)>, RecordError> {
         let all = Prefix::worker_versions(account, worker);
         let found = self.scan(&all).filter_map(|(key, content)| match key.decode() {
             Ok(TypedKey::WorkerVersion { version, .. }) => Some(decode(key, content).map(|record| (version, record))),
@@ -220,7 +222,7 @@ impl Propagated {
     }
 
     /// Lists the scripts that versions of workers name, of all accounts.
-    pub fn worker_scripts(&self) -> Result<BTreeSet<Hash>, ReadError> {
+    pub fn worker_scripts(&self) -> Result<BTreeSet<Hash>, RecordError> {
         let mut named = BTreeSet::new();
         for (key, content) in self.scan(&Prefix::keyspace(Keyspace::WorkerVersion)) {
             let version: WorkerVersionRecord = decode(key, content)?;
@@ -230,7 +232,7 @@ impl Propagated {
     }
 
     /// Nodes by id, revoked ones included.
-    pub fn nodes(&self, after: Option<&Key>, limit: usize) -> Result<Page<(types::NodeId, NodeRecord)>, ReadError> {
+    pub fn nodes(&self, after: Option<&Key>, limit: usize) -> Result<Page<(types::NodeId, NodeRecord)>, RecordError> {
         page(self.scan_after(&Prefix::keyspace(Keyspace::Node), after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Node { node }) => Ok(Some((node, decode(key, content)?))),
             _ => Ok(None),
@@ -238,12 +240,12 @@ impl Propagated {
     }
 
     /// All KEK epochs, by domain and number.
-    pub fn all_kek_epochs(&self, after: Option<&Key>, limit: usize) -> Result<Page<KekEpochRecord>, ReadError> {
+    pub fn all_kek_epochs(&self, after: Option<&Key>, limit: usize) -> Result<Page<KekEpochRecord>, RecordError> {
         page(self.scan_after(&Prefix::keyspace(Keyspace::KekEpoch), after), limit, |key, content| decode(key, content).map(Some))
     }
 
     /// The data keys of all accounts that an epoch wraps, at most `limit` of them.
-    pub fn deks_under(&self, domain: &KeyDomain, epoch: KekEpoch, limit: usize) -> Result<Vec<DekRecord>, ReadError> {
+    pub fn deks_under(&self, domain: &KeyDomain, epoch: KekEpoch, limit: usize) -> Result<Vec<DekRecord>, RecordError> {
         let under = |dek: &DekRecord| dek.wrap(domain).is_some_and(|wrap| wrap.epoch == epoch);
         let wrapped = page(self.scan(&Prefix::keyspace(Keyspace::Dek)), limit, |key, content| {
             decode::<DekRecord>(key, content).map(|dek| Some(dek).filter(under))
@@ -254,13 +256,13 @@ impl Propagated {
 
 impl State {
     /// Join tokens by public id, including those that can no longer be used.
-    pub fn join_tokens(&self, after: Option<&Key>, limit: usize) -> Result<Page<JoinTokenRecord>, ReadError> {
+    pub fn join_tokens(&self, after: Option<&Key>, limit: usize) -> Result<Page<JoinTokenRecord>, RecordError> {
         let all = Prefix::keyspace(Keyspace::JoinTokenId);
         page(self.scan_control_after(&all, after), limit, |key, content| self.join_token(decode(key, content)?))
     }
 
     /// Tokens of a consumer, by public id.
-    pub fn consumer_tokens(&self, consumer: &ConsumerRef) -> Result<Vec<ConsumerTokenRecord>, ReadError> {
+    pub fn consumer_tokens(&self, consumer: &ConsumerRef) -> Result<Vec<ConsumerTokenRecord>, RecordError> {
         let all = Prefix::consumer_tokens(consumer);
         let found = self.scan_control(&all).map(|(key, content)| self.consumer_by_token(decode(key, content)?));
         found.filter_map(Result::transpose).collect()

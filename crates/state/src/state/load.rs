@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::State;
 use crate::{
-    ChainHead, Content, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, Propagated, ReadError, TypedKey, map::Records, record::HeadRecord,
+    ChainHead, Content, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, Propagated, RecordError, TypedKey, map::Records, record::HeadRecord,
 };
 
 /// The records are not a complete state that this build can use. Their source is damaged, incomplete or too new, so load the
@@ -20,7 +20,7 @@ pub enum LoadError {
     #[error("loading a state: the head does not decode")]
     Head(#[from] FormatError),
     #[error("loading a state: the settings do not decode")]
-    Settings(#[from] ReadError),
+    Settings(#[from] RecordError),
     #[error("the saved state at {position} is damaged: its records do not have the expected hash")]
     Root { position: types::Position },
     #[error("loading a state of feature level {got}; this build knows up to {}: update this node", FEATURE_LEVEL_MAX)]

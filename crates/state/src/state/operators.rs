@@ -4,7 +4,7 @@ use types::{AccountId, TokenId};
 
 use super::{Page, State, lists::page};
 use crate::{
-    Content, Grant, GrantScope, Key, Keyspace, MemberRef, Permission, Prefix, ReadError, Rights, TypedKey, Write,
+    Content, Grant, GrantScope, Key, Keyspace, MemberRef, Permission, Prefix, RecordError, Rights, TypedKey, Write,
     format::{self, Stored as _},
     limits::Limits,
     propagated::decode_content as decode,
@@ -74,7 +74,7 @@ pub(crate) fn own_account(grants: &[Grant], member: Option<&MemberRef>) -> Optio
 
 impl State {
     /// Finds an operator by the SHA-256 of the token, even if the token has expired.
-    pub fn operator(&self, hash: [u8; 32]) -> Result<Option<Operator>, ReadError> {
+    pub fn operator(&self, hash: [u8; 32]) -> Result<Option<Operator>, RecordError> {
         let Some(token) = self.operator_by_token(hash)? else { return Ok(None) };
         let terms = self.token_terms(token.token_id)?;
         let member = match member_of(terms.as_ref()) {
@@ -85,13 +85,13 @@ impl State {
     }
 
     /// Operators' tokens, by public id. Only those that `keep` accepts are returned.
-    pub fn operators(&self, after: Option<&Key>, limit: usize, keep: impl Fn(&Operator) -> bool) -> Result<Page<Operator>, ReadError> {
+    pub fn operators(&self, after: Option<&Key>, limit: usize, keep: impl Fn(&Operator) -> bool) -> Result<Page<Operator>, RecordError> {
         let all = Prefix::keyspace(Keyspace::OperatorTokenId);
         page(self.scan_control_after(&all, after), limit, |key, content| Ok(self.operator(decode(key, content)?)?.filter(&keep)))
     }
 
     /// The records by which a restored state gets a new operator's token.
-    pub fn writes_of_operator_token(&self, hash: [u8; 32], record: &OperatorTokenRecord) -> Result<Vec<Write>, ReadError> {
+    pub fn writes_of_operator_token(&self, hash: [u8; 32], record: &OperatorTokenRecord) -> Result<Vec<Write>, RecordError> {
         let mut totals = self.totals()?;
         totals.operator_tokens += 1;
         let by_id = TypedKey::OperatorTokenId { token: record.token_id };
@@ -104,11 +104,11 @@ impl State {
     }
 
     /// The member, permission and reach of a token; `None` if nothing restricts its own grants.
-    pub fn token_terms(&self, token: TokenId) -> Result<Option<TokenTermsRecord>, ReadError> {
+    pub fn token_terms(&self, token: TokenId) -> Result<Option<TokenTermsRecord>, RecordError> {
         self.read_control(TypedKey::TokenTerms { token })
     }
 
-    pub fn member(&self, member: &MemberRef) -> Result<Option<MemberRecord>, ReadError> {
+    pub fn member(&self, member: &MemberRef) -> Result<Option<MemberRecord>, RecordError> {
         self.read_control(TypedKey::Member { member: member.clone() })
     }
 
@@ -120,7 +120,7 @@ impl State {
         after: Option<&Key>,
         limit: usize,
         keep: impl Fn(&MemberRef) -> bool,
-    ) -> Result<Page<(MemberRef, MemberRecord)>, ReadError> {
+    ) -> Result<Page<(MemberRef, MemberRecord)>, RecordError> {
         let some = match home {
             Some(account) => Prefix::members(Some(account)),
             None => Prefix::keyspace(Keyspace::Member),
@@ -142,7 +142,7 @@ impl State {
     }
 
     /// The limits of an account beside its quota. Each one is the account's own, or else the cluster's default, or else the built-in one.
-    pub fn limits(&self, account: AccountId) -> Result<Limits, ReadError> {
+    pub fn limits(&self, account: AccountId) -> Result<Limits, RecordError> {
         let own: LimitsRecord = self.limits_set(Some(account))?;
         let (all, built_in) = (self.limits_set(None)?, Limits::default());
         Ok(Limits {
@@ -154,17 +154,17 @@ impl State {
     }
 
     /// The limits that were set for an account. With `None`, the defaults that were set for all accounts.
-    pub fn limits_set(&self, account: Option<AccountId>) -> Result<LimitsRecord, ReadError> {
+    pub fn limits_set(&self, account: Option<AccountId>) -> Result<LimitsRecord, RecordError> {
         Ok(self.read_control(TypedKey::Limits { account })?.unwrap_or_default())
     }
 
     /// Returns what an account may upload.
-    pub fn worker_limits(&self, account: AccountId) -> Result<WorkerLimitsRecord, ReadError> {
+    pub fn worker_limits(&self, account: AccountId) -> Result<WorkerLimitsRecord, RecordError> {
         Ok(self.read_control(TypedKey::WorkerLimits { account })?.unwrap_or_default())
     }
 
     /// How much an account holds, for these limits.
-    pub fn holdings(&self, account: AccountId) -> Result<HoldingsRecord, ReadError> {
+    pub fn holdings(&self, account: AccountId) -> Result<HoldingsRecord, RecordError> {
         Ok(self.read_control(TypedKey::Holdings { account: Some(account) })?.unwrap_or_default())
     }
 }

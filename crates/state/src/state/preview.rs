@@ -9,7 +9,7 @@ use types::{AccountId, SecretId, StoreId, ValueId};
 
 use super::State;
 use crate::{
-    CommandKind, Prefix, ReadError, TypedKey,
+    CommandKind, Prefix, RecordError, TypedKey,
     propagated::decode_content as decode,
     record::{DeletedRecord, SecretRecord},
 };
@@ -42,12 +42,17 @@ pub(crate) fn trim_to_fit(record: &SecretRecord, bytes_max: u64, bytes_of: impl 
 impl State {
     /// Tells what deleting these secrets would destroy for good. `None` stands for the whole store. This has to read everything that
     /// would be deleted, and all deleted secrets that the account keeps.
-    pub fn preview_deletion(&self, account: AccountId, store: StoreId, secrets: Option<&[SecretId]>) -> Result<DeletionPreview, ReadError> {
+    pub fn preview_deletion(
+        &self,
+        account: AccountId,
+        store: StoreId,
+        secrets: Option<&[SecretId]>,
+    ) -> Result<DeletionPreview, RecordError> {
         let limits = self.limits(account)?;
         let records = match secrets {
             Some(secrets) => {
                 let found = secrets.iter().map(|secret| Ok(self.secret_even_deleting(store, *secret)?.map(|record| (*secret, record))));
-                found.filter_map(Result::transpose).collect::<Result<Vec<_>, ReadError>>()?
+                found.filter_map(Result::transpose).collect::<Result<Vec<_>, RecordError>>()?
             }
             None => self.secrets_by_id(store)?,
         };
@@ -88,7 +93,7 @@ impl State {
         Ok(preview)
     }
 
-    fn secrets_by_id(&self, store: StoreId) -> Result<Vec<(SecretId, SecretRecord)>, ReadError> {
+    fn secrets_by_id(&self, store: StoreId) -> Result<Vec<(SecretId, SecretRecord)>, RecordError> {
         let all = Prefix::secrets(store);
         let found = self.scan(&all).filter_map(|(key, content)| match key.decode() {
             Ok(TypedKey::Secret { secret, .. }) => Some(decode(key, content).map(|record| (secret, record))),

@@ -4,13 +4,13 @@ use types::{SecretId, StoreId, UnixMillis};
 
 use super::State;
 use crate::{
-    ReadError, ReportedRead, TypedKey,
+    RecordError, ReportedRead, TypedKey,
     record::{ReaderRecord, ReadersRecord, ReadersSinceRecord},
 };
 
 impl State {
     /// The consumers that read a secret lately, the latest first.
-    pub fn readers(&self, store: StoreId, secret: SecretId) -> Result<Vec<ReaderRecord>, ReadError> {
+    pub fn readers(&self, store: StoreId, secret: SecretId) -> Result<Vec<ReaderRecord>, RecordError> {
         let record: Option<ReadersRecord> = self.read_control(TypedKey::Readers { store, secret })?;
         let mut readers = record.unwrap_or_default().readers;
         readers.sort_by(|a, b| b.day.cmp(&a.day).then_with(|| (a.kind, &a.name).cmp(&(b.kind, &b.name))));
@@ -18,13 +18,13 @@ impl State {
     }
 
     /// The time since which readers are recorded; `None` if they are not.
-    pub fn readers_since(&self) -> Result<Option<UnixMillis>, ReadError> {
+    pub fn readers_since(&self) -> Result<Option<UnixMillis>, RecordError> {
         let record: Option<ReadersSinceRecord> = self.read_control(TypedKey::ReadersSince)?;
         Ok(record.map(|record| record.since))
     }
 
     /// Returns whether noting this read would change anything now.
-    pub fn is_new_read(&self, read: &ReportedRead) -> Result<bool, ReadError> {
+    pub fn is_new_read(&self, read: &ReportedRead) -> Result<bool, RecordError> {
         if self.secret(read.store, read.secret)?.is_none() {
             return Ok(false);
         }

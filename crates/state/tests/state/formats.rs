@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use proptest::prelude::*;
 use state::{
-    Change, ChangeSet, Command, CommandBody, CommandError, JobId, Key, Keyspace, MemberRef, Principal, Recipient, ReminderKind, TypedKey,
+    Change, ChangeSet, Command, CommandBody, CommandError, EnvelopeHolder, JobId, Key, Keyspace, MemberRef, Principal, ReminderKind,
+    TypedKey,
     record::{BoundTo, RequestOwner, SecretRecord, StoreRecord},
 };
 use types::{
@@ -36,11 +37,11 @@ fn consumer() -> impl Strategy<Value = ConsumerRef> {
     })
 }
 
-fn recipient() -> impl Strategy<Value = Recipient> {
+fn recipient() -> impl Strategy<Value = EnvelopeHolder> {
     prop_oneof![
-        bytes16().prop_map(|root| Recipient::Root(RootKeyId::from_bytes(root))),
-        any::<u64>().prop_map(|node| Recipient::Node(NodeId::new(node))),
-        Just(Recipient::Recovery),
+        bytes16().prop_map(|root| EnvelopeHolder::Root(RootKeyId::from_bytes(root))),
+        any::<u64>().prop_map(|node| EnvelopeHolder::Node(NodeId::new(node))),
+        Just(EnvelopeHolder::Recovery),
     ]
 }
 

@@ -1,7 +1,7 @@
 //! A restored state continues in a new generation.
 
 use state::{
-    AuditEntry, AuditPrincipal, CommandBody, CommandKind, GenerationError, GenerationPlan, Key, Keyspace, REVISIONS_SPARED, Recipient,
+    AuditEntry, AuditPrincipal, CommandBody, CommandKind, EnvelopeHolder, GenerationError, GenerationPlan, Key, Keyspace, REVISIONS_SPARED,
     SignedGeneration, State, Statement, StatementError, TypedKey, Write, begin_generation,
     record::{EnvelopeRecord, MemberKey, NodeRole},
 };
@@ -22,7 +22,7 @@ fn world() -> World {
 }
 
 fn beginning() -> GenerationPlan {
-    let envelope = TypedKey::Envelope { domain: KeyDomain::global(), epoch: KekEpoch::new(1), recipient: Recipient::Node(NEW) };
+    let envelope = TypedKey::Envelope { domain: KeyDomain::global(), epoch: KekEpoch::new(1), recipient: EnvelopeHolder::Node(NEW) };
     GenerationPlan {
         time: UnixMillis::new(5000),
         above: Revision::new(70),
@@ -63,7 +63,7 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
     assert_eq!(state.settings().unwrap().unwrap().dek_era, 1);
     assert_eq!(state.node(NodeId::new(1)).unwrap().unwrap().revoked, Some(UnixMillis::new(5000)));
     assert_eq!(state.node(NEW).unwrap().unwrap().created, UnixMillis::new(5000));
-    let envelope = |node| state.envelope(&KeyDomain::global(), KekEpoch::new(1), Recipient::Node(node)).unwrap();
+    let envelope = |node| state.envelope(&KeyDomain::global(), KekEpoch::new(1), EnvelopeHolder::Node(node)).unwrap();
     assert!(envelope(NEW).is_some() && envelope(NodeId::new(2)).is_some() && envelope(NodeId::new(1)).is_none());
     assert_eq!(state.account(account("main")).unwrap(), world.state.account(account("main")).unwrap());
     // Both change sets continue the chain of the restored state. The signed statement covers the first one.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::{
-    Applied, ChangeSet, Command, CommandBody, InitCluster, NewDek, NewNode, NewSecret, Origin, Principal, Propagated, Recipient,
+    Applied, ChangeSet, Command, CommandBody, EnvelopeHolder, InitCluster, NewDek, NewNode, NewSecret, Origin, Principal, Propagated,
     RequestKey, SealedInput, State,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord, WrappedDek},
 };
@@ -77,8 +77,8 @@ pub(crate) fn new_secret(name: &str, scope_names: &str, value: SealedInput) -> N
     NewSecret { id: secret(name), name: name.parse().unwrap(), scopes: scopes(scope_names), comment: Comment::default(), value }
 }
 
-pub(crate) fn envelope(node: u64) -> (Recipient, EnvelopeRecord) {
-    (Recipient::Node(NodeId::new(node)), EnvelopeRecord { bytes: vec![node as u8; 40] })
+pub(crate) fn envelope(node: u64) -> (EnvelopeHolder, EnvelopeRecord) {
+    (EnvelopeHolder::Node(NodeId::new(node)), EnvelopeRecord { bytes: vec![node as u8; 40] })
 }
 
 pub(crate) fn new_node(number: u64, name: &str, role: NodeRole) -> NewNode {
@@ -111,7 +111,7 @@ pub(crate) fn init() -> InitCluster {
         nodes: vec![new_node(1, "control-1", NodeRole::Control), new_node(2, "edge-1", NodeRole::Edge)],
         authority: AuthorityRecord {
             certificate: vec![8; 60],
-            envelopes: vec![envelope(1), (Recipient::Recovery, EnvelopeRecord { bytes: vec![9; 40] })],
+            envelopes: vec![envelope(1), (EnvelopeHolder::Recovery, EnvelopeRecord { bytes: vec![9; 40] })],
         },
         recovery: Some(RecoveryRecord { signing_key: [9; 32], envelope_key: vec![9; 32], first_set: vec![9; 64] }),
     }

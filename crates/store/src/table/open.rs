@@ -10,7 +10,7 @@ use seams::{Table, TableError};
 
 use super::{
     SledOptions, SledTable, failed, io_failed,
-    sled::{beside, is_held, live_bytes_of, remove_folder, sync_parent, wait_until_free},
+    sled::{is_held, live_bytes_of, remove_folder, sibling_path, sync_parent, wait_until_free},
 };
 use crate::values::ValueFiles;
 
@@ -53,7 +53,7 @@ pub fn open_or_set_aside(
     values: Option<&ValueFiles>,
     visit: &mut Visit<'_>,
 ) -> Result<OpenedTable, TableError> {
-    let marker = beside(folder, "opening");
+    let marker = sibling_path(folder, "opening");
     let unended = std::fs::read(&marker).map_or(0, |content| content.len());
     let cause = if unended >= UNENDED_OPENINGS_MAX {
         failed("open", format!("the process died {unended} times while it opened the table"))
@@ -131,7 +131,7 @@ fn unmark_opening(marker: &Path) -> Result<(), TableError> {
 /// Moves the folder and its large values aside, and removes the oldest folders that were moved before.
 fn set_aside(folder: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, TableError> {
     let failed_io = io_failed("move aside");
-    let prefix = beside(folder, "damaged-").file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let prefix = sibling_path(folder, "damaged-").file_name().unwrap_or_default().to_string_lossy().into_owned();
     let parent = folder.parent().unwrap_or(Path::new("."));
     let mut numbers = Vec::new();
     for entry in std::fs::read_dir(parent).map_err(failed_io)? {
@@ -140,9 +140,9 @@ fn set_aside(folder: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, Tabl
     }
     numbers.sort_unstable();
     for old in numbers.iter().rev().skip(DAMAGED_KEPT - 1) {
-        remove_folder(&beside(folder, &format!("damaged-{old}")))?;
+        remove_folder(&sibling_path(folder, &format!("damaged-{old}")))?;
     }
-    let aside = beside(folder, &format!("damaged-{}", numbers.last().copied().unwrap_or(0).saturating_add(1)));
+    let aside = sibling_path(folder, &format!("damaged-{}", numbers.last().copied().unwrap_or(0).saturating_add(1)));
     if folder.exists() {
         std::fs::rename(folder, &aside).map_err(failed_io)?;
         sync_parent(folder)?;

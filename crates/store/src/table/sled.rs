@@ -228,11 +228,11 @@ impl SledTable {
     }
 
     fn begin_copy(&mut self) -> Result<(), TableError> {
-        let (before, fresh) = (self.disk_bytes(), beside(&self.folder, "compact"));
+        let (before, fresh) = (self.disk_bytes(), sibling_path(&self.folder, "compact"));
         let slice = self.options.copy_bytes.max(self.live_bytes.unwrap_or(0) / COPY_SLICES);
         let options = SledOptions { compact_bytes_min: u64::MAX, ..self.options.clone() };
         // The end of an earlier copy may have left these folders. The swap needs both names.
-        let cleared = remove_folder(&fresh).and_then(|()| remove_folder(&beside(&self.folder, "old")));
+        let cleared = remove_folder(&fresh).and_then(|()| remove_folder(&sibling_path(&self.folder, "old")));
         match cleared.and_then(|()| Self::open(&fresh, options)) {
             Ok(copy) => self.continue_copy(Compaction { copy: Box::new(copy), after: None, slice, before })?,
             Err(error) => self.give_copy_up(before, None, &error),
@@ -256,7 +256,7 @@ impl SledTable {
         drop(copying);
         tracing::warn!(error = error as &dyn std::error::Error, "cannot copy the table to save space");
         self.compact_above = before.saturating_mul(2);
-        remove_leftover(&beside(&self.folder, "compact"));
+        remove_leftover(&sibling_path(&self.folder, "compact"));
     }
 
     /// Copies all records into a new folder at once, which then replaces the old one.
@@ -284,7 +284,7 @@ impl SledTable {
         close_db(slot.take())?;
         wait_until_free(&self.folder)?;
         wait_until_free(&fresh)?;
-        let old = beside(&self.folder, "old");
+        let old = sibling_path(&self.folder, "old");
         std::fs::rename(&self.folder, &old).map_err(io_failed("swap"))?;
         std::fs::rename(&fresh, &self.folder).map_err(io_failed("swap"))?;
         sync_parent(&self.folder)?;
@@ -387,7 +387,7 @@ fn open_db(folder: &Path, options: &SledOptions) -> Result<(sled::Db, File), Tab
 }
 
 /// Returns the path `name.suffix` in the same folder.
-pub(super) fn beside(folder: &Path, suffix: &str) -> PathBuf {
+pub(super) fn sibling_path(folder: &Path, suffix: &str) -> PathBuf {
     let mut name = folder.file_name().unwrap_or_default().to_owned();
     name.push(".");
     name.push(suffix);
@@ -416,13 +416,13 @@ fn remove_leftover(folder: &Path) {
 
 /// Cleans up after a crash. If it came between the two renames of a swap, the old folder gets its name back. All other copies are removed.
 fn recover_swap(folder: &Path) -> Result<(), TableError> {
-    let old = beside(folder, "old");
+    let old = sibling_path(folder, "old");
     if !folder.exists() && old.exists() {
         std::fs::rename(&old, folder).map_err(io_failed("undo a swap"))?;
         sync_parent(folder)?;
     }
     remove_folder(&old)?;
-    remove_folder(&beside(folder, "compact"))
+    remove_folder(&sibling_path(folder, "compact"))
 }
 
 /// True if any process has the database open, including this one. sled holds a lock on its file.

@@ -46,7 +46,7 @@ struct EventQuery {
     /// counts pages by full ones.
     least: usize,
     form: Form,
-    filters: Vec<Filter>,
+    filters: Vec<FieldFilter>,
     /// For a history, the event with this entry number and id names the resource.
     history_of: Option<(u64, String)>,
 }
@@ -58,13 +58,13 @@ enum Form {
 }
 
 /// A condition on a field of an event.
-struct Filter {
+struct FieldFilter {
     pointer: String,
     values: Vec<String>,
     not: bool,
 }
 
-impl Filter {
+impl FieldFilter {
     fn from_query(ask: &Ask, fields: &[(&str, &str)]) -> Vec<Self> {
         let one = |(name, pointer): &(&str, &str)| {
             let filter = |key: String, not: bool| Self { pointer: (*pointer).to_owned(), values: ask.query.all(&key), not };
@@ -129,7 +129,7 @@ async fn search_events(core: Arc<Core>, call: Call, wanted: EventQuery) -> Resul
         let event = items.into_iter().flatten().find(|event| event["id"] == id.as_str());
         let resource = event.and_then(|event| event["resource"]["id"].as_str().map(str::to_owned));
         let resource = resource.ok_or_else(|| no_event(&id))?;
-        filters.push(Filter { pointer: "/resource/id".to_owned(), values: vec![resource], not: false });
+        filters.push(FieldFilter { pointer: "/resource/id".to_owned(), values: vec![resource], not: false });
         let last = sequence.saturating_add(1);
         span.cursor = Some(span.cursor.map_or(last, |cursor| cursor.min(last)));
     }
@@ -457,7 +457,7 @@ pub(super) async fn list(ask: Ask) -> Result<Response, Failure> {
         span,
         least: 1,
         form: Form::V2,
-        filters: Filter::from_query(&ask, &FIELDS_V2),
+        filters: FieldFilter::from_query(&ask, &FIELDS_V2),
         history_of: None,
     };
     Ok(respond_with_cursor(ask.read("audit.list", wanted, search_events).await?))
@@ -531,9 +531,9 @@ pub(super) async fn list_v1(ask: Ask) -> Result<Response, Failure> {
     let (page, per_page) = (ask.query.page, ask.query.per_page);
     let reach = page.saturating_mul(per_page);
     let bound = |key: &str| ask.query.get(key).map(|text| instant(key, text)).transpose();
-    let mut filters = Filter::from_query(&ask, &FIELDS_V1);
+    let mut filters = FieldFilter::from_query(&ask, &FIELDS_V1);
     if ask.query.flag("hide_user_logs")? {
-        filters.push(Filter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], not: true });
+        filters.push(FieldFilter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], not: true });
     }
     let limit = usize::try_from(reach.min(DEPTH_MAX)).unwrap_or(usize::MAX);
     let span = Span { since: bound("since")?, before: bound("before")?, cursor: None, newest_first: is_newest_first(&ask)?, limit };

@@ -21,7 +21,7 @@ const WITHIN: Duration = Duration::from_secs(30);
 
 /// Makes the error for a body that cannot be parsed.
 pub(super) fn malformed(reason: impl std::fmt::Display) -> PublicError {
-    PublicError::new(ErrorKind::InvalidArgument, format!("the body of the request is not valid: {reason}")).about("body")
+    PublicError::new(ErrorKind::InvalidArgument, format!("the body of the request is not valid: {reason}")).with_subject("body")
 }
 
 /// At most this much more is read of a body that is too large.
@@ -69,7 +69,7 @@ async fn collect_body(body: &mut Body, most: usize) -> Result<Zeroizing<Vec<u8>>
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|_| {
             PublicError::new(ErrorKind::InvalidArgument, "the connection broke before the whole body had arrived: send the request again")
-                .about("body")
+                .with_subject("body")
         })?;
         let Ok(data) = frame.into_data() else { continue };
         if bytes.len() + data.len() > most {

@@ -119,7 +119,7 @@ fn edits(bytes: &[u8]) -> Result<Read, PublicError> {
 }
 
 fn copy(bytes: &[u8]) -> Result<Read, PublicError> {
-    let secrets::Copy { name, scopes, comment } = body::json(bytes)?;
+    let secrets::DuplicateBody { name, scopes, comment } = body::json(bytes)?;
     let name: SecretName = parse::name("name", name)?;
     let comment: Comment = parse::name("comment", comment.unwrap_or_default())?;
     let (said, answer) = secret(&name, parse::scopes("scopes", &secrets::scope_names(scopes))?, &comment);

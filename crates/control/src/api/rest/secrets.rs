@@ -101,7 +101,8 @@ fn changed_scopes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<V
 
 /// The new copy of a secret.
 #[derive(Deserialize, ToSchema)]
-pub(super) struct Copy {
+#[schema(as = Copy)]
+pub(super) struct DuplicateBody {
     /// Unique in the store.
     #[serde(default)]
     #[schema(required = true, max_length = 255, pattern = "^[A-Za-z0-9_-]+$")]
@@ -285,11 +286,11 @@ pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
 #[utoipa::path(
     post, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate", tag = "secrets",
     params(("secret_id" = String, Path, description = "The source: its id, or its name")),
-    request_body = Copy,
+    request_body = DuplicateBody,
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn duplicate(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
-    let Copy { name, scopes, comment } = body::json(&ask.body)?;
+    let DuplicateBody { name, scopes, comment } = body::json(&ask.body)?;
     let (scopes, comment) = (scope_names(scopes), comment.unwrap_or_default());
     let effect = Effect::Created(Some(ask.store()));
     ask.recognise_secret_retry("secrets.duplicate", std::slice::from_ref(&name), effect).await?;

@@ -178,7 +178,7 @@ async fn show_version(ask: Ask) -> JsonResult {
     let found = found.ok_or_else(|| {
         let error =
             PublicError::new(ErrorKind::NotFound, "this worker has no such version: `wrangler versions list` shows those that are kept");
-        Failure::for_operation("workers.versions", error.about("worker"))
+        Failure::for_operation("workers.versions", error.with_subject("worker"))
     })?;
     Ok(answer(render_version(&found)))
 }

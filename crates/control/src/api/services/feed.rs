@@ -61,7 +61,7 @@ async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Result<(NodeId
         return Err(Caller::expired());
     }
     // The key in the registry identifies the node. The certificate is only a lease on that.
-    let record = match core.consensus.local().node(node).map_err(damaged)? {
+    let record = match core.consensus.local_state().node(node).map_err(damaged)? {
         // The node may have joined at another control node a moment ago.
         None => core.newest_state().await?.node(node).map_err(damaged)?,
         known => known,

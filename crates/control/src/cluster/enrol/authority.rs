@@ -4,7 +4,7 @@ use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Leaf, Validity};
 use runtime::tls::PeerIdentity;
 use seal::{NodePublicKey, Plaintext, open_authority, seal_authority};
 use state::{
-    AuthorityShare, Recipient, RotateAuthority, State,
+    AuthorityShare, EnvelopeHolder, RotateAuthority, State,
     record::{AuthorityRecord, EnvelopeRecord, NodeRole, TrustRecord},
 };
 use types::NodeId;
@@ -23,7 +23,7 @@ const DEVELOPMENT: &str = "cinnabar development CA ";
 fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), PublicError> {
     let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
     let record = state.authority().map_err(damaged)?.ok_or_else(|| unavailable("the cluster has no certificate authority yet"))?;
-    let envelope = record.envelope(Recipient::Node(core.node));
+    let envelope = record.envelope(EnvelopeHolder::Node(core.node));
     let envelope = envelope.ok_or_else(|| unavailable("this control node may not issue certificates: ask another"))?;
     let pkcs8 = open_authority(core.cluster, core.node, &core.enrolment.envelope_key, &envelope.bytes).map_err(|error| {
         tracing::error!(%error, "the certificate authority's key cannot be opened with this node's key");
@@ -67,7 +67,7 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     for (recipient, key) in keys::recipients(state)? {
         let meant = match recipient {
             seal::Recipient::Node(node) => state.node(node).map_err(damaged)?.is_some_and(|record| record.role == NodeRole::Control),
-            seal::Recipient::Recovery => record.envelope(Recipient::Recovery).is_some(),
+            seal::Recipient::Recovery => record.envelope(EnvelopeHolder::Recovery).is_some(),
         };
         if meant {
             let bytes = seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(not_issued)?;

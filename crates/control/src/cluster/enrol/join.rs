@@ -214,7 +214,7 @@ fn seal_envelopes(core: &Core, state: &State, node: NodeId, key: &NodePublicKey)
     keys::refresh_ring(core, state);
     let mut made = Vec::new();
     for epoch in keys::all_epochs(state).map_err(damaged)?.into_iter().filter(|epoch| epoch.state != KekState::Destroyed) {
-        if !core.ring.holds(&epoch.domain, epoch.n) {
+        if !core.ring.has_epoch(&epoch.domain, epoch.n) {
             if epoch.state == KekState::Active {
                 return Err(PublicError::new(
                     ErrorKind::Locked,

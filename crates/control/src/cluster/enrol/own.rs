@@ -24,7 +24,7 @@ pub(crate) fn renewal(core: &Arc<Core>, config: &ControlConfig, door: ServerTls,
     let others = Remote::over(
         move || {
             let mut known = Vec::new();
-            let state = control_nodes(&asking.consensus.local()).unwrap_or_default();
+            let state = control_nodes(&asking.consensus.local_state()).unwrap_or_default();
             known.extend(state.into_iter().map(|node| (types::NodeId::new(node.node), node.address)));
             known.extend(told.0.iter().map(|peer| (peer.node, peer.address.clone())));
             known.retain(|(node, address)| *node != asking.node && !address.is_empty());
@@ -61,7 +61,7 @@ pub(crate) fn renewal(core: &Arc<Core>, config: &ControlConfig, door: ServerTls,
 /// and the registry does not know it yet, this also remembers to report it.
 fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Trust> {
     move || {
-        let state = core.consensus.local();
+        let state = core.consensus.local_state();
         let record = state.trust().ok().flatten()?;
         let trust = Trust::from_record(&record, core.now());
         let noted = state.certified_by(core.node).unwrap_or(record.issuing);
@@ -83,7 +83,7 @@ impl CertificateSource {
     fn issue_locally(&self, request: &[u8]) -> Result<Vec<Vec<u8>>, PublicError> {
         let core = &*self.core;
         let request = certificate_request(request)?;
-        let state = core.consensus.local();
+        let state = core.consensus.local_state();
         let certificates = authority::certify(core, &state, (core.node, NodeRole::Control), &request.public_key, &request.names)?;
         Ok(certificates.iter().map(|der| der.to_vec()).collect())
     }

@@ -24,7 +24,7 @@ pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message
     let public_key = certificate.public_key.as_slice();
     // Count this against the node only if the caller has the registered key. Otherwise someone with a stolen CA key could stop the node
     // from renewing.
-    let registered = core.consensus.local().node(node).map_err(damaged)?.is_some_and(|record| record.public_key == public_key);
+    let registered = core.consensus.local_state().node(node).map_err(damaged)?.is_some_and(|record| record.public_key == public_key);
     core.enrolment.renewals.enter(registered.then_some(node), core.clock.monotonic())?;
     let request = certificate_request(&message.certificate_request)?;
     if request.public_key != public_key {

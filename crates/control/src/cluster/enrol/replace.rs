@@ -53,7 +53,7 @@ pub(crate) async fn try_rotate(core: &Core, call: &Call, principal: Principal, s
 
 /// Runs only on the leader. Replaces the CA if its key was exposed, and drops former CAs whose time is over.
 pub(crate) async fn maintain_authorities(core: &Core) {
-    let state = core.consensus.local();
+    let state = core.consensus.local_state();
     let Ok(Some(trust)) = state.trust() else { return };
     if trust.exposed.is_some()
         && let Err(error) = rotate_if_exposed(core).await
@@ -78,7 +78,7 @@ pub(crate) async fn maintain_authorities(core: &Core) {
 /// Records in the state that this node's own certificate comes from the CA that issues now, unless the state says so already.
 pub(crate) async fn note_own_certificate(core: &Core) {
     let authority = core.enrolment.certified_by.load(Ordering::Relaxed);
-    let noted = core.consensus.local().certified_by(core.node).unwrap_or(authority);
+    let noted = core.consensus.local_state().certified_by(core.node).unwrap_or(authority);
     if authority <= noted {
         return;
     }

@@ -61,7 +61,7 @@ impl Registry {
     /// now, or was removed from it.
     fn has_caught_up(&self) -> bool {
         let core = self.core.get().and_then(Weak::upgrade);
-        core.is_some_and(|core| matches!(core.consensus.local().node(core.node), Ok(Some(_))))
+        core.is_some_and(|core| matches!(core.consensus.local_state().node(core.node), Ok(Some(_))))
     }
 
     /// Checks whether to accept a node that is not in the registry, only because the CA certified it. Someone who has stolen the CA's key
@@ -76,7 +76,7 @@ impl Registry {
         if certificate.is_expired(core.now()) {
             return unknown("and its certificate counts no more");
         }
-        let state = core.consensus.local();
+        let state = core.consensus.local_state();
         let highest = state.each_node().last().transpose().map_err(|error| error.to_string())?;
         if highest.is_some_and(|(highest, _)| node <= highest) {
             return unknown("although it knows nodes with higher numbers, so that node may have been removed");
@@ -98,7 +98,7 @@ impl Registry {
         let node = certificate.identity.node().filter(|_| certificate.identity.cluster() == self.cluster);
         let node = node.ok_or_else(|| format!("{} is no node of this cluster", certificate.identity))?;
         let record = match self.consensus.get() {
-            Some(consensus) => consensus.local().node(node).map_err(|error| error.to_string())?,
+            Some(consensus) => consensus.local_state().node(node).map_err(|error| error.to_string())?,
             None => None,
         };
         if !certificate.may_control() {
@@ -121,7 +121,7 @@ impl Registry {
         if self.moved.is_empty() {
             return Some(known);
         }
-        let name = consensus.local().node(node).ok().flatten().map(|record| record.name);
+        let name = consensus.local_state().node(node).ok().flatten().map(|record| record.name);
         let Some(moved) = name.and_then(|name| self.moved.get(&name)) else { return Some(known) };
         let mut left = self.left.lock();
         // Once there is a majority again, each node reports its new address. From then on, the address in the log counts.
@@ -134,7 +134,7 @@ impl Registered for Registry {
     fn is_registered(&self, certificate: &PeerCertificate) -> bool {
         let node = certificate.identity.node().filter(|_| certificate.identity.cluster() == self.cluster);
         let Some((node, consensus)) = node.zip(self.consensus.get()) else { return false };
-        let record = consensus.local().node(node).ok().flatten();
+        let record = consensus.local_state().node(node).ok().flatten();
         record.is_some_and(|record| record.revoked.is_none() && record.public_key == certificate.public_key)
     }
 }

@@ -14,7 +14,7 @@ use crate::core::Core;
 
 impl PeerCalls for Core {
     fn other_members(&self) -> Vec<NodeId> {
-        let (membership, state) = (self.consensus.membership(), self.consensus.local());
+        let (membership, state) = (self.consensus.membership(), self.consensus.local_state());
         let members = membership.voters.iter().chain(&membership.learners).map(|(node, _)| *node);
         let revoked = |node: NodeId| state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_some());
         members.filter(|node| *node != self.node && !revoked(*node)).collect()

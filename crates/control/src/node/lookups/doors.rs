@@ -89,7 +89,7 @@ async fn open_when_recovered(core: Arc<Core>, lookups: Arc<Lookups>) {
             biased;
             () = stop.cancelled() => return,
             recovered = core.consensus.recovered() => match recovered {
-                Ok(()) => return lookups.open(|| core.consensus.local()),
+                Ok(()) => return lookups.open(|| core.consensus.local_state()),
                 Err(error) => tracing::debug!(%error, "no majority yet; lookups wait for it"),
             },
         }

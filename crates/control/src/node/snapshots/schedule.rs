@@ -72,7 +72,7 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig, node_key: Path
             continue;
         }
         // The node leads, so apart from changes in progress its own state is the newest.
-        let (saving, plan, key, state) = (core.clone(), config.clone(), node_key.clone(), core.consensus.local());
+        let (saving, plan, key, state) = (core.clone(), config.clone(), node_key.clone(), core.consensus.local_state());
         let saved = tokio::task::spawn_blocking(move || save_file(&saving, &plan, &key, state)).await;
         match saved.unwrap_or(Err(ScheduleError::Ended)) {
             Ok((path, position)) => {

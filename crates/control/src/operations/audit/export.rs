@@ -121,7 +121,7 @@ fn send_all(
             let message = "old entries were removed during the export, because of their age or the log's size: start the export again";
             return Err(PublicError::new(ErrorKind::Unavailable, message).into());
         }
-        let caller = Caller::identify(&core.consensus.local(), call, core.now())?;
+        let caller = Caller::identify(&core.consensus.local_state(), call, core.now())?;
         if !require_sight(&caller)?.includes(sight) {
             let message = "this token may read less of the audit log than when the export began: start the export again";
             return Err(PublicError::new(ErrorKind::Denied, message).into());

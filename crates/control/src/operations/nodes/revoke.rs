@@ -114,7 +114,7 @@ pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, types::NodeName
 
 /// Refuses to revoke a control node that is still a member. If it votes, it would still count for majorities, but never answer.
 fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
-    if record.role == NodeRole::Control && core.consensus.membership().holds(node) {
+    if record.role == NodeRole::Control && core.consensus.membership().is_member(node) {
         let name = &record.name;
         let message = format!("{name} is a member of the consensus: run `cinnabar cluster remove {name}` first, then revoke it");
         return Err(PublicError::new(ErrorKind::Precondition, message));

@@ -54,7 +54,7 @@ struct Brake {
     released: Condvar,
 }
 
-impl control::Observer for Brake {
+impl control::ControlObserver for Brake {
     fn applied(&self, _: Position) {
         let on = self.on.lock().unwrap();
         if *on {
@@ -254,7 +254,7 @@ impl Cluster {
         let threads = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let member = self.member(node);
         let clock = Arc::new(Shared(member.clock.clone()));
-        let observer: Option<Arc<dyn control::Observer>> = Some(member.brake.clone());
+        let observer: Option<Arc<dyn control::ControlObserver>> = Some(member.brake.clone());
         let options = ControlOptions { clock, observer, ..ControlOptions::new(self.config(node), metrics()) };
         let control = threads.spawn(Control::start(options)).await.unwrap().unwrap();
         Node::new(control, &member.ground, Some(threads))

@@ -20,7 +20,7 @@ use runtime::{
 use seal::{FileRoot, Kek, KekName, NodeKeyPair, OperatorToken, RecoveryKey, RootProvider, commitment};
 use seams::{Clock, Entropy};
 use state::{
-    CommandBody, Grant, InitCluster, NewNode, Principal, Recipient,
+    CommandBody, EnvelopeHolder, Grant, InitCluster, NewNode, Principal,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, SettingsRecord},
 };
 use store::Drive;
@@ -214,7 +214,7 @@ impl Ground {
             operator: "first-operator".parse::<types::PrincipalName>().unwrap(),
             domain: domain.clone(),
             commitment: *commitment(&name, &kek).unwrap().as_bytes(),
-            envelopes: vec![(Recipient::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped })],
+            envelopes: vec![(EnvelopeHolder::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped })],
             nodes: vec![NewNode {
                 id: self.node,
                 name: "control-1".parse().unwrap(),

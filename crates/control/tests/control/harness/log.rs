@@ -6,7 +6,7 @@ use consensus::{Consensus, ProposeError};
 use runtime::RealDisk;
 use seal::{DekWrap, FileRoot, KeyRing, RootProvider, ValueContext};
 use seams::Clock;
-use state::{Command, CommandBody, Origin, Principal, Recipient, Reply, State};
+use state::{Command, CommandBody, EnvelopeHolder, Origin, Principal, Reply, State};
 use types::{FeatureLevel, Hash, KeyDomain, StoreId, Version};
 
 use super::{CLUSTER, Ground};
@@ -27,7 +27,7 @@ impl Log {
     }
 
     pub(crate) fn state(&self) -> State {
-        self.consensus.local()
+        self.consensus.local_state()
     }
 
     pub(crate) async fn close(self) {
@@ -40,7 +40,7 @@ impl Log {
         let root = FileRoot::open(&RealDisk, &ground.at("root.key")).unwrap();
         let (ring, domain) = (KeyRing::new(CLUSTER), KeyDomain::global());
         let epoch = state.active_kek_epoch(&domain).unwrap().unwrap();
-        let envelope = state.envelope(&domain, epoch.n, Recipient::Root(root.root_key_id())).unwrap().unwrap();
+        let envelope = state.envelope(&domain, epoch.n, EnvelopeHolder::Root(root.root_key_id())).unwrap().unwrap();
         ring.unlock_kek(&root, &domain, epoch.n, &Hash::from_bytes(epoch.commitment), &envelope.bytes).unwrap();
         let (id, record) = state.secret_by_name(store, &secret.parse().unwrap()).unwrap().unwrap();
         let entry = record.versions.iter().find(|entry| entry.version == Version::new(version)).unwrap();

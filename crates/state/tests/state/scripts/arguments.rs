@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, error::Error};
 
 use goldenscript::ArgumentConsumer;
 use state::{
-    AuthorityShare, CommandBody, EnrolNode, Grant, GrantScope, MemberRef, NewSignerSet, NodeEnvelope, Permission, Recipient, Role,
+    AuthorityShare, CommandBody, EnrolNode, EnvelopeHolder, Grant, GrantScope, MemberRef, NewSignerSet, NodeEnvelope, Permission, Role,
     RotateAuthority, TokenHolder,
     record::{
         AuthorityRecord, EnvelopeRecord, MemberKey, ModuleKind, NodeRole, SetSignature, WorkerBinding, WorkerContent, WorkerModule,
@@ -148,8 +148,8 @@ pub(super) fn rotate_authority(args: &mut Args<'_>) -> Result<CommandBody, Failu
     let number: u32 = args.parse()?;
     let recipient = |name: &str| -> Result<_, Failure> {
         let recipient = match name {
-            "recovery" => Recipient::Recovery,
-            node => Recipient::Node(NodeId::new(node.parse()?)),
+            "recovery" => EnvelopeHolder::Recovery,
+            node => EnvelopeHolder::Node(NodeId::new(node.parse()?)),
         };
         Ok((recipient, EnvelopeRecord { bytes: vec![3; 40] }))
     };

@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use goldenscript::Command as Line;
-use state::{Grant, MemberRef, Recipient, SealingDek};
+use state::{EnvelopeHolder, Grant, MemberRef, SealingDek};
 use types::{NodeId, SecretScopes, UnixMillis, Version};
 
 use super::{Args, Failure, Script};
@@ -205,7 +205,7 @@ impl Script {
                 format!("{:?}", authority.envelopes.iter().map(|(recipient, _)| recipient).collect::<Vec<_>>())
             }
             "envelopes" => {
-                let (node, mut held) = (Recipient::Node(NodeId::new(args.parse()?)), Vec::new());
+                let (node, mut held) = (EnvelopeHolder::Node(NodeId::new(args.parse()?)), Vec::new());
                 for epoch in state.all_kek_epochs(None, 100)?.items {
                     if state.envelope(&epoch.domain, epoch.n, node)?.is_some() {
                         held.push(epoch.n.get());
