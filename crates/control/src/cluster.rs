@@ -8,4 +8,5 @@ pub(crate) mod live;
 pub(crate) mod majority;
 pub(crate) mod peers;
 pub(crate) mod scripts;
+pub(crate) mod subscribers;
 pub(crate) mod watermarks;

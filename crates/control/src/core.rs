@@ -1,7 +1,10 @@
 //! [`Core`] holds the parts of a control node that all operations share, such as the log, the keys and the clock.
 
 use std::{
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -12,7 +15,7 @@ use seal::KeyRing;
 use seams::{Clock, Entropy, Spawn, timeout};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use types::{ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, UnixMillis};
+use types::{ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, UnixMillis, to_millis};
 
 use crate::{
     api::limits::RateLimits,
@@ -78,6 +81,17 @@ impl Core {
     pub(crate) fn certified_node<'a>(&self, peer: Option<&'a Peer>) -> Option<(NodeId, &'a PeerCertificate)> {
         let certificate = peer?.certificate().filter(|certificate| certificate.identity.cluster() == self.cluster)?;
         Some((certificate.identity.node()?, certificate))
+    }
+
+    /// Returns the leader, if it was confirmed within the time of an election. The leader that Raft names otherwise may have died long ago.
+    pub(crate) async fn leader(&self) -> Option<NodeId> {
+        let leader = self.consensus.confirmed_leader().await?;
+        self.leader_confirmed_ms.fetch_max(to_millis(self.clock.monotonic()), Ordering::Relaxed);
+        Some(leader)
+    }
+
+    pub(crate) fn time_without_leader(&self) -> Duration {
+        Duration::from_millis(to_millis(self.clock.monotonic()).saturating_sub(self.leader_confirmed_ms.load(Ordering::Relaxed)))
     }
 
     pub(crate) fn is_leader(&self) -> bool {

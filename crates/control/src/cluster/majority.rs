@@ -1,14 +1,10 @@
 //! Finds out whether there is a leader with a majority, for `/readyz`, for a metric, and for what operators see.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use runtime::health::Check;
 use seams::timeout;
 use state::State;
-use types::{NodeId, to_millis};
 use wire::{ErrorKind, PublicError};
 
 use crate::{core::Core, error::damaged};
@@ -25,13 +21,6 @@ const HEARD_WITHIN: Duration = Duration::from_secs(3);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 impl Core {
-    /// Returns the leader, if it was confirmed within the time of an election. The leader that Raft names otherwise may have died long ago.
-    pub(crate) async fn leader(&self) -> Option<NodeId> {
-        let leader = self.consensus.confirmed_leader().await?;
-        self.leader_confirmed_ms.fetch_max(to_millis(self.clock.monotonic()), Ordering::Relaxed);
-        Some(leader)
-    }
-
     /// Returns true if this node hears a leader that has a majority. Heartbeats alone do not prove that, because the leader and this node
     /// may be cut off together. So this asks the leader which members it hears. A leader that does not answer is assumed to have a
     /// majority.
@@ -44,10 +33,6 @@ impl Core {
         let voters = overview.progress.iter().filter(|row| members.votes(row.node));
         let heard = voters.filter(|row| row.contact.is_some_and(|contact| contact <= HEARD_WITHIN)).count();
         heard > members.voters.len() / 2
-    }
-
-    pub(crate) fn time_without_leader(&self) -> Duration {
-        Duration::from_millis(to_millis(self.clock.monotonic()).saturating_sub(self.leader_confirmed_ms.load(Ordering::Relaxed)))
     }
 
     /// Returns this node's own state, if it is not older than the lease. A node that is cut off from its majority does not learn of

@@ -1,22 +1,18 @@
-//! `Feed`: an edge subscribes to changes. Its certificate says which node it is, and the registry says whether it may subscribe.
+//! `Feed`: an edge subscribes to changes. This file connects its gRPC stream with the crate `feed`.
 
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use runtime::listen::Peer;
 use seams::{Clock, Link, LinkClosed, RecvHalf, SendHalf};
-use state::record::NodeRole;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use types::{NodeId, UnixMillis};
-use wire::{
-    ErrorKind, PublicError,
-    internal::{SubscribeDown, SubscribeUp, feed_server::Feed},
-};
+use types::UnixMillis;
+use wire::internal::{SubscribeDown, SubscribeUp, feed_server::Feed};
 
 use super::Services;
-use crate::{api::caller::Caller, core::Core, error::damaged};
+use crate::cluster::subscribers::identify_subscriber;
 
 /// A subscriber must send its first message within this time.
 const HELLO_WITHIN: Duration = Duration::from_secs(10);
@@ -50,30 +46,6 @@ impl Feed for Services {
         });
         Ok(Response::new(ReceiverStream::new(frames)))
     }
-}
-
-/// Returns the node that subscribes, and the time at which its certificate expires.
-async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Result<(NodeId, UnixMillis), PublicError> {
-    let Some((node, certificate)) = core.certified_node(peer) else {
-        return Err(PublicError::new(ErrorKind::Unauthenticated, "the feed is for nodes: connect with a node's certificate"));
-    };
-    if certificate.is_expired(core.now()) {
-        return Err(Caller::expired());
-    }
-    // The key in the registry identifies the node. The certificate is only a lease on that.
-    let record = match core.consensus.local_state().node(node).map_err(damaged)? {
-        // The node may have joined at another control node a moment ago.
-        None => core.newest_state().await?.node(node).map_err(damaged)?,
-        known => known,
-    };
-    let reason = match record {
-        None => "this node is not registered: register it, then it connects by itself",
-        Some(record) if record.public_key != certificate.public_key => "the certificate's key is not the one registered for this node",
-        Some(record) if record.role == NodeRole::Control => "control nodes follow the log, not the feed",
-        // A revoked node may pass: the feed tells it that it was revoked, with a proof.
-        Some(_) => return Ok((node, certificate.not_after)),
-    };
-    Err(PublicError::new(ErrorKind::Denied, reason))
 }
 
 /// The wall clock may be set while a stream is open, so [`sleep_until`] looks at it this often.
