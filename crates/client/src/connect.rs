@@ -110,7 +110,7 @@ fn is_socket(path: &Path) -> bool {
 fn explain_socket_error(socket: &Path, error: io::Error) -> io::Error {
     let meaning = match error.kind() {
         io::ErrorKind::NotFound => "this socket does not exist: the edge has not started yet, or uses another path",
-        io::ErrorKind::ConnectionRefused if !is_socket(socket) => "this is no socket",
+        io::ErrorKind::ConnectionRefused if !is_socket(socket) => "this is not a socket",
         io::ErrorKind::ConnectionRefused => {
             "no edge answers at this socket: it has stopped, or has restarted with a new socket. In a container, mount the folder of the socket and not the socket itself"
         }

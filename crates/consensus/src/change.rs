@@ -150,7 +150,7 @@ impl<R: Runtime> Voter<R> {
         self.await_membership_committed(deadline).await?;
         let interrupted = self.members().joint;
         if interrupted {
-            tracing::info!("finishing a change of the membership that was interrupted");
+            tracing::info!("finishing an interrupted membership change");
             self.commit_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), false, deadline).await?;
         }
         match change {

@@ -60,7 +60,7 @@ pub enum StartError {
         source: Box<dyn std::error::Error + Send + Sync>,
     },
     /// An option is out of range.
-    #[error("bad consensus options: {detail}")]
+    #[error("invalid consensus options: {detail}")]
     Options { detail: String },
     /// The log holds an entry that this voter cannot replay, or the Raft core did not start.
     #[error("the voter did not start: {0}")]

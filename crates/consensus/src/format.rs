@@ -26,7 +26,7 @@ pub(crate) const FORMAT: u8 = 1;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FormatError {
     /// A newer binary wrote the bytes.
-    #[error("{form} has format {found}, this binary knows {FORMAT}: run the newer binary that wrote it")]
+    #[error("{form} has format {found}, but this binary knows only {FORMAT}: run the newer binary that wrote it")]
     Newer { form: &'static str, found: u8 },
     /// The bytes do not have this form.
     #[error("malformed {form}: {detail}")]
@@ -96,7 +96,7 @@ impl Reader {
     }
 
     pub(crate) fn end(self) -> Result<(), FormatError> {
-        if self.rest.is_empty() { Ok(()) } else { Err(self.malformed("bytes follow its end")) }
+        if self.rest.is_empty() { Ok(()) } else { Err(self.malformed("it has trailing bytes")) }
     }
 
     pub(crate) fn log_id(&mut self) -> Result<LogId, FormatError> {
@@ -131,7 +131,7 @@ impl Reader {
         if configs.is_empty() && nodes.is_empty() {
             return Ok(Membership::default());
         }
-        Membership::new(configs, nodes).map_err(|_| self.malformed("a membership without voters, or with a voter that is no node"))
+        Membership::new(configs, nodes).map_err(|_| self.malformed("a membership without voters, or with a voter that is not a node"))
     }
 
     pub(crate) fn stored_membership(&mut self) -> Result<StoredMembership, FormatError> {

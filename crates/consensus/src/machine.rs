@@ -87,7 +87,9 @@ impl Shared {
         let level = state.feature_level().map_err(|error| StopReason(types::with_causes(&error)))?;
         if level > self.level_max {
             let known = self.level_max;
-            return Err(StopReason(format!("the state is of feature level {level}, this node knows up to {known}: update this node")));
+            return Err(StopReason(format!(
+                "the state needs feature level {level}, but this node knows up to {known}: update this node"
+            )));
         }
         Ok(())
     }
@@ -237,7 +239,7 @@ impl<R: Runtime> Machine<R> {
     }
 
     fn stop_voter(&self, reason: StopReason) -> io::Error {
-        tracing::error!(%reason, "the voter stops");
+        tracing::error!(%reason, "the voter is stopping");
         self.core.stop(reason.clone());
         io::Error::other(reason)
     }
@@ -292,7 +294,10 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
         let snapshots = self.snapshots.clone();
         let (standing, state) = self.offload.run(move || snapshots.install(&file)).await?;
         if standing.applied != meta.last_log_id {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the snapshot file covers another log entry than the leader announced"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the snapshot file covers a different log entry than the leader announced",
+            ));
         }
         self.core.check_feature_level(&state).map_err(|reason| self.stop_voter(reason))?;
         let state = if mutation::is_on(Mutation::SnapshotMerged) { on_top(&self.state, state) } else { state };

@@ -285,7 +285,7 @@ impl Snapshots {
         if meta_of(&label.standing) != *meta {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the file covers another log entry or membership than the leader announced",
+                "the file covers a different log entry or membership than the leader announced",
             ));
         }
         self.open_file(path)

@@ -203,7 +203,7 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
 
 fn check_voters(node: NodeId, voters: &BTreeMap<NodeId, String>) -> Result<(), String> {
     if !voters.contains_key(&node) {
-        return Err(format!("the first membership does not hold this node, {node}"));
+        return Err(format!("the first membership does not include this node, {node}"));
     }
     if voters.len() > MEMBERS_MAX {
         return Err(format!("{} voters are configured, but at most {MEMBERS_MAX} are allowed", voters.len()));

@@ -181,7 +181,7 @@ impl<R: Runtime> Voter<R> {
         let deposed = async {
             let mut server = self.raft.server_metrics();
             while server.borrow_watched().current_leader == Some(leader.get()) && server.changed().await.is_ok() {}
-            LeaderAnswer::Unknown(PeerError::Failed { to: leader, reason: "it no longer leads".to_owned() }.to_string())
+            LeaderAnswer::Unknown(PeerError::Failed { to: leader, reason: "it is no longer the leader".to_owned() }.to_string())
         };
         select(pin!(answer), pin!(deposed)).await.factor_first().0
     }

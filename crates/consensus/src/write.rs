@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// A leader does not propose a command for one of these reasons.
-const OVERLOADED: &str = "the leader had too much to do: the command waited until its deadline";
+const OVERLOADED: &str = "the leader was overloaded: the command waited until its deadline";
 const CLOCKS_UNKNOWN: &str = "the leader has just started, and does not know the clocks of the other voters yet";
 
 impl<R: Runtime> Voter<R> {
@@ -110,7 +110,7 @@ impl<R: Runtime> Voter<R> {
                 self.await_applied(index, left.saturating_sub(R::Instant::now() - asked)).await;
                 answer
             }
-            LeaderAnswer::NotLeader(_) => LeaderAnswer::NotDone(format!("node {} no longer leads", leader.0)),
+            LeaderAnswer::NotLeader(_) => LeaderAnswer::NotDone(format!("node {} is no longer the leader", leader.0)),
             answer => answer,
         }
     }

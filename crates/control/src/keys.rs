@@ -201,7 +201,7 @@ pub(crate) fn open_value(
     record: &state::record::SecretRecord,
     value_id: ValueId,
 ) -> Result<seal::Plaintext, PublicError> {
-    let gone = || PublicError::new(ErrorKind::Precondition, "the source's value was replaced meanwhile: try again");
+    let gone = || PublicError::new(ErrorKind::Precondition, "the source's value was replaced in the meantime: try again");
     let value = state.value(secret, value_id).map_err(damaged)?.ok_or_else(gone)?;
     let dek = state.dek(record.account, value.dek).map_err(damaged)?.ok_or_else(gone)?;
     let wrap = dek.wrap(&value.domain).ok_or_else(gone)?;

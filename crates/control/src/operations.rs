@@ -48,7 +48,7 @@ const LIFETIME_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 fn compute_end(field: &str, now: UnixMillis, lifetime_ms: u64) -> Result<Option<UnixMillis>, FieldError> {
     let lifetime = Duration::from_millis(lifetime_ms);
     if lifetime > LIFETIME_MAX {
-        return Err(FieldError::new(field, "is longer than 100 years; leave it out for a token without an end"));
+        return Err(FieldError::new(field, "is longer than 100 years; leave it out for a token that never expires"));
     }
     Ok((lifetime_ms > 0).then(|| now.plus(lifetime)))
 }

@@ -87,7 +87,7 @@ impl Edge {
         let pair = ensure_node_key(&config.keys.node, &*entropy)?;
         let data = &config.node.data_dir;
         disk.create_dir_all(data).map_err(EdgeError::disk("create the folder (node.data_dir)", data))?;
-        let owner = std::fs::metadata(data).map_err(EdgeError::disk("look at the folder (node.data_dir)", data))?.uid();
+        let owner = std::fs::metadata(data).map_err(EdgeError::disk("inspect the folder (node.data_dir)", data))?.uid();
         let lock = runtime::DataLock::acquire(data)?;
         runtime::prepare_room(data);
         let listen = &config.listen;
@@ -107,7 +107,7 @@ impl Edge {
         let mark = Arc::new(RevocationMark::new(Arc::clone(&disk), data));
         let glue = Glue { node, serving, keys: Arc::clone(&keys), mark: Arc::clone(&mark), observer };
         if mark.is_set()? {
-            glue.revoke_node("it was marked so in an earlier run");
+            glue.revoke_node("an earlier run recorded the revocation");
         }
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let readiness = Readiness::new();
@@ -162,7 +162,7 @@ impl Edge {
         let offer = make_offer(&config, &lookup, &source, &tasks).await.with_http(Arc::new(workers).router());
         doors.open(offer, &config.connections, server_tls, &tasks, &clock);
         let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
-        tasks.spawn("health", Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health door ended"))));
+        tasks.spawn("health", Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health endpoint has stopped"))));
         tasks.spawn("status", Box::pin(status::watch(Arc::clone(&source), Arc::clone(&checks), tasks.token().child_token())));
         let edge = Self { addresses, lookup, checks, source, tasks, _lock: lock };
         let status = edge.status();

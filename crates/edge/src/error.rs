@@ -28,14 +28,14 @@ pub enum EdgeError {
     #[error("edge: the node key file (keys.node) cannot be used")]
     NodeKeyFile(#[from] SecretFileError),
     /// The file was read, but has no valid key.
-    #[error("edge: the node key in {path} (keys.node) cannot be used: put it back as it was, or revoke the edge and let it join anew")]
+    #[error("edge: the node key in {path} (keys.node) cannot be used: put it back as it was, or revoke the edge and let it join again")]
     NodeKey {
         path: PathBuf,
         #[source]
         source: SealError,
     },
     #[error(
-        "edge: the first signer set in {path} (keys.signers) cannot be used: {detail}; put it back as it was, or export it anew on a control node"
+        "edge: the first signer set in {path} (keys.signers) cannot be used: {detail}; put it back as it was, or export it again on a control node"
     )]
     Signers { path: PathBuf, detail: String },
     #[error("edge: cannot {operation} {path}")]

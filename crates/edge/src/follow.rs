@@ -80,7 +80,7 @@ impl FollowerTask {
             tracing::error!(
                 error = chain,
                 retry_in_ms = pause.as_millis() as u64,
-                "following has failed; this edge keeps serving its last good state, and tries again after a pause"
+                "cannot follow the control plane; this edge keeps serving its last verified state, and tries again after a pause"
             );
             self.health.send_replace(FollowerHealth::Failed(chain));
             tokio::select! {
@@ -115,7 +115,7 @@ impl FollowerTask {
             // The follower has ended. The caller handles that, so this must never complete.
             std::future::pending::<()>().await;
         }
-        while !self.glue.revoke_node("a control node has shown the signed revocation") {
+        while !self.glue.revoke_node("a control node sent the signed revocation") {
             self.clock.sleep(REOPEN_MAX).await;
         }
     }

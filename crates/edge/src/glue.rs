@@ -23,14 +23,14 @@ impl Glue {
     /// Returns false if the disk has not recorded all of that; the caller should then try again.
     pub(crate) fn revoke_node(&self, by: &'static str) -> bool {
         if !self.serving.is_revoked() {
-            tracing::error!(node = %self.node, by, remedy = self.mark.remedy(), "this node has been revoked: it serves nothing more and drops its keys");
+            tracing::error!(node = %self.node, by, remedy = self.mark.remedy(), "this node has been revoked: it stops serving and drops its keys");
         }
         self.keys.forget();
         self.serving.revoke();
         let erased = self.keys.erase();
         let marked = self.mark.set();
         if let Err(error) = &marked {
-            tracing::error!(%error, "cannot write the file that keeps this revoked node from serving after a restart; this is tried again");
+            tracing::error!(%error, "cannot write the file that keeps this revoked node from serving after a restart; will try again");
         }
         erased && marked.is_ok()
     }
@@ -43,7 +43,7 @@ impl Publish for Glue {
         match root.state.node(self.node) {
             Ok(Some(record)) if record.revoked.is_some() => {
                 // The result does not matter: this state is on disk, so the next start finds the revocation again.
-                self.revoke_node("the chain says so");
+                self.revoke_node("the signed state lists it as revoked");
             }
             Ok(_) => {}
             Err(error) => tracing::error!(%error, "this node's record cannot be read: this copy is damaged"),

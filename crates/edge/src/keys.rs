@@ -179,7 +179,7 @@ impl EdgeKeys {
             self.disk.sync_dir(&self.folder)
         });
         if let Err(error) = &removed {
-            tracing::error!(%error, "the key envelopes of this revoked node cannot be removed; it is tried again");
+            tracing::error!(%error, "the key envelopes of this revoked node cannot be removed; this edge will try again");
         }
         removed.is_ok()
     }
@@ -215,7 +215,7 @@ impl EdgeKeys {
             let path = self.path(&epoch);
             let removed = remove(&*self.disk, &path).and_then(|()| remove(&*self.disk, &path.with_extension("envelope.new")));
             if let Err(error) = removed {
-                tracing::warn!(domain = %epoch.0, epoch = %epoch.1, %error, "the envelope of a destroyed KEK epoch cannot be removed; it is tried again");
+                tracing::warn!(domain = %epoch.0, epoch = %epoch.1, %error, "the envelope of a destroyed KEK epoch cannot be removed; this edge will try again");
                 inner.unremoved.insert(epoch);
             }
         }
@@ -287,7 +287,7 @@ impl KeyReceiver for EdgeKeys {
                 continue;
             }
             if inner.waiting.len() >= WAITING_MAX && !inner.waiting.contains_key(&epoch) {
-                tracing::warn!(max = WAITING_MAX, "too many key envelopes came; the rest is ignored until this edge connects again");
+                tracing::warn!(max = WAITING_MAX, "received too many key envelopes; the rest are ignored until this edge connects again");
                 break;
             }
             // This envelope may replace one that did not open, so its file must be written again.

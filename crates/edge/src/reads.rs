@@ -40,7 +40,7 @@ impl Reporter {
             add_rows(&mut waiting, self.served.take());
             let Some(endpoint) = endpoints.next().filter(|_| !waiting.is_empty()) else { continue };
             if let Err(error) = cancel.run_until_cancelled(self.report(endpoint, &mut waiting)).await.unwrap_or(Ok(())) {
-                tracing::debug!(to = %endpoint, reason = error.message, "the report of who read which secrets could not be sent; it is sent again later");
+                tracing::debug!(to = %endpoint, reason = error.message, "the report of who read which secrets could not be sent; this edge will try again");
             }
         }
     }

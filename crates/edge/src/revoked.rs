@@ -41,7 +41,7 @@ impl RevocationMark {
                 Ok(true)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(source) => Err(EdgeError::Disk { operation: "look for the mark of a revocation", path: self.path(), source }),
+            Err(source) => Err(EdgeError::Disk { operation: "check for the revocation marker", path: self.path(), source }),
         }
     }
 

@@ -80,10 +80,11 @@ impl StatusSource {
         }
         let clock_behind = serving.clock_behind();
         if clock_behind > CLOCK_BEHIND_MAX {
-            problems.push("this node's clock is behind a time that has passed already: set the clock with `chronyc makestep`".to_owned());
+            problems
+                .push("this node's clock shows a time that is known to be in the past: set the clock with `chronyc makestep`".to_owned());
         }
         if synced && !serving.fresh_enough() {
-            problems.push("the copy is too old to serve: this edge has had no word of the control plane for too long".to_owned());
+            problems.push("the copy is too old to serve: this edge has not heard from the control plane for too long".to_owned());
         }
         let crowded = self.entrance.describe_recent_refusals();
         problems.extend(crowded.map(str::to_owned));

@@ -66,7 +66,7 @@ impl Upstream {
     ) -> Result<(), String> {
         let known_key = match (record, told) {
             (Some(record), _) if record.role != NodeRole::Control => {
-                return Err(format!("the server is node {node}, which is no control node"));
+                return Err(format!("the server is node {node}, which is not a control node"));
             }
             (Some(record), _) if record.revoked.is_some() => return Err(format!("the server is node {node}, which was revoked")),
             (Some(record), _) => Some(&record.public_key),
@@ -79,10 +79,10 @@ impl Upstream {
         match known_key {
             Some(key) if *key != server.public_key => Err(format!("the server's key is not the one registered for node {node}")),
             Some(_) if expired && !self.expired => Err(format!(
-                "the certificate of node {node} has expired, or its CA is not believed here. If this lasts longer than a few minutes, compare the clocks of both nodes with `chronyc tracking`"
+                "the certificate of node {node} has expired, or its CA is not trusted here. If this lasts longer than a few minutes, compare the clocks of both nodes with `chronyc tracking`"
             )),
             None if expired => Err(format!(
-                "the server is node {node}, which this edge does not know yet, and its certificate has expired, or its CA is not believed here"
+                "the server is node {node}, which this edge does not know yet, and its certificate has expired, or its CA is not trusted here"
             )),
             Some(_) | None => Ok(()),
         }
@@ -142,11 +142,11 @@ mod tests {
         let control = || Some(record(NodeRole::Control, KEY, false));
         let cases = [
             ("a control node", judged(control(), &[], false, false), ""),
-            ("an edge", judged(Some(record(NodeRole::Edge, KEY, false)), &[], false, false), "no control node"),
+            ("an edge", judged(Some(record(NodeRole::Edge, KEY, false)), &[], false, false), "not a control node"),
             (
                 "an edge, told of as a control node",
                 judged(Some(record(NodeRole::Edge, KEY, false)), &[(7, KEY)], false, false),
-                "no control node",
+                "not a control node",
             ),
             ("a revoked one", judged(Some(record(NodeRole::Control, KEY, true)), &[(7, KEY)], false, true), "revoked"),
             ("another key", judged(Some(record(NodeRole::Control, b"other", false)), &[(7, KEY)], false, false), "not the one registered"),

@@ -18,13 +18,13 @@ pub enum EnrolError {
     },
     #[error(transparent)]
     File(#[from] SecretFileError),
-    #[error("{} is damaged: {detail}. Restore the file, or revoke the node and let it join anew", path.display())]
+    #[error("{} is damaged: {detail}. Restore the file, or revoke the node and let it join again", path.display())]
     Damaged {
         path: PathBuf,
         /// The kind of damage, such as "it is empty".
         detail: String,
     },
-    #[error("{} has no join token that can be used: {detail}. `cinnabar node token create` makes a new one", path.display())]
+    #[error("{} has no usable join token: {detail}. `cinnabar node token create` makes a new one", path.display())]
     Token {
         path: PathBuf,
         /// The mistake, such as "it holds no text".
@@ -39,11 +39,11 @@ pub enum EnrolError {
     Issue(#[from] IssueError),
     #[error("cannot set up TLS")]
     Tls(#[from] TlsError),
-    #[error("the certificate that came names no node")]
+    #[error("the received certificate does not name a node")]
     Identity(#[from] IdentityError),
     #[error(transparent)]
     Seal(#[from] seal::SealError),
-    #[error("what {endpoint} sent cannot be used: {detail}")]
+    #[error("the reply from {endpoint} cannot be used: {detail}")]
     Reply {
         endpoint: String,
         /// The problem, such as "it holds no certificate".

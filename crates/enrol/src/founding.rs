@@ -84,7 +84,7 @@ impl Founding {
         match bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first) {
             Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|error| damaged(error.to_string())),
             Some((&got, _)) if got > FORMAT => Err(damaged(format!("its format is {got}; this version knows {FORMAT}"))),
-            _ => Err(damaged("it does not begin as a founding file does".to_owned())),
+            _ => Err(damaged("it is not a founding file".to_owned())),
         }
     }
 

@@ -137,7 +137,7 @@ async fn ask_until_admitted<'a>(
         }
         let attempts = attempts.join("; ");
         if !believed || options.endpoints.is_empty() {
-            let what = "joining (is the token of this cluster, and are these its control nodes?)";
+            let what = "joining (is the token for this cluster, and are these its control nodes?)";
             return Err(EnrolError::Nowhere { what, attempts });
         }
         let wait = backoff.next_pause();
@@ -176,7 +176,7 @@ impl CheckedReply {
         check_clock(options.clock, &leaf, endpoint)?;
         // Take the last one with this fingerprint. Those before it lead to it from former CAs, and have the same key.
         let authority = certificates.iter().rfind(|der| authority_fingerprint(der) == Some(token.ca()));
-        let authority = authority.ok_or_else(|| wrong("it does not hold the CA of the token"))?.clone();
+        let authority = authority.ok_or_else(|| wrong("it does not contain the CA that the token names"))?.clone();
         let signers = SignerSetRecord::decode(&reply.signer_set_encoded).map_err(|error| wrong(&error.to_string()))?;
         if signers.hash(cluster) != token.signers() {
             return Err(wrong("its signer set is not the one that the token pins"));
@@ -309,7 +309,7 @@ mod tests {
             ("another key", reply(&issuer, &other, CLUSTER, 7, NOW), "another node or key"),
             ("another node", reply(&issuer, &key, CLUSTER, 8, NOW), "another node or key"),
             ("another cluster", reply(&issuer, &key, elsewhere, 7, NOW), "another node or key"),
-            ("another CA", reply(&stranger, &key, CLUSTER, 7, NOW), "does not hold the CA of the token"),
+            ("another CA", reply(&stranger, &key, CLUSTER, 7, NOW), "does not contain the CA"),
             ("other signers", JoinReply { signer_set_encoded: signers(2).encode(), ..good.clone() }, "not the one that the token pins"),
             ("no signers", JoinReply { signer_set_encoded: Vec::new().into(), ..good.clone() }, "cannot be used"),
             ("another role", JoinReply { role: EnrolledRole::Control.into(), ..good.clone() }, "makes node 7 a control node"),

@@ -45,7 +45,7 @@ impl NodeKey {
     fn parse(path: &Path, bytes: Vec<u8>) -> Result<Self, EnrolError> {
         let bytes = Zeroizing::new(bytes);
         let damaged = |detail: &str| EnrolError::Damaged { path: path.to_owned(), detail: detail.to_owned() };
-        let pem = std::str::from_utf8(&bytes).map_err(|_| damaged("it is no PEM text"))?;
+        let pem = std::str::from_utf8(&bytes).map_err(|_| damaged("it is not in PEM format"))?;
         KeyPair::from_pem(pem).map(Self).map_err(|_| damaged("it holds no private key in PEM form"))
     }
 

@@ -280,7 +280,7 @@ impl Renewal {
                     memory.trusted = Some(trust.pem());
                 }
                 Err(error) => {
-                    tracing::error!(node = %self.name, error, "the certificate authorities that are believed now cannot be taken over; it is tried again");
+                    tracing::error!(node = %self.name, error, "cannot load the new list of trusted certificate authorities; this node will try again");
                     return;
                 }
             }
@@ -290,7 +290,7 @@ impl Renewal {
         if by_another && !memory.hurried {
             memory.hurried = true;
             memory.due = memory.due.min(self.clock.wall().plus(jittered(&*self.entropy, REPLACED_SPREAD)));
-            tracing::info!(node = %self.name, "the certificate authority was replaced: this node trades its certificate");
+            tracing::info!(node = %self.name, "the certificate authority was replaced: this node is requesting a new certificate");
         } else if !by_another {
             memory.hurried = false;
         }
@@ -320,7 +320,7 @@ impl Renewal {
                 memory.stray_since = None;
             }
             Err(error) => {
-                tracing::error!(node = %self.name, error, "the certificate authorities that are believed now cannot be taken over; it is tried again");
+                tracing::error!(node = %self.name, error, "cannot load the new list of trusted certificate authorities; this node will try again");
             }
         }
     }
@@ -366,11 +366,11 @@ impl Renewal {
         let left = held.not_after.since(now);
         let error = types::with_causes(error);
         if held.is_expired(now) {
-            tracing::error!(node = %self.name, error, ?again_in, "this node's certificate has EXPIRED and cannot be renewed: others refuse it until it is");
+            tracing::error!(node = %self.name, error, ?again_in, "this node's certificate has EXPIRED and cannot be renewed: other nodes refuse it until it is renewed");
         } else if left < life / 6 {
-            tracing::error!(node = %self.name, error, ?again_in, ?left, "this node's certificate ends soon and cannot be renewed");
+            tracing::error!(node = %self.name, error, ?again_in, ?left, "this node's certificate expires soon and cannot be renewed");
         } else {
-            tracing::warn!(node = %self.name, error, ?again_in, ?left, "this node's certificate was not renewed; it is tried again");
+            tracing::warn!(node = %self.name, error, ?again_in, ?left, "cannot renew this node's certificate; this node will try again");
         }
     }
 }

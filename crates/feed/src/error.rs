@@ -19,7 +19,7 @@ pub enum Fault {
     /// This message is not allowed at this point of the protocol.
     #[error("protocol: {0}")]
     Protocol(&'static str),
-    #[error("{what}: {got} bytes came, but at most {max} are allowed")]
+    #[error("{what}: got {got} bytes, but at most {max} are allowed")]
     TooLarge { what: &'static str, got: u64, max: u64 },
     /// The next state does not fit into the memory that this edge may use. The last state that fitted stays in service.
     #[error(
@@ -28,23 +28,23 @@ pub enum Fault {
     IndexFull { at: Position, got: u64, max: u64 },
     #[error("the data is signed for cluster {got}, but this node is in cluster {want}")]
     WrongCluster { got: ClusterId, want: ClusterId },
-    #[error("it belongs to chain {got}, followed is {want}")]
+    #[error("it belongs to chain {got}, but this node follows {want}")]
     WrongChain { got: ChainId, want: ChainId },
     /// The position has another generation than ours. Only a recovery that the offline key signed may change the generation.
-    #[error("{got} is of another generation than {have}; only a signed recovery of the control plane may change it")]
+    #[error("{got} belongs to a different generation than {have}; only a signed recovery of the control plane may change it")]
     WrongGeneration { got: Position, have: Position },
     /// The recovery key has not signed the beginning of this generation, or the statement does not fit.
     #[error("generation {generation} is not trusted: {detail}")]
     UntrustedGeneration { generation: Generation, detail: String },
     /// The other side follows another generation. Either a newer generation has replaced it, or it is newer itself and has no signed
     /// statement to prove that. `at` is the position held here.
-    #[error("the control node has another generation than this edge, which is at {at} ({detail}). The edge keeps its state")]
+    #[error("the control node is in a different generation than this edge, which is at {at} ({detail}). The edge keeps its state")]
     OtherGeneration { at: Position, detail: String, retry_after_ms: u64 },
     /// At least one change set is missing between the last one here and the one that came.
     #[error("gap: expected revision after {have}, got {got}")]
     Gap { have: Position, got: Position },
     /// A change set came again that the chain here already contains.
-    #[error("repeat: {got} came again, the chain stands at {have}")]
+    #[error("repeat: {got} arrived again, but the chain is already at {have}")]
     Repeat { have: Position, got: Position },
     /// The change set names another predecessor than the last change set here.
     #[error("wrong previous hash at {at}: the change set does not follow the last one on this edge")]
@@ -73,20 +73,20 @@ pub enum Fault {
     #[error("signer set {version} is not trusted: {detail}")]
     UntrustedSignerSet { version: u32, detail: String },
     /// The seal covers another position than that of the last change set.
-    #[error("the seal is for {sealed}, the change sets end at {have}")]
+    #[error("the seal is for {sealed}, but the change sets end at {have}")]
     SealElsewhere { sealed: Position, have: Position },
     #[error("the chain hash at {at} is not the sealed one")]
     SealedChainHash { at: Position },
     #[error("the state root at {at} is not the sealed one")]
     SealedStateRoot { at: Position },
     /// The checkpoint is not newer than the last one. This happens when the follower changes to a control node that is a tick behind.
-    #[error("checkpoint of {} ms is not newer than the last, of {} ms", got.get(), have.get())]
+    #[error("the checkpoint at {} ms is not newer than the previous one at {} ms", got.get(), have.get())]
     OldCheckpoint { got: UnixMillis, have: UnixMillis },
     /// The checkpoint covers a position that this follower has not received.
-    #[error("checkpoint for {got}, the chain here stands at {have}")]
+    #[error("the checkpoint is for {got}, but the chain here is at {have}")]
     CheckpointAhead { got: Position, have: Position },
     /// The checkpoint names the position held here with another chain hash or state root, so two histories exist.
-    #[error("checkpoint at {at} names another state than the one held: a fork")]
+    #[error("checkpoint at {at} does not match this edge's state: a fork")]
     CheckpointFork { at: Position },
     /// A chunk of a snapshot does not match the sealed state root: a record is missing, changed or added. Chunks count from 0.
     #[error("chunk {chunk} of the snapshot at {at} does not match what the control plane signed: {detail}")]

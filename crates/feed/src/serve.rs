@@ -135,7 +135,7 @@ async fn serve(
     sender.send(Message::Welcome(welcome)).await?;
     tokio::select! {
         biased;
-        () = claim.superseded() => Err(refuse(RefusedKind::Duplicate, "the node opened another stream; this one is cut")),
+        () = claim.superseded() => Err(refuse(RefusedKind::Duplicate, "the node opened another stream, so this one is closed")),
         end = watch_registry(registry, publisher, session.node, greeting.level) => end,
         end = receive_acks(receiver, publisher, &claim) => end,
         end = stream_down(sender, publisher, &claim, greeting) => end,
@@ -145,7 +145,7 @@ async fn serve(
 /// Receives the hello and checks its cluster, node, chain and feature level.
 async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Publisher, session: &Session) -> Result<Greeting, ServeEnd> {
     let first = timeout(&*publisher.parts.clock, session.hello_within, receiver.recv()).await;
-    let first = first.ok_or_else(|| refuse(RefusedKind::TooSlow, "no hello came"))?.map_err(ServeEnd::Closed)?;
+    let first = first.ok_or_else(|| refuse(RefusedKind::TooSlow, "no hello was received"))?.map_err(ServeEnd::Closed)?;
     let Some(Up::Hello(hello)) = first.message else {
         return Err(refuse(RefusedKind::Protocol, "the first message must be a hello"));
     };
@@ -153,7 +153,7 @@ async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Pub
         return Err(refuse(RefusedKind::WrongCluster, format!("this is cluster {}", publisher.options.cluster)));
     }
     if hello.node != session.node.get() {
-        let message = format!("the hello names node {}, the connection is node {}'s", hello.node, session.node);
+        let message = format!("the hello names node {}, but the connection belongs to node {}", hello.node, session.node);
         return Err(refuse(RefusedKind::NotRegistered, message));
     }
     if hello.chain != CHAIN.get() {
@@ -161,7 +161,7 @@ async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Pub
     }
     let level = FeatureLevel::new(hello.feature_level);
     check_feature_level(publisher, level)?;
-    let bad = |_| refuse(RefusedKind::Protocol, "the hello's hash has not 32 bytes");
+    let bad = |_| refuse(RefusedKind::Protocol, "the hello's hash is not 32 bytes long");
     let held = match hello.position {
         Some(position) => Some((position.into(), hash_from_bytes(&hello.chain_hash).map_err(bad)?)),
         None => None,
@@ -195,7 +195,7 @@ fn check_history(publisher: &Publisher, greeting: &Greeting) -> Result<(), Serve
     if let Some(held) = newer {
         metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);
         tracing::error!(%held, %head, "an edge is in a newer generation, so a recovery has replaced this control plane. Stop this node with `systemctl stop cinnabar-control`");
-        let message = format!("this control plane is of generation {}, which a recovery has replaced", head.generation);
+        let message = format!("this control plane is in generation {}, which a recovery has replaced", head.generation);
         return Err(refuse(RefusedKind::Generation, message));
     }
     match greeting.marks.iter().find(|(position, hash)| publisher.contradicts(*position, *hash)) {
@@ -221,7 +221,7 @@ fn check_feature_level(publisher: &Publisher, level: FeatureLevel) -> Result<(),
     if level >= in_force {
         return Ok(());
     }
-    let message = format!("the cluster is at feature level {in_force}, the node knows {level}: upgrade it");
+    let message = format!("the cluster is at feature level {in_force}, but the node supports only {level}: upgrade it");
     Err(refuse(RefusedKind::FeatureLevel, message))
 }
 
@@ -251,8 +251,8 @@ async fn receive_acks(
             return Err(refuse(RefusedKind::Protocol, "only acknowledgements follow the hello"));
         };
         let position: Position = ack.position.ok_or_else(|| refuse(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
-        let hash =
-            hash_from_bytes(&ack.chain_hash).map_err(|_| refuse(RefusedKind::Protocol, "an acknowledgement's hash has not 32 bytes"))?;
+        let hash = hash_from_bytes(&ack.chain_hash)
+            .map_err(|_| refuse(RefusedKind::Protocol, "an acknowledgement's hash is not 32 bytes long"))?;
         if position > publisher.head() {
             return Err(refuse(RefusedKind::Protocol, format!("{position} is acknowledged, but was never sent")));
         }
@@ -261,7 +261,7 @@ async fn receive_acks(
         }
         metrics::counter!("cinnabar_feed_acks_total").increment(1);
         if !claim.acknowledge(position, FeatureLevel::new(ack.feature_level)) {
-            return Err(refuse(RefusedKind::Duplicate, "the node opened another stream; this one is cut"));
+            return Err(refuse(RefusedKind::Duplicate, "the node opened another stream, so this one is closed"));
         }
     }
 }
@@ -364,7 +364,7 @@ async fn plan_snapshot(
         planner.cut_snapshot(resume, base)
     };
     let cut = run_blocking(&*publisher.parts.offload, work).await;
-    Ok(cut.map_err(|_| refuse(RefusedKind::Unavailable, "the snapshot could not be cut"))??)
+    Ok(cut.map_err(|_| refuse(RefusedKind::Unavailable, "cannot prepare the snapshot"))??)
 }
 
 /// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would refuse the snapshot
@@ -406,7 +406,7 @@ async fn send_snapshot(
     let marks = marks_to_proto(&publisher.marks_until(cut.position()));
     sender.send(Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) })).await?;
     for index in first_chunk..cut.chunks() {
-        let chunk = cut.make_chunk(index).ok_or_else(|| refuse(RefusedKind::Unavailable, "a snapshot's chunk cannot be made"))?;
+        let chunk = cut.make_chunk(index).ok_or_else(|| refuse(RefusedKind::Unavailable, "cannot build a snapshot chunk"))?;
         metrics::counter!("cinnabar_feed_snapshot_sent_bytes_total").increment(chunk.records.len() as u64);
         sender.send(Message::SnapshotChunk(chunk)).await?;
     }
@@ -429,7 +429,7 @@ impl Sender {
         let sending = self.half.send(SubscribeDown { message: Some(message) });
         let Some(sent) = timeout(&*self.publisher.parts.clock, self.within, sending).await else {
             self.is_stuck = true;
-            return Err(refuse(RefusedKind::TooSlow, "the subscriber does not read"));
+            return Err(refuse(RefusedKind::TooSlow, "the subscriber has stopped reading"));
         };
         sent.map_err(ServeEnd::Closed)
     }
@@ -441,7 +441,7 @@ fn refuse(kind: RefusedKind, message: impl Into<String>) -> ServeEnd {
 
 fn refuse_fork(position: Position) -> ServeEnd {
     metrics::counter!("cinnabar_feed_forks_total").increment(1);
-    tracing::error!(%position, "fork: an edge has another history than this control node. Check if one of them was restored from an old backup");
+    tracing::error!(%position, "fork: an edge has a different history than this control node. Check if one of them was restored from an old backup");
     refuse(RefusedKind::Fork, format!("another history at {position}"))
 }
 

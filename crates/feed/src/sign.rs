@@ -155,10 +155,10 @@ fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGen
     let statement = &signed.statement;
     let refuse = |detail: String| Err(Fault::UntrustedGeneration { generation: statement.generation(), detail });
     if statement.cluster != cluster {
-        return refuse(format!("its statement is of cluster {}", statement.cluster));
+        return refuse(format!("its statement is for cluster {}", statement.cluster));
     }
     if statement.chain != CHAIN {
-        return refuse(format!("its statement is of chain {}", statement.chain));
+        return refuse(format!("its statement is for chain {}", statement.chain));
     }
     if !is_valid_signature(recovery, &statement.signing_bytes(), &signed.signature) {
         return refuse("its statement is not signed by the recovery key that is pinned here".into());
@@ -220,14 +220,14 @@ impl Trust {
         let generation = statement.generation();
         let refuse = |detail: String| Err(Fault::UntrustedGeneration { generation, detail });
         let Some(recovery) = &self.anchor.recovery else {
-            return refuse("no recovery key is known here, by which it could be verified; enrol this node anew".into());
+            return refuse("this node has no recovery key to verify it with; enrol this node again".into());
         };
         verify_generation(self.cluster, recovery, &signed)?;
         if generation <= have.generation || self.announced.as_ref().is_some_and(|other| other.statement.generation() >= generation) {
             return Ok(());
         }
         if statement.begins.revision <= have.revision {
-            return refuse(format!("it begins at {}, which is not above {have}, where this node stands", statement.begins));
+            return refuse(format!("it begins at {}, which is not after this node's position {have}", statement.begins));
         }
         self.announced = Some(signed);
         Ok(())
@@ -281,7 +281,7 @@ impl Trust {
         let generation = state.generation();
         let untrusted = |detail: &str| Fault::UntrustedGeneration { generation, detail: detail.into() };
         if generation < self.generation.max(self.floor) {
-            return Err(untrusted("a newer one was followed here before"));
+            return Err(untrusted("this node has already followed a newer one"));
         }
         let Some(signed) = read_generation_start(state, generation)? else {
             return match self.set {
@@ -294,7 +294,7 @@ impl Trust {
             Some(recovery) => verify_generation(self.cluster, recovery, &signed)?,
             // The edge was enrolled in this generation, so its pinned set belongs to it.
             None if self.set.is_none() => return self.find_pinned_set(state, statement.signer_set),
-            None => return Err(untrusted("no recovery key is known here, by which it could be verified; enrol this node anew")),
+            None => return Err(untrusted("this node has no recovery key to verify it with; enrol this node again")),
         }
         signer_set_at(state, statement.signer_set)
             .filter(|set| set.hash(self.cluster) == statement.signer_set_hash)
@@ -309,7 +309,9 @@ impl Trust {
             return Err(refuse("its record is missing or damaged"));
         }
         let pinned = sets.find(|set| set.hash(self.cluster) == self.anchor.first_signer_set);
-        pinned.ok_or_else(|| refuse(if first == 1 { "it is not the pinned first set" } else { "no set from it on is the pinned one" }))
+        pinned.ok_or_else(|| {
+            refuse(if first == 1 { "it is not the pinned first set" } else { "neither it nor a later set is the pinned one" })
+        })
     }
 
     /// Tells if `verify` already has the right set for a signature made at `at` under this version.

@@ -324,7 +324,7 @@ impl SnapshotBuilder {
         let at = self.head.position;
         let missing = |detail: String| Fault::SnapshotWhole { at, detail };
         if self.next != self.chunks {
-            return Err(missing(format!("{} of {} chunks came", self.next, self.chunks)));
+            return Err(missing(format!("only {} of {} chunks arrived", self.next, self.chunks)));
         }
         let mut proven = self.proven;
         let held = self.base.bucket_hashes();

@@ -156,7 +156,7 @@ fn describe_mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigE
     let header = text.lines().nth(line.saturating_sub(1)).and_then(|line| line.trim().strip_prefix('[')?.strip_suffix(']'));
     let message = match header {
         Some(header) if error.message() == "duplicate key" => {
-            format!("there is a section [{header}] above already: put all its keys there")
+            format!("there is already a section [{header}] above: put all its keys there")
         }
         _ => reword_message(error.message()).replace("[[…]]", &format!("[[{}]]", header.unwrap_or("…"))),
     };
@@ -166,7 +166,7 @@ fn describe_mistake(path: &Path, text: &str, error: &toml::de::Error) -> ConfigE
     };
     let hidden = text.lines().nth(line.saturating_sub(1)).and_then(|line| line.chars().find(|c| !types::is_visible(*c) && *c != '\t'));
     let message = match hidden {
-        Some(hidden) => format!("{message}. This line holds {}, which nobody sees: delete it", hidden.escape_unicode()),
+        Some(hidden) => format!("{message}. This line contains the invisible character {}: delete it", hidden.escape_unicode()),
         None => message,
     };
     ConfigError::Parse { path: path.to_owned(), line, column, message }
@@ -197,7 +197,7 @@ fn blank_out(text: &str, span: std::ops::Range<usize>) -> Option<String> {
 /// Replaces the parser's words, which are those of Rust, by those of the sample files. A value is not repeated.
 fn reword_message(message: &str) -> String {
     if message == "invalid socket address syntax" {
-        return "is not an address: write IP:PORT, such as \"127.0.0.1:7500\". A name such as localhost does not do here".to_owned();
+        return "is not an address: write IP:PORT, such as \"127.0.0.1:7500\". A name such as localhost does not work here".to_owned();
     }
     if let Some(field) = message.strip_prefix("missing field ") {
         return format!("{field} is missing in this section");
@@ -210,23 +210,23 @@ fn reword_message(message: &str) -> String {
         return message.to_owned();
     };
     if message.starts_with("invalid value: integer") {
-        return "is not in the range of this number: write a whole number of at least 0, and not a huge one".to_owned();
+        return "is out of range: write a whole number that is neither negative nor too large".to_owned();
     }
     let got = match got.split([' ', '`']).next().unwrap_or_default() {
-        "string" => "a text",
+        "string" => "a string",
         "integer" => "a number",
-        "floating" => "a number with a point",
+        "floating" => "a decimal number",
         "boolean" => "true or false",
         "sequence" => "a list",
         "map" if wanted == "a sequence" => {
-            return "this section may stand there several times, so its name needs two brackets: [[…]]".to_owned();
+            return "this section may appear several times, so its name needs two brackets: [[…]]".to_owned();
         }
         "map" => "a section",
         other => other,
     };
     let wanted = match wanted {
         "a sequence" => "a list, such as [\"a\", \"b\"]",
-        "a string" | "string" | "path string" => "a text in quotes",
+        "a string" | "string" | "path string" => "a string in quotes",
         "a boolean" => "true or false",
         "u8" | "u16" | "u32" | "u64" | "usize" | "i32" | "i64" => "a whole number without quotes",
         other if other.starts_with("struct ") || other == "a map" => "a section",

@@ -20,7 +20,7 @@ impl Entropy for OsEntropy {
     #[expect(clippy::disallowed_methods, reason = "this is the one place where real randomness enters")]
     fn fill(&self, bytes: &mut [u8]) {
         if let Err(error) = getrandom::fill(bytes) {
-            tracing::error!(%error, "the operating system gives no randomness; stopping, since keys and nonces would be guessable");
+            tracing::error!(%error, "cannot get random bytes from the operating system; stopping, since keys and nonces would be guessable");
             std::process::abort();
         }
     }

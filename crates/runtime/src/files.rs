@@ -128,7 +128,7 @@ pub fn read_checked_file(path: &Path) -> io::Result<Vec<u8>> {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "it is damaged: its content does not match the checksum in its first line; put it back as it was, or revoke the node and let it join anew. \
+    "it is damaged: its content does not match the checksum in its first line; put it back as it was, or revoke the node and let it join again. \
      If you edited the file yourself, delete its first line"
 )]
 struct Damaged;

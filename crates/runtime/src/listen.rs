@@ -131,7 +131,7 @@ async fn next_tcp(listener: &TcpListener, places: &Places, cancel: &Cancellation
         let (stream, address) = accept_with_retries(cancel, places, || listener.accept()).await?;
         match cancel.run_until_cancelled(places.admit(Holder::from_address(address))).await? {
             Some(place) => return Some((stream, address, place)),
-            None => count_refusal("full", &address, &io::Error::other("all places are taken")),
+            None => count_refusal("full", &address, &io::Error::other("all connections are in use")),
         }
     }
 }

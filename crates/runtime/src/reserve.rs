@@ -18,17 +18,17 @@ pub fn prepare_room(folder: &Path) {
     let file = folder.join(NAME);
     let free = match statvfs(folder) {
         Ok(found) => found.f_bavail.saturating_mul(found.f_frsize),
-        Err(error) => return tracing::debug!(%error, "cannot tell how much room the disk has"),
+        Err(error) => return tracing::debug!(%error, "cannot tell how much free space the disk has"),
     };
     if free < BYTES {
         if fs::remove_file(&file).is_ok() {
-            tracing::error!(folder = %folder.display(), free, "the disk is full: gave up the room that was reserved for this start; free space before the next one");
+            tracing::error!(folder = %folder.display(), free, "the disk is full: released the space that was reserved for this start; free space before the next one");
         }
     } else if free / 4 > BYTES
         && let Err(error) = reserve(&file)
     {
         let _ = fs::remove_file(&file);
-        tracing::debug!(%error, "cannot reserve room on the disk");
+        tracing::debug!(%error, "cannot reserve space on the disk");
     }
 }
 

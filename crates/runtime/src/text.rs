@@ -15,7 +15,7 @@ pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => return from_utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => return from_utf16(rest, u16::from_be_bytes),
-        [0, _, ..] | [_, 0, ..] => return Err(NotText { line: 0, reason: "this is probably UTF-16 without a mark" }),
+        [0, _, ..] | [_, 0, ..] => return Err(NotText { line: 0, reason: "this is probably UTF-16 without a byte order mark" }),
         _ => {}
     }
     let text = std::str::from_utf8(bytes).map_err(|error| {

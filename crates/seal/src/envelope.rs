@@ -62,7 +62,7 @@ impl NodePublicKey {
         let damaged = |detail| SealError::Damaged { subject: Subject::NodePublicKey, detail };
         let (kem, key) = bytes.split_first_chunk().ok_or_else(|| damaged("it is too short"))?;
         check_algorithm(Subject::NodePublicKey, *kem, KEM_ID)?;
-        Deserializable::from_bytes(key).map(Self).map_err(|_| damaged("its bytes are no X-Wing public key"))
+        Deserializable::from_bytes(key).map(Self).map_err(|_| damaged("it is not an X-Wing public key"))
     }
 }
 
@@ -114,7 +114,7 @@ impl NodeKeyPair {
             _ => return Err(damaged("its format number is unknown; restore it from a backup")),
         }
         if bytes.len() != NODE_KEY_FILE_BYTES {
-            return Err(damaged("it has not the length of its format"));
+            return Err(damaged("it has the wrong length"));
         }
         check_algorithm(Subject::NodeKeyFile, [bytes[9], bytes[10]], KEM_ID)?;
         let sum: [u8; FILE_SUM_BYTES] = cipher::checksum(&bytes[..FILE_SUM_AT]);
@@ -229,7 +229,7 @@ fn check_header(subject: &dyn Fn() -> Subject, envelope: &[u8], bytes: usize) ->
         check_algorithm(subject(), [envelope[at], envelope[at + 1]], id)?;
     }
     if envelope.len() != bytes {
-        return Err(SealError::Damaged { subject: subject(), detail: "it has not the length of its format" });
+        return Err(SealError::Damaged { subject: subject(), detail: "it has the wrong length" });
     }
     Ok(())
 }

@@ -144,7 +144,7 @@ pub enum SealError {
         what: &'static str,
     },
     /// A cipher refused lengths that this crate had already checked. This is a bug of Cinnabar, not bad input.
-    #[error("the cipher refused to {operation}: this is a defect of Cinnabar, please report it")]
+    #[error("the cipher refused to {operation}: this is a bug in Cinnabar, please report it")]
     Defect {
         /// The operation as a verb, such as `seal`.
         operation: &'static str,

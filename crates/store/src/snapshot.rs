@@ -85,9 +85,9 @@ pub enum SnapshotError {
     /// The stored bytes are not the bytes that were written.
     #[error("snapshot {file} is damaged at offset {offset}: {detail}. An older snapshot or another node has to provide the state")]
     Damaged { file: PathBuf, offset: u64, detail: &'static str },
-    #[error("snapshot {file} has format {found}, newest known here is {known}: start the newer Cinnabar that wrote it")]
+    #[error("snapshot {file} has format {found}, but this version reads only up to {known}: start the newer Cinnabar that wrote it")]
     Newer { file: PathBuf, found: u32, known: u32 },
-    #[error("snapshot: {what} of {got} bytes, at most {max}")]
+    #[error("snapshot: {what} of {got} bytes exceeds the limit of {max}")]
     TooLarge { what: &'static str, got: usize, max: usize },
 }
 

@@ -56,10 +56,10 @@ pub(crate) fn io_failed(operation: &'static str) -> impl Fn(std::io::Error) -> T
 pub(crate) fn check_sizes(batch: &TableBatch) -> Result<(), TableError> {
     for (key, value) in &batch.writes {
         if key.len() > KEY_BYTES_MAX {
-            return Err(failed("write", format!("a key of {} bytes, at most {KEY_BYTES_MAX}", key.len())));
+            return Err(failed("write", format!("a key of {} bytes exceeds the limit of {KEY_BYTES_MAX}", key.len())));
         }
         if let Some(value) = value.as_ref().filter(|value| value.len() > VALUE_BYTES_MAX) {
-            return Err(failed("write", format!("a value of {} bytes, at most {VALUE_BYTES_MAX}", value.len())));
+            return Err(failed("write", format!("a value of {} bytes exceeds the limit of {VALUE_BYTES_MAX}", value.len())));
         }
     }
     Ok(())

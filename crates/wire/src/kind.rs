@@ -112,12 +112,12 @@ static TABLE: [KindFacts; 24] = {
         KindFacts {
             kind: NotFound, name: "not_found", number: Wire::NotFound,
             code: Code::NotFound, http: 404, retryable: false, exit: 3,
-            advice: "Check the name or id and the account; the `list` verbs show what there is.",
+            advice: "Check the name or id and the account; the `list` commands show what exists.",
         },
         KindFacts {
             kind: AlreadyExists, name: "already_exists", number: Wire::AlreadyExists,
             code: Code::AlreadyExists, http: 409, retryable: false, exit: 5,
-            advice: "Choose another name, or change what is there.",
+            advice: "Choose another name, or change the existing one.",
         },
         KindFacts {
             kind: Precondition, name: "precondition", number: Wire::Precondition,
@@ -137,7 +137,7 @@ static TABLE: [KindFacts; 24] = {
         KindFacts {
             kind: Reseal, name: "reseal", number: Wire::Reseal,
             code: Code::Aborted, http: 503, retryable: true, exit: 6,
-            advice: "Try again: the data key was replaced meanwhile.",
+            advice: "Try again: the data key was replaced in the meantime.",
         },
         KindFacts {
             kind: NotLeader, name: "not_leader", number: Wire::NotLeader,

@@ -81,7 +81,9 @@ pub fn new_principal(field: &str, text: String) -> Result<PrincipalName, FieldEr
         return Err(FieldError::new(field, "is a name that the audit log gives to the system itself: choose another"));
     }
     match name.as_str().chars().find(|c| !is_visible(*c)) {
-        Some(hidden) => Err(FieldError::new(field, format_args!("holds {}, which nobody sees: delete it", hidden.escape_unicode()))),
+        Some(hidden) => {
+            Err(FieldError::new(field, format_args!("contains the invisible character {}: delete it", hidden.escape_unicode())))
+        }
         None => Ok(name),
     }
 }
@@ -216,7 +218,9 @@ pub fn scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError>
             let parse = |(place, name): (usize, &String)| {
                 let field = || format!("{field}[{place}]");
                 match name.as_str() {
-                    SCOPES_NONE | SCOPES_OF_STORE => Err(FieldError::new(field(), format_args!("is `{name}`, which stands alone"))),
+                    SCOPES_NONE | SCOPES_OF_STORE => {
+                        Err(FieldError::new(field(), format_args!("is `{name}`, which cannot be combined with other scopes")))
+                    }
                     "" => Err(FieldError::new(field(), format_args!("is empty; `{SCOPES_NONE}` means nobody"))),
                     name => name.parse::<Scope>().map_err(|error| FieldError::new(field(), error)),
                 }
@@ -392,7 +396,7 @@ impl TryFrom<&internal::Hello> for HelloTarget {
         let cluster = ClusterId::from_bytes(fixed("cluster", &message.cluster)?);
         let holds = match message.position {
             None if message.chain_hash.is_empty() => None,
-            None => return Err(FieldError::new("chain_hash", "stands without a position")),
+            None => return Err(FieldError::new("chain_hash", "needs a position")),
             Some(position) => Some((position.into(), Hash::from_bytes(fixed("chain_hash", &message.chain_hash)?))),
         };
         let epoch = |(place, key): (usize, &internal::KeyEpoch)| {

@@ -75,7 +75,7 @@ pub(crate) async fn run(shared: Shared, mut plans: watch::Receiver<AccountPlan>,
             changed = plans.changed() => if changed.is_err() { break },
             how = wait_for_crash(live.as_mut()) => {
                 metrics::counter!("cinnabar_workers_crashes_total").increment(1);
-                tracing::error!(account = plans.borrow().id, how, "workerd ended by itself; it is started again");
+                tracing::error!(account = plans.borrow().id, how, "workerd exited unexpectedly; restarting it");
                 // Back off, so that a crash loop does not use up the machine.
                 let ran_for = live.take().map(|live| shared.clock.monotonic().saturating_sub(live.since)).unwrap_or_default();
                 after_crash = if ran_for > RETRY_MAX { Duration::ZERO } else { (after_crash * 2).clamp(RETRY_FIRST, RETRY_MAX) };
@@ -123,7 +123,11 @@ async fn start(shared: Shared, plan: AccountPlan, history: History, mut pause: D
             Ok(started) => return started,
             Err(error) => error,
         };
-        tracing::error!(account = plan.id, error = &error as &dyn std::error::Error, "workers were not started; what ran before goes on");
+        tracing::error!(
+            account = plan.id,
+            error = &error as &dyn std::error::Error,
+            "cannot start the workers; the previous ones keep running"
+        );
         let reason = "workers cannot be started, and the log says why".to_owned();
         let health = if history.running.is_empty() { AccountHealth::Down(reason) } else { AccountHealth::Degraded(reason) };
         shared.summary.set(&plan.id, health);
@@ -159,7 +163,7 @@ fn assess_health(plan: &AccountPlan, live: Option<&Started>, faults: &Faults) ->
     match live {
         None => AccountHealth::Down("starting".to_owned()),
         Some(_) if names.is_empty() => AccountHealth::Running,
-        Some(_) => AccountHealth::Degraded(format!("a version does not start of: {}", names.join(", "))),
+        Some(_) => AccountHealth::Degraded(format!("these workers have a version that does not start: {}", names.join(", "))),
     }
 }
 
@@ -184,7 +188,7 @@ fn worker_table(worker: &WorkerPlan, targets: &HashMap<String, Target>, faults: 
     });
     let routes = worker.routes.iter().filter_map(|route| {
         let parsed = route.parse();
-        parsed.inspect_err(|error| tracing::warn!(worker = worker.name, %error, "a route is left out")).ok()
+        parsed.inspect_err(|error| tracing::warn!(worker = worker.name, %error, "skipped an invalid route")).ok()
     });
     WorkerTable {
         name: worker.name.clone(),

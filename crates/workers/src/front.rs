@@ -165,7 +165,7 @@ impl Front {
             Ok(response) => response,
             Err(error) => {
                 tracing::debug!(%error, host, "a worker did not answer");
-                return refusal(StatusCode::BAD_GATEWAY, "the worker did not answer: it may have crashed, and starts again\n");
+                return refusal(StatusCode::BAD_GATEWAY, "the worker did not answer: it may have crashed, and will be restarted\n");
             }
         };
         if let Some(caller) = upgrades.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {

@@ -60,7 +60,7 @@ impl Logs {
         while let Some(line) = lines.next().await {
             match line {
                 Ok(line) => self.write(self.read(&line)),
-                Err(error) => tracing::debug!(%error, "a line of workerd's log is left out"),
+                Err(error) => tracing::debug!(%error, "skipped a line of workerd's log"),
             }
         }
     }

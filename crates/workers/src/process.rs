@@ -30,9 +30,9 @@ pub(crate) enum StartError {
     #[error("cannot start {}: {source}; name it in workerd.program; the npm package @cloudflare/workerd-linux-64 has it as bin/workerd", program.display())]
     Spawn { program: PathBuf, source: io::Error },
     /// `workerd` exited during its start, with this message.
-    #[error("workerd ended: {0}")]
+    #[error("workerd exited: {0}")]
     Ended(String),
-    #[error("it did not listen within {0:?}: does a script run for ever when it starts?")]
+    #[error("it did not listen within {0:?}: does a script run forever when it starts?")]
     Late(Duration),
 }
 
@@ -156,7 +156,7 @@ async fn wait_until_listening(
             reason = Some(message);
         }
     }
-    Err(StartError::Ended(reason.unwrap_or_else(|| "it says nothing".to_owned())))
+    Err(StartError::Ended(reason.unwrap_or_else(|| "it gave no reason".to_owned())))
 }
 
 fn create_memory_file(text: &str) -> io::Result<File> {

@@ -14,9 +14,7 @@ pub struct Pattern {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "{pattern:?} is no pattern of requests: write HOST/PATH, with * at the begin of the host, at the end of the path, or in both places"
-)]
+#[error("{pattern:?} is not a route pattern: write HOST/PATH, with * at the start of the host, at the end of the path, or in both places")]
 pub struct PatternError {
     pattern: String,
 }

@@ -106,14 +106,17 @@ async fn follow(shared: Shared, edge: Check, tasks: TaskTracker, cancel: Cancell
                         hand_out(plan, &mut accounts, &shared, &tasks, &cancel);
                     }
                     Err(error) => {
-                        tracing::error!(%error, "the edge's plan cannot be read: update the edge and this program alike");
+                        tracing::error!(%error, "the edge's plan cannot be read: run the same version of the edge and this program");
                         cancel.run_until_cancelled(shared.clock.sleep(RETRY)).await;
                     }
                 }
             }
             Err(error) => {
-                tracing::warn!(error = &error as &dyn std::error::Error, "what runs goes on; the edge is asked again");
-                edge.ready_with_limits("the edge does not answer: workers go on, but cannot read secrets");
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "cannot get the plan from the edge; workers keep running, will try again"
+                );
+                edge.ready_with_limits("the edge does not answer: workers keep running, but cannot read secrets");
                 cancel.run_until_cancelled(shared.clock.sleep(RETRY)).await;
             }
         }

@@ -160,7 +160,7 @@ pub(crate) async fn would_run(shared: &Shared, plan: &AccountPlan, name: &str) -
 
 fn leave_out(faults: &mut Faults, service: &str, reason: &str, fault: Fault) {
     let (worker, version) = service.split_once('.').unwrap_or((service, ""));
-    tracing::error!(worker, version, reason, "this version does not start; the one before goes on, if there is one");
+    tracing::error!(worker, version, reason, "this version does not start; the previous one, if any, keeps running");
     faults.insert(service.to_owned(), fault);
 }
 

@@ -103,7 +103,10 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     // The edge keeps trying. Its files need space in any order, but sooner or later the log must name one of them.
     let (file, wanted) = (
         text(&fleet.data("edge-1")),
-        ["following has failed; this edge keeps serving its last good state, and tries again after a pause", "the disk is full"],
+        [
+            "cannot follow the control plane; this edge keeps serving its last verified state, and tries again after a pause",
+            "the disk is full",
+        ],
     );
     until("the edge to name the file", async || {
         let logged = log(&fleet, "edge-1");

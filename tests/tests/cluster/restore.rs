@@ -281,7 +281,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     until("the edge to say why it does not follow", async || {
         let log = fs::read_to_string(fleet.logs().join("edge-1.log")).unwrap();
         // The reason depends on whether the old cluster had a node with this number.
-        let reasons = ["its CA is not believed here", "the server's key is not the one registered"];
+        let reasons = ["its CA is not trusted here", "the server's key is not the one registered"];
         if reasons.iter().any(|reason| log.contains(reason)) { Ok(()) } else { Err(log) }
     })
     .await;

@@ -307,7 +307,7 @@ async fn edge_that_cannot_join_says_why() {
     let health = ground.edge("mistyped", account, &join_section(&mistyped));
     let mut edge = ground.launch("mistyped", "edge", health);
     assert_eq!(edge.ended().await.code(), Some(1));
-    assert!(edge.log().contains("mistyped.token has no join token that can be used") && !edge.log().contains("nonsense"), "{}", edge.log());
+    assert!(edge.log().contains("mistyped.token has no usable join token") && !edge.log().contains("nonsense"), "{}", edge.log());
     ground.ends([first, joined]);
 }
 

@@ -176,7 +176,7 @@ async fn server_refuses_a_newer_format_other_peoples_data_open_keys_and_a_disk_t
         newer[508..512].copy_from_slice(&checksum);
         fs::write(&segment, newer).unwrap();
         let said = refuses_to_start(&cluster, role, &file).await;
-        assert!(said.contains("has format 9, newest known here is 1") && said.contains("start the newer Cinnabar"), "{said}");
+        assert!(said.contains("has format 9, but this version reads only up to 1") && said.contains("start the newer Cinnabar"), "{said}");
         fs::write(&segment, good).unwrap();
     }
 

@@ -84,7 +84,7 @@ impl<T> LeaderAnswer<T> {
     pub(crate) fn into_reason(self) -> String {
         match self {
             Self::Done(_) => "done".to_owned(),
-            Self::NotLeader(Some((node, address))) => format!("node {node} at {address} leads"),
+            Self::NotLeader(Some((node, address))) => format!("node {node} at {address} is the leader"),
             Self::NotLeader(None) => "no leader is known".to_owned(),
             Self::NotDone(reason) | Self::Unknown(reason) | Self::Refused(reason) => reason,
             Self::Behind { .. } => "a learner is behind".to_owned(),
@@ -115,7 +115,7 @@ pub(crate) fn decode_forward<T: DeserializeOwned>(form: &'static str, bytes: Byt
     let rest = reader.rest();
     match postcard::take_from_bytes(&rest) {
         Ok((value, [])) => Ok(value),
-        Ok(_) => Err(reader.malformed("bytes follow its end")),
-        Err(_) => Err(reader.malformed("it does not decode")),
+        Ok(_) => Err(reader.malformed("it has trailing bytes")),
+        Err(_) => Err(reader.malformed("it cannot be decoded")),
     }
 }

@@ -229,7 +229,7 @@ fn proposal_that_waited_too_long_at_the_leader_does_not_say_that_there_is_none()
     simulate(1, async {
         let voter = ready(&rig, &Arc::default()).await;
         let error = voter.propose_within(create_account(1), Duration::ZERO).await.unwrap_err();
-        assert!(matches!(error, ProposeError::Unavailable { .. }) && error.to_string().contains("too much to do"), "{error}");
+        assert!(matches!(error, ProposeError::Unavailable { .. }) && error.to_string().contains("overloaded"), "{error}");
     });
 }
 
@@ -369,7 +369,7 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
     });
     // After an update, the voter applies the command that stopped it. The older build cannot go on from there, neither by the log nor by a
     // snapshot file.
-    for (round, refused) in [(0, text), (1, "the state is of feature level 2, this node knows up to 1")] {
+    for (round, refused) in [(0, text), (1, "the state needs feature level 2, but this node knows up to 1")] {
         simulate(2 + round, async {
             let voter = ready(&rig, &Arc::default()).await;
             assert_eq!(voter.local_state().feature_level().unwrap().get(), 2);
@@ -439,6 +439,6 @@ fn bad_options_are_refused_before_anything_is_touched() {
     let rig = Rig::new(1, &[2, 3]);
     simulate(1, async {
         let error = rig.start(Arc::new(())).await.err().unwrap();
-        assert_eq!(error.to_string(), "bad consensus options: the first membership does not hold this node, 1");
+        assert_eq!(error.to_string(), "invalid consensus options: the first membership does not include this node, 1");
     });
 }

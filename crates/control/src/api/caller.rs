@@ -179,11 +179,10 @@ impl Caller {
     /// Says which role a caller lacks.
     fn refusal(operation: Operation, place: &str) -> PublicError {
         // The last role of the table that may do it has the least power.
-        let needed = operation
-            .roles()
-            .iter()
-            .last()
-            .map_or_else(|| "only nodes of the cluster may".to_owned(), |role| format!("it needs the role {} for {place}", role.name()));
+        let needed = operation.roles().iter().last().map_or_else(
+            || "only nodes of the cluster may do that".to_owned(),
+            |role| format!("it needs the role {} for {place}", role.name()),
+        );
         PublicError::new(ErrorKind::Denied, format!("this token may not {}: {needed}", operation.name()))
     }
 

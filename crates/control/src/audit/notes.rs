@@ -193,7 +193,7 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
     if let Some((rows, left_out)) = core.audit.notes.take(true)
         && let Err(error) = spool.add(rows, left_out).await
     {
-        tracing::error!(error = &*error as &dyn std::error::Error, "the last calls before the shutdown are missing in the audit log");
+        tracing::error!(error = &*error as &dyn std::error::Error, "the last calls before the shutdown are missing from the audit log");
     }
 }
 
@@ -204,7 +204,7 @@ async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>>
     let Some(level) = level else { return Ok(()) };
     let hash = CallNotes::hash_of(&stored);
     let Ok(notes) = CallNotes::decode(&stored) else {
-        tracing::error!(index, "a note in the spool of the audit log cannot be read, and is left out");
+        tracing::error!(index, "skipped an unreadable note in the audit log's spool");
         return spool.drop_before(index + 1, hash).await;
     };
     let id = hash.as_bytes().first_chunk().copied().unwrap_or_default();
@@ -222,11 +222,11 @@ async fn propose_oldest(core: &Core, spool: &Spool) -> Result<(), Arc<LogError>>
             spool.drop_before(index + 1, hash).await
         }
         Err(error) if matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {
-            tracing::error!(reason = error.message, "a note was refused, and is left out");
+            tracing::error!(reason = error.message, "skipped an audit note that was refused");
             spool.drop_before(index + 1, hash).await
         }
         Err(error) => {
-            tracing::debug!(reason = error.message, "a note was not handed in; it is tried again");
+            tracing::debug!(reason = error.message, "cannot submit an audit note; this node will try again");
             Ok(())
         }
     }

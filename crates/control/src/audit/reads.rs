@@ -33,7 +33,7 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<()
         if state.feature_level().map_err(damaged)? < needed {
             return Err(PublicError::new(
                 ErrorKind::Precondition,
-                format!("the cluster remembers who reads secrets only from feature level {needed} on: `cinnabar cluster level raise`"),
+                format!("recording who reads secrets needs feature level {needed}: run `cinnabar cluster level raise`"),
             ));
         }
         let mut new = Vec::new();
@@ -51,7 +51,7 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<()
 }
 
 fn parse(node: NodeId, read: SecretRead) -> Result<ReportedRead, FieldError> {
-    let id = |field: &'static str, bytes: &[u8]| <[u8; 16]>::try_from(bytes).map_err(|_| FieldError::new(field, "is no id of 16 bytes"));
+    let id = |field: &'static str, bytes: &[u8]| <[u8; 16]>::try_from(bytes).map_err(|_| FieldError::new(field, "is not a 16-byte id"));
     let kind = u8::try_from(read.consumer_kind).ok().and_then(|kind| ConsumerKind::try_from(kind).ok());
     Ok(ReportedRead {
         store: StoreId::from_bytes(id("store_id", &read.store_id)?),

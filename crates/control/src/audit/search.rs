@@ -78,8 +78,8 @@ impl<T> Search<T> {
             return Err(PublicError::new(
                 ErrorKind::DeadlineExceeded,
                 format!(
-                    "the audit log was searched as far as entry {next} in the time that one request has, and goes on: narrow `since` and \
-                     `before`, ask again, or go on from there with `cursor={next}` at logs/audit"
+                    "the search of the audit log ran out of time at entry {next}, before the end of the log: narrow `since` and \
+                     `before`, try again, or continue from there with `cursor={next}` at logs/audit"
                 ),
             ));
         }

@@ -81,15 +81,15 @@ pub enum BootstrapError {
         what: &'static str,
         message: String,
     },
-    #[error("cannot make the first keys")]
+    #[error("cannot generate the first keys")]
     Seal(#[from] SealError),
-    #[error("the node key in {} (keys.node) cannot be used: put it back as it was, or revoke the node and let it join anew", path.display())]
+    #[error("the node key in {} (keys.node) cannot be used: put it back as it was, or revoke the node and let it join again", path.display())]
     NodeKey {
         path: PathBuf,
         #[source]
         source: SealError,
     },
-    #[error("cannot use a file of keys")]
+    #[error("cannot use a key file")]
     Token(#[from] SecretFileError),
     #[error("cannot read {}, which [[register]] names", path.display())]
     File {
@@ -105,14 +105,14 @@ pub enum BootstrapError {
         /// The data folder, in which both the log and the file `founding` would be.
         path: PathBuf,
     },
-    #[error("{} founds cluster {founding}, but this node's certificate is of cluster {own}: run `cinnabar cluster init` again", path.display())]
+    #[error("{} is for cluster {founding}, but this node's certificate is for cluster {own}: run `cinnabar cluster init` again", path.display())]
     OtherFounding {
         path: PathBuf,
         founding: ClusterId,
         /// The cluster that this node's certificate names.
         own: ClusterId,
     },
-    #[error("cannot use what `cinnabar cluster init` left")]
+    #[error("cannot use the files that `cinnabar cluster init` wrote")]
     Founding(#[from] ::enrol::EnrolError),
     #[error("the certificate {} names {names}, not node {node}", path.display())]
     Certificate {
@@ -219,7 +219,7 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
                 tracing::info!(node = %node.id, name = %node.name, "registered a node");
             }
             Some(record) if record.public_key != node.public_key => {
-                tracing::error!(node = %node.id, name = %node.name, "the configuration has another key for this node than the registry, and the registry's key still counts. Give the node its old key back, or a new number");
+                tracing::error!(node = %node.id, name = %node.name, "the configured key of this node differs from the registered one, which stays in force. Give the node its old key back, or a new number");
             }
             Some(_) => {}
         }

@@ -57,7 +57,7 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     message: M,
 ) -> Result<R, PublicError> {
     let Credential::Token(token) = call.credential else {
-        return Err(PublicError::new(ErrorKind::Locked, "this node is locked, and hands over only what an operator's token asks for"));
+        return Err(PublicError::new(ErrorKind::Locked, "this node is locked, and only forwards requests that carry an operator token"));
     };
     // This is the first check of the caller. The node that seals the value makes the second one.
     core.find(&call, |_, _| Ok(())).await?;
@@ -70,13 +70,13 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
         }
         Err(HandOverError::Refused(error)) => Err(error),
         Err(HandOverError::Lost(node, reason)) => {
-            let then = if again { "ask again under the same id" } else { "it may have been done" };
+            let then = if again { "retry with the same request id" } else { "it may have been done" };
             let message = format!("the request was passed on to node {node}, but no answer came back ({reason}): {then}");
             Err(PublicError::new(ErrorKind::DeadlineExceeded, message))
         }
         Err(HandOverError::NotTaken) => Err(PublicError::new(
             ErrorKind::Locked,
-            "this node is locked, and it reaches no control node that has the keys. `cinnabar status` shows whether a node is unlocked. If none is, give one the root key, restart it, and try again",
+            "this node is locked, and it cannot reach a control node that has the keys. `cinnabar status` shows whether a node is unlocked. If none is, give one the root key, restart it, and try again",
         )),
     }
 }
@@ -85,7 +85,7 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
 /// finish its own removal.
 pub(crate) async fn remove_this_node(core: &Core, call: &Call, force: bool) -> Result<v1::ClusterChangeReply, PublicError> {
     let Credential::Token(token) = call.credential else {
-        return Err(PublicError::new(ErrorKind::Denied, "only an operator takes a node out of the cluster"));
+        return Err(PublicError::new(ErrorKind::Denied, "only an operator may remove a node from the cluster"));
     };
     let message = v1::ClusterRemoveRequest { node: core.node.to_string(), force };
     ask_in_turn(core, call, token, REMOVE, message, true).await.map_err(|undone| match undone {
@@ -98,7 +98,7 @@ pub(crate) async fn remove_this_node(core: &Core, call: &Call, force: bool) -> R
         }
         HandOverError::NotTaken => {
             let message =
-                "a node cannot remove itself, and this one reaches no other control node: run the command at another control node";
+                "a node cannot remove itself, and this one cannot reach another control node: run the command at another control node";
             PublicError::new(ErrorKind::Unavailable, message)
         }
     })
@@ -181,7 +181,7 @@ async fn ask_node(core: &Core, node: NodeId, address: &str, request: HandOverReq
         }
         Ok(None) => Err(HandOverError::Lost(node, "an empty answer".to_owned())),
         Err(PeerError::Unreachable { reason, .. }) => {
-            tracing::debug!(%node, reason, "a request was not handed over");
+            tracing::debug!(%node, reason, "cannot forward a request");
             Err(HandOverError::NotTaken)
         }
         Err(error) => Err(HandOverError::Lost(node, error.to_string())),

@@ -86,7 +86,7 @@ fn explain_no_leader(core: &Core) -> String {
         return "not a member of the cluster, so there is no leader here".to_owned();
     }
     let unheard = core.name_unheard_voters();
-    let unheard = if unheard.is_empty() { String::new() } else { format!("; not heard from here: {}", unheard.join(", ")) };
+    let unheard = if unheard.is_empty() { String::new() } else { format!("; this node has not heard from: {}", unheard.join(", ")) };
     format!(
         "no leader with a majority for {} s, so nothing can be written through this node: bring the other voters back, or the network to them. If their addresses have changed, set `voters.moved`{unheard}",
         core.time_without_leader().as_secs()

@@ -70,9 +70,9 @@ impl Core {
         while needed > 0 {
             match keeping.next().await {
                 Some(Ok(())) => needed -= 1,
-                Some(Err(error)) => tracing::debug!(reason = error.message, "a control node does not keep a script"),
+                Some(Err(error)) => tracing::debug!(reason = error.message, "a control node did not store a script"),
                 None => {
-                    let message = "too few control nodes could keep the script: look at `cinnabar cluster status`, then deploy again";
+                    let message = "too few control nodes could store the script: look at `cinnabar cluster status`, then deploy again";
                     return Err(PublicError::new(ErrorKind::Unavailable, message));
                 }
             }
@@ -158,7 +158,7 @@ pub(crate) async fn follow_state(core: Arc<Core>) {
     let mut reported = BTreeSet::new();
     loop {
         if let Err(error) = core.compare_scripts(&mut reported).await {
-            tracing::debug!(reason = error.message, "scripts were not compared with the state; this is tried again");
+            tracing::debug!(reason = error.message, "cannot compare the stored scripts with the state; this node will try again");
         }
         if !core.pause(COMPARE_EVERY).await {
             return;

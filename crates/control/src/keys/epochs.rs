@@ -43,7 +43,7 @@ pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
         let state = core.consensus.local_state();
         let found = keys::refresh_ring(&core, &state);
         for problem in found.iter().filter(|problem| !problems.contains(problem)) {
-            tracing::error!(problem, "a key epoch that was sealed for this node does not open");
+            tracing::error!(problem, "cannot open a key epoch that was sealed for this node");
         }
         problems = found;
         let is_unlocked = holds_active(&core, &state);
@@ -63,7 +63,7 @@ pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
                     tracing::warn!(
                         kind = error.kind.name(),
                         reason = error.message,
-                        "missing key envelopes were not added; it is tried again"
+                        "cannot add the missing key envelopes; this node will try again"
                     );
                 }
             }

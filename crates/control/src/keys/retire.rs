@@ -74,9 +74,9 @@ async fn propose_next_step(core: &Core, state: &State) -> Result<bool, PublicErr
     core.propose_own(body).await?;
     let (domain, epoch) = (&over.domain, over.n);
     if keys.is_empty() {
-        tracing::info!(%domain, %epoch, "a key epoch that was over is destroyed");
+        tracing::info!(%domain, %epoch, "destroyed an old key epoch");
     } else {
-        tracing::info!(%domain, %epoch, keys = keys.len(), under = %active.n, "data keys are wrapped anew");
+        tracing::info!(%domain, %epoch, keys = keys.len(), under = %active.n, "rewrapped data keys");
     }
     Ok(true)
 }

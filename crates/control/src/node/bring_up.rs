@@ -138,7 +138,7 @@ async fn watch_membership(core: Arc<Core>, check: Check) {
             check.not_ready("removed from the cluster: stop it, and delete its data before it joins again under a new identity");
         } else {
             check.not_ready(format!(
-                "waits to be added: run `cinnabar cluster add {name} --address {address}`, then `cinnabar cluster promote {name}`"
+                "waiting to be added: run `cinnabar cluster add {name} --address {address}`, then `cinnabar cluster promote {name}`"
             ));
         }
         if !core.pause(LOOK_EVERY).await {
@@ -167,7 +167,7 @@ async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance)
 /// Tells the members this node's address, because they know another one. The leader records it.
 async fn tell_address(core: &Core, known: &str) {
     match core.consensus.add_learner(core.node, core.advertised.clone()).await {
-        Ok(()) => tracing::info!(known, address = core.advertised, "told the members where this node is reached now"),
+        Ok(()) => tracing::info!(known, address = core.advertised, "told the members this node's new address"),
         Err(error) => {
             tracing::warn!(known, address = core.advertised, %error, "the other control nodes have an old address of this node, and could not be told the new one; trying again")
         }

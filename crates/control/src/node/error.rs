@@ -18,10 +18,10 @@ pub enum ControlError {
         source: io::Error,
     },
     /// The environment limits the node to a feature level that does not exist.
-    #[error("the feature level cannot be held there")]
+    #[error("cannot limit the feature level")]
     Level(#[from] runtime::LevelMaxError),
     /// A key file is missing or damaged.
-    #[error("cannot use the key file {}: put it back as it was; if it is lost, revoke the node and let it join anew", path.display())]
+    #[error("cannot use the key file {}: put it back as it was; if it is lost, revoke the node and let it join again", path.display())]
     Key {
         path: PathBuf,
         #[source]
@@ -39,14 +39,14 @@ pub enum ControlError {
     Tls(#[from] runtime::tls::TlsError),
     #[error("cannot open the audit log")]
     Audit(#[source] store::LogError),
-    #[error("cannot read which control nodes this one was told of when it joined")]
+    #[error("cannot read the list of control nodes that this node received when it joined")]
     Peers(#[from] ::enrol::EnrolError),
     #[error("cannot start consensus")]
     Consensus(#[from] consensus::StartError),
     #[error("cannot replay the log")]
     Replay(#[from] consensus::ReadError),
     /// The data and the certificate belong to different clusters.
-    #[error("the data in {} belongs to cluster {held}, but the certificate to cluster {certificate}: set `data_dir` to this node's own data", path.display())]
+    #[error("the data in {} belongs to cluster {held}, but the certificate is for cluster {certificate}: set `data_dir` to this node's own data", path.display())]
     OtherCluster {
         path: PathBuf,
         /// The data belongs to this cluster.

@@ -28,7 +28,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         retire::retire_epochs(&core, &mut retire_after).await;
         while let Some(job) = core.consensus.local_state().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
             if let Err(error) = core.propose_own(CommandBody::Step { job }).await {
-                tracing::warn!(%job, kind = error.kind.name(), reason = error.message, "a background step was not taken; it is tried again");
+                tracing::warn!(%job, kind = error.kind.name(), reason = error.message, "a background step failed; this node will try again");
                 break;
             }
         }
@@ -56,7 +56,7 @@ pub(crate) async fn report_address_and_level(core: &Core) {
         tracing::debug!(
             kind = error.kind.name(),
             reason = error.message,
-            "this node's address and feature level were not reported; it is tried again"
+            "cannot report this node's address and feature level; will try again"
         );
     }
 }

@@ -81,7 +81,7 @@ impl Lookups {
         match state.node(self.node) {
             Ok(Some(record)) if record.revoked.is_some() => {
                 if !self.serving.is_revoked() {
-                    tracing::error!(node = %self.node, "this node has been revoked: it answers no lookup any more");
+                    tracing::error!(node = %self.node, "this node has been revoked: it no longer answers lookups");
                 }
                 self.serving.revoke();
             }

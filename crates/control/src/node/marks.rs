@@ -39,7 +39,7 @@ pub(crate) async fn save_periodically(core: Arc<Core>, file: PathBuf) {
         match tokio::task::spawn_blocking(move || runtime::write_secret_file(&to, &bytes)).await {
             Ok(Ok(())) => written = newest,
             Ok(Err(error)) => {
-                tracing::warn!(error = &error as &dyn std::error::Error, "the chain's marks were not written; this is tried again")
+                tracing::warn!(error = &error as &dyn std::error::Error, "cannot write the chain's marks; this node will try again")
             }
             Err(_) => return,
         }

@@ -249,9 +249,9 @@ impl Control {
                 core.consensus.shutdown().await;
                 return Err(error);
             }
-            tracing::info!(%node, %address, %health, position = %core.consensus.local_state().position(), "the control node serves");
+            tracing::info!(%node, %address, %health, position = %core.consensus.local_state().position(), "the control node is serving");
         } else {
-            tracing::info!(%node, %address, %health, "the control node waits for the others");
+            tracing::info!(%node, %address, %health, "the control node is waiting for the others");
             let waiting = core.clone();
             core.spawn("bring up", async move {
                 let cancelled = waiting.tasks.token().clone();

@@ -96,7 +96,7 @@ pub(crate) async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuota
     // Feature levels below 3 know only these three limits.
     let quota_alone = edit == LimitsEdit { stores, secrets, value_bytes, ..LimitsEdit::default() };
     if message.all_accounts && target.is_some() {
-        return Err(parse::FieldError::new("account", "is not named together with all_accounts").into());
+        return Err(parse::FieldError::new("account", "cannot be combined with all_accounts").into());
     }
     let plan = |state: &State, caller: &Caller| {
         if message.all_accounts {

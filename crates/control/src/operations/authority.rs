@@ -41,7 +41,7 @@ pub(crate) async fn rotate(
             return show_authorities(&core.newest_state().await?, true);
         }
     }
-    Err(PublicError::new(ErrorKind::Busy, "control nodes came and went meanwhile: try again"))
+    Err(PublicError::new(ErrorKind::Busy, "the set of control nodes kept changing: try again"))
 }
 
 /// Drops the former CAs.

@@ -190,7 +190,7 @@ pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> 
         [id] => Ok((store, id)),
         [] => Err(not_there("secret", format_args!("deleted secret {} in store {named}", target.secret))),
         [one, ..] => {
-            let text = format!("{} deleted secrets had this name: give the id of the one that is meant, such as {one}", found.len());
+            let text = format!("{} deleted secrets had this name: give the id of the one you mean, such as {one}", found.len());
             Err(PublicError::new(ErrorKind::Precondition, text))
         }
     }
@@ -222,7 +222,7 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
         }
         [] => Err(not_found("store", format_args!("deleted store {}", target.store), sees_all_stores(caller, account))),
         [one, ..] => {
-            let text = format!("{} deleted stores had this name: give the id of the one that is meant, such as {one}", found.len());
+            let text = format!("{} deleted stores had this name: give the id of the one you mean, such as {one}", found.len());
             Err(PublicError::new(ErrorKind::Precondition, text))
         }
     }

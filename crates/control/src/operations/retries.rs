@@ -123,7 +123,7 @@ pub(crate) async fn find_request_id(core: Arc<Core>, call: Call, counted: Counte
         }
     }
     if done.is_none() && overtaken {
-        let message = "an equal request was done a moment ago, and the secret has changed since. This may be a repetition of it, so \
+        let message = "an identical request succeeded a moment ago, and the secret has changed since. This may be a retry of it, so \
                            nothing was done: check the secret, and send a new request if it is still needed";
         return Err(PublicError::new(ErrorKind::Precondition, message));
     }

@@ -71,7 +71,7 @@ fn check_count(items: usize, when_empty: &str) -> Result<(), FieldError> {
     match items {
         0 => Err(FieldError::new("secrets", when_empty)),
         1..=ITEMS_MAX => Ok(()),
-        items => Err(FieldError::too_large("secrets", format_args!("has {items} entries; one call takes {ITEMS_MAX}"))),
+        items => Err(FieldError::too_large("secrets", format_args!("has {items} entries; one call takes at most {ITEMS_MAX}"))),
     }
 }
 

@@ -29,7 +29,7 @@ pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
     let (caller, state) = core.require_everywhere(&call).await?;
     // Log this before the transfer starts: a caller who receives only a part of the state matters, too.
-    tracing::info!(principal = caller.name(), peer = call.origin.peer, request = call.origin.request, position = %state.position(), "saves a snapshot");
+    tracing::info!(principal = caller.name(), peer = call.origin.peer, request = call.origin.request, position = %state.position(), "saving a snapshot");
     let busy = "this node is already saving as many snapshots as it can: try again later";
     let place = take_place(&core.saves, busy, Duration::from_secs(1))?;
     let label = call.origin.request.clone();
@@ -65,7 +65,10 @@ pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest
         match made {
             Ok(bytes) => tracing::info!(bytes, request = label, "a snapshot was saved"),
             Err(ArchiveError::Io { .. }) => {
-                tracing::info!(request = label, "a snapshot was not sent completely: the receiver went away, or may not have it any more")
+                tracing::info!(
+                    request = label,
+                    "a snapshot was not sent completely: the receiver went away, or is no longer allowed to read it"
+                )
             }
             Err(error) => {
                 tracing::error!(error = &error as &dyn std::error::Error, request = label, "a snapshot was not saved");

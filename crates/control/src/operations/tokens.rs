@@ -125,8 +125,7 @@ fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result
         [] => Err(PublicError::new(ErrorKind::NotFound, "no token has this id or name: `cinnabar token list` shows them")),
         _ => {
             let shown: Vec<String> = found.iter().take(AMBIGUOUS_SHOWN).map(ToString::to_string).collect();
-            let text =
-                format!("{} tokens are called {name}: give the id of the one that is meant, such as {}", found.len(), shown.join(", "));
+            let text = format!("{} tokens are called {name}: give the id of the one you mean, such as {}", found.len(), shown.join(", "));
             Err(PublicError::new(ErrorKind::Precondition, text))
         }
     }

@@ -118,7 +118,7 @@ pub(crate) fn check_newest_deployed(worker: &v1::Worker, versions: &[v1::WorkerV
     let answers = worker.deployments.first().map(|deployment| &deployment.shares[..]);
     let is_newest = matches!(answers, Some([share]) if Some(share.version_id.as_str()) == newest) || answers.is_none();
     if !is_newest {
-        let message = "the newest version of this worker does not answer all requests, and a new secret would deploy it: use `wrangler versions secret put`";
+        let message = "the newest version of this worker does not serve all traffic, and a new secret would deploy it: use `wrangler versions secret put`";
         return Err(PublicError::new(ErrorKind::Precondition, message));
     }
     Ok(())
@@ -204,7 +204,9 @@ fn derive_version_id(account: AccountId, worker: &WorkerName, content: &WorkerCo
 fn read_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Vec<Bytes>), PublicError> {
     let bytes: u64 = modules.iter().map(|module| module.content.len() as u64).sum();
     if bytes > WORKER_VERSION_BYTES_MAX {
-        return Err(FieldError::too_large("script", format_args!("has {bytes} bytes; at most {WORKER_VERSION_BYTES_MAX} are taken")).into());
+        return Err(
+            FieldError::too_large("script", format_args!("has {bytes} bytes; at most {WORKER_VERSION_BYTES_MAX} are allowed")).into()
+        );
     }
     let read = |(place, module): (usize, v1::WorkerModule)| -> Result<(WorkerModule, Bytes), FieldError> {
         let kind = ModuleKind::ALL.into_iter().find(|kind| kind.name() == module.kind);
@@ -256,7 +258,7 @@ fn read_binding(
             let inherited = newest.and_then(|newest| newest.content.bindings.iter().find(|known| known.name == binding.name));
             inherited.ok_or_else(|| invalid("the newest version has no binding of this name to inherit"))?.target.clone()
         }
-        None => return Err(invalid("it says nothing that this version of Cinnabar knows")),
+        None => return Err(invalid("its type is missing, or unknown to this version of Cinnabar")),
     };
     Ok(WorkerBinding { name: binding.name.clone(), target })
 }

@@ -60,7 +60,7 @@ pub(crate) async fn commit<T: Send>(
             reply => return Ok((Some(target), reply?)),
         }
     }
-    Err(PublicError::new(ErrorKind::Reseal, "the account's data key was replaced again and again while the value was sealed: try again"))
+    Err(PublicError::new(ErrorKind::Reseal, "the account's data key kept being replaced while the value was being sealed: try again"))
 }
 
 /// Makes a change that seals no value, so `find` and `plan` are one step. The command is authorized by the rules of `apply` first.
@@ -80,7 +80,7 @@ pub(crate) async fn commit_command(
 /// Refuses a command that `apply` would refuse for lack of rights. So a caller without rights adds nothing to the log.
 pub(crate) fn authorize_command(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
     let judged = state.authorize_body(caller.principal(), body, core.now()).map_err(|halt| {
-        tracing::error!(%halt, "a command could not be judged");
+        tracing::error!(%halt, "cannot check the permissions for a command");
         PublicError::new(ErrorKind::Internal, "this node's state is damaged; its log says more")
     })?;
     judged.map_err(error::from_refusal)
@@ -113,7 +113,7 @@ impl Core {
             call.lock_trace().audited_elsewhere = true;
             let reply = self.consensus.propose_within(command, call.time_left(self)).await.map_err(error::not_proposed)?;
             if call.first_try && planned != first_created_id(&reply.body) {
-                let message = "an equal request came at the same moment, and has made what this one asks for";
+                let message = "an identical request arrived at the same moment, and has already created this";
                 return Err(PublicError::new(ErrorKind::AlreadyExists, message));
             }
             Ok(reply)

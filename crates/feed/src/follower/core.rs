@@ -132,13 +132,13 @@ impl FollowerCore {
     }
 
     fn handle_message(&mut self, message: SubscribeDown, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
-        let message = message.message.ok_or(Fault::Protocol("a message without content"))?;
+        let message = message.message.ok_or(Fault::Protocol("an empty message"))?;
         if !self.unsealed.is_empty() && !may_divide_a_batch(&message) {
             return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
         }
         match message {
             Message::Welcome(welcome) if welcome.cluster[..] == self.options.cluster.as_bytes()[..] => Ok(()),
-            Message::Welcome(_) => Err(Fault::Protocol("the server is of another cluster").into()),
+            Message::Welcome(_) => Err(Fault::Protocol("the server belongs to another cluster").into()),
             Message::Batch(batch) => self.stage_batch(batch, staged, handled),
             Message::Checkpoint(checkpoint) => self.stage_checkpoint(&checkpoint.checkpoint_encoded, staged, handled),
             Message::SnapshotBegin(begin) => {
@@ -213,7 +213,7 @@ impl FollowerCore {
     pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
         let (level, known) = (level_in_force(after), self.options.level_max);
         if level > known {
-            let detail = format!("it is of feature level {level}, this node knows up to {known}: update this node");
+            let detail = format!("it needs feature level {level}, but this node supports only up to {known}: update this node");
             return Err(Fault::BadChangeSet { at: after.position(), detail });
         }
         // Without a table, large values stay in memory too.
@@ -230,7 +230,7 @@ impl FollowerCore {
         // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
         self.builder = None;
         if staged.held.seal.is_none() {
-            return Err(Fault::Protocol("a checkpoint before anything is held").into());
+            return Err(Fault::Protocol("a checkpoint arrived before any state").into());
         }
         let newest = staged.checkpoint.as_ref().or(self.checkpoint.as_ref());
         let last = newest.map(|checkpoint| checkpoint.statement.time).unwrap_or_default();
@@ -385,7 +385,7 @@ impl FollowerCore {
     fn check_large_values(&self) -> Result<(), FeedError> {
         let detail = match self.values.trouble() {
             Some(detail) => detail,
-            None if self.table.has_lost() => "it failed, and large values went with it".to_owned(),
+            None if self.table.has_lost() => "it failed, and its large values were lost".to_owned(),
             None => return Ok(()),
         };
         Err(FeedError::Table { operation: "served large values", source: TableError::Damaged { operation: "get", detail } })

@@ -26,12 +26,12 @@ fn reread_log_entry(bytes: Bytes) -> Result<Bytes, String> {
 }
 
 fn reread_mark(bytes: Bytes) -> Result<Bytes, String> {
-    let (sequence, read) = mark::decode(&bytes).ok_or("it does not decode")?;
+    let (sequence, read) = mark::decode(&bytes).ok_or("it cannot be decoded")?;
     Ok(mark::encode(sequence, &read).into())
 }
 
 fn reread_past(bytes: Bytes) -> Result<Bytes, String> {
-    Ok(Past::decode(&bytes).ok_or("it does not decode")?.encode().into())
+    Ok(Past::decode(&bytes).ok_or("it cannot be decoded")?.encode().into())
 }
 
 fn reread_head(bytes: Bytes) -> Result<Bytes, String> {

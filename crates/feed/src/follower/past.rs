@@ -112,7 +112,9 @@ impl Past {
         match self.recovery {
             None => self.recovery = Some(named.signing_key),
             Some(known) if known == named.signing_key => {}
-            Some(_) => tracing::error!("the control plane names another recovery key than before; this edge keeps trusting the old one"),
+            Some(_) => {
+                tracing::error!("the control plane names a different recovery key than before; this edge keeps trusting the old one")
+            }
         }
     }
 

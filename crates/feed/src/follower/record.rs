@@ -34,7 +34,7 @@ pub(crate) fn decode(entry: &Bytes) -> Result<(Bytes, Option<Bytes>), Fault> {
         return Err(malformed(format!("{} bytes", entry.len())));
     };
     if format != FORMAT {
-        return Err(malformed(format!("format {format}, newest known is {FORMAT}")));
+        return Err(malformed(format!("format {format}, but this version reads only up to {FORMAT}")));
     }
     let end = HEADER + usize::from(u16::from_le_bytes([low, high]));
     if end > entry.len() {

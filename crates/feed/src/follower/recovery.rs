@@ -295,7 +295,7 @@ fn report_damaged_table(why: &FeedError) {
     metrics::counter!("cinnabar_feed_damaged_total", "what" => "table").increment(1);
     tracing::error!(
         error = why as &dyn std::error::Error,
-        "the table is damaged: it is set aside, and filled anew from snapshot file and log"
+        "the table is damaged: it is set aside, and rebuilt from the snapshot file and the log"
     );
 }
 

@@ -234,7 +234,7 @@ impl Follower {
                     let handled = self.run_on_core(|core| core.handle(messages)).await;
                     let handled = handled.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
                     for fault in &handled.passed_over {
-                        tracing::debug!(fault = fault.name(), "passed over: {fault}");
+                        tracing::debug!(fault = fault.name(), "skipped: {fault}");
                     }
                     if handled.fresh {
                         *fresh = true;
@@ -365,7 +365,7 @@ impl Follower {
             Err(error) => {
                 // The log is not cut. The next snapshot is tried after as much new log again.
                 metrics::counter!("cinnabar_feed_snapshot_failures_total").increment(1);
-                tracing::error!(error = &error as &dyn std::error::Error, "a snapshot file could not be written; the log is not cut");
+                tracing::error!(error = &error as &dyn std::error::Error, "a snapshot file could not be written; the log is not truncated");
                 return Ok(());
             }
         };
@@ -380,7 +380,7 @@ impl Follower {
             fault.count_refusal();
         }
         match fault {
-            Some(fault) if fault.alarms() => tracing::error!(fault = fault.name(), "refused, the last good state stays: {chain}"),
+            Some(fault) if fault.alarms() => tracing::error!(fault = fault.name(), "refused, keeping the last verified state: {chain}"),
             Some(fault) => tracing::warn!(fault = fault.name(), "refused, syncing again: {chain}"),
             None => tracing::warn!("the stream was lost: {chain}"),
         }

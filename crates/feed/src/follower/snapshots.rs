@@ -42,7 +42,7 @@ impl FollowerCore {
     }
 
     pub(super) fn receive_chunk(&mut self, chunk: &proto::SnapshotChunk, handled: &mut HandleOutcome) -> Result<(), FeedError> {
-        let builder = self.builder.as_mut().ok_or(Fault::Protocol("a snapshot's chunk without its beginning"))?;
+        let builder = self.builder.as_mut().ok_or(Fault::Protocol("a snapshot chunk arrived before the snapshot began"))?;
         // One wrong chunk makes the whole snapshot suspect, so drop the earlier chunks too.
         builder.add_chunk(chunk).inspect_err(|_| self.builder = None)?;
         self.table.spill_values();
@@ -52,7 +52,7 @@ impl FollowerCore {
 
     /// Installs a complete snapshot: make its file durable, restart the log behind it, then publish it.
     pub(super) fn install_snapshot(&mut self, handled: &mut HandleOutcome) -> Result<(), FeedError> {
-        let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot's end without its beginning"))?;
+        let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot ended before it began"))?;
         // The held state may have moved on since the snapshot began.
         self.check_newer(builder.position())?;
         let marks = builder.marks();
@@ -168,7 +168,7 @@ impl FollowerCore {
     }
 
     fn purge_before(&self, index: u64) -> Result<(), FeedError> {
-        wait_for_log("was cut", |done| self.log.purge_before(index, Bytes::new(), done))
+        wait_for_log("was being truncated", |done| self.log.purge_before(index, Bytes::new(), done))
     }
 }
 
@@ -203,7 +203,7 @@ impl SnapshotJob {
         let meta = head::encode(&self.state.head(), [&self.seal[..]]);
         let mut writer = self.folder.create(order, &meta).map_err(FeedError::snapshot("creating"))?;
         for (key, content) in self.state.records() {
-            let unread = FeedError::snapshot("reading a large value for one");
+            let unread = FeedError::snapshot("reading a large value");
             writer.put(key.as_bytes(), &content.bytes(key).map_err(unread)?).map_err(FeedError::snapshot("writing"))?;
         }
         writer.finish().map_err(FeedError::snapshot("writing"))?;

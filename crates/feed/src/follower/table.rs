@@ -85,14 +85,14 @@ impl<'a> TableLoader<'a> {
                 self.loading.put(key, content);
             }
             Some((&LARGE_VALUE_KEY, leaf)) => {
-                let leaf = leaf.try_into().map(Hash::from_bytes).map_err(|_| damaged("a value under no hash".into()))?;
+                let leaf = leaf.try_into().map(Hash::from_bytes).map_err(|_| damaged("a value whose key is not a hash".into()))?;
                 match self.named.remove(&leaf) {
                     Some((key, len)) if value.len() == len as usize && record_hash(&key, value) == leaf => {}
                     Some(_) => return Err(damaged("a large value is not what was written".into())),
                     None => self.unnamed.push(leaf),
                 }
             }
-            _ => return Err(damaged("a key that no table has".into())),
+            _ => return Err(damaged("a key of an unknown kind".into())),
         }
         Ok(())
     }
@@ -203,7 +203,7 @@ impl TableBehind {
             // The table failed before, and so did its replacement. The next start tries again.
             return;
         }
-        tracing::error!(position = %held.state.position(), "the table failed: it is set aside and filled anew");
+        tracing::error!(position = %held.state.position(), "the table failed: it is set aside and rebuilt");
         metrics::counter!("cinnabar_feed_table_rebuilds_total").increment(1);
         self.lost = !self.reset(tables);
         if !self.lost && !self.rewrite(&held.state.emptied(), held) {

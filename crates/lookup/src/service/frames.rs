@@ -73,7 +73,7 @@ impl Service {
             Ok(()) | Err(End::Silent) => return,
             Err(End::WithError(error)) => error,
         };
-        tracing::debug!(node = %self.node, error = %end, "a connection in frames ends");
+        tracing::debug!(node = %self.node, error = %end, "closing a framed connection");
         let reply = v1::StreamReply { tag: frames::TAG_OF_CONNECTION, outcome: Some(self.encode_outcome(Err(end))) };
         frames::append(&reply, &mut out);
         // If the other side no longer reads, it does not get the error.

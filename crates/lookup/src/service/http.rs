@@ -163,7 +163,7 @@ impl Service {
         let Some(first) = readers.first() else {
             let what = binding.map_or_else(|| "any binding".to_owned(), |binding| format!("a binding {binding}"));
             let message =
-                format!("no consumer that uid {uid} may read as has {what}: bind the secret with `cinnabar bind KIND/NAME VAR=STORE/NAME`");
+                format!("no consumer that uid {uid} may act as has {what}: bind the secret with `cinnabar bind KIND/NAME VAR=STORE/NAME`");
             return Err(Refusal::Request(PublicError::new(ErrorKind::NotBound, message)));
         };
         if readers.len() > 1 {

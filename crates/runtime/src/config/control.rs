@@ -90,7 +90,10 @@ impl ControlLookups {
             return Err(("peer", "has rules, but there is no socket: give lookups.unix too".into()));
         }
         if let Some(rule) = peer.iter().find(|rule| rule.consumers.is_empty()) {
-            return Err(("peer.consumers", format!("is empty for uid {}; list what this user may read as, or remove the rule", rule.uid)));
+            return Err((
+                "peer.consumers",
+                format!("is empty for uid {}; list the consumers that this user may act as, or remove the rule", rule.uid),
+            ));
         }
         self.unix.as_ref().map_or(Ok(()), |unix| unix.check("lookups.unix.path"))?;
         check_range("lookups.pipelined_max", self.pipelined_max, 1, 4096)?;
@@ -363,7 +366,7 @@ impl Checks for ControlConfig {
         if self.listen.grpc.ip().is_unspecified() && self.listen.advertise.is_none() {
             return Err((
                 "listen.advertise",
-                "is needed because listen.grpc is not one address: set it to the HOST:PORT at which others reach this node".into(),
+                "is needed because listen.grpc is not a specific address: set it to the HOST:PORT at which others reach this node".into(),
             ));
         }
         check_range_ms("certificates.lifetime", self.certificates.lifetime, 1000, 365 * 86_400_000)?;

@@ -119,7 +119,7 @@ pub struct Join {
 pub(super) fn check_names(key: &'static str, names: &[String]) -> Result<(), Fault> {
     check_range(key, names.len(), 0, CERTIFICATE_NAMES_MAX - 8)?;
     match names.iter().find(|name| !is_host(name)) {
-        Some(wrong) => Err((key, format!("holds {wrong:?}, which is neither a DNS name nor an address"))),
+        Some(wrong) => Err((key, format!("contains {wrong:?}, which is neither a DNS name nor an address"))),
         None => Ok(()),
     }
 }

@@ -101,18 +101,18 @@ fn config_mistake_is_reported_with_line_column_and_key() {
         ("[limits]\nwindow_byte = \"1MiB\"\n", "x.toml:2:1: limits.window_byte: unknown field `window_byte`, expected one of"),
         ("\n\n[logs]\n", "x.toml:3:2: unknown field `logs`"),
         ("[limits]\n  window_bytes = \"64MB\"\n", "x.toml:2:18: limits.window_bytes: \"64MB\" is not a size such as"),
-        ("[limits]\nwindow_bytes = 64\n", "x.toml:2:16: limits.window_bytes: is a number, but has to be a text in quotes"),
+        ("[limits]\nwindow_bytes = 64\n", "x.toml:2:16: limits.window_bytes: is a number, but has to be a string in quotes"),
         ("[cluster]\nlease = \"soon\"\n", "x.toml:2:9: cluster.lease: \"soon\" is not a duration such as"),
         ("[listen]\ngrpc = \"localhost\"\n", "x.toml:2:8: listen.grpc: "),
         ("[node]\nid = 1\nname = \"Control 1\"\ndata_dir = \"d\"\n", "x.toml:3:8: node.name: a node name has 'C' at place 1"),
-        ("[node]\nid = -1\nname = \"c\"\ndata_dir = \"d\"\n", "x.toml:2:6: node.id: is not in the range of this number"),
-        ("[node]\nname = \"c\"\ndata_dir = 7\n", "x.toml:3:12: node.data_dir: is a number, but has to be a text in quotes"),
+        ("[node]\nid = -1\nname = \"c\"\ndata_dir = \"d\"\n", "x.toml:2:6: node.id: is out of range"),
+        ("[node]\nname = \"c\"\ndata_dir = 7\n", "x.toml:3:12: node.data_dir: is a number, but has to be a string in quotes"),
         ("[node]\nid = 1\nname = \"c\"\n", "x.toml:1:1: `data_dir` is missing in this section"),
         ("[log]\nformat = \"xml\"\n", "x.toml:2:10: log.format: `xml` does not exist here, expected `json` or `pretty`"),
         ("[log\n", "x.toml:1:5: "),
-        ("[log]\nfilter =\u{a0}\"info\"\n", "x.toml:2:9: log.filter: missing opening quote, expected `\"`. This line holds \\u{a0}"),
+        ("[log]\nfilter =\u{a0}\"info\"\n", "x.toml:2:9: log.filter: missing opening quote, expected `\"`. This line contains the invisible character \\u{a0}"),
         ("[node]\nid = 1\nid = 2\n", "x.toml:3:1: node.id: duplicate key"),
-        ("[log]\n[limits]\n[log]\n", "x.toml:3:2: there is a section [log] above already"),
+        ("[log]\n[limits]\n[log]\n", "x.toml:3:2: there is already a section [log] above"),
     ];
     for (text, expected) in cases {
         let error = parsed::<ControlConfig>(text).unwrap_err();
@@ -175,12 +175,12 @@ fn config_with_several_mistakes_names_all_in_the_words_of_the_samples() {
     let error = parsed::<EdgeConfig>(text).unwrap_err();
     assert!(error.starts_with("the configuration x.toml has 6 mistakes:\n"), "{error}");
     for part in [
-        "x.toml:5:13: control.endpoints: is a text, but has to be a list",
+        "x.toml:5:13: control.endpoints: is a string, but has to be a list",
         "x.toml:6:2: unknown field `logs`",
         "x.toml:9:8: listen.grpc: is not an address: write IP:PORT",
         "x.toml:10:1: listen.haelth: unknown field",
-        "x.toml:14:15: limits.watches_max: is a text, but has to be a whole number",
-        "x.toml:15:1: this section may stand there several times, so its name needs two brackets: [[peer]]",
+        "x.toml:14:15: limits.watches_max: is a string, but has to be a whole number",
+        "x.toml:15:1: this section may appear several times, so its name needs two brackets: [[peer]]",
     ] {
         assert!(error.contains(part), "{part}: {error}");
     }
@@ -188,7 +188,7 @@ fn config_with_several_mistakes_names_all_in_the_words_of_the_samples() {
     assert!(parsed::<EdgeConfig>(peer).unwrap_err().contains("[[peer]]"));
     let rule = "[[peer]]\nuid = \"shop\"\naccount = \"00112233445566778899aabbccddeeff\"\nconsumers = [\"*\"]\n";
     let error = parsed::<EdgeConfig>(rule).unwrap_err();
-    assert_eq!(error, "x.toml:2:7: peer.uid: is a text, but has to be a whole number without quotes");
+    assert_eq!(error, "x.toml:2:7: peer.uid: is a string, but has to be a whole number without quotes");
 }
 
 #[test]

@@ -185,7 +185,7 @@ impl Places {
                 configured = limits.connections_max,
                 connections_max,
                 descriptors = files,
-                "the limit of open files is too low for connections_max; raise it (LimitNOFILE of the unit)"
+                "the limit on open files is too low for connections_max; raise it (LimitNOFILE of the unit)"
             );
         }
         Self(Arc::new(Shared {

@@ -76,7 +76,7 @@ async fn unix_socket_of_a_dead_server_is_replaced_and_that_of_a_live_one_is_not(
     drop(socket);
     fs::write(&listen.path, b"a file").unwrap();
     let error = bind_unix(&listen).unwrap_err().to_string();
-    assert!(error.ends_with("exists and is no socket; remove it or choose another path"), "{error}");
+    assert!(error.ends_with("exists and is not a socket; remove it or choose another path"), "{error}");
 }
 
 #[tokio::test]

@@ -134,7 +134,7 @@ fn refuse_other_files(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(found) if !found.file_type().is_socket() => Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
-            format!("{} exists and is no socket; remove it or choose another path", path.display()),
+            format!("{} exists and is not a socket; remove it or choose another path", path.display()),
         )),
         _ => Ok(()),
     }
@@ -164,7 +164,7 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
             let Ok(credentials) = stream.peer_cred() else { continue };
             let Some(admitted) = cancel.run_until_cancelled(places.admit(Holder::User(credentials.uid()))).await else { break };
             let Some(place) = admitted else {
-                count_refusal("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all places are taken"));
+                count_refusal("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all connections are in use"));
                 continue;
             };
             place.finish_handshake();

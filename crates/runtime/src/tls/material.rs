@@ -26,12 +26,12 @@ pub enum TlsError {
     #[error(transparent)]
     KeyFile(#[from] SecretFileError),
     /// The file does not contain the expected kind of PEM data.
-    #[error("{path} holds no {what} in PEM form: put it back as it was, or revoke the node and let it join anew")]
+    #[error("{path} holds no {what} in PEM form: put it back as it was, or revoke the node and let it join again")]
     NoPem { path: PathBuf, what: &'static str },
-    #[error("the certificate in {path} names no node or consumer: put it back as it was, or revoke the node and let it join anew")]
+    #[error("the certificate in {path} names no node or consumer: put it back as it was, or revoke the node and let it join again")]
     Identity { path: PathBuf, source: IdentityError },
     /// Key, certificate and CA do not match, or the TLS library refuses them.
-    #[error("the certificate, key or CA at {path} is not usable: put it back as it was, or revoke the node and let it join anew")]
+    #[error("the certificate, key or CA at {path} is not usable: put it back as it was, or revoke the node and let it join again")]
     Unusable {
         /// The file that was read last.
         path: PathBuf,

@@ -230,7 +230,7 @@ impl ClientCertVerifier for Handshaker {
         };
         // A CA may sign for several clusters, but this server belongs to only one.
         if peer.identity.cluster() != material.own.certificate.identity.cluster() {
-            return Err(Error::General("the client's certificate is of another cluster".into()));
+            return Err(Error::General("the client's certificate belongs to another cluster".into()));
         }
         Ok(verified)
     }
@@ -241,7 +241,7 @@ impl ClientCertVerifier for Handshaker {
         _: &CertificateDer<'_>,
         _: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(Error::General("TLS 1.2 is not spoken here".into()))
+        Err(Error::General("TLS 1.2 is not supported".into()))
     }
 
     fn verify_tls13_signature(

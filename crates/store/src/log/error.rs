@@ -19,7 +19,7 @@ pub enum LogError {
          on an edge, move the log's folder aside and restart it, so that it fetches a new copy"
     )]
     Damaged { file: PathBuf, offset: u64, detail: String },
-    #[error("log {file} has format {found}, newest known here is {known}: start the newer Cinnabar that wrote it")]
+    #[error("log {file} has format {found}, but this version reads only up to {known}: start the newer Cinnabar that wrote it")]
     Newer { file: PathBuf, found: u32, known: u32 },
     /// A write or a sync failed, now or earlier. Nobody knows which operations since then are durable.
     #[error("log: stopped by a failure; restart the node when its cause is gone")]
@@ -37,7 +37,7 @@ pub enum LogError {
     /// The operation is too large. Nothing was changed.
     #[error("log: the {what} has {got} bytes, but at most {max} are allowed")]
     TooLarge { what: &'static str, got: usize, max: usize },
-    #[error("log: option {option} must be {expected}, is {got}")]
+    #[error("log: option {option} must be {expected}, but is {got}")]
     Option {
         option: &'static str,
         /// The allowed values, in words.

@@ -114,7 +114,7 @@ impl Marks {
                 newest = Some((sequence, place, mark));
             }
         }
-        let (sequence, place, mark) = newest.ok_or_else(|| damaged("neither of the two marks is whole"))?;
+        let (sequence, place, mark) = newest.ok_or_else(|| damaged("neither of the two marks is intact"))?;
         // The newest mark may have come from the page cache only. Make it durable before the other place is overwritten. If an earlier sync
         // has failed, the next one skips the mark, unless it is written again. If the other mark is not whole, this one was durable before
         // that was written, and must not be touched.

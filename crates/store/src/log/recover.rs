@@ -297,7 +297,7 @@ impl Replay {
                 self.summary = Summary { first, next, note, slots: Default::default() };
             }
             Record::Carry { next: said, first, .. } if (said, first) != (next, self.summary.first) => {
-                return Err(format!("the segment carries on at index {said}, the one before ended at {next}"));
+                return Err(format!("the segment continues at index {said}, but the previous one ended at {next}"));
             }
             Record::Carry { .. } => {}
             Record::Entry { index, at, len } => {
@@ -313,7 +313,7 @@ impl Replay {
             }
             Record::Truncate { from } => {
                 if from > next {
-                    return Err(format!("truncated from {from}, behind the end {next}"));
+                    return Err(format!("truncated from {from}, past the end {next}"));
                 }
                 self.entries.truncate(from.saturating_sub(self.start) as usize);
                 self.start = self.start.min(from);

@@ -173,7 +173,7 @@ fn snapshot_of_a_newer_format_stops_the_search() {
     bytes[32..36].copy_from_slice(&crc.to_le_bytes());
     disk.open(&info.path, OpenMode::Write).unwrap().write_all_at(&bytes, 0).unwrap();
     let error = folder.read_newest(SnapshotReader::verify).unwrap_err();
-    assert!(error.to_string().contains("format 2, newest known here is 1"), "{error}");
+    assert!(error.to_string().contains("format 2, but this version reads only up to 1"), "{error}");
 }
 
 /// Format 1, byte by byte: order 258, meta "meta", and one record "key" = "value".

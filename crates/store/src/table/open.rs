@@ -98,7 +98,7 @@ fn open_and_scan(folder: &Path, options: SledOptions, values: Option<&ValueFiles
     table.scan(&mut |key, value| {
         live += live_bytes_of(key, value);
         if values.is_some_and(|values| values.owns(key)) {
-            return Err(failed("open", "a large value lies among the records"));
+            return Err(failed("open", "a large value is stored among the records"));
         }
         visit(key, value)
     })?;
@@ -117,13 +117,13 @@ fn mark_opening(marker: &Path, count: usize) -> Result<(), TableError> {
         file.write_all(&vec![b'x'; count])?;
         file.sync_all()
     };
-    write().map_err(io_failed("mark the opening"))?;
+    write().map_err(io_failed("write the open marker"))?;
     sync_parent(marker)
 }
 
 fn unmark_opening(marker: &Path) -> Result<(), TableError> {
     match std::fs::remove_file(marker) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed("end the opening", error)),
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed("remove the open marker", error)),
         _ => Ok(()),
     }
 }

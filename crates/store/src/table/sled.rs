@@ -85,7 +85,7 @@ pub fn decode_record<'a>(operation: &'static str, key: &[u8], stored: &'a [u8]) 
         return Err(damaged(format!("a record of {} bytes is shorter than its checksum", stored.len())));
     };
     if prefix[0] != FORMAT {
-        return Err(damaged(format!("a record has format {}, known is {FORMAT}", prefix[0])));
+        return Err(damaged(format!("a record has format {}, but this version knows {FORMAT}", prefix[0])));
     }
     if prefix[1..] != crc(key, value).to_le_bytes() {
         return Err(damaged("a record fails its checksum".into()));

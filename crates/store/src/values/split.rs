@@ -53,7 +53,7 @@ impl Table for SplitTable {
     fn write(&mut self, batch: &TableBatch) -> Result<(), TableError> {
         check_sizes(batch)?;
         if batch.writes.iter().any(|(key, _)| key.first() > Some(&self.values.first)) {
-            return Err(failed("write", "a key that would come behind the values"));
+            return Err(failed("write", "a key would sort after the values"));
         }
         let mut records = TableBatch::default();
         for (key, value) in &batch.writes {

@@ -542,7 +542,7 @@ pub(super) async fn list_v1(ask: Ask) -> Result<Response, Failure> {
     let wanted_from = usize::try_from(reach - per_page).unwrap_or(usize::MAX);
     // A page past the end of the log is empty. While the log goes on, an empty page would wrongly look like its end.
     if reach > DEPTH_MAX && next.is_some() {
-        let text = format!("lies too deep: at most {DEPTH_MAX} events can be paged through; narrow since and before, or use logs/audit");
+        let text = format!("is too high: paging reaches at most {DEPTH_MAX} events; narrow `since` and `before`, or use logs/audit");
         return Err(FieldError::new("page", text).into());
     }
     let shown: Vec<Value> = events.into_iter().skip(wanted_from).take(usize::try_from(per_page).unwrap_or(1)).collect();

@@ -57,7 +57,7 @@ pub(super) async fn undelete(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
 )]
 pub(super) async fn destroy(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     let version = match body::json_if_any(&ask.body)? {
-        Destruction { version: Some(0) } => return Err(FieldError::new("version", "is counted from 1").into()),
+        Destruction { version: Some(0) } => return Err(FieldError::new("version", "must be 1 or higher").into()),
         Destruction { version } => version.unwrap_or_default(),
     };
     ask.recognise_secret_retry("secrets.destroy", &[version.to_string()], Effect::Destroyed(ask.secret(), version)).await?;

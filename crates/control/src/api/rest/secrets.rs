@@ -238,7 +238,7 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
             let reply = ask.change("secrets.set_value", message, operations::secrets::set_value).await?;
             (reply.secret, reply.receipt)
         }
-        None if expect_version.is_some() => return Err(FieldError::new("expect_version", "goes with a new value").into()),
+        None if expect_version.is_some() => return Err(FieldError::new("expect_version", "can only be sent with a new value").into()),
         None => {
             let message = v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
             let reply = ask.change("secrets.edit", message, operations::secrets::edit).await?;

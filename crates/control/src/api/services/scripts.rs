@@ -16,7 +16,7 @@ impl Scripts for Services {
     async fn fetch(&self, request: Request<FetchScriptRequest>) -> Result<Response<ScriptFile>, Status> {
         let is_control = CallingNode::from_request(&request)?.role == NodeRole::Control;
         let hash = <[u8; 32]>::try_from(&request.get_ref().hash[..]).map(Hash::from_bytes);
-        let hash = hash.map_err(|_| PublicError::new(ErrorKind::InvalidArgument, "a hash has 32 bytes"))?;
+        let hash = hash.map_err(|_| PublicError::new(ErrorKind::InvalidArgument, "the hash must be 32 bytes long"))?;
         // A control node asks each of the others itself, so nobody asks in circles.
         let content = if is_control { self.0.scripts.read_local(hash).await? } else { self.0.script(hash).await? };
         Ok(Response::new(ScriptFile { content }))
@@ -24,7 +24,7 @@ impl Scripts for Services {
 
     async fn keep(&self, request: Request<ScriptFile>) -> Result<Response<ScriptKept>, Status> {
         if CallingNode::from_request(&request)?.role != NodeRole::Control {
-            return Err(PublicError::new(ErrorKind::Denied, "only control nodes hand scripts on").into());
+            return Err(PublicError::new(ErrorKind::Denied, "only control nodes may replicate scripts").into());
         }
         self.0.scripts.store(request.into_inner().content).await?;
         Ok(Response::new(ScriptKept {}))

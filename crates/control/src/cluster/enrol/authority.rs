@@ -118,6 +118,6 @@ const fn certified_role(role: NodeRole) -> CertifiedRole {
 }
 
 fn not_issued(error: impl std::error::Error + 'static) -> PublicError {
-    tracing::error!(error = &error as &dyn std::error::Error, "no certificate could be made");
-    PublicError::new(ErrorKind::Internal, "no certificate could be made; the log of this node says why")
+    tracing::error!(error = &error as &dyn std::error::Error, "cannot issue a certificate");
+    PublicError::new(ErrorKind::Internal, "cannot issue a certificate; this node's log says why")
 }

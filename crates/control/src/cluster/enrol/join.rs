@@ -163,8 +163,10 @@ fn enrolled_before(state: &State, token: &JoinTokenRecord, visitor: &Visitor) ->
 fn plan_enrolment(core: &Core, state: &State, token: &JoinTokenRecord, visitor: &Visitor) -> Result<EnrolNode, PublicError> {
     let in_force = state.settings().map_err(damaged)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
     if visitor.feature_level < in_force {
-        let message =
-            format!("the cluster is at feature level {in_force}, this node knows {}: update it, then let it join", visitor.feature_level);
+        let message = format!(
+            "the cluster is at feature level {in_force}, but this node supports only {}: update it, then join again",
+            visitor.feature_level
+        );
         return Err(PublicError::new(ErrorKind::Level, message));
     }
     let id = next_id(state)?;
@@ -218,7 +220,7 @@ fn seal_envelopes(core: &Core, state: &State, node: NodeId, key: &NodePublicKey)
             if epoch.state == KekState::Active {
                 return Err(PublicError::new(
                     ErrorKind::Locked,
-                    "this control node is locked and has no keys to hand over: join at another",
+                    "this control node is locked and cannot provide the keys: join through another one",
                 ));
             }
             continue;

@@ -40,7 +40,8 @@ impl Default for Visitors {
 impl Visitors {
     /// Admits a request. The caller keeps the permit until the answer is ready.
     pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
-        let busy = |wait| PublicError::new(ErrorKind::Busy, "too many nodes ask to join: wait, then ask again").with_retry_after(wait);
+        let busy =
+            |wait| PublicError::new(ErrorKind::Busy, "too many nodes are trying to join: wait, then try again").with_retry_after(wait);
         if from.is_some_and(|address| self.recent.count(network(address), now).is_err()) {
             return Err(busy(WINDOW));
         }

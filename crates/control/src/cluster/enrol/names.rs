@@ -23,7 +23,7 @@ pub(super) fn select_allowed(core: &Core, state: &State, role: NodeRole, asked: 
     if !left_out.is_empty() {
         tracing::warn!(
             ?left_out,
-            "a node that is no control node asked for names that are a control node's, or could be; they were left out"
+            "an edge or relay asked for names that could belong to a control node; they were left out of its certificate"
         );
     }
     Ok(given)

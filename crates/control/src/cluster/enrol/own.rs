@@ -95,7 +95,10 @@ impl Source for CertificateSource {
             match self.issue_locally(&request) {
                 Ok(certificates) => Ok(Renewed { certificates, peers: None, trust: None }),
                 Err(error) => {
-                    tracing::info!(reason = error.message, "this node cannot renew its own certificate, and asks the other control nodes");
+                    tracing::info!(
+                        reason = error.message,
+                        "this node cannot renew its own certificate, so it is asking the other control nodes"
+                    );
                     self.others.renew(request).await
                 }
             }

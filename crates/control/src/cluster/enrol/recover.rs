@@ -49,6 +49,6 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
     }
     let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires: statement.expires };
     core.propose(call, Principal::Node { node: core.node }, body).await?;
-    tracing::warn!(token = %statement.token, peer = call.origin.peer, "the holder of the recovery key has a new operator's token");
+    tracing::warn!(token = %statement.token, peer = call.origin.peer, "the holder of the recovery key was issued a new operator token");
     Ok(RecoverReply {})
 }

@@ -18,7 +18,7 @@ use crate::{api::call::Call, core::Core, error::damaged};
 pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message: RenewRequest) -> Result<RenewReply, PublicError> {
     // The handshake has proved the key, even if the certificate has expired.
     let Some((node, certificate)) = core.certified_node(peer) else {
-        let message = "only nodes renew certificates: connect with a node's certificate, ended or not";
+        let message = "only nodes renew certificates: connect with a node's certificate, even an expired one";
         return Err(PublicError::new(ErrorKind::Unauthenticated, message));
     };
     let public_key = certificate.public_key.as_slice();
@@ -28,7 +28,7 @@ pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message
     core.enrolment.renewals.enter(registered.then_some(node), core.clock.monotonic())?;
     let request = certificate_request(&message.certificate_request)?;
     if request.public_key != public_key {
-        let message = "the request has another key than the connection's certificate. A node cannot change its key: let it join again with a join token";
+        let message = "the key in the request differs from the key in the connection's certificate. A node cannot change its key: let it join again with a join token";
         return Err(PublicError::new(ErrorKind::Denied, message));
     }
     // Use the newest state. A node that was revoked a moment ago must not get a certificate from a control node that is behind.
@@ -46,7 +46,7 @@ pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message
         let update = CommandBody::UpdateNode { node, address: record.address.clone(), feature_level: level };
         // The certificate does not depend on this. If it fails, the next renewal reports the level again.
         if let Err(error) = core.propose(call, Principal::Node { node: core.node }, update).await {
-            tracing::warn!(%node, %level, kind = error.kind.name(), reason = error.message, "a node's feature level was not noted");
+            tracing::warn!(%node, %level, kind = error.kind.name(), reason = error.message, "cannot record a node's feature level");
         }
     }
     let own = record.address.as_ref().and_then(|address| address.parse::<HostPort>().ok()).map(|address| address.host().to_owned());

@@ -34,7 +34,7 @@ pub(crate) async fn rotate_if_exposed(core: &Core) -> Result<(), PublicError> {
             return Ok(());
         }
     }
-    Err(PublicError::new(ErrorKind::Busy, "control nodes came and went meanwhile"))
+    Err(PublicError::new(ErrorKind::Busy, "the set of control nodes kept changing"))
 }
 
 /// Makes one attempt. Returns false if the state has changed meanwhile, so that another attempt may succeed.
@@ -43,7 +43,7 @@ pub(crate) async fn try_rotate(core: &Core, call: &Call, principal: Principal, s
     let number = new.number;
     match core.propose(call, principal, CommandBody::RotateAuthority(Box::new(new))).await {
         Ok(_) => {
-            tracing::warn!(authority = number, "the certificate authority was replaced: every node trades its certificate");
+            tracing::warn!(authority = number, "the certificate authority was replaced: every node will request a new certificate");
             Ok(true)
         }
         Err(error) if error.kind == ErrorKind::Precondition => Ok(false),
@@ -58,7 +58,7 @@ pub(crate) async fn maintain_authorities(core: &Core) {
     if trust.exposed.is_some()
         && let Err(error) = rotate_if_exposed(core).await
     {
-        tracing::warn!(reason = error.message, "the certificate authority was not replaced; it is tried again");
+        tracing::warn!(reason = error.message, "cannot replace the certificate authority; this node will try again");
         return;
     }
     let now = keys::now(core, &state);
@@ -70,7 +70,7 @@ pub(crate) async fn maintain_authorities(core: &Core) {
         let finish = CommandBody::FinishAuthority { number: trust.issuing, force: false };
         match core.propose_own(finish).await {
             Ok(_) => tracing::warn!(issuing = trust.issuing, "former certificate authorities are no longer trusted"),
-            Err(error) => tracing::info!(reason = error.message, "former certificate authorities were not dropped; it is tried again"),
+            Err(error) => tracing::info!(reason = error.message, "cannot drop former certificate authorities; this node will try again"),
         }
     }
 }
@@ -84,7 +84,7 @@ pub(crate) async fn note_own_certificate(core: &Core) {
     }
     let note = CommandBody::NoteCertificate { node: core.node, authority };
     if let Err(error) = core.propose_own(note).await {
-        tracing::debug!(reason = error.message, "this node's certificate was not noted; it is tried again");
+        tracing::debug!(reason = error.message, "cannot record this node's certificate; this node will try again");
     }
 }
 

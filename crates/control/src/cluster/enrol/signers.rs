@@ -19,7 +19,7 @@ pub(crate) fn sign_next_set(core: &Core, state: &State, change: impl FnOnce(&mut
     if set.threshold != 1 || set.key_of(core.node).is_none() {
         return Err(unavailable("this control node may not sign the next signer set by itself: ask another"));
     }
-    let version = set.version.checked_add(1).ok_or_else(|| unavailable("the signer sets are at the end of their numbers"))?;
+    let version = set.version.checked_add(1).ok_or_else(|| unavailable("the cluster has run out of signer set numbers"))?;
     let mut keys = set.keys;
     change(&mut keys);
     keys.sort_by_key(|member| member.node);
@@ -79,5 +79,5 @@ async fn adopt_set(
             result => return result.map(|_| true),
         }
     }
-    Err(PublicError::new(ErrorKind::Busy, "the signer set changed again and again meanwhile"))
+    Err(PublicError::new(ErrorKind::Busy, "the signer set kept changing"))
 }

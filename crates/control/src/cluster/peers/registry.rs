@@ -69,12 +69,12 @@ impl Registry {
     /// numbers rise and are never reused. And this node must be unable to catch up without it.
     fn check_vouched(&self, node: NodeId, certificate: &PeerCertificate) -> Result<(), String> {
         let unknown = |why: &str| Err(format!("this node does not know node {node} yet, {why}"));
-        let Some(core) = self.core.get().and_then(Weak::upgrade) else { return unknown("and has just begun to look") };
+        let Some(core) = self.core.get().and_then(Weak::upgrade) else { return unknown("and is still starting") };
         if certificate.role != Some(CertifiedRole::Control) {
             return unknown("and the CA did not certify it as a control node");
         }
         if certificate.is_expired(core.now()) {
-            return unknown("and its certificate counts no more");
+            return unknown("and its certificate is no longer valid");
         }
         let state = core.consensus.local_state();
         let highest = state.each_node().last().transpose().map_err(|error| error.to_string())?;
@@ -96,17 +96,17 @@ impl Registry {
     /// expired. The reason for a refusal goes to the log and to the refused node.
     pub(super) fn may_call(&self, certificate: &PeerCertificate) -> Result<(NodeId, Standing), String> {
         let node = certificate.identity.node().filter(|_| certificate.identity.cluster() == self.cluster);
-        let node = node.ok_or_else(|| format!("{} is no node of this cluster", certificate.identity))?;
+        let node = node.ok_or_else(|| format!("{} is not a node of this cluster", certificate.identity))?;
         let record = match self.consensus.get() {
             Some(consensus) => consensus.local_state().node(node).map_err(|error| error.to_string())?,
             None => None,
         };
         if !certificate.may_control() {
-            return Err(format!("the CA certified node {node} for something else than a control node"));
+            return Err(format!("the CA certified node {node} for a role other than control node"));
         }
         match (record, self.told.find(node).filter(|_| !self.has_caught_up())) {
             (Some(record), _) if record.revoked.is_some() => Err(format!("node {node} was revoked")),
-            (Some(record), _) if record.role != NodeRole::Control => Err(format!("node {node} is no control node")),
+            (Some(record), _) if record.role != NodeRole::Control => Err(format!("node {node} is not a control node")),
             (Some(record), _) if record.public_key == certificate.public_key => Ok((node, Standing::Known)),
             (None, Some(told)) if told.public_key == certificate.public_key => Ok((node, Standing::Known)),
             (Some(_), _) | (None, Some(_)) => Err(format!("node {node} is registered with another key")),

@@ -67,7 +67,7 @@ impl RaftService {
             metrics::counter!("cinnabar_peer_calls_refused_total").increment(1);
             let mut refused = self.refused.lock();
             if refused.insert(certificate.identity.clone(), reason.clone()).as_ref() != Some(&reason) {
-                tracing::warn!(peer = %certificate.identity, reason, "refuses this node's calls for Raft");
+                tracing::warn!(peer = %certificate.identity, reason, "refusing Raft calls from this peer");
             }
             Status::permission_denied(reason)
         })

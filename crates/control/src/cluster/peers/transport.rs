@@ -84,7 +84,7 @@ struct ExpectedNode {
 impl ServerCheck for ExpectedNode {
     fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         match self.registry.may_call(server)? {
-            (node, Standing::Vouched) if expired => Err(format!("node {node} is not known yet, and its certificate counts no more")),
+            (node, Standing::Vouched) if expired => Err(format!("node {node} is not known yet, and its certificate is no longer valid")),
             (node, _) if node == self.node => Ok(()),
             (other, _) => Err(format!("node {other} answers where node {} was expected", self.node)),
         }

@@ -74,7 +74,7 @@ impl PeerListener {
                 tracing::warn!(node = %self.node, reason = heard.end, "a control node has fallen silent: the positions of its edges are shown as last reported");
                 backoff.reset();
             } else {
-                tracing::debug!(node = %self.node, reason = heard.end, "a control node can't be heard; it is tried again");
+                tracing::debug!(node = %self.node, reason = heard.end, "cannot reach a control node; this node will try again");
             }
             let pause = backoff.next_pause();
             tokio::select! {
@@ -103,7 +103,7 @@ impl PeerListener {
                 None => return StreamEnd { any, end: "it fell silent".to_owned() },
             }
             if !any {
-                tracing::info!(node = %self.node, "another control node tells of its subscribers");
+                tracing::info!(node = %self.node, "another control node has started to report its subscribers");
             }
             any = true;
         }

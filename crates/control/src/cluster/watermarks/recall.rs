@@ -53,7 +53,7 @@ async fn ask_about_edges(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[No
         match told {
             Ok(sights) => known.iter_mut().zip(sights).for_each(|(known, told)| *known = latest_sight(*known, told)),
             Err(reason) => {
-                tracing::debug!(node = %other, reason, "a control node does not say when edges were last seen; it is asked again");
+                tracing::debug!(node = %other, reason, "a control node did not report when edges were last seen; will ask again");
                 return;
             }
         }

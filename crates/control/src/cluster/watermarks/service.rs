@@ -90,7 +90,7 @@ impl PeersService {
         if cluster == &self.core.cluster.as_bytes()[..] && to == self.core.node.get() && from == caller.get() {
             return Ok(());
         }
-        let this = format!("this is node {} of cluster {}: the address is another node's now", self.core.node, self.core.cluster);
+        let this = format!("this is node {} of cluster {}: the address now belongs to another node", self.core.node, self.core.cluster);
         Err(PublicError::new(ErrorKind::Denied, this))
     }
 

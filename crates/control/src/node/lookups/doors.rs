@@ -74,7 +74,7 @@ async fn report_reads(core: Arc<Core>, served: Arc<ReaderTable>, every: Duration
         match reads::note_all(&core, waiting.iter().map(read).collect()).await {
             Ok(()) => waiting.clear(),
             Err(error) => {
-                tracing::debug!(reason = error.message, "who read which secrets was not noted; it is tried again");
+                tracing::debug!(reason = error.message, "cannot record who read which secrets; this node will try again");
                 waiting.drain(..waiting.len().saturating_sub(SERVED_ROWS_MAX));
             }
         }
@@ -108,7 +108,7 @@ async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready
         match (synced, fresh, revoked) {
             (_, _, true) => ready.not_ready("this node is revoked"),
             (false, ..) => ready.not_ready("waiting until a majority of the control nodes has confirmed this node's log"),
-            (_, false, _) => ready.not_ready("the data is too old to serve: this node hears no majority of the control nodes"),
+            (_, false, _) => ready.not_ready("the data is too old to serve: this node cannot reach a majority of the control nodes"),
             _ if entrance.is_lost() => ready.not_ready("the file of the UNIX socket is gone and cannot be created again: the log says why"),
             _ => ready.ready(),
         }

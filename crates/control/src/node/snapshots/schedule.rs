@@ -38,7 +38,7 @@ enum ScheduleError {
     Key(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the snapshot was saved at position {written}, but reading it back shows {read}")]
     Other { written: Position, read: Position },
-    #[error("the thread that saves ended")]
+    #[error("the thread that saves snapshots ended unexpectedly")]
     Ended,
 }
 
@@ -77,11 +77,11 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig, node_key: Path
         match saved.unwrap_or(Err(ScheduleError::Ended)) {
             Ok((path, position)) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "ok").increment(1);
-                tracing::info!(path = %path.display(), %position, "saved a snapshot by schedule, and read it back");
+                tracing::info!(path = %path.display(), %position, "saved a scheduled snapshot, and read it back");
             }
             Err(error) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "failed").increment(1);
-                tracing::error!(error = types::with_causes(&error), folder = %config.folder.display(), "no snapshot was saved by the schedule; the node will try again");
+                tracing::error!(error = types::with_causes(&error), folder = %config.folder.display(), "no snapshot was saved at the scheduled time; the node will try again");
                 not_before = UnixMillis::new(now.get().saturating_add(AGAIN_AFTER.min(every).as_millis() as u64));
             }
         }
@@ -136,7 +136,7 @@ fn save_file(core: &Core, config: &SnapshotsConfig, node_key: &Path, state: Stat
 /// Removes a file that is not needed any more. If that fails, the new archive is a good backup all the same.
 fn remove_old(disk: &dyn Disk, path: &Path) {
     if let Err(error) = disk.remove_file(path) {
-        tracing::warn!(path = %path.display(), %error, "an old snapshot file cannot be removed; it is tried again after the next snapshot");
+        tracing::warn!(path = %path.display(), %error, "an old snapshot file cannot be removed; this node will try again after the next snapshot");
     }
 }
 

@@ -55,7 +55,7 @@ fn show_cut(cut: AuditCut) -> v1::AuditCut {
 pub(crate) async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, PublicError> {
     let asked = resolve_query(&core, &call, message.filter).await?;
     let places = (take_reader_place(&core.audit.long)?, take_reader_place(&core.audit.readers)?);
-    tracing::info!(request = call.origin.request, peer = call.origin.peer, "exports the audit log");
+    tracing::info!(request = call.origin.request, peer = call.origin.peer, "exporting the audit log");
     let (send, receive) = mpsc::channel(PARTS_WAITING);
     tokio::task::spawn_blocking(move || {
         let _places = places;

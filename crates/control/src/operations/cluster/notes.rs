@@ -60,9 +60,9 @@ async fn run_between_notes<T>(
         Some(Err(error)) => tracing::warn!(
             kind = error.kind.name(),
             reason = error.message,
-            "the audit log does not say how a change of the membership ended"
+            "the outcome of a membership change is missing from the audit log"
         ),
-        None => tracing::warn!("the audit log may not say how a change of the membership ended"),
+        None => tracing::warn!("the outcome of a membership change may be missing from the audit log"),
     }
     done
 }

@@ -73,20 +73,20 @@ pub(crate) async fn revoke(
                 for PendingKek { domain, epoch, commitment, kek } in fresh {
                     // The node is revoked in any case. If the key cannot be installed now, this node takes it from its envelope later.
                     if let Err(error) = core.ring.install_kek(&domain, epoch, &Hash::from_bytes(commitment), kek) {
-                        tracing::error!(%domain, %epoch, %error, "a new key epoch cannot be used here yet; it is tried again");
+                        tracing::error!(%domain, %epoch, %error, "a new key epoch cannot be used here yet; this node will try again");
                     }
                 }
                 // Anyone who had the CA's key still has it, so replace the CA. If this fails, housekeeping does it later. If the CA is
                 // kept, this does nothing.
                 if let Err(error) = replace::rotate_if_exposed(core).await {
-                    tracing::warn!(reason = error.message, "the certificate authority was not replaced yet; it is tried again");
+                    tracing::warn!(reason = error.message, "the certificate authority has not been replaced yet; this node will try again");
                 }
                 tracing::warn!(%node, name = %record.name, "a node was revoked: it is shut out, and all data keys are replaced");
                 return Ok((node, reply));
             }
         }
     }
-    Err(PublicError::new(ErrorKind::Busy, "other changes of keys or nodes came first each time: try again"))
+    Err(PublicError::new(ErrorKind::Busy, "other changes to keys or nodes kept interfering: try again"))
 }
 
 /// Lists the join tokens with which a node has joined. Whoever has its disk may have these tokens, too.
@@ -116,7 +116,7 @@ pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, types::NodeName
 fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
     if record.role == NodeRole::Control && core.consensus.membership().is_member(node) {
         let name = &record.name;
-        let message = format!("{name} is a member of the consensus: run `cinnabar cluster remove {name}` first, then revoke it");
+        let message = format!("{name} is still a member of the cluster: run `cinnabar cluster remove {name}` first, then revoke it");
         return Err(PublicError::new(ErrorKind::Precondition, message));
     }
     Ok(())
@@ -142,7 +142,7 @@ async fn make_epochs(
     let (mut made, mut fresh) = (Vec::new(), Vec::new());
     for active in all.iter().filter(|epoch| epoch.state == KekState::Active) {
         let newest = all.iter().filter(|epoch| epoch.domain == active.domain).map(|epoch| epoch.n).max();
-        let full = || PublicError::new(ErrorKind::Precondition, "the key epochs are at the end of their numbers");
+        let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
         let epoch = newest.and_then(KekEpoch::next).ok_or_else(full)?;
         let (cluster, entropy, root) = (core.cluster, core.entropy.clone(), core.enrolment.root());
         let (domain, recipients) = (active.domain.clone(), recipients.clone());

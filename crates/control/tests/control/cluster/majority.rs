@@ -126,7 +126,7 @@ async fn node_without_a_majority_names_no_leader_and_answers_from_its_own_view_u
             assert!(message.contains("ask another control node") && message.contains("/readyz"), "{message}");
         }
         let missing = (1..=3).filter(|other| *other != left).map(|other| format!("control-{other}")).collect::<Vec<_>>().join(", ");
-        until_reported(&node, &format!("; not heard from here: {missing}")).await;
+        until_reported(&node, &format!("; this node has not heard from: {missing}")).await;
 
         // The refusals must survive a kill.
         until_noted(&cluster, left, "cluster.members").await;

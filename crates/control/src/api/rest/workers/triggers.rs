@@ -187,7 +187,7 @@ pub(super) async fn tails(ask: Ask) -> JsonResult {
 )]
 pub(super) async fn tail(ask: Ask) -> JsonResult {
     answer_if_account_visible(&ask, Value::Null).await?;
-    let message = "`wrangler tail` does not work with Cinnabar: the log of `cinnabar worker run` at each edge has what workers write";
+    let message = "`wrangler tail` does not work with Cinnabar: the log of `cinnabar worker run` at each edge shows the workers' output";
     Err(Failure::for_operation("workers.tail", PublicError::new(ErrorKind::Unsupported, message)))
 }
 

@@ -100,7 +100,7 @@ async fn add_version(ask: &mut Ask) -> Result<v1::WorkerVersion, Failure> {
         )));
     }
     let Some(main_module) = metadata.main_module else {
-        let message = "this script has the old form with `addEventListener`: export a default object with `fetch` instead";
+        let message = "this script uses the old syntax with `addEventListener`: export a default object with `fetch` instead";
         return Err(unsupported(message.to_owned()));
     };
     let mut bindings = Vec::new();
@@ -117,7 +117,7 @@ async fn add_version(ask: &mut Ask) -> Result<v1::WorkerVersion, Failure> {
             "version_metadata" => Target::VersionMetadata(true),
             "inherit" => Target::Inherited(true),
             other => {
-                return Err(unsupported(format!("the binding {} is of the type {other}, which Cinnabar does not have", binding.name)));
+                return Err(unsupported(format!("the binding {} has type {other}, which Cinnabar does not support", binding.name)));
             }
         };
         bindings.push(v1::WorkerBinding { name: binding.name, target: Some(target) });
@@ -173,7 +173,7 @@ const MODULES: [(&str, &str); 6] = [
 fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> {
     let plain = content_type.split(';').next().unwrap_or_default().trim();
     let known = MODULES.into_iter().find(|(_, known)| *known == plain);
-    known.map(|(kind, _)| kind).ok_or_else(|| unsupported(format!("the module {name} is of the type {plain}, which Cinnabar does not run")))
+    known.map(|(kind, _)| kind).ok_or_else(|| unsupported(format!("the module {name} has type {plain}, which Cinnabar cannot run")))
 }
 
 /// Returns the modules of a version. Wrangler 4.86 uploads them again with other secrets.
