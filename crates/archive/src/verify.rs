@@ -191,8 +191,8 @@ fn check_and_count_records(records: &[(Key, Bytes)]) -> Result<Contents, Archive
     })
 }
 
-/// Checks that a record can be read. A sealed value is checked with its record. The other keyspaces are not checked here. Most of them are
-/// indexes of ids and counts, or are read when the state is loaded.
+/// Checks that a record can be read. A sealed value is checked with its record. The match has no wildcard, so that a new keyspace
+/// must be given its place.
 fn check_record(keyspace: Keyspace, value: &[u8]) -> Result<(), FormatError> {
     match keyspace {
         Keyspace::Settings => record::SettingsRecord::decode(value).map(drop),
@@ -224,6 +224,50 @@ fn check_record(keyspace: Keyspace, value: &[u8]) -> Result<(), FormatError> {
         Keyspace::DeletedValue => record::ValueRecord::decode(value).map(drop),
         Keyspace::Reminder => record::ReminderRecord::decode(value).map(drop),
         Keyspace::DeletedStore => record::DeletedStoreRecord::decode(value).map(drop),
-        _ => Ok(()),
+        Keyspace::Worker => record::WorkerRecord::decode(value).map(drop),
+        Keyspace::WorkerVersion => record::WorkerVersionRecord::decode(value).map(drop),
+        Keyspace::Generation => record::GenerationRecord::decode(value).map(drop),
+        Keyspace::Trust => record::TrustRecord::decode(value).map(drop),
+        Keyspace::Authority => record::AuthorityRecord::decode(value).map(drop),
+        Keyspace::JoinToken => record::JoinTokenRecord::decode(value).map(drop),
+        Keyspace::Certified => record::CertifiedRecord::decode(value).map(drop),
+        Keyspace::Readers => record::ReadersRecord::decode(value).map(drop),
+        Keyspace::ReadersSince => record::ReadersSinceRecord::decode(value).map(drop),
+        Keyspace::WorkerLimits => record::WorkerLimitsRecord::decode(value).map(drop),
+        // The earliest archives have a shorter form of this record, and must still open. A restore reads it.
+        Keyspace::Recovery => Ok(()),
+        // The head is read when the state is loaded. The others hold only ids, counts, limits or scopes.
+        Keyspace::Head
+        | Keyspace::StoreName
+        | Keyspace::SecretName
+        | Keyspace::StoreScopes
+        | Keyspace::OperatorTokenId
+        | Keyspace::DekUses
+        | Keyspace::EpochUses
+        | Keyspace::Quota
+        | Keyspace::BoundBy
+        | Keyspace::ConsumerTokenId
+        | Keyspace::JoinTokenId
+        | Keyspace::MemberToken
+        | Keyspace::DeletedUntil
+        | Keyspace::DeletedOf
+        | Keyspace::Due
+        | Keyspace::DeletedStoreScopes => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use state::TypedKey;
+    use types::AccountId;
+
+    use super::*;
+
+    #[test]
+    fn record_that_cannot_be_read_is_found_also_among_workers_authorities_and_join_tokens() {
+        let worker = TypedKey::Worker { account: AccountId::from_bytes([1; 16]), worker: "web".parse().unwrap() };
+        for key in [TypedKey::Settings, worker, TypedKey::Authority, TypedKey::Trust, TypedKey::JoinToken { hash: [1; 32] }] {
+            assert!(check_and_count_records(&[(key.encode(), Bytes::from_static(&[1]))]).is_err(), "{key:?}");
+        }
     }
 }
