@@ -1,6 +1,8 @@
 //! Converts inner errors to the public one. Apart from [`not_sealed`], no match has a wildcard arm, so that a new kind of inner error must
 //! be given a place here.
 
+mod wording;
+
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
 use state::{Refusal, RefusalKind};
@@ -23,7 +25,7 @@ pub(crate) fn from_refusal(refusal: Refusal) -> PublicError {
         RefusalKind::RequestReused => ErrorKind::RequestReused,
         RefusalKind::Level => ErrorKind::Level,
     };
-    PublicError::new(kind, refusal.message)
+    PublicError::new(kind, wording::reword(refusal.message))
 }
 
 /// Converts the error of a proposal. `DeadlineExceeded` means that the command may have been applied.

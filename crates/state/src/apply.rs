@@ -14,6 +14,8 @@
 //!    randomness or keys.
 //! 2. A refusal discards everything that the handler wrote.
 //! 3. Log time never goes back.
+//! 4. The text of a refusal never changes, because it is hashed into the audit log. A node with another text would compute another chain.
+//!    To reword one for callers, add it to `error/wording.rs` in the crate `control`.
 //!
 //! **Failure**: A [`Refusal`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 

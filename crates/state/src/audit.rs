@@ -89,7 +89,7 @@ pub enum AuditOutcome {
     /// The command was refused.
     Refused {
         kind: RefusalKind,
-        /// The message that the caller got.
+        /// The text of the refusal. The caller may have got it in clearer words.
         message: String,
     },
     /// The command has put a node's notes of calls into the audit log. Since feature level 3.
