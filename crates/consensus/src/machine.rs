@@ -87,9 +87,7 @@ impl Shared {
         let level = state.feature_level().map_err(|error| StopReason(types::with_causes(&error)))?;
         if level > self.level_max {
             let known = self.level_max;
-            return Err(StopReason(format!(
-                "the state needs feature level {level}, but this node knows up to {known}: update this node"
-            )));
+            return Err(StopReason(format!("the state needs feature level {level}, but this node knows up to {known}: update this node")));
         }
         Ok(())
     }

@@ -330,6 +330,10 @@ async fn lists_that_are_empty_say_so(cli: &Cli) {
 
 /// A deleted secret can be brought back as it was, until it is destroyed. Its expiry date is only a reminder, and never blocks a lookup.
 async fn deleted_secret_comes_back_with_its_bindings_until_it_is_destroyed(cli: &Cli) {
+    let refused = cli.pipe(VALUE.as_bytes(), &["secret", "create", "default/A", "--rotate-every", "0s"]).await;
+    assert!(refused.code == 2 && refused.stderr.contains("--rotate-every is 0"), "{refused:?}");
+    let refused = cli.pipe(VALUE.as_bytes(), &["secret", "create", "default/A", "--rotate-every", "5s"]).await;
+    assert!(refused.code == 2 && refused.stderr.contains("from 1 minute to 100 years"), "{refused:?}");
     let create = ["secret", "create", "default/A", "--expires", "2099-01-01", "--rotate-every", "90d", "--wait"];
     let made = cli.pipe(VALUE.as_bytes(), &create).await;
     assert!(made.code == 0 && made.stdout.contains("2099-01-01T00:00:00Z"), "{made:?}");
@@ -350,6 +354,8 @@ async fn deleted_secret_comes_back_with_its_bindings_until_it_is_destroyed(cli: 
     assert_eq!((deleted[0]["name"].as_str(), deleted[0]["id"].as_str()), (Some("A"), edited["id"].as_str()), "{deleted}");
     assert!(deleted[0]["undelete_until"].is_string(), "{deleted}");
     let exposed = cli.ok(&["--format", "json", "node", "exposure", "edge-1"]).await.json();
+    let table = cli.ok(&["node", "exposure", "edge-1"]).await.stdout;
+    assert!(table.contains("default/A") && !table.contains(exposed[0]["account"].as_str().unwrap()), "people see names: {table}");
     // The edge also holds the canary of this test.
     let exposed = exposed.as_array().unwrap().iter().filter(|row| row["secret"] != "CANARY");
     let exposed: Vec<_> = exposed.map(|row| (row["secret"].as_str().unwrap(), row["deleted"].is_string())).collect();

@@ -1,4 +1,4 @@
-//! Replaces the ids of accounts and stores in roles by their names, for people. JSON keeps the ids.
+//! Replaces the ids of accounts and stores by their names, for people. JSON keeps the ids.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,15 @@ pub(super) async fn replace_in_tokens(session: &Session, client: &Client, tokens
 pub(super) async fn replace_in_members(session: &Session, client: &Client, members: &mut [v1::RoleMember]) {
     if !session.out.is_json() {
         let reaches = members.iter_mut().flat_map(|member| &mut member.roles).map(|role| (&mut role.account, &mut role.store));
+        replace_ids(reaches, |account, store| fetch_name(client, account, store)).await;
+    }
+}
+
+pub(super) async fn replace_in_exposure(session: &Session, client: &Client, secrets: &mut [v1::ExposedSecret]) {
+    if !session.out.is_json() {
+        // The stores have their names already.
+        let mut no_stores = vec![String::new(); secrets.len()];
+        let reaches = secrets.iter_mut().map(|secret| &mut secret.account_id).zip(&mut no_stores);
         replace_ids(reaches, |account, store| fetch_name(client, account, store)).await;
     }
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{Session, fetch};
+use super::{Session, fetch, names};
 use crate::{
     Failure, JoinTokenCommand, NodeCommand, NodeKind,
     words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no},
@@ -236,6 +236,8 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
         let reply = client.node_exposure(v1::ExposureRequest { node: node.clone(), page: Some(page) }).await?;
         Ok((reply.secrets, reply.next_page))
     });
+    let mut secrets = secrets.await?;
+    names::replace_in_exposure(session, &client, &mut secrets).await;
     let row = |secret: v1::ExposedSecret| ExposedRow {
         account: secret.account_id,
         store: secret.store_name,
@@ -245,7 +247,7 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
         current: secret.current,
         deleted: time_or_none(secret.deleted_ms),
     };
-    let rows: Vec<ExposedRow> = secrets.await?.into_iter().map(row).collect();
+    let rows: Vec<ExposedRow> = secrets.into_iter().map(row).collect();
     session.out.rows(&["account", "secret", "versions", "current", "deleted"], &rows, |row| {
         let versions: Vec<String> = row.versions.iter().map(u64::to_string).collect();
         let (current, deleted) = (yes_or_no(row.current), some_or_dash(row.deleted.as_ref()));

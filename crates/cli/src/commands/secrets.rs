@@ -33,7 +33,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 return Err(Failure::usage("a new secret needs a store and a name: STORE/NAME"));
             }
             let expires_ms = expires.as_deref().map(parse_expiry).transpose()?.unwrap_or(0);
-            let reminder = v1::Reminder { expires_ms, rotate_every_ms: rotate_every.map_or(0, to_millis) };
+            let rotate_every_ms = rotate_every.as_deref().map(parse_rotation).transpose()?.unwrap_or(0);
+            let reminder = v1::Reminder { expires_ms, rotate_every_ms };
             let reminder = (reminder != v1::Reminder::default()).then_some(reminder);
             let value =
                 value::read_or_generate(&value, &format!("value of {secret}"), session.global.timeout, |said| session.out.say(said))?;

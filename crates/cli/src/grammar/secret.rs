@@ -25,8 +25,8 @@ pub enum SecretCommand {
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         expires: Option<String>,
         /// Remind people to change the value this often, such as every 90d. Nothing enforces it
-        #[arg(long, value_name = "D", value_parser = parse_duration)]
-        rotate_every: Option<Duration>,
+        #[arg(long, value_name = "D")]
+        rotate_every: Option<String>,
         #[command(flatten)]
         value: SourceArgs,
         /// Wait until the secret is live at every edge

@@ -144,8 +144,9 @@ async fn edge_that_knows_less_than_the_level_in_force_serves_what_it_has_and_goe
     plane.commit(CommandBody::UpdateNode { node: plane::CONTROL, address: None, feature_level: level });
     plane.commit(CommandBody::RaiseFeatureLevel { to: level });
     let later = plane.write("GREETING", "later");
-    let told =
-        |status: &edge::EdgeStatus| status.problems.iter().any(|problem| problem.contains("feature level 2, but the node supports only 1: upgrade it"));
+    let told = |status: &edge::EdgeStatus| {
+        status.problems.iter().any(|problem| problem.contains("feature level 2, but the node supports only 1: upgrade it"))
+    };
     until_status(&edge, told).await;
     let found = read(&edge, get(&plane, "API_KEY", None, None)).await.unwrap();
     assert_eq!(found.value, b"hello", "the last good state");

@@ -110,7 +110,10 @@ fn config_mistake_is_reported_with_line_column_and_key() {
         ("[node]\nid = 1\nname = \"c\"\n", "x.toml:1:1: `data_dir` is missing in this section"),
         ("[log]\nformat = \"xml\"\n", "x.toml:2:10: log.format: `xml` does not exist here, expected `json` or `pretty`"),
         ("[log\n", "x.toml:1:5: "),
-        ("[log]\nfilter =\u{a0}\"info\"\n", "x.toml:2:9: log.filter: missing opening quote, expected `\"`. This line contains the invisible character \\u{a0}"),
+        (
+            "[log]\nfilter =\u{a0}\"info\"\n",
+            "x.toml:2:9: log.filter: missing opening quote, expected `\"`. This line contains the invisible character \\u{a0}",
+        ),
         ("[node]\nid = 1\nid = 2\n", "x.toml:3:1: node.id: duplicate key"),
         ("[log]\n[limits]\n[log]\n", "x.toml:3:2: there is already a section [log] above"),
     ];
