@@ -90,11 +90,11 @@ pub enum ArchiveError {
         #[source]
         source: io::Error,
     },
-    #[error("this is no snapshot archive: it does not begin as one")]
+    #[error("this is not a snapshot archive: it does not start with an archive header")]
     Other,
-    #[error("the archive has format {got}, newest known here is {known}: use the newer Cinnabar that wrote it")]
+    #[error("the archive has format {got}, but this binary knows only up to {known}: use the newer Cinnabar that wrote it")]
     Newer { got: u32, known: u32 },
-    #[error("the archive is damaged: {part}, from byte {offset} on, {detail}; use another copy")]
+    #[error("the archive is damaged: {part}, at byte {offset}: {detail}; use another copy")]
     Damaged { part: String, offset: u64, detail: &'static str },
     #[error("this key opens none of the archive's {} envelopes ({}): give the recovery key, or a control node's envelope key", recipients.len(), list(recipients))]
     NotForThisKey { recipients: Vec<Recipient> },
@@ -115,7 +115,7 @@ pub enum ArchiveError {
         "nothing proves that the archive belongs to this recovery key's cluster, so it may be forged: use another copy, or give the hash of the signers with `--signers`"
     )]
     Origin(#[source] Box<feed::Fault>),
-    #[error("this node is not in the signer set yet: save at another control node")]
+    #[error("this node is not in the signer set yet: save the snapshot from another control node")]
     NoSigner,
     /// The state is from before the first command.
     #[error("there is no cluster yet, so there is nothing to save")]

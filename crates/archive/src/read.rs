@@ -63,7 +63,7 @@ impl<R: Read> ArchiveReader<R> {
         if !prefix.starts_with(MAGIC) {
             // If only one byte differs, this is a damaged archive. Otherwise it is a file of another kind.
             let near = prefix.iter().zip(MAGIC).filter(|(got, wanted)| got != wanted).count() <= 1;
-            return Err(if near { damaged(BEGINNING, 0, "its first bytes are changed") } else { ArchiveError::Other });
+            return Err(if near { damaged(BEGINNING, 0, "its first bytes were changed") } else { ArchiveError::Other });
         }
         if !whole {
             return Err(damaged(BEGINNING, 8, "its checksum does not match"));
@@ -83,7 +83,7 @@ impl<R: Read> ArchiveReader<R> {
             return Err(damaged(HEADER, PREFIX_BYTES as u64, "its checksum does not match"));
         }
         let (encoded, signed) = rest.split_at(length);
-        let header = Header::decode(encoded).ok_or_else(|| damaged(HEADER, PREFIX_BYTES as u64, "its fields do not fit"))?;
+        let header = Header::decode(encoded).ok_or_else(|| damaged(HEADER, PREFIX_BYTES as u64, "its fields cannot be parsed"))?;
         let file = Sha256::new().chain_update(prefix).chain_update(encoded);
         let header_hash: [u8; 32] = file.clone().finalize().into();
         let mut signature = [0; 64];
@@ -140,7 +140,7 @@ impl<R: Read> ArchiveReader<R> {
         match kind {
             [CHUNK | LAST_CHUNK] if !self.ended => self.read_chunk(kind[0] == LAST_CHUNK, &part).map(Some),
             [FOOTER] if self.ended => self.read_footer().map(|()| None),
-            _ => Err(damaged(part, at, "something else stands in its place")),
+            _ => Err(damaged(part, at, "unexpected data is in its place")),
         }
     }
 
@@ -160,7 +160,7 @@ impl<R: Read> ArchiveReader<R> {
         self.file.update(&bytes);
         self.offset += bytes.len() as u64;
         let number = self.chunks;
-        self.chunks = number.checked_add(1).ok_or_else(|| damaged(part, at, "there are too many"))?;
+        self.chunks = number.checked_add(1).ok_or_else(|| damaged(part, at, "there are too many chunks"))?;
         self.ended = last;
         bytes.truncate(CHUNK_HEADER_BYTES + length);
         bytes.drain(..CHUNK_HEADER_BYTES);
@@ -177,13 +177,13 @@ impl<R: Read> ArchiveReader<R> {
         if self.file.clone().finalize().as_slice() != hash {
             return Err(damaged(PART, at, "the SHA-256 over the file does not match"));
         }
-        let totals = Totals::decode(encoded).ok_or_else(|| damaged(PART, at, "its fields do not fit"))?;
+        let totals = Totals::decode(encoded).ok_or_else(|| damaged(PART, at, "its fields cannot be parsed"))?;
         if totals != (Totals { chunks: self.chunks, records: self.header.records, length: at }) {
-            return Err(damaged(PART, at, "its totals are not those of the file"));
+            return Err(damaged(PART, at, "its totals do not match the file"));
         }
         match self.source.read(&mut [0]) {
             Ok(0) => {}
-            Ok(_) => return Err(damaged("behind its footer", at + FOOTER_BYTES as u64, "something follows")),
+            Ok(_) => return Err(damaged("after its footer", at + FOOTER_BYTES as u64, "there are trailing bytes")),
             Err(error) => return Err(ArchiveError::io("read")(error)),
         }
         self.totals = Some(totals);

@@ -105,7 +105,7 @@ fn archive_with_any_byte_changed_cut_or_added_is_refused_without_a_key() {
     }
     let mut longer = bytes.clone();
     longer.push(0);
-    assert!(matches!(check(&longer[..]), Err(ArchiveError::Damaged { part, .. }) if part == "behind its footer"));
+    assert!(matches!(check(&longer[..]), Err(ArchiveError::Damaged { part, .. }) if part == "after its footer"));
     assert!(matches!(check(&b"#!/bin/sh\nexit 0\n# something else"[..]), Err(ArchiveError::Other)));
 }
 
@@ -166,7 +166,7 @@ fn archive_of_a_newer_format_says_so() {
     bytes[11] = 2;
     let bytes = with_checksums_set_right(bytes);
     let refused = check(&bytes[..]).unwrap_err();
-    assert_eq!(refused.to_string(), "the archive has format 2, newest known here is 1: use the newer Cinnabar that wrote it");
+    assert_eq!(refused.to_string(), "the archive has format 2, but this binary knows only up to 1: use the newer Cinnabar that wrote it");
 }
 
 #[test]

@@ -103,7 +103,7 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
         }
     }
     let same = |same: bool, what| if same { Ok(()) } else { Err(ArchiveError::Differs { what }) };
-    same(hash.records == header.records && hash.bytes == header.bytes, "count of records")?;
+    same(hash.records == header.records && hash.bytes == header.bytes, "record count")?;
     same(hash.end() == header.records_hash, "hash of all records")?;
     let contents = check_and_count_records(&records)?;
     let state = State::from_records(records)?;
@@ -113,7 +113,7 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
     same(state.position() == header.position && state.head().chain == header.chain, "position")?;
     same(state.chain_hash() == header.chain_hash, "chain hash")?;
     same(state.state_root() == header.state_root, "state root")?;
-    same(state.applied_index() == header.applied && state.last_time() == header.time, "place in the log")?;
+    same(state.applied_index() == header.applied && state.last_time() == header.time, "log position")?;
     let anchor = match origin {
         Origin::Signers(anchor) => Some(anchor),
         Origin::RecoveryKey(recovery) => {

@@ -30,7 +30,7 @@ pub(crate) async fn run(global: &Global, command: AuditCommand) -> Result<(), Fa
         AuditCommand::Verify(arguments) => {
             let global = global.clone();
             let work = tokio::task::spawn_blocking(move || verify(&global, &arguments));
-            work.await.unwrap_or_else(|_| Err(Failure::failed("the thread that checks the file ended")))
+            work.await.unwrap_or_else(|_| Err(Failure::failed("the thread that checks the file stopped unexpectedly")))
         }
         command => cli::run(global, Command::Audit(command)).await,
     }
@@ -131,5 +131,5 @@ fn print(global: &Global, file: String, checked: Checked) -> Result<(), Failure>
         return Ok(());
     }
     let more = if report.faults_more > 0 { format!("\n  and {} more", report.faults_more) } else { String::new() };
-    Err(Failure::failed(format!("the log is not as it was written:\n  {}{more}", report.faults.join("\n  "))))
+    Err(Failure::failed(format!("the log was altered after it was written:\n  {}{more}", report.faults.join("\n  "))))
 }

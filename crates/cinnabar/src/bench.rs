@@ -68,7 +68,7 @@ pub(crate) async fn run(global: &Global, command: BenchCommand) -> Result<(), Fa
         Some(report) => report.map_err(anyhow)?.print(Output::new(global)),
         None => {
             ground.abandon().await;
-            Err(Failure::failed("interrupted: nothing was measured to its end"))
+            Err(Failure::failed("interrupted: no measurement was completed"))
         }
     }
 }

@@ -59,7 +59,7 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         let is_taken =
             |cause: &(dyn Error + 'static)| cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::AddrInUse);
         let is_running = error.chain().any(is_taken);
-        let hint = "`cinnabar dev` seems to run already with this folder. Use that cluster, end it, or name another folder with --data";
+        let hint = "`cinnabar dev` seems to be running in this folder already. Use that cluster, stop it, or name another folder with --data";
         failed(if is_running { error.context(hint) } else { error })
     })?;
     let stays = arguments.serve || !arguments.once && std::io::stdout().is_terminal();
@@ -84,7 +84,7 @@ async fn prove_and_stay(cluster: &mut Cluster, clock: &RealClock, out: Output, s
     proved.await.map_err(failed)?;
     process::notify_ready("serving");
     if !stays {
-        out.say("ended after the proof, because there is no terminal or --once was given; --serve stays up");
+        out.say("exiting after the proof, because there is no terminal or --once was given; use --serve to keep running");
         return Ok(());
     }
     let is_new = !proof::exists(cluster, TRIED).await.map_err(failed)?;
@@ -161,7 +161,7 @@ async fn watch(cluster: &mut Cluster, clock: &RealClock, out: Output, keyboard: 
                 out.line(match (was_up, cluster.edges.len()) {
                     (false, _) => "  edge-1 is down already",
                     (true, 1) => "  edge-1 is down",
-                    (true, _) => "  edge-1 is down; edge-2 serves on",
+                    (true, _) => "  edge-1 is down; edge-2 is still serving",
                 })?;
             }
             Some('r') if cluster.edges[0].is_none() => {

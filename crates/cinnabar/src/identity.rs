@@ -67,7 +67,7 @@ pub(crate) fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
 /// Creates the root key, unless the operator has brought one.
 pub(crate) fn open_or_create_root_key(path: &Path) -> Result<FileRoot> {
     if path.exists() {
-        return FileRoot::open(&RealDisk, path).with_context(|| format!("{} is there, and cannot be used", path.display()));
+        return FileRoot::open(&RealDisk, path).with_context(|| format!("{} exists, but cannot be used", path.display()));
     }
     if let Some(folder) = path.parent() {
         RealDisk.create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;

@@ -41,26 +41,26 @@ impl Plan<'_> {
         let data = &self.config.node.data_dir;
         let entry = runtime::first_entry(data).with_context(|| format!("cannot read {}", data.display()))?;
         if let Some(entry) = entry {
-            bail!("{} is not empty: {} is there. Name another node.data_dir, or move these files away", data.display(), entry.display());
+            bail!("{} is not empty: it contains {}. Choose another node.data_dir, or move these files away", data.display(), entry.display());
         }
         let layout = Layout::control(self.config);
         let own = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key, &layout.signers];
         if let Some(there) = own.into_iter().chain(&layout.signing_key).find(|file| file.exists()) {
-            bail!("{} is there already: move it away, or let [tls] and [keys] name other files", there.display());
+            bail!("{} already exists: move it away, or name other files in [tls] and [keys]", there.display());
         }
         match &self.arguments.recovery_key_file {
-            Some(file) if file.exists() => bail!("{} is there already: name a new file for the recovery key", file.display()),
+            Some(file) if file.exists() => bail!("{} already exists: name a new file for the recovery key", file.display()),
             None if !io::stdout().is_terminal() => {
-                bail!("the recovery key is shown once, on a terminal: run this on one, or name a file for it with --recovery-key-file")
+                bail!("the recovery key is shown once, on a terminal: run this command in a terminal, or name a file for it with --recovery-key-file")
             }
             _ => {}
         }
         if self.config.listen.grpc.port() == 0 && self.config.listen.advertise.is_none() {
-            bail!("listen.grpc has port 0: choose one, for others have to know it");
+            bail!("listen.grpc has port 0: choose a fixed port, because other nodes need to know it");
         }
         if Contexts::load(&Contexts::path()?)?.contexts.contains_key(self.name) {
             bail!(
-                "there is a context {:?} already: choose another name with --context, or remove it with `cinnabar context remove`",
+                "context {:?} already exists: choose another name with --context, or remove it with `cinnabar context remove`",
                 self.name
             );
         }
@@ -88,7 +88,7 @@ impl Plan<'_> {
         if let Some(file) = &self.arguments.recovery_key_file {
             return Ok(runtime::write_secret_file(file, format!("{}\n", text.expose()).as_bytes())?);
         }
-        out.line("Recovery key, shown this once. Write it down and keep it offline: it alone restores a cluster that is lost.\n")?;
+        out.line("Recovery key, shown this once. Write it down and keep it offline: only this key can restore a lost cluster.\n")?;
         out.line(&format!("    {}\n", text.expose()))?;
         Ok(())
     }
@@ -122,15 +122,15 @@ impl Plan<'_> {
         let root = config.keys.root.display();
         out.line(&format!("cluster    {cluster}"))?;
         out.line(&format!("node       {node} ({}), reached at {}", config.node.name, config.advertise()))?;
-        out.line(&format!("root key   {root}{}", if root_made { ": keep a copy offline, apart from backups" } else { " (was there)" }))?;
+        out.line(&format!("root key   {root}{}", if root_made { ": keep a copy offline, separate from your backups" } else { " (already existed)" }))?;
         if let Some(file) = &self.arguments.recovery_key_file {
-            out.line(&format!("recovery   {}: move it offline, it alone restores a cluster that is lost", file.display()))?;
+            out.line(&format!("recovery   {}: move it offline. Only this key can restore a lost cluster", file.display()))?;
         }
         out.line(&format!(
-            "signers    {}: store it with your backups. `snapshot verify --signers` proves with it that a backup is of this cluster",
+            "signers    {}: store it with your backups. `snapshot verify --signers` uses it to prove that a backup is from this cluster",
             new.signers
         ))?;
-        out.line(&format!("operator   context {:?}{}", self.name, if in_force { ", in force" } else { "" }))?;
+        out.line(&format!("operator   context {:?}{}", self.name, if in_force { ", now current" } else { "" }))?;
         let context = if in_force { String::new() } else { format!("-c {} ", self.name) };
         out.line(&format!(
             "\nNext:\n  cinnabar control --config {}\n  cinnabar {context}status\n  cinnabar {context}node token create edge --out edge-1.token   # then start the edge with [join]",

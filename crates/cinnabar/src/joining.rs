@@ -88,7 +88,7 @@ pub(crate) async fn edge_with_token(config: &EdgeConfig, token: &JoinToken) -> R
 fn check_visible(certificate: &Path) -> Result<(), Failure> {
     certificate.try_exists().map(drop).map_err(|error| {
         Failure::failed(format!(
-            "cannot look at {}: {error}; the data folder has to belong to the user that runs the node (`chown -R`)",
+            "cannot access {}: {error}; the data folder has to belong to the user that runs the node (`chown -R`)",
             certificate.display()
         ))
     })
@@ -97,20 +97,20 @@ fn check_visible(certificate: &Path) -> Result<(), Failure> {
 /// Returns the file of the join token. The error says what to do if none is named.
 fn token_file(configured: Option<&Path>, endpoints: &[HostPort], layout: &Layout, role: &str) -> Result<PathBuf, Failure> {
     let file = runtime::variable(TOKEN_FILE_VARIABLE).map(PathBuf::from).or_else(|| configured.map(Path::to_owned));
-    let no_certificate = format!("this node has no certificate yet ({} is not there)", layout.tls.cert.display());
+    let no_certificate = format!("this node has no certificate yet ({} does not exist)", layout.tls.cert.display());
     let Some(file) = file else {
         let first = if role == "control" {
-            "only for the first node of a new cluster run `cinnabar cluster init --config FILE`; to join one that lives, also in place of a node whose disk is lost, "
+            "run `cinnabar cluster init --config FILE` only if this is the first node of a new cluster. To join an existing cluster, even to replace a node that lost its disk, "
         } else {
             ""
         };
         return Err(Failure::failed(format!(
-            "{no_certificate}: {first}make a join token with `cinnabar node token create {role}`, put it into a file of mode 0600, and name that in join.token_file or {TOKEN_FILE_VARIABLE}"
+            "{no_certificate}: {first}make a join token with `cinnabar node token create {role}`, put it into a file of mode 0600, and name that file in join.token_file or {TOKEN_FILE_VARIABLE}"
         )));
     };
     if endpoints.is_empty() {
         return Err(Failure::failed(format!(
-            "{no_certificate}, and join.endpoints is empty: name control nodes of the cluster, as HOST:PORT"
+            "{no_certificate}, and join.endpoints is empty: list the cluster's control nodes there, as HOST:PORT"
         )));
     }
     Ok(file)
@@ -120,7 +120,7 @@ fn token_file(configured: Option<&Path>, endpoints: &[HostPort], layout: &Layout
 async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
     if file.to_str().is_some_and(|text| text.starts_with(JoinToken::PREFIX)) {
         let message =
-            "join.token_file and CINNABAR_JOIN_TOKEN_FILE name a file, but here is a token itself: put it into a file of mode 0600";
+            "join.token_file and CINNABAR_JOIN_TOKEN_FILE take the path of a file, not the token itself: put the token into a file of mode 0600";
         return Err(Failure::usage(message));
     }
     if file.is_dir() {
@@ -144,7 +144,7 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
                 read => return read.map_err(failed),
             }
         }
-        tracing::warn!(file = %file.display(), "waits for the join token: make one with `cinnabar node token create`, and write it there");
+        tracing::warn!(file = %file.display(), "waiting for the join token: make one with `cinnabar node token create`, and write it to this file");
         clock.sleep(backoff.next_pause()).await;
     }
 }

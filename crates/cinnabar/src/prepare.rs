@@ -224,7 +224,7 @@ fn quiet_log() -> LogConfig {
 /// Reads an id from its file, or chooses one if there is no file. A damaged file is an error. A new id would make another cluster.
 fn read_or_make_id<T: FromStr<Err = ParseIdError> + Display>(path: &Path, make: impl FnOnce() -> T) -> Result<T> {
     match std::fs::read_to_string(path) {
-        Ok(text) => text.trim().parse().with_context(|| format!("{} is damaged: move the folder away to begin anew", path.display())),
+        Ok(text) => text.trim().parse().with_context(|| format!("{} is damaged: move the folder away to start over", path.display())),
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let id = make();
             write_secret_file(path, format!("{id}\n").as_bytes())?;

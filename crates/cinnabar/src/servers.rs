@@ -61,7 +61,7 @@ pub(crate) async fn edge(arguments: &ServerArgs) -> Result<(), Failure> {
     let edge = tokio::select! {
         biased;
         edge = Edge::start(EdgeOptions::new(config, metrics)) => edge.map_err(failed)?,
-        () = signals.cancelled() => return Err(Failure::failed("ended by a signal before it served")),
+        () = signals.cancelled() => return Err(Failure::failed("stopped by a signal before it began serving")),
     };
     process::notify_ready(&format!("serving at {}", edge.addresses().grpc));
     signals.cancelled().await;

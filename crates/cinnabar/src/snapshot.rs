@@ -24,7 +24,7 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
 }
 
 async fn off_the_async_threads(work: impl FnOnce() -> Result<(), Failure> + Send + 'static) -> Result<(), Failure> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(Failure::failed("the thread that works on the archive ended")))
+    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(Failure::failed("the thread that works on the archive stopped unexpectedly")))
 }
 
 /// `snapshot verify` prints this.
@@ -111,8 +111,8 @@ fn report(path: &Path, checked: CheckedArchive, contents: Option<ContentsReport>
         None => (
             &["every checksum, and the SHA-256 over the whole file"],
             &[
-                "what is sealed inside, and who signed it: that takes --recovery-key-file or --key-file",
-                "that what the header says is true",
+                "what is sealed inside, and who signed it: that needs --recovery-key-file or --key-file",
+                "that the header matches the contents",
             ],
         ),
         Some(_) => (
@@ -128,7 +128,7 @@ fn report(path: &Path, checked: CheckedArchive, contents: Option<ContentsReport>
     let origin = match origin {
         Origin::RecoveryKey(_) => "proven by the recovery key",
         Origin::Signers(_) => "proven by --signers",
-        Origin::Unproven if contents.is_some() => "NOT proven: consistent, but it may be made up; give --signers HASH, or the recovery key",
+        Origin::Unproven if contents.is_some() => "NOT proven: consistent, but it may be forged; give --signers HASH, or the recovery key",
         Origin::Unproven => "NOT proven: nothing inside was read",
     };
     Report {
@@ -220,7 +220,7 @@ pub(crate) fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<
         Some(file) => key_file("the recovery key", file)?,
         None => cli::value::read(None, "recovery key", global.timeout)?,
     };
-    let text = std::str::from_utf8(&text).map_err(|_| Failure::usage("the recovery key is no text"))?;
+    let text = std::str::from_utf8(&text).map_err(|_| Failure::usage("the recovery key is not text"))?;
     RecoveryKey::parse(text.trim()).map_err(|error| Failure::usage(error.to_string()))
 }
 

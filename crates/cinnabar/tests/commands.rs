@@ -171,7 +171,7 @@ fn context_is_checked_before_it_is_kept_and_each_change_is_told() {
         (good.0, "no.pem", good.2, "CA certificate"),
         (good.0, "absent.pem", good.2, "the CA certificate from absent.pem"),
         (good.0, good.1, "two words", "the token has invalid characters"),
-        (good.0, good.1, "", "no token came"),
+        (good.0, good.1, "", "no token was given"),
         (good.0, good.1, "cbr_two words", "this is a recovery key"),
     ] {
         let (code, stderr) = add(control, ca, token);
@@ -179,7 +179,7 @@ fn context_is_checked_before_it_is_kept_and_each_change_is_told() {
         assert!(!folder.path().join("contexts.toml").exists());
     }
     let (code, stderr) = add(good.0, good.1, good.2);
-    assert!(code == Some(0) && stderr.contains("added prod, in force") && !stderr.contains("cbo_"), "{stderr}");
+    assert!(code == Some(0) && stderr.contains("added prod, now current") && !stderr.contains("cbo_"), "{stderr}");
     let removed = cinnabar(folder.path(), &["context", "remove", "prod"]);
-    assert!(text(&removed.stderr).contains("none is in force now"), "{}", text(&removed.stderr));
+    assert!(text(&removed.stderr).contains("no context is selected now"), "{}", text(&removed.stderr));
 }

@@ -16,7 +16,7 @@ impl From<ClientError> for Failure {
         // A control node without a majority answers like this. An edge needs no majority. Its server name is the path of its socket, which
         // has a `/`.
         if public.kind == ErrorKind::DeadlineExceeded && !error.server.contains('/') {
-            text += "\n  Without a majority of the voters nothing is written: `cinnabar fleet` shows when each was last heard of.";
+            text += "\n  Without a majority of the voters nothing is written: `cinnabar fleet` shows when each was last seen.";
         }
         if public.message.contains("UnknownIssuer") {
             text += "\n  The cluster's certificate authority may have been replaced since this context learned it: copy `identity/ca.pem` from the data folder of a control node, and run `cinnabar context ca NAME --ca FILE`";
@@ -51,7 +51,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
         ErrorKind::Denied if public.message.ends_with("(`cinnabar role grant`)") => {
             "That is for members. Any other token keeps the roles that it was made with: `cinnabar token create NAME --grant ROLE@ACCOUNT/STORE` makes a new one."
         }
-        ErrorKind::AlreadyExists if error.call == "secrets.create" => "`cinnabar secret set` gives a secret that exists a new value.",
+        ErrorKind::AlreadyExists if error.call == "secrets.create" => "`cinnabar secret set` gives an existing secret a new value.",
         ErrorKind::Unauthenticated if !is_lookup => {
             "`cinnabar login` stores a new token in the context, and `cinnabar context list` shows which context this is."
         }

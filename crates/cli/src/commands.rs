@@ -100,7 +100,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         | Command::Edge(_)
         | Command::Config(_)
         | Command::Completion { .. }
-        | Command::Bench(_) => Err(Failure::failed("this command is not one of the operator's")),
+        | Command::Bench(_) => Err(Failure::failed("this is not an operator command")),
     }
 }
 

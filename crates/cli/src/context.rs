@@ -32,7 +32,7 @@ pub enum ContextError {
         #[source]
         source: io::Error,
     },
-    #[error("no context {name:?}{origin}; known are: {known}. Add one with `cinnabar context add`, or start `cinnabar dev`")]
+    #[error("no context {name:?}{origin}; known contexts: {known}. Add one with `cinnabar context add`, or start `cinnabar dev`")]
     Unknown {
         name: String,
         /// Says which variable has the name, if one has.
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         let read = Contexts::load(&path).unwrap();
         assert_eq!(read.choose(None).unwrap().1.control, "127.0.0.1:1");
-        assert!(read.choose(Some("prod")).err().unwrap().to_string().contains("known are: dev"));
+        assert!(read.choose(Some("prod")).err().unwrap().to_string().contains("known contexts: dev"));
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl Failure {
     /// exit code of any tool in a pipe.
     pub fn from_stdout_error(error: &io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Self { code: READER_GONE, message: "nobody reads stdout any more".to_owned() },
+            io::ErrorKind::BrokenPipe => Self { code: READER_GONE, message: "stdout was closed".to_owned() },
             _ => Self::failed(format!("cannot write to stdout: {error}")),
         }
     }

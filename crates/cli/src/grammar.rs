@@ -135,7 +135,7 @@ pub enum Command {
     Exec(ExecArgs),
     /// Write secrets into files, as they are or within templates.
     ///
-    /// A file in TOML says which; docs/lookups.md shows one.
+    /// A TOML file lists the secrets and the files; docs/lookups.md shows one.
     Render(RenderArgs),
     /// Read a secret from an edge, as the consumer does
     Get(LookupArgs),
@@ -154,7 +154,7 @@ pub enum Command {
         #[arg(long)]
         token_stdin: bool,
     },
-    /// Show whom your token stands for, its roles and its accounts
+    /// Show who your token belongs to, its roles and its accounts
     Whoami,
     /// Create and show accounts, which own stores and consumers
     #[command(subcommand)]
@@ -177,14 +177,14 @@ pub enum Command {
     /// Use wrangler's commands and options, on `cinnabar dev` or with --remote
     #[command(subcommand)]
     SecretsStore(SecretsStoreCommand),
-    /// Show the control node that answers, and how far each edge is.
+    /// Show the control node that answers, and how up to date each edge is.
     ///
-    /// The node answers from its own view, also without a majority, for the lease (60 s). SEEN is when any control node last heard of the
-    /// edge.
+    /// The node answers from its own view. This still works for 60 s (the lease) after the node has lost its majority. SEEN is when any
+    /// control node last heard from the edge.
     Status,
-    /// Show all nodes: where each is connected, how far it is, when its certificate ends.
+    /// Show each node's connection, its progress, and when its certificate expires.
     ///
-    /// The node that is asked answers from its own view, also without a majority, for the lease (60 s).
+    /// The node that you ask answers from its own view. This still works for 60 s (the lease) after the node has lost its majority.
     Fleet,
     /// Found a cluster, and manage its control nodes, CA and feature level
     #[command(subcommand)]
@@ -226,10 +226,10 @@ pub struct DevArgs {
     /// Exit after the proof. This is the default without a terminal
     #[arg(long)]
     pub once: bool,
-    /// Stay up until a signal comes, also without a terminal
+    /// Keep running until a signal arrives, even without a terminal
     #[arg(long, conflicts_with = "once")]
     pub serve: bool,
-    /// Only write keys, certificates and configuration files, with which `control` and `edge` then start
+    /// Only write keys, certificates and configuration files, for starting `control` and `edge` separately
     #[arg(long, conflicts_with_all = ["once", "serve"])]
     pub prepare: bool,
 }
@@ -277,7 +277,7 @@ pub enum ContextCommand {
     Add {
         /// The name of the context
         name: String,
-        /// The addresses of one or more control nodes, with commas. Commands ask the first one that answers
+        /// The addresses of one or more control nodes, separated by commas. Commands ask the first one that answers
         #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
         control: Vec<String>,
         /// The file with the cluster's CA certificate
@@ -353,7 +353,7 @@ pub enum StoreCommand {
     Edit {
         /// The store, by id or name
         store: String,
-        /// Set these scopes in place of the old ones. Give all of them: repeat the option, or write `a,b`. `none` means nowhere
+        /// Replace the scopes with these. Give all of them: repeat the option, or write `a,b`. `none` means nowhere
         #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',', required = true)]
         scopes: Vec<String>,
         /// Wait until the change is live at every edge
@@ -382,7 +382,7 @@ pub enum StoreCommand {
     Undelete {
         /// The store, by name, or by id if several deleted stores had that name
         store: String,
-        /// Give the store this name, if another store has taken its own
+        /// Give the store this name, if another store has taken its old name
         #[arg(long, value_name = "NAME")]
         name: Option<String>,
         /// Wait until the change is live at every edge
@@ -395,7 +395,7 @@ pub enum StoreCommand {
 pub enum QuotaCommand {
     /// Show how much the account has, and how much it may have
     Show,
-    /// Change the limits of the account. Limits that you leave out stay
+    /// Change the limits of the account. Limits that you leave out stay as they are
     Set {
         /// Allow this many secrets in the account
         #[arg(long)]
@@ -456,14 +456,14 @@ pub enum ConsumerCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Manage the tokens with which a consumer shows who it is
+    /// Manage the tokens that consumers authenticate with
     #[command(subcommand)]
     Token(ConsumerTokenCommand),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ConsumerTokenCommand {
-    /// Create a token, and show it this once
+    /// Create a token, which is shown only once
     Create {
         /// The consumer, such as worker/web
         #[arg(value_name = "KIND/NAME")]
@@ -475,14 +475,14 @@ pub enum ConsumerTokenCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Replace a token by a new one, and show that this once
+    /// Replace a token with a new one, which is shown only once
     Roll {
         /// The consumer, such as worker/web
         #[arg(value_name = "KIND/NAME")]
         consumer: String,
         /// The id of the old token
         token: String,
-        /// Let the old token work for this much longer. By default it ends at once
+        /// Let the old token work for this much longer. By default it expires at once
         #[arg(long, value_name = "D", value_parser = parse_duration)]
         grace: Option<Duration>,
         /// Wait until the change is live at every edge
@@ -534,7 +534,7 @@ pub struct LookupArgs {
     /// Refuse an answer from a state older than this
     #[arg(long, value_name = "D", value_parser = parse_duration)]
     pub max_age: Option<Duration>,
-    /// Read the consumer's token from this file. Without one, the edge goes by the user who asks
+    /// Read the consumer's token from this file. Without one, the edge identifies the caller by its UNIX user
     #[arg(long, value_name = "FILE", env = "CINNABAR_CONSUMER_TOKEN_FILE")]
     pub token_file: Option<PathBuf>,
     /// Print only the value, without a newline after it

@@ -117,7 +117,7 @@ fn parse(bytes: &[u8], reading: ReadOptions) -> Result<Vec<Entry>, Vec<Fault>> {
     }
     check_entries(&entries, &mut faults);
     if entries.is_empty() && faults.is_empty() {
-        faults.push(Fault::new(0, "there is no secret in it"));
+        faults.push(Fault::new(0, "it contains no secrets"));
     }
     faults.sort_by_key(|fault| fault.line);
     if faults.is_empty() { Ok(entries) } else { Err(faults) }
@@ -181,13 +181,13 @@ fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
     if let Some(odd) = name.chars().find(|c| !c.is_ascii_alphanumeric() && !"_-".contains(*c))
         && !is_sure
     {
-        return Some(Fault::new(line, format!("a name has only letters, digits, `-` and `_`, not `{odd}`")));
+        return Some(Fault::new(line, format!("a name may contain only letters, digits, `-` and `_`, not `{odd}`")));
     }
     let close: String = name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }).collect();
     let what = match types::SecretName::new(close.as_str()) {
         // A name of another script leaves nothing to suggest.
         Ok(close) if close.as_str().matches('_').count() * 2 <= name.chars().count() => {
-            format!("{}: names have only letters, digits, `-` and `_`. {close} would do", escape_invisible(name))
+            format!("{}: names may contain only letters, digits, `-` and `_`. {close} would work", escape_invisible(name))
         }
         _ => error.to_string(),
     };
@@ -236,7 +236,7 @@ mod tests {
             ("A=s3cret\nA=s3cret2", &[(2, "A is already defined in line 1")][..]),
             ("A=s3cret\n\nB=", &[(3, "B has no value")]),
             ("A=\nB=s3cret\nC= # later", &[(1, "A (line 1), C (line 3)")]),
-            ("a.b=s3cret", &[(1, "a.b: names have only letters, digits, `-` and `_`. a_b would do")]),
+            ("a.b=s3cret", &[(1, "a.b: names may contain only letters, digits, `-` and `_`. a_b would work")]),
             (
                 "A=1\nH=s3#cret\nE=\napp.key=s3cret\nA=2",
                 &[(2, "H='…'"), (3, "E has no value"), (4, "app_key"), (5, "already defined in line 1")],

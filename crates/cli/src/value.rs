@@ -60,7 +60,7 @@ pub(crate) fn read_secret(
     let mut value = read_or_prompt(file, prompt, timeout)?;
     let is_file = file.is_some_and(|file| file != Path::new("-"));
     if !is_file && !raw && is_text(&value) && strip_line_break(&mut value) {
-        say("left out the line break at the end; --raw keeps it");
+        say("removed the trailing line break; --raw keeps it");
     } else if is_file && !raw && is_text(&value) && is_one_line(&value) {
         // A file with a single line is usually a password, whose line break is a mistake. Keep it, because a file is taken byte for byte,
         // but say so.
@@ -87,7 +87,7 @@ fn describe_empty(file: Option<&Path>) -> String {
 pub fn read(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let missing = match file {
         Some(file) if file != Path::new("-") => describe_empty(Some(file)),
-        _ => format!("no {prompt} came: pipe it in, or name its file"),
+        _ => format!("no {prompt} was given: pipe it in, or name its file"),
     };
     check_length(read_or_prompt(file, prompt, timeout)?, &missing)
 }
@@ -103,13 +103,13 @@ pub(crate) fn read_text(what: &str, file: &Path, timeout: Duration) -> Result<Ze
 /// terminal.
 pub(crate) fn read_token(from_stdin: bool, prompt: &str, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
     let source = from_stdin.then_some(Path::new("-"));
-    let bytes = check_length(read_or_prompt(source, prompt, timeout)?, "no token came: pipe it in, as in `cinnabar … < FILE`")?;
+    let bytes = check_length(read_or_prompt(source, prompt, timeout)?, "no token was given: pipe it in, as in `cinnabar … < FILE`")?;
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage("the token is not text"))?;
     let text = Zeroizing::new(text.trim().to_owned());
     // Anything else must not be stored, nor sent to a server.
     match OTHER_KEYS.iter().find(|(start, _)| text.starts_with(start)) {
         Some((_, what)) => Err(Failure::usage(format!(
-            "this is {what}, but an operator's token belongs here, which begins with {}",
+            "this is {what}, but this command needs an operator's token, which begins with {}",
             prefixes::OPERATOR_TOKEN
         ))),
         None => Ok(text),
@@ -145,7 +145,7 @@ fn read_within(timeout: Duration, path: &Path, bytes_max: usize, what: &str) -> 
     let silent = SILENT.min(timeout);
     let mut read = receiver.recv_timeout(silent);
     if matches!(read, Err(RecvTimeoutError::Timeout)) && timeout > silent {
-        let _ = writeln!(io::stderr(), "waiting for the {what} from {shown}, up to its end");
+        let _ = writeln!(io::stderr(), "waiting for the {what} from {shown}, until the input ends");
         read = receiver.recv_timeout(timeout - silent);
     }
     match read {
@@ -235,7 +235,7 @@ const FILE_BYTES_MAX: usize = 8 << 20;
 pub(crate) fn read_file(path: &Path, timeout: Duration) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let bytes = read_within(timeout, path, FILE_BYTES_MAX + 1, "secrets")?;
     if bytes.len() > FILE_BYTES_MAX {
-        return Err(Failure::usage(format!("the file is longer than {} MiB, the most that is created at once", FILE_BYTES_MAX >> 20)));
+        return Err(Failure::usage(format!("the file is longer than {} MiB, the most that can be imported at once", FILE_BYTES_MAX >> 20)));
     }
     Ok(bytes)
 }

@@ -137,7 +137,7 @@ fn inside(bytes: &[u8]) -> Seen {
     match archive::open(&archive[..], recovery().0.opening(), archive::Origin::Unproven) {
         Ok(_) => panic!("an archive that nobody has signed is taken"),
         // The header says that there are no records, so every archive whose records can be read fails at this check.
-        Err(error @ archive::ArchiveError::Differs { what: "count of records" }) => Seen::Read(error.to_string()),
+        Err(error @ archive::ArchiveError::Differs { what: "record count" }) => Seen::Read(error.to_string()),
         Err(error) => Seen::Refused(error.to_string()),
     }
 }

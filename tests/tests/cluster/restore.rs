@@ -262,7 +262,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     fleet.lose_disk("control-1");
     let restored =
         fleet.cli.ok(&["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery, "--new-cluster"]).await;
-    assert!(!restored.stderr.contains("not proved"), "the recovery key proves it: {restored:?}");
+    assert!(!restored.stderr.contains("nothing proves"), "the recovery key proves it: {restored:?}");
     fleet.start_node("control-1").await;
 
     // The operator's token is still valid, but the new cluster has another CA.

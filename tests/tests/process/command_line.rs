@@ -109,7 +109,7 @@ async fn usage(cli: &Cli) {
     // The warning comes before the scopes change, and only when it would cut a consumer off.
     let warned = cli.ok(&["secret", "edit", "default/API_KEY", "--scope", "containers"]).await.stderr;
     assert!(
-        warned.contains("warning: worker/web reads API_KEY (and 1 more of such bindings)")
+        warned.contains("warning: worker/web reads API_KEY (and 1 more such bindings)")
             && warned.contains(", and is refused without the scope workers"),
         "{warned}"
     );

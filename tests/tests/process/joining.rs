@@ -208,7 +208,7 @@ async fn cluster_founded_by_init_takes_an_edge_in_by_token_which_stays_without_i
     // The edge starts before its join token exists, and must wait for it.
     let health = ground.edge("edge-1", &account, &join_section(&ground.at("edge-1.token")));
     let mut edge = ground.launch("edge-1", "edge", health);
-    until("the edge to wait", async || if edge.log().contains("waits for the join token") { Ok(()) } else { Err(edge.log()) }).await;
+    until("the edge to wait", async || if edge.log().contains("waiting for the join token") { Ok(()) } else { Err(edge.log()) }).await;
     let token = ground.token("edge", "edge-1").await;
     Ground::until_ready("edge-1", &mut edge).await;
     ground.written_is_read(&account, "edge-1", "FIRST", "one").await;

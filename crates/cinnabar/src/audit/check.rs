@@ -134,12 +134,12 @@ impl Checker {
                 self.begin = Some(begin);
             }
             _ if self.begin.is_none() => {
-                return Err(Failure::usage("this is no file that `cinnabar audit export` wrote: its first line does not read"));
+                return Err(Failure::usage("this is not a file from `cinnabar audit export`: its first line cannot be parsed"));
             }
             Ok(AuditLine::Entry(entry)) => self.check_entry(entry),
             Ok(AuditLine::End(end)) if self.end.is_none() => self.end = Some(end),
-            Ok(AuditLine::Begin(_) | AuditLine::End(_)) => self.fault("a second beginning or end"),
-            Err(_) => self.fault("it is no line of an export: changed, or cut off"),
+            Ok(AuditLine::Begin(_) | AuditLine::End(_)) => self.fault("the export has a second opening or closing line"),
+            Err(_) => self.fault("this line cannot be parsed: it was changed or cut off"),
         }
         Ok(())
     }
@@ -148,12 +148,12 @@ impl Checker {
         self.entries += 1;
         let at = line.sequence;
         if self.end.is_some() {
-            self.fault(format!("entry {at} stands behind the end"));
+            self.fault(format!("entry {at} comes after the export's closing line"));
         }
         let stored = line.stored.as_ref().and_then(|text| BASE64.decode(text).ok()).map(Bytes::from);
         let read = stored.and_then(|stored| Some((AuditEntry::decode(&stored).ok()?, stored)));
         let Some((entry, stored)) = read else {
-            self.name(at, format!("entry {at} was changed: its stored bytes do not read"));
+            self.name(at, format!("entry {at} was changed: its stored bytes cannot be decoded"));
             if let Some(last) = self.last.filter(|last| last.sequence + 1 == at) {
                 self.report_broken_entry(None);
                 (self.last, self.unread) = (Some(Link { sequence: at, ..last }), true);
@@ -163,9 +163,9 @@ impl Checker {
         let shown = control::exported_audit_entry(&stored).ok().map(AuditEntryLine::from);
         let link = Link { sequence: entry.sequence, previous: entry.previous, hash: AuditEntry::hash_of(&stored) };
         if entry.sequence != at {
-            self.name(at, format!("entry {at} was changed: its stored bytes are of entry {}", entry.sequence));
+            self.name(at, format!("entry {at} was changed: its stored bytes belong to entry {}", entry.sequence));
         } else if shown.as_ref() != Some(&line) {
-            self.name(at, format!("entry {at} was changed: what can be read of it is not what its stored bytes say"));
+            self.name(at, format!("entry {at} was changed: its readable fields do not match its stored bytes"));
         }
         self.check_link(link);
     }
@@ -183,8 +183,8 @@ impl Checker {
         };
         if sequence <= last.sequence {
             match self.take_gap(sequence) {
-                true => self.fault(format!("entry {sequence} was moved: it stands behind entry {}", last.sequence)),
-                false => self.fault(format!("entry {sequence} stands here once more: doubled, or put in")),
+                true => self.fault(format!("entry {sequence} was moved: it comes after entry {}", last.sequence)),
+                false => self.fault(format!("entry {sequence} appears again: it was duplicated or inserted")),
             }
             return;
         }
@@ -193,7 +193,7 @@ impl Checker {
             if self.gaps.len() < GAPS_MAX {
                 self.gaps.insert(last.sequence + 1, sequence - 1);
             } else {
-                self.fault(format!("the entries {} to {} are missing", last.sequence + 1, sequence - 1));
+                self.fault(format!("entries {} to {} are missing", last.sequence + 1, sequence - 1));
             }
             self.report_broken_entry(None);
         } else if unread || previous == last.hash {
@@ -214,9 +214,9 @@ impl Checker {
         let Some(Link { sequence, .. }) = self.broken.take() else { return false };
         match goes_on {
             // The next entry confirms this one, so the one before it was changed.
-            Some(true) => self.name(sequence - 1, format!("entry {} was changed: entry {sequence} does not go on from it", sequence - 1)),
-            Some(false) => self.name(sequence, format!("entry {sequence} was changed: it goes on from no entry, and none from it")),
-            None => self.name(sequence, format!("entry {sequence} does not go on from entry {}: one of them was changed", sequence - 1)),
+            Some(true) => self.name(sequence - 1, format!("entry {} was changed: entry {sequence} does not link to it", sequence - 1)),
+            Some(false) => self.name(sequence, format!("entry {sequence} was changed: the hash chain breaks before and after it")),
+            None => self.name(sequence, format!("entry {sequence} does not link to entry {}: one of them was changed", sequence - 1)),
         }
         true
     }
@@ -241,10 +241,10 @@ impl Checker {
         let held = begin.held_from;
         match &begin.cut {
             Some(cut) if cut.sequence + 1 == sequence && cut.hash != previous.to_string() => {
-                self.name(sequence, format!("entry {sequence} or the record of the cut before it was changed: it does not go on from it"));
+                self.name(sequence, format!("entry {sequence} or the record of the cut before it was changed: their hashes do not match"));
             }
             _ if sequence == 1 && previous != Hash::ZERO => {
-                self.name(1, "entry 1 was changed: it names one before it");
+                self.name(1, "entry 1 was changed: it links to an earlier entry, but it is the first");
             }
             _ => {}
         }
@@ -261,8 +261,8 @@ impl Checker {
         self.report_broken_entry(None);
         for (from, to) in std::mem::take(&mut self.gaps) {
             self.faults.push(match from == to {
-                true => format!("entry {from} is missing: removed"),
-                false => format!("the entries {from} to {to} are missing: removed"),
+                true => format!("entry {from} is missing: it was removed"),
+                false => format!("entries {from} to {to} are missing: they were removed"),
             });
         }
         let (mut checked, mut not_checked) =
@@ -272,7 +272,7 @@ impl Checker {
         self.check_noted(reached, &mut checked, &mut not_checked);
         let signed_by = match self.end.take() {
             None => {
-                self.faults.push(format!("the file ends behind entry {reached}, without its last line: cut off"));
+                self.faults.push(format!("the file ends after entry {reached}, without its closing line: it was cut off"));
                 None
             }
             Some(end) => self.check_end(&begin, &end, last, &mut checked, &mut not_checked),
@@ -285,11 +285,11 @@ impl Checker {
 
     fn check_noted(&mut self, reached: u64, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
         match (self.noted, self.noted_seen) {
-            (None, _) => not_checked.push("the end against what was noted elsewhere (--head)".to_owned()),
-            (Some((sequence, hash)), Some(seen)) if seen == hash => checked.push(format!("entry {sequence} is the one of --head")),
-            (Some((sequence, _)), Some(_)) => self.faults.push(format!("entry {sequence} is not the one of --head: this is another log")),
+            (None, _) => not_checked.push("the end of the log against a head that you recorded earlier (--head)".to_owned()),
+            (Some((sequence, hash)), Some(seen)) if seen == hash => checked.push(format!("entry {sequence} matches --head")),
+            (Some((sequence, _)), Some(_)) => self.faults.push(format!("entry {sequence} does not match --head: this is a different log")),
             (Some((sequence, _)), None) if sequence > reached => {
-                self.faults.push(format!("the entries {} to {sequence} are missing at the end: the log was cut short", reached + 1));
+                self.faults.push(format!("entries {} to {sequence} are missing at the end: the log was cut short", reached + 1));
             }
             (Some((sequence, _)), None) => {
                 self.faults.push(format!("entry {sequence}, which --head names, is not in the file"));
@@ -315,12 +315,12 @@ impl Checker {
     ) -> Option<String> {
         let last = last.unwrap_or((0, Hash::ZERO));
         if end.sequence > last.0 {
-            self.faults.push(format!("the entries {} to {} are missing at the end: removed", last.0 + 1, end.sequence));
+            self.faults.push(format!("entries {} to {} are missing at the end: they were removed", last.0 + 1, end.sequence));
         } else if (end.sequence, end.hash.as_str()) != (last.0, last.1.to_string().as_str()) {
-            self.faults.push(format!("the last entry, {}, is not the one that the last line names: changed or put in", last.0));
+            self.faults.push(format!("the last entry, {}, does not match the closing line: it was changed or inserted", last.0));
         }
         let (Ok(cluster), Some(signature)) = (begin.cluster.parse::<ClusterId>(), from_hex::<[u8; 64]>(&end.signature)) else {
-            self.faults.push("the last line has no signature that reads".to_owned());
+            self.faults.push("the signature in the closing line cannot be parsed".to_owned());
             return None;
         };
         let first = self.first.map_or((0, Hash::ZERO), |first| (first.sequence, first.previous));
@@ -328,11 +328,11 @@ impl Checker {
         let said = (end.sequence, end.hash.parse().unwrap_or(Hash::ZERO));
         let by = self.verify_signature(begin, node, &audit_head_signing_bytes(cluster, node, first, said), &signature);
         match &by {
-            None => self.faults.push(format!("where the entries begin and end is not signed by node {node}, or not with its key")),
-            Some(_) => checked.push(format!("beginning and end are signed by node {node}")),
+            None => self.faults.push(format!("the range of entries does not have a valid signature from node {node}")),
+            Some(_) => checked.push(format!("the range of entries is signed by node {node}")),
         }
         if self.pinned.is_empty() {
-            not_checked.push("whether the signer's key is the cluster's: it is the file that names it (--signer)".to_owned());
+            not_checked.push("whether the signer's key belongs to the cluster: the key comes from the file itself (--signer)".to_owned());
         }
         by
     }
@@ -341,13 +341,13 @@ impl Checker {
         let first = self.first.map_or(0, |first| first.sequence);
         let Some(cut) = &begin.cut else {
             if first > 1 {
-                not_checked.push(format!("what came before entry {first}: the node became a member later, or began with it in time"));
+                not_checked.push(format!("what came before entry {first}: the node became a member later, or the export was limited by time"));
             }
             return;
         };
         let signature = from_hex(&cut.signature).map(|signature| CutSignature { node: NodeId::new(cut.node), signature });
         let (Ok(hash), Ok(cluster)) = (cut.hash.parse(), begin.cluster.parse::<ClusterId>()) else {
-            return self.faults.push("the record of the cut does not read: changed".to_owned());
+            return self.faults.push("the record of the cut cannot be parsed: it was changed".to_owned());
         };
         let record =
             AuditCut { sequence: cut.sequence, hash, index: LogIndex::new(cut.index), time: UnixMillis::new(cut.time_ms), signature };

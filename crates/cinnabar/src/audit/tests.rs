@@ -122,7 +122,7 @@ impl Export {
     #[track_caller]
     fn names(&self, what: &str) {
         let mut faults = self.faults();
-        faults.retain(|fault| !fault.contains("is not signed by") && !fault.contains("is not the one that the last line names"));
+        faults.retain(|fault| !fault.contains("does not have a valid signature") && !fault.contains("does not match the closing line"));
         assert!(faults.len() == 1 && faults[0].contains(what), "{what}: {faults:?}");
     }
 }
@@ -148,26 +148,26 @@ fn entries_that_were_removed_changed_moved_or_doubled_are_named() {
         change(&mut export.entries);
         export
     };
-    at(|entries| drop(entries.remove(7))).names("entry 8 is missing: removed");
-    at(|entries| drop(entries.drain(7..10))).names("the entries 8 to 10 are missing");
-    at(|entries| drop(entries.remove(0))).names("entry 1 is missing: removed");
-    at(|entries| entries.truncate(17)).names("the entries 18 to 20 are missing at the end");
-    at(|entries| entries.insert(9, entries[4].clone())).names("entry 5 stands here once more");
+    at(|entries| drop(entries.remove(7))).names("entry 8 is missing: it was removed");
+    at(|entries| drop(entries.drain(7..10))).names("entries 8 to 10 are missing");
+    at(|entries| drop(entries.remove(0))).names("entry 1 is missing: it was removed");
+    at(|entries| entries.truncate(17)).names("entries 18 to 20 are missing at the end");
+    at(|entries| entries.insert(9, entries[4].clone())).names("entry 5 appears again");
     at(|entries| entries.swap(4, 9)).faults().iter().for_each(|fault| assert!(fault.contains("was moved"), "{fault}"));
     assert!(!at(|entries| entries.swap(4, 9)).faults().is_empty());
     let moved = at(|entries| {
         let entry = entries.remove(3);
         entries.insert(12, entry);
     });
-    moved.names("entry 4 was moved: it stands behind entry 13");
+    moved.names("entry 4 was moved: it comes after entry 13");
     // Change the readable part, the stored bytes, or both together with the entry's own hash.
-    at(|entries| entries[5].action = "delete-store".into()).names("entry 6 was changed: what can be read");
+    at(|entries| entries[5].action = "delete-store".into()).names("entry 6 was changed: its readable fields");
     at(|entries| entries[5].hash = "0".repeat(64)).names("entry 6 was changed");
-    at(|entries| entries[5].stored = Some("AAAA".into())).names("entry 6 was changed: its stored bytes do not read");
-    at(|entries| entries[5] = changed(&entries[5])).names("entry 6 was changed: entry 7 does not go on from it");
-    at(|entries| entries[18] = changed(&entries[18])).names("entry 20 does not go on from entry 19: one of them was changed");
+    at(|entries| entries[5].stored = Some("AAAA".into())).names("entry 6 was changed: its stored bytes cannot be decoded");
+    at(|entries| entries[5] = changed(&entries[5])).names("entry 6 was changed: entry 7 does not link to it");
+    at(|entries| entries[18] = changed(&entries[18])).names("entry 20 does not link to entry 19: one of them was changed");
     let last = at(|entries| entries[19] = changed(&entries[19])).faults();
-    assert!(last.iter().any(|fault| fault.contains("the last entry, 20, is not the one that the last line names")), "{last:?}");
+    assert!(last.iter().any(|fault| fault.contains("the last entry, 20, does not match the closing line")), "{last:?}");
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn log_that_was_cut_short_or_made_anew_is_found_by_what_was_noted_elsewhere() {
     short.sign();
     assert!(short.faults().is_empty());
     let faults = short.check(Checker::new(Some(noted), Vec::new())).unwrap().faults;
-    assert!(faults.len() == 1 && faults[0].contains("the entries 11 to 18 are missing at the end"), "{faults:?}");
+    assert!(faults.len() == 1 && faults[0].contains("entries 11 to 18 are missing at the end"), "{faults:?}");
     let mut anew = export();
     anew.entries = chain(1, 4, Hash::ZERO);
     let fifth = changed(&chain(1, 5, Hash::ZERO)[4]);
@@ -189,11 +189,11 @@ fn log_that_was_cut_short_or_made_anew_is_found_by_what_was_noted_elsewhere() {
     anew.sign();
     assert!(anew.faults().is_empty());
     let faults = anew.check(Checker::new(Some(noted), Vec::new())).unwrap().faults;
-    assert!(faults.len() == 1 && faults[0].contains("entry 18 is not the one of --head"), "{faults:?}");
+    assert!(faults.len() == 1 && faults[0].contains("entry 18 does not match --head"), "{faults:?}");
     // Somebody without the node's key is found out if the operator knows the key from elsewhere.
     let pinned = vec![(NODE, whole.key.public())];
     let faults = anew.check(Checker::new(None, pinned)).unwrap().faults;
-    assert!(faults.len() == 1 && faults[0].contains("not signed by node 7"), "{faults:?}");
+    assert!(faults.len() == 1 && faults[0].contains("does not have a valid signature from node 7"), "{faults:?}");
     let cut_off = Export { end: None, ..export() }.faults();
     assert!(cut_off.len() == 1 && cut_off[0].contains("cut off"), "{cut_off:?}");
 }
@@ -215,7 +215,7 @@ fn log_that_was_cut_for_its_age_goes_on_from_the_signed_record() {
     assert!(
         export.faults().iter().any(|fault| fault.contains("up to 9 were removed, but the record of this does not carry a valid signature"))
     );
-    assert!(export.faults().iter().any(|fault| fault.contains("where the entries begin and end is not signed")));
+    assert!(export.faults().iter().any(|fault| fault.contains("the range of entries does not have a valid signature")));
 }
 
 #[test]

@@ -147,14 +147,14 @@ impl Fleet {
         let operator = self.client(&names, 1)?;
         let deadline = self.clock.monotonic() + CHANGE_WITHIN;
         loop {
-            let reply = operator.cluster_status(v1::ClusterStatusRequest {}).await.context("cannot ask who leads")?;
+            let reply = operator.cluster_status(v1::ClusterStatusRequest {}).await.context("cannot ask which node is the leader")?;
             let leader = reply.members.into_iter().filter_map(|status| status.member).find(|member| member.leader);
             if let Some(leader) = leader {
                 names.sort_by_key(|name| *name != leader.name);
                 return Ok(names);
             }
             if self.clock.monotonic() > deadline {
-                bail!("nobody leads");
+                bail!("there is no leader");
             }
             self.clock.sleep(CHANGE_PAUSE).await;
         }
@@ -162,7 +162,7 @@ impl Fleet {
 
     /// Returns the process of a running node.
     pub(super) fn process(&self, name: &str) -> Result<&Process> {
-        self.nodes.get(name).and_then(|node| node.process.as_ref()).with_context(|| format!("{name} does not run"))
+        self.nodes.get(name).and_then(|node| node.process.as_ref()).with_context(|| format!("{name} is not running"))
     }
 
     /// Returns a node's data folder.
@@ -234,7 +234,7 @@ impl Fleet {
                 return Ok(address);
             }
         }
-        bail!("no free port of loopback from {} to {}", PORTS.start, PORTS.end)
+        bail!("no free loopback port from {} to {}", PORTS.start, PORTS.end)
     }
 
     /// Writes a node's configuration file. `edges` is the number of edges that there will be.

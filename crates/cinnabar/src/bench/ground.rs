@@ -41,7 +41,7 @@ impl Ground {
     pub(super) fn new(global: &Global, common: &BenchCommon, metrics: Metrics) -> Result<Self> {
         let within = common.data.canonicalize().with_context(|| format!("cannot find {}: make the folder first", common.data.display()))?;
         let folder = tempfile::Builder::new().prefix(".cinnabar-bench-").tempdir_in(&within);
-        let folder = folder.with_context(|| format!("cannot make a temporary folder in {}: name another by --data", within.display()))?;
+        let folder = folder.with_context(|| format!("cannot make a temporary folder in {}: choose another with --data", within.display()))?;
         let clock = RealClock::new();
         Ok(Self {
             disk: CountingDisk::new(clock)?,
@@ -121,7 +121,7 @@ pub(super) struct Callers(Option<tokio::runtime::Runtime>);
 impl Callers {
     fn new() -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("callers").enable_all().build();
-        Ok(Self(Some(runtime.context("cannot start the threads of callers")?)))
+        Ok(Self(Some(runtime.context("cannot start the caller threads")?)))
     }
 
     /// Makes a client whose connections run on these threads.

@@ -33,12 +33,12 @@ use crate::cluster::{self, Watchers};
 const INSIDE: u32 = 100_000;
 
 pub(super) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Report> {
-    ensure!(arguments.secrets <= 1000 * arguments.consumers, "a consumer has room for 1,000 bindings: name more `--consumers`");
+    ensure!(arguments.secrets <= 1000 * arguments.consumers, "a consumer has room for 1,000 bindings: raise `--consumers`");
     let mut report = ground.report([
         ("nodes", "1 voter, 1 edge, all in this process".to_owned()),
         (
             "callers",
-            "on threads of their own in this process, through the edge's UNIX socket (no TLS); the peer's uid says who calls".to_owned(),
+            "on threads of their own in this process, through the edge's UNIX socket (no TLS); the peer's uid identifies the caller".to_owned(),
         ),
         (
             "records",
@@ -48,8 +48,8 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
             ),
         ),
         ("connections", format!("{}, or as many as there are callers", arguments.connections)),
-        ("stream depth", format!("{} lookups on their way for each caller", arguments.depth)),
-        ("duration", format!("{:?} a measurement and round, after a warm-up", arguments.duration)),
+        ("stream depth", format!("{} lookups in flight for each caller", arguments.depth)),
+        ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
     let cluster = ground.cluster(1, Watchers::default()).await?;
     let bar = ground.bar("making records", u64::from(arguments.secrets) * u64::from(arguments.versions + 1));
@@ -87,13 +87,13 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
     }
     bar.finish_and_clear();
     if let Some(changing) = changing {
-        ensure!(!changing.is_finished(), "the secrets were not changed all the time");
+        ensure!(!changing.is_finished(), "the secrets were not updated throughout the measurement");
         changing.abort();
     }
     report.rounds(&measured);
     report.fact(
         "inside",
-        format!("{INSIDE} lookups a round on one thread, each secret in turn; a stage's time holds one reading of the clock"),
+        format!("{INSIDE} lookups a round on one thread, each secret in turn; each stage's time includes one reading of the clock"),
     );
     ground.end(cluster).await?;
     Ok(report)
@@ -241,7 +241,7 @@ impl SocketCaller {
             let request = v1::GetManyRequest { consumer, wanted, freshness: None };
             let began = self.clock.monotonic();
             let outcomes = self.client.get_many(request).await.context("lookups failed")?;
-            ensure!(outcomes.len() == batch && outcomes.iter().all(Result::is_ok), "a lookup of several was refused");
+            ensure!(outcomes.len() == batch && outcomes.iter().all(Result::is_ok), "a batch lookup was refused");
             if !tally.ended(began) {
                 return Ok(tally);
             }

@@ -57,11 +57,11 @@ impl Process {
             let answer = self.health(path).await;
             let now = self.clock.monotonic();
             if let Some(status) = self.child.try_wait()? {
-                bail!("a node ended with {status}:\n{}", self.tail());
+                bail!("a node exited with {status}:\n{}", self.tail());
             }
             match answer {
                 Ok((200, _)) => return Ok(now - self.started),
-                Ok((_, body)) if now > deadline => bail!("a node does not become ready:\n{body}\n{}", self.tail()),
+                Ok((_, body)) if now > deadline => bail!("a node did not become ready:\n{body}\n{}", self.tail()),
                 Err(error) if now > deadline => bail!("a node does not answer: {error}\n{}", self.tail()),
                 _ => self.clock.sleep(POLL).await,
             }
@@ -73,7 +73,7 @@ impl Process {
         kill_process(Pid::from_child(&self.child), Signal::TERM).context("cannot signal a node")?;
         let deadline = self.clock.monotonic() + PATIENCE;
         while self.child.try_wait()?.is_none() {
-            ensure!(self.clock.monotonic() < deadline, "a node does not end:\n{}", self.tail());
+            ensure!(self.clock.monotonic() < deadline, "a node did not exit:\n{}", self.tail());
             self.clock.sleep(POLL).await;
         }
         Ok(())
@@ -146,7 +146,7 @@ pub(super) async fn run(arguments: &[&str], contexts: &Path) -> Result<()> {
 
 /// Makes a command that runs this binary with an empty environment, so that the user's settings have no effect.
 fn command(arguments: &[&str]) -> Result<Command> {
-    let mut command = Command::new(std::env::current_exe().context("the system does not say where this binary is")?);
+    let mut command = Command::new(std::env::current_exe().context("cannot find the path of this binary")?);
     command.args(arguments).env_clear();
     Ok(command)
 }

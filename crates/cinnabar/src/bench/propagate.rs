@@ -126,7 +126,7 @@ impl Writer<'_> {
     async fn one_by_one(&self, numbers: std::ops::Range<u32>) -> Result<Vec<Write>> {
         let mut writes = Vec::new();
         for number in numbers {
-            let write = self.ground.callers().run(1, |_| self.write(number)).await?.pop().context("the writer said nothing")?;
+            let write = self.ground.callers().run(1, |_| self.write(number)).await?.pop().context("the writer reported no result")?;
             self.milestones.everywhere(write.number).await?;
             writes.push(write);
         }

@@ -36,10 +36,10 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Repor
             "start",
             "from the start of the process to its first yes at /readyz, asked every 5 ms; its files are in the system's cache".to_owned(),
         ),
-        ("memory", "resident, and the most it has been; what a node reads and frees again is in the latter".to_owned()),
+        ("memory", "resident, and its peak; the peak includes memory that a node has freed again".to_owned()),
         (
             "disk",
-            "what is allocated: logs with what they preallocate, snapshots, an edge's table; of 10,000 secrets and fewer it says little"
+            "allocated space: logs with their preallocation, snapshots, an edge's table; it means little for 10,000 secrets or fewer"
                 .to_owned(),
         ),
     ])?;

@@ -35,7 +35,7 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchWrite, voters: u8) -> 
         ("writers", format!("in this process, over gRPC with TLS 1.3, by token, to {whom}; each writes its own secret, one at a time")),
         ("values", format!("{} random bytes", arguments.value_bytes)),
         ("connections", format!("{} to each node that is written to, or as many as there are writers", arguments.connections)),
-        ("duration", format!("{:?} a measurement and round, after a warm-up", arguments.duration)),
+        ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
     let mut fleet = Fleet::start(ground, voters).await?;
     let operator = fleet.client(&fleet.leader_first().await?, CONNECTIONS)?;

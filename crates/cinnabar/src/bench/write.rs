@@ -32,7 +32,7 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchWrite) -> Result<Repor
         ),
         ("values", format!("{} random bytes", arguments.value_bytes)),
         ("connections", format!("{}, or as many as there are writers", arguments.connections)),
-        ("duration", format!("{:?} a measurement and round, after a warm-up", arguments.duration)),
+        ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
     for &edges in &arguments.edges {
         let cluster = ground.cluster(edges, Watchers::default()).await?;

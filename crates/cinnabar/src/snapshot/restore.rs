@@ -84,7 +84,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, cluster, now };
     let made = make_node(&plan, &opened).map_err(failed)?;
     write_node(&config, &layout, &made).map_err(|error| {
-        Failure::failed(format!("{error:#}. What is in {} is incomplete: remove it and restore anew", config.node.data_dir.display()))
+        Failure::failed(format!("{error:#}. The data in {} is incomplete: remove it and restore again", config.node.data_dir.display()))
     })?;
     let restored = Restored {
         cluster: opened.checked.header.cluster.to_string(),
@@ -110,28 +110,28 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
             ("data", restored.data.clone()),
             ("root key", restored.root_key.clone()),
             ("signers", restored.signers.clone()),
-            ("operator", format!("a new token, good until {}, in {}", runtime::date(made.way_in.ends.get()), restored.operator_token_file)),
+            ("operator", format!("a new token, valid until {}, in {}", runtime::date(made.way_in.ends.get()), restored.operator_token_file)),
         ],
     )?;
     if opened.origin == Origin::Unproven {
         // The public half of the recovery key is not secret. Anybody who has it can forge an archive that opens with the key.
         out.say(&format!(
-            "it is not proved that this archive is from your cluster. Its first signer set is {}: compare that with what `cluster init` or `snapshot save` showed",
+            "nothing proves that this archive is from your cluster. Its first signer set is {}: compare that with what `cluster init` or `snapshot save` showed",
             opened.anchor.first_signer_set
         ));
     }
     out.say(&format!("start it: cinnabar control --config {}", arguments.config.display()));
     let administrators = way_in::administrators(&opened.state, now).map_err(failed)?.into_iter().map(|(name, ends)| match ends {
         Some(ends) => format!("{name} (until {})", runtime::date(ends.get())),
-        None => format!("{name} (without an end)"),
+        None => format!("{name} (never expires)"),
     });
     let known = administrators.collect::<Vec<_>>().join(", ");
     let known = if known.is_empty() {
-        "no other Super Administrator's token of the archive is good any more".to_owned()
+        "no Super Administrator's token from the archive is still valid".to_owned()
     } else {
-        format!("these of the archive are good, too: {known}")
+        format!("these Super Administrator tokens from the archive are also valid: {known}")
     };
-    out.say(&format!("then `cinnabar login < {}` takes the new operator's token; {known}", restored.operator_token_file));
+    out.say(&format!("then log in with the new operator's token: `cinnabar login < {}`; {known}", restored.operator_token_file));
     out.say(&if arguments.new_cluster {
         "the old edges cannot follow this new cluster: let each one join with a new join token. Contexts need the new CA certificate".to_owned()
     } else {
@@ -170,10 +170,10 @@ struct RestoredNode {
 fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
     let data = &config.node.data_dir;
     let shown = data.display();
-    let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot look into {shown}: {error}")))?;
+    let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
     if let Some(entry) = entry {
         return Err(Failure::usage(format!(
-            "{shown} is not empty: {} is there, and may be newer than the archive. Choose an empty folder, or move the old data away",
+            "{shown} is not empty: it contains {}, which may be newer than the archive. Choose an empty folder, or move the old data away",
             entry.display()
         )));
     }
@@ -193,7 +193,7 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
 fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
     let public = recovery.public();
     let record =
-        state.recovery()?.context("the archive's cluster has no recovery key: nothing could be restored that its edges believe")?;
+        state.recovery()?.context("the archive's cluster has no recovery key: its edges would not trust a restored control node")?;
     let is_same = record.signing_key == public.signing && record.envelope_key == public.opening.encode();
     ensure!(is_same, "this is not the recovery key of the archive's cluster, so its edges would not follow: use the right key");
     Ok(())
@@ -256,7 +256,7 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
 fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
     const SPARED: u64 = 1000;
     let highest = registry.iter().map(|(node, _)| node.get()).max().unwrap_or_default();
-    highest.checked_add(SPARED).map(NodeId::new).context("the numbers of nodes are used up")
+    highest.checked_add(SPARED).map(NodeId::new).context("there are no node numbers left")
 }
 
 fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
@@ -264,7 +264,7 @@ fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
         state.authority()?.context("the archive has no certificate authority: restore it as a separate cluster, with --new-cluster")?;
     let envelope = record
         .envelope(EnvelopeHolder::Recovery)
-        .context("the archive's certificate authority is not sealed for the recovery key; begin apart from it by --new-cluster")?;
+        .context("the archive's certificate authority is not sealed for the recovery key: restore it as a separate cluster, with --new-cluster")?;
     let key = seal::open_authority(plan.cluster, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
         .context("cannot take over the certificate authority")?;
     Ok(Authority { issuer: Issuer::open(&record.certificate, key.expose())?, key })
@@ -284,7 +284,7 @@ fn mark_authority_exposed(
     if !registry.iter().any(had_it) || authority.issuer.name().starts_with(DEVELOPMENT) {
         return Ok(None);
     }
-    let trust = state.trust().context("cannot read which authorities are believed")?;
+    let trust = state.trust().context("cannot read which authorities are trusted")?;
     let trust = trust.unwrap_or_else(|| TrustRecord::first(authority.issuer.certificate().to_vec()));
     let trust = TrustRecord { version: trust.version.saturating_add(1), exposed: Some(plan.now), ..trust };
     Ok(Some(Write { key: TypedKey::Trust.encode(), value: Some(trust.encode()) }))
@@ -361,7 +361,7 @@ fn replace_active_epochs(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], epo
             continue;
         }
         let newest = epochs.iter().filter(|epoch| epoch.record.domain == before.domain).map(|epoch| epoch.record.n.get()).max();
-        let n = newest.unwrap_or_default().checked_add(spared).context("the numbers of key epochs are used up")?;
+        let n = newest.unwrap_or_default().checked_add(spared).context("there are no key epoch numbers left")?;
         let n = KekEpoch::new(n);
         let kek = seal::Kek::generate(&OsEntropy);
         let name = KekName { cluster: plan.cluster, domain: &before.domain, epoch: n };

@@ -118,7 +118,7 @@ pub(super) async fn list(session: &Session, arguments: AuditList) -> Result<(), 
         ]
     })?;
     for (first, last) in &listed.missing {
-        session.out.say(&format!("this node lacks the entries {first} to {last}: ask another control node for them"));
+        session.out.say(&format!("this node lacks entries {first} to {last}: ask another control node for them"));
     }
     if listed.next_cursor.is_none() && !oldest_first && listed.held_from > 1 {
         session.out.say(&format!("this node has no entries before {}. A control node that joined earlier may have them", listed.held_from));
@@ -199,7 +199,7 @@ fn write_line(file: Option<&mut PendingFile>, line: &AuditLine) -> Result<(), Fa
     match file {
         Some(file) => file
             .write(text.as_bytes())
-            .map_err(|error| Failure::failed(format!("cannot write the export: {error}; nothing is left of the file"))),
+            .map_err(|error| Failure::failed(format!("cannot write the export: {error}; the partial file was removed"))),
         None => std::io::stdout().lock().write_all(text.as_bytes()).map_err(|error| Failure::from_stdout_error(&error)),
     }
 }
@@ -209,7 +209,7 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
     let file = file.filter(|path| path.as_os_str() != "-");
     let filter = build_filter(session, filters)?;
     if let Some(path) = file.as_ref().filter(|path| !force && path.exists()) {
-        return Err(Failure::usage(format!("{} is there already: name another file, or replace it with --force", path.display())));
+        return Err(Failure::usage(format!("{} already exists: name another file, or replace it with --force", path.display())));
     }
     let mut parts = session.control()?.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await?;
     let to = some_or_dash(file.as_ref().map(|path| path.display()));

@@ -65,7 +65,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
             print_authorities(session, reply)
         }
         CaCommand::Finish { force, yes } => {
-            session.confirm("ending the trust in former certificate authorities", yes)?;
+            session.confirm("removing trust in former certificate authorities", yes)?;
             let reply = client.finish_authority(v1::FinishAuthorityRequest { force, ..Default::default() }).await?;
             session.out.say("no node trusts the former certificate authorities any more");
             ask_to_reissue(session);

@@ -83,7 +83,7 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
         ClusterCommand::Remove { node, force, yes } => remove(session, node, force, yes).await?,
         ClusterCommand::Ca(command) => return authority::run(session, command).await,
         ClusterCommand::Level(arguments) => return levels::run(session, arguments).await,
-        ClusterCommand::Init(_) => return Err(Failure::failed("this command is not one of the operator's")),
+        ClusterCommand::Init(_) => return Err(Failure::failed("this is not an operator command")),
     }
     // The members have changed, so update the context. Ignore a failure, because the change itself has succeeded.
     if let Ok(reply) = session.control()?.cluster_members(v1::ClusterMembersRequest {}).await {
@@ -136,7 +136,7 @@ async fn print_status(session: &Session) -> Result<(), Failure> {
     }
     if let Some(ms) = report.no_leader_ms {
         session.out.line(&format!(
-            "this node has heard no leader for {} s: if others have none either, nothing can be written until a majority of the voters is back",
+            "this node has not heard from a leader for {} s: if the other nodes have no leader either, nothing can be written until a majority of the voters is back",
             ms / 1000
         ))?;
     }
@@ -179,7 +179,7 @@ async fn add(session: &Session, node: String, address: Option<String>) -> Result
     let request = v1::ClusterAddRequest { node: node.clone(), address: address.unwrap_or_default() };
     let reply = session.control()?.cluster_add(request).await?;
     if reply.member.as_ref().is_some_and(|member| member.role() == v1::MemberRole::Learner) {
-        session.out.say(&format!("{node} gets the log now; make it a voter with `cinnabar cluster promote {node}`"));
+        session.out.say(&format!("{node} is now receiving the log; make it a voter with `cinnabar cluster promote {node}`"));
     }
     print_member(session, reply)
 }

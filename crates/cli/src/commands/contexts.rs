@@ -40,7 +40,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 contexts.current = Some(name.clone());
                 Ok::<_, Failure>(())
             })?;
-            session.out.say(&format!("{name} is in force now"));
+            session.out.say(&format!("{name} is now the current context"));
             Ok(())
         }
         ContextCommand::Add { name, control, ca } => {
@@ -62,7 +62,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 contexts.contexts.insert(name.clone(), context);
                 Ok::<_, Failure>((done, *contexts.current.get_or_insert(name.clone()) == name))
             })?;
-            let (choice, note) = if in_force { (String::new(), ", in force") } else { (format!("-c {name} "), "") };
+            let (choice, note) = if in_force { (String::new(), ", now current") } else { (format!("-c {name} "), "") };
             // The context learns the other control nodes, if the cluster runs already and the token may list them.
             if let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await {
                 let added = Session::new(&Global { context: Some(name.clone()), ..session.global.clone() });
@@ -88,7 +88,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 contexts.contexts.remove(&name);
                 Ok::<_, Failure>(contexts.current.take_if(|current| *current == name).is_some())
             })?;
-            let note = if was_in_force { "; none is in force now: `cinnabar context use NAME`" } else { "" };
+            let note = if was_in_force { "; no context is selected now: `cinnabar context use NAME`" } else { "" };
             session.out.say(&format!("removed {name} with its token{note}"));
             Ok(())
         }

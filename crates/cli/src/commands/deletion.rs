@@ -18,11 +18,11 @@ pub(super) fn refuse_without_force(who: &str) -> Failure {
 
 /// Describes the deletion of a store, for the question that comes before it.
 pub(super) fn describe_store(store: &str, preview: Option<&v1::PreviewDeleteReply>) -> String {
-    let Some(preview) = preview else { return format!("this deletes store {store}, which can be brought back for a while only") };
+    let Some(preview) = preview else { return format!("this deletes store {store}, which can be brought back only for a limited time") };
     let what = match preview.secrets {
         0 => format!("this deletes store {store}, which is empty"),
         held if preview.kept == 0 => format!("this deletes store {store} and its {}, which cannot be undone", count_secrets(held)),
-        held => format!("this deletes store {store} and its {}, which can be brought back for a while only", count_secrets(held)),
+        held => format!("this deletes store {store} and its {}, which can be brought back only for a limited time", count_secrets(held)),
     };
     append_losses(what, Some(preview))
 }
@@ -31,7 +31,7 @@ pub(super) fn describe_store(store: &str, preview: Option<&v1::PreviewDeleteRepl
 pub(super) fn describe_secret(secret: &str, preview: Option<&v1::PreviewDeleteReply>) -> String {
     match preview {
         Some(preview) if preview.kept == 0 => format!("this deletes secret {secret}, which cannot be undone"),
-        _ => append_losses(format!("this deletes secret {secret}, which can be brought back for a while only"), preview),
+        _ => append_losses(format!("this deletes secret {secret}, which can be brought back only for a limited time"), preview),
     }
 }
 
@@ -50,7 +50,7 @@ pub(super) fn describe_losses(preview: &v1::PreviewDeleteReply) -> Option<String
     let lost: Vec<String> = of_these.into_iter().chain(of_older).collect();
     (!lost.is_empty()).then(|| {
         format!(
-            "The account's quota for deleted secrets is full, so these are lost for good: {}. More are kept after `cinnabar quota set` with \
+            "The account's quota for deleted secrets is full, so these are lost for good: {}. To keep more, run `cinnabar quota set` with \
              --undelete-secrets or --undelete-bytes (`cinnabar quota show` has both)",
             lost.join(", and ")
         )
@@ -67,7 +67,7 @@ pub(super) fn describe_excess(quota: &v1::Quota) -> Option<String> {
     // If the new quota keeps no deleted secrets, no later deletion can displace the old ones. They stay until their time is over.
     (beyond && quota.undelete_secrets_max > 0 && quota.undelete_window_ms > 0).then(|| {
         format!(
-            "the account keeps {}, more than this quota allows: the next deletion destroys the oldest for good. A higher quota before that keeps \
+            "the account keeps {}, more than this quota allows: the next deletion destroys the oldest for good. Raise the quota first to keep \
              them",
             if quota.deleted_secrets == 1 { "1 deleted secret".to_owned() } else { format!("{} deleted secrets", quota.deleted_secrets) }
         )

@@ -58,7 +58,7 @@ pub(super) async fn print(session: &Session) -> Result<(), Failure> {
     if hidden {
         session
             .out
-            .say(&format!("{TOKEN} is not shown to a terminal: eval \"$(cinnabar context env)\", or `cinnabar context exec -- COMMAND`"));
+            .say(&format!("{TOKEN} is not printed to a terminal: use eval \"$(cinnabar context env)\", or `cinnabar context exec -- COMMAND`"));
     }
     Ok(())
 }

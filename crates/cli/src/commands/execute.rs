@@ -38,7 +38,7 @@ pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
     let VariableChoice { variables, left_out } = choose_variables(&edge, &arguments).await?;
     if variables.is_empty() && left_out.is_empty() {
         session.out.say(&format!(
-            "{0} may read no secret, so the command gets none: `cinnabar bind {0} VAR=STORE/NAME` gives it one",
+            "{0} may not read any secret, so the command gets none: `cinnabar bind {0} VAR=STORE/NAME` gives it one",
             arguments.consumer
         ));
     }
@@ -62,7 +62,7 @@ pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
                 continue;
             }
             let reason = format!(
-                "{name} is binary, which no variable can be: read it with `cinnabar get --raw`, or in a file with `cinnabar render`"
+                "{name} is binary, so it cannot be an environment variable: read it with `cinnabar get --raw`, or write it to a file with `cinnabar render`"
             );
             if variable.is_wanted {
                 return Err(Failure::usage(reason));
@@ -82,7 +82,7 @@ pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
         code,
         match program.split_once('=') {
             Some((name, _)) if !name.contains('/') => {
-                "a variable for the command goes through `env`, as in `-- env NAME=VALUE COMMAND`. Nothing was started".to_owned()
+                "to set a variable for the command, use `env`, as in `-- env NAME=VALUE COMMAND`. Nothing was started".to_owned()
             }
             _ => format!("cannot run {program}: {error}"),
         },

@@ -80,7 +80,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
     }
     if import::is_one_credential(&entries) {
         let what = format!(
-            "this file looks like one credential, which a service reads as a whole (`cinnabar secret create STORE/NAME --file FILE`). This makes {} secrets of its parts",
+            "this file looks like one credential, which a service reads as a whole (`cinnabar secret create STORE/NAME --file FILE`). Importing it splits it into {} secrets",
             entries.len()
         );
         if arguments.dry_run { session.out.say(&what) } else { session.ask(&what, arguments.yes)? }
@@ -108,7 +108,7 @@ async fn list_remote_secrets(session: &Session, arguments: &ImportArgs, url: &st
     let text = |part: &Option<String>| part.clone().unwrap_or_default();
     let found = api.secrets(&text(&arguments.from_account), &text(&arguments.from_store), session.global.timeout).await?;
     if found.is_empty() {
-        return Err(Failure::failed("that store holds no secret: nothing was done"));
+        return Err(Failure::failed("that store holds no secrets: nothing was done"));
     }
     Ok(found)
 }
@@ -124,7 +124,7 @@ fn read_api_token(session: &Session, arguments: &ImportArgs, url: &str) -> Resul
         let token = Zeroizing::new(token.trim().to_owned());
         if is_for_another_server(&token, &session.contexts()?, url) {
             return Err(Failure::usage(format!(
-                "{API_TOKEN} has the token of a Cinnabar cluster, which is not sent to another server: pass the API's token in a file (--api-token-file FILE)"
+                "{API_TOKEN} holds the token of a Cinnabar cluster, which is not sent to another server: pass the API's token in a file (--api-token-file FILE)"
             )));
         }
         return Ok(token);

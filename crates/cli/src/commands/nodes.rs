@@ -116,7 +116,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
         JoinTokenCommand::Create { role, name, label, uses, expires_in, out } => {
             let labels = label.iter().map(|label| match label.split_once('=') {
                 Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-                _ => Err(Failure::usage("--label is written KEY=VALUE")),
+                _ => Err(Failure::usage("--label takes KEY=VALUE")),
             });
             let request = v1::CreateJoinTokenRequest {
                 role: match role {
@@ -144,7 +144,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
             } else {
                 fields.insert(1, ("token", made.token.clone().unwrap_or_default()));
                 session.out.record(&made, &fields)?;
-                session.out.say("keep it now: it is not shown again. Put it into a file of mode 0600, and name that in the new node's `[join] token_file`");
+                session.out.say("save it now: it is not shown again. Put it into a file of mode 0600, and name that file in the new node's `[join] token_file`");
             }
             Ok(())
         }

@@ -25,8 +25,8 @@ pub(super) fn describe_last_read(reply: &v1::ListReadersReply) -> Option<String>
         [last, others @ ..] => {
             let others = match others.len() {
                 0 => String::new(),
-                1 => ", and 1 other consumer lately".to_owned(),
-                more => format!(", and {more} other consumers lately"),
+                1 => ", and 1 other consumer read it recently".to_owned(),
+                more => format!(", and {more} other consumers read it recently"),
             };
             Some(format!(
                 "{} read it last, on {}{others}",
@@ -63,6 +63,6 @@ mod tests {
         );
         assert_eq!(reply(vec![reader("web", 3)], DAY_MS).unwrap(), "worker/web read it last, on 1970-01-04");
         let many = vec![reader("web", 3), reader("jobs", 2), reader("old", 1)];
-        assert_eq!(reply(many, DAY_MS).unwrap(), "worker/web read it last, on 1970-01-04, and 2 other consumers lately");
+        assert_eq!(reply(many, DAY_MS).unwrap(), "worker/web read it last, on 1970-01-04, and 2 other consumers read it recently");
     }
 }

@@ -71,7 +71,7 @@ impl RenderFile {
 impl Checks for RenderFile {
     fn check(&self) -> Result<(), Fault> {
         if self.consumer.is_empty() {
-            return Err(("consumer", "is missing; say who reads, such as \"worker/shop\"".into()));
+            return Err(("consumer", "is missing; name the consumer, such as \"worker/shop\"".into()));
         }
         if self.file.is_empty() {
             return Err(("file", "is missing; write a [[file]] for each file that you want".into()));
@@ -81,7 +81,7 @@ impl Checks for RenderFile {
                 return Err(("file", format!("{} needs either `secret` or `template`", target.path.display())));
             }
             if self.file.iter().filter(|other| other.path == target.path).count() > 1 {
-                return Err(("file.path", format!("is {} twice", target.path.display())));
+                return Err(("file.path", format!("names {} twice", target.path.display())));
             }
         }
         Ok(())

@@ -185,14 +185,14 @@ fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Ze
     if let Ok(text) = std::str::from_utf8(&value) {
         let length = text.trim_end().len();
         if length < value.len() {
-            session.out.say("left out blanks and line breaks at the end, as wrangler does");
+            session.out.say("removed trailing spaces and line breaks, as wrangler does");
             value.truncate(length);
         }
     }
     if let Some(warning) = value::find_hidden_part(&value) {
         session.out.say(&format!("{warning}. It is stored as it is"));
     }
-    if value.is_empty() { Err(Failure::usage("the value is empty: nothing but blanks and line breaks came in")) } else { Ok(value) }
+    if value.is_empty() { Err(Failure::usage("the value is empty: the input had only spaces and line breaks")) } else { Ok(value) }
 }
 
 fn make_secret_ref(session: &Session, store: &str, which: &SecretArgs) -> Result<v1::SecretRef, Failure> {

@@ -22,9 +22,9 @@ struct SnapshotRow {
 pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<(), Failure> {
     let shown = path.display();
     if !force && path.exists() {
-        return Err(Failure::usage(format!("{shown} is there already: name another file, or replace it with --force")));
+        return Err(Failure::usage(format!("{shown} already exists: name another file, or replace it with --force")));
     }
-    let local = |what: &str, error: std::io::Error| Failure::failed(format!("cannot {what} {shown}: {error}; nothing is left of it"));
+    let local = |what: &str, error: std::io::Error| Failure::failed(format!("cannot {what} {shown}: {error}; no file was kept"));
     let mut parts = session.control()?.save_snapshot().await?;
     let mut file = disk::start_file(path).map_err(|error| local("create", error))?;
     let bar = session.out.show_progress(|| {
@@ -83,6 +83,6 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
 /// Syncs the file and gives it its final name.
 pub(super) async fn finish_file(file: PendingFile, name: &str) -> Result<(), Failure> {
     let finished =
-        tokio::task::spawn_blocking(|| file.finish_in_any_folder()).await.map_err(|_| Failure::failed("the thread that writes ended"))?;
-    finished.map_err(|error| Failure::failed(format!("cannot finish {name}: {error}; nothing is left of it")))
+        tokio::task::spawn_blocking(|| file.finish_in_any_folder()).await.map_err(|_| Failure::failed("the thread that writes the file stopped unexpectedly"))?;
+    finished.map_err(|error| Failure::failed(format!("cannot finish {name}: {error}; no file was kept")))
 }

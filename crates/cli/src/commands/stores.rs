@@ -125,7 +125,7 @@ async fn delete_store(session: &Session, client: &Client, store: &str, force: bo
     let reply = client.delete_store(request).await?;
     session.out.say(&match reply.kept {
         Some(kept) if preview.as_ref().is_some_and(|preview| preview.kept == 0 && preview.secrets > 0) => format!(
-            "deleted {store}, and destroyed its secrets for good. `cinnabar store undelete {}` brings back the store, but only secrets that were deleted earlier can follow",
+            "deleted {store}, and destroyed its secrets for good. `cinnabar store undelete {}` brings back the store, but only secrets that were deleted earlier can be undeleted",
             kept.id
         ),
         Some(kept) => {

@@ -64,7 +64,7 @@ pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), F
         let ended = match running.pass_signals_during(&mut signals, pause(END_WITHIN)).await {
             Err(status) => status,
             Ok(()) => {
-                session.out.say(&format!("the command has not ended within {} s, and is killed", END_WITHIN.as_secs()));
+                session.out.say(&format!("the command did not exit within {} s, so it is being killed", END_WITHIN.as_secs()));
                 running.send(Signal::KILL);
                 (&mut running.ended).await
             }
@@ -82,7 +82,7 @@ async fn wait_until_restart(session: &Session, edge: &EdgeReader, arguments: &Ex
     loop {
         let other = wait_for_new_values(session, edge, arguments, held).await;
         let after = draw_delay(arguments.spread);
-        session.out.say(&format!("new values ({}): the command is restarted in {} s", other.join(", "), after.as_secs()));
+        session.out.say(&format!("new values ({}): the command will be restarted in {} s", other.join(", "), after.as_secs()));
         pause(after).await;
         if let Some(next) = check_next_start(edge, arguments, held).await {
             return next;
@@ -91,7 +91,7 @@ async fn wait_until_restart(session: &Session, edge: &EdgeReader, arguments: &Ex
         let retry_after = backoff.next_pause();
         let seconds = retry_after.as_secs();
         session.out.say(&format!(
-            "the command could not start with its new values, so it goes on with the old ones; the next attempt is in {seconds} s"
+            "the command could not start with its new values, so it continues with the old ones; the next attempt is in {seconds} s"
         ));
         pause(retry_after).await;
     }
@@ -110,7 +110,7 @@ async fn wait_for_new_values(session: &Session, edge: &EdgeReader, arguments: &E
         }
         if !gone.is_empty() && gone != said {
             session.out.say(&format!(
-                "{} can no longer be read: the command keeps its values, and is not restarted until it can",
+                "{} can no longer be read: the command keeps its values, and is not restarted until all of them can be read again",
                 gone.join(", ")
             ));
         }

@@ -142,6 +142,6 @@ pub(super) fn print_new_token(session: &Session, reply: v1::TokenReply) -> Resul
     let made = NewToken { token_id: reply.token_id, token: reply.token, expires: time_or_none(reply.expires_ms) };
     let expires = some_or_dash(made.expires.as_ref());
     session.out.record(&made, &[("token id", made.token_id.clone()), ("token", made.token.clone()), ("expires", expires)])?;
-    session.out.say("keep it now: it is not shown again");
+    session.out.say("save it now: it is not shown again");
     Ok(())
 }

@@ -42,7 +42,7 @@ pub(super) async fn run(session: &Session, client: &Client, secret: &str) -> Res
     if rows.is_empty() && !session.out.is_json() {
         session
             .out
-            .say(&format!("no binding leads to {}/{}: `cinnabar bind KIND/NAME VAR=STORE/NAME` makes one", secret.store_name, secret.name));
+            .say(&format!("no binding points to {}/{}: `cinnabar bind KIND/NAME VAR=STORE/NAME` makes one", secret.store_name, secret.name));
         return Ok(());
     }
     session.out.rows(&["consumer", "reads it as", "by", "last read", "at", "note"], &rows, |row| {
@@ -162,7 +162,7 @@ pub(super) async fn warn_of_store(session: &Session, client: &Client, store: &v1
 /// counts the others. A person at a terminal is asked whether to go on.
 async fn warn_or_ask(session: &Session, client: &Client, lost: Vec<(UsageRow, String)>) -> Result<(), Failure> {
     let Some((first, secret)) = lost.first() else { return Ok(()) };
-    let others = if lost.len() > 1 { format!(" (and {} more of such bindings)", lost.len() - 1) } else { String::new() };
+    let others = if lost.len() > 1 { format!(" (and {} more such bindings)", lost.len() - 1) } else { String::new() };
     let last = first.last_read.as_ref().map(|day| format!(", last on {day}")).unwrap_or_default();
     let warning = format!("{} reads {secret}{others}{last}, and is refused without the scope {}", first.consumer, first.needs);
     let missing = describe_absent_edges(client).await.map(|missing| format!(". {missing}")).unwrap_or_default();

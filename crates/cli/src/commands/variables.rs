@@ -144,10 +144,10 @@ fn find_by_name<'a>(bound: &'a [v1::Bound], name: &str) -> Result<&'a v1::Bound,
 
 /// Reads `NAME=BINDING` or `NAME=STORE/SECRET`.
 fn parse_mapping(bound: &[v1::Bound], text: &str) -> Result<Variable, Failure> {
-    let (name, path) = text.split_once('=').ok_or_else(|| Failure::usage("--map is written NAME=BINDING, or NAME=STORE/SECRET"))?;
+    let (name, path) = text.split_once('=').ok_or_else(|| Failure::usage("--map takes NAME=BINDING, or NAME=STORE/SECRET"))?;
     let usable = !name.is_empty() && !name.starts_with(|c: char| c.is_ascii_digit()) && sanitize_name(name) == name;
     if !usable {
-        return Err(Failure::usage("--map: a variable's name has letters, digits and `_`, and does not begin with a digit"));
+        return Err(Failure::usage("--map: a variable's name may contain only letters, digits and `_`, and must not begin with a digit"));
     }
     let v1::Wanted { binding, secret, .. } = parse_path(path);
     let found = bound.iter().find(|one| one.binding == binding && one.secret == secret).ok_or_else(|| refuse_unbound(path, bound))?;

@@ -58,7 +58,7 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
             Ok(())
         }
         WorkerCommand::Limits { version_bytes, versions } => run_limits(session, &client, version_bytes, versions).await,
-        WorkerCommand::Run(_) | WorkerCommand::Config { .. } => Err(Failure::failed("this command is not one of the operator's")),
+        WorkerCommand::Run(_) | WorkerCommand::Config { .. } => Err(Failure::failed("this is not an operator command")),
     }
 }
 

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 pub enum AuditCommand {
     /// List who did what, the newest first.
     ///
-    /// You see the entries of all that your token covers as Super Administrator. `-a` limits the list to one account.
+    /// You see the entries for everything that your token is Super Administrator of. `-a` limits the list to one account.
     List(AuditList),
     /// Write the log to a file or stdout, with what is needed to verify it later.
     ///
@@ -16,7 +16,7 @@ pub enum AuditCommand {
     Export(AuditExport),
     /// Check an exported file, without a cluster.
     ///
-    /// It names each entry that was removed, changed, moved or doubled, and says what is missing at the end.
+    /// It names each entry that was removed, changed, moved or duplicated, and says what is missing at the end.
     Verify(AuditVerify),
 }
 

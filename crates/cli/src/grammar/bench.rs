@@ -61,7 +61,7 @@ pub struct BenchLookup {
     /// Share this many connections among the callers, never more than there are callers
     #[arg(long, default_value_t = 4, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
     pub connections: u32,
-    /// Let each caller have this many lookups under way on its stream
+    /// Let each caller have this many lookups in flight on its stream
     #[arg(long, default_value_t = 32, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub depth: u32,
     /// Ask for this many secrets in one call of `GetMany`

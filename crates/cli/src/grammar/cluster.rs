@@ -16,27 +16,27 @@ pub enum ClusterCommand {
     Init(ClusterInit),
     /// Show the feature level and which nodes hold it back, or raise it
     Level(LevelArgs),
-    /// Show the control nodes as the leader sees them: who votes, how far each is, its clock.
+    /// Show the control nodes as the leader sees them: who votes, and each node's progress and clock.
     ///
-    /// Without a leader it says for how long, and shows what the node that is asked knows.
+    /// If there is no leader, it says for how long there has been none, and shows the view of the node that you ask.
     Status,
-    /// Show who votes, as the node that is asked knows it.
+    /// Show who votes, according to the node that you ask.
     ///
-    /// This also works without a majority, for the lease (60 s).
+    /// This still works for 60 s (the lease) after the node has lost its majority.
     Members,
-    /// Add a control node that has joined to the members, without a vote.
+    /// Add a control node as a non-voting member. It must have joined already.
     ///
     /// It then receives the log. For a node that is a member, this changes its address.
     Add {
         /// The name or number of the node
         node: String,
-        /// Tell the other nodes this address in place of the one that the node gave itself
+        /// Tell the other nodes this address instead of the one that the node gave itself
         #[arg(long, value_name = "HOST:PORT")]
         address: Option<String>,
     },
     /// Let a member vote, once it has caught up.
     ///
-    /// The command waits for that, up to --timeout, and says how far the node is.
+    /// The command waits for that, up to --timeout, and shows the node's progress.
     Promote {
         /// The name or number of the node
         node: String,
@@ -61,7 +61,7 @@ pub enum ClusterCommand {
     ///
     /// A leader that is stopped does this by itself.
     Transfer {
-        /// The name or number of the new leader. By default the voter that is furthest
+        /// The name or number of the new leader. By default the voter that is most up to date
         node: Option<String>,
     },
 }
@@ -73,7 +73,7 @@ pub enum CaCommand {
     /// Replace the certificate authority.
     ///
     /// Nodes get new certificates by themselves. The former authority stays trusted for a while, longer if a node still needs its new
-    /// certificate. Open join tokens become void.
+    /// certificate. Unused join tokens stop working.
     Rotate {
         /// Trust the former authority for at least this time. By default 7 days
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
@@ -84,7 +84,7 @@ pub enum CaCommand {
     },
     /// Stop trusting former certificate authorities now.
     ///
-    /// This is refused while nodes have no new certificate, and names them.
+    /// This is refused while any node lacks a new certificate. The error names those nodes.
     Finish {
         /// Do it even if some nodes have no new certificate
         #[arg(long)]

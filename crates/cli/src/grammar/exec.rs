@@ -26,7 +26,7 @@ pub struct ExecArgs {
     /// Ask this edge: a name from the context, or the path of a socket. By default the context's first edge
     #[arg(long, value_name = "EDGE")]
     pub edge: Option<String>,
-    /// Read the consumer's token from this file. Without one, the edge goes by the user who asks
+    /// Read the consumer's token from this file. Without one, the edge identifies the caller by its UNIX user
     #[arg(long, value_name = "FILE", env = "CINNABAR_CONSUMER_TOKEN_FILE")]
     pub token_file: Option<PathBuf>,
     /// The command and its arguments
@@ -39,7 +39,7 @@ pub struct RenderArgs {
     /// The file that says which secrets to write, and where
     #[arg(value_name = "FILE", default_value = "/etc/cinnabar/render.toml")]
     pub file: PathBuf,
-    /// Stay, and write the files again after each new value
+    /// Keep running, and write the files again after each new value
     #[arg(long)]
     pub watch: bool,
 }
@@ -49,6 +49,6 @@ pub struct RenderArgs {
 pub enum OnChange {
     /// The command keeps the values that it was started with
     Keep,
-    /// The command is ended with SIGTERM and started with the new values
+    /// The command is stopped with SIGTERM and restarted with the new values
     Restart,
 }

@@ -17,7 +17,7 @@ pub enum NodeKind {
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// List all nodes, also revoked ones
+    /// List all nodes, including revoked ones
     List,
     /// Manage join tokens, with which new nodes join the cluster
     #[command(subcommand)]
@@ -47,7 +47,7 @@ pub enum NodeCommand {
 
 #[derive(Debug, Subcommand)]
 pub enum JoinTokenCommand {
-    /// Create a join token, and show it this once
+    /// Create a join token, which is shown only once
     Create {
         /// The role of the node that joins
         #[arg(value_enum)]

@@ -23,14 +23,14 @@ pub enum RoleCommand {
         #[arg(value_name = "ROLE[@ACCOUNT[/STORE]]")]
         role: String,
     },
-    /// Take a role from a member. All its tokens lose it at once
+    /// Take a role away from a member. All its tokens lose it at once
     Revoke {
         /// The name of the member
         member: String,
         /// The role, written as it was granted
         #[arg(value_name = "ROLE[@ACCOUNT[/STORE]]", required_unless_present = "all")]
         role: Option<String>,
-        /// Take all roles: delete the member and revoke its tokens
+        /// Take away all roles: delete the member and revoke its tokens
         #[arg(long, conflicts_with = "role")]
         all: bool,
         /// Do not ask for confirmation
@@ -50,9 +50,9 @@ pub enum Permission {
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
-    /// Create a token for a person or a pipeline, and show it this once.
+    /// Create a token for a person or a pipeline. It is shown only once.
     ///
-    /// It has either roles of its own (--grant), which never change, or the present roles of a member (--member).
+    /// It has either roles of its own (--grant), which never change, or the current roles of a member (--member).
     Create {
         /// The name of the holder, which the audit log shows
         #[arg(required_unless_present = "member", requires = "grants")]
@@ -76,14 +76,14 @@ pub enum TokenCommand {
     },
     /// List tokens with their roles, never the tokens themselves
     List,
-    /// Replace a token by a new one with the same rights, and show that this once
+    /// Replace a token with a new one that has the same rights and is shown only once
     Roll {
         /// The id of the old token, or its name if no other token has that name
         token: String,
-        /// Give the new token the id of the old one, which ends at once
+        /// Give the new token the id of the old one, which expires at once
         #[arg(long, conflicts_with = "grace")]
         keep_id: bool,
-        /// Let the old token work for this much longer. By default it ends at once
+        /// Let the old token work for this much longer. By default it expires at once
         #[arg(long, value_name = "D", value_parser = parse_duration)]
         grace: Option<Duration>,
         /// Let the new token expire after this time. By default it expires when the old one would have
@@ -93,7 +93,7 @@ pub enum TokenCommand {
     /// Get back in with the recovery key, when no operator's token works any more.
     ///
     /// This creates a Super Administrator's token that works for a day, and shows it once. The recovery key is not sent. The context's
-    /// token may be void.
+    /// token does not have to be valid.
     Recover {
         /// Read the recovery key from this file; `-` is stdin. By default a hidden prompt asks for it
         #[arg(long, value_name = "FILE")]
@@ -107,8 +107,8 @@ pub enum TokenCommand {
     },
     /// Revoke a token. Every control node refuses it from then on.
     ///
-    /// A control node that is cut off cannot know. It answers `unavailable`, except for its own view (`status`, `fleet`, `cluster
-    /// members`).
+    /// A control node that is cut off cannot learn of the revocation. It answers `unavailable`, except for its own view (`status`,
+    /// `fleet`, `cluster members`).
     Revoke {
         /// The id of the token, or its name if no other token has that name
         token: String,

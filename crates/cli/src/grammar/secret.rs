@@ -20,8 +20,8 @@ pub enum SecretCommand {
         /// Add a comment
         #[arg(long, default_value = "", hide_default_value = true, allow_hyphen_values = true)]
         comment: String,
-        /// Remind people that the value ends then: 2026-12-31, 2026-12-31T09:30:00Z, or in how long, such as 90d. The value is served
-        /// after that too
+        /// Remind people that the value expires at this time: 2026-12-31, 2026-12-31T09:30:00Z, or a duration from now, such as 90d. The
+        /// value is still served after that
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         expires: Option<String>,
         /// Remind people to change the value this often, such as every 90d. Nothing enforces it
@@ -61,20 +61,20 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
-        /// Set these scopes in place of the old ones. Give all of them: repeat the option, or write `a,b`. `none` means nowhere, `store`
+        /// Replace the scopes with these. Give all of them: repeat the option, or write `a,b`. `none` means nowhere, `store`
         /// follows the store
         #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',')]
         scopes: Vec<String>,
         /// Let this kind of consumer read it too
         #[arg(long = "add-scope", value_name = "SCOPE", value_delimiter = ',', conflicts_with = "scopes")]
         add_scopes: Vec<String>,
-        /// Let this kind of consumer read it no more
+        /// Stop this kind of consumer from reading it
         #[arg(long = "remove-scope", value_name = "SCOPE", value_delimiter = ',', conflicts_with = "scopes")]
         remove_scopes: Vec<String>,
         /// Replace the comment. An empty one clears it
         #[arg(long, allow_hyphen_values = true)]
         comment: Option<String>,
-        /// Remind people that the value ends then, in the forms of `secret create`. `never` removes the reminder
+        /// Remind people that the value expires at this time, written as in `secret create`. `never` removes the reminder
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         expires: Option<String>,
         /// Remind people to change the value this often, such as every 90d. `never` removes the reminder
@@ -88,10 +88,10 @@ pub enum SecretCommand {
     List {
         /// The store, by id or name. By default all stores of the account
         store: Option<String>,
-        /// Only secrets with this text in their name or comment, in capital letters or not
+        /// Only secrets with this text in their name or comment, ignoring case
         #[arg(long, value_name = "TEXT")]
         search: Option<String>,
-        /// Only secrets that nobody has read or changed for so long, such as 90d
+        /// Only secrets that nobody has read or changed for this long, such as 90d
         #[arg(long, value_name = "D", value_parser = parse_duration, conflicts_with = "deleted")]
         unused_for: Option<Duration>,
         /// List deleted secrets that can be brought back
@@ -216,7 +216,7 @@ pub struct ImportArgs {
     /// are found there
     #[arg(value_name = "FILE", required_unless_present = "from_api")]
     pub file: Option<PathBuf>,
-    /// Say which form the file has, if its beginning does not tell
+    /// Set the file's format, if it cannot be detected from the start of the file
     #[arg(long = "as", value_name = "FORM", value_enum)]
     pub form: Option<FileForm>,
     /// Let this kind of consumer read the secrets that have no scopes in the file. Repeat the option, or write `a,b`. `none` means
@@ -226,10 +226,10 @@ pub struct ImportArgs {
     /// Add this comment to the secrets that have none in the file
     #[arg(long, default_value = "", hide_default_value = true, allow_hyphen_values = true)]
     pub comment: String,
-    /// Give secrets that exist a new value, after the others were created. Without it, one that exists refuses the whole file
+    /// Give existing secrets a new value, after creating the others. Without this, the whole file is refused if any secret exists
     #[arg(long)]
     pub update: bool,
-    /// Leave out names without a value. Without it, one of them refuses the whole file
+    /// Leave out names without a value. Without this, the whole file is refused if any name has no value
     #[arg(long)]
     pub skip_empty: bool,
     /// Show what would be done, by name, and write nothing

@@ -132,7 +132,7 @@ pub enum AliasSecretCommand {
         store: String,
         #[command(flatten)]
         which: SecretArgs,
-        /// Set these scopes in place of the old ones, with commas between them
+        /// Replace the scopes with these, separated by commas
         #[arg(long, value_delimiter = ',')]
         scopes: Vec<String>,
         /// Replace the comment. An empty one clears it

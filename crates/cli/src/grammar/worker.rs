@@ -14,9 +14,9 @@ pub enum WorkerCommand {
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Choose which version of a worker answers requests, or share them out between two.
+    /// Choose which version of a worker answers requests, or split them between two.
     ///
-    /// `cinnabar worker deploy shop 3f2a1b09` gives all requests to one version, and `… 3f2a1b09=10 77c0de12=90` shares them out.
+    /// `cinnabar worker deploy shop 3f2a1b09` gives all requests to one version, and `… 3f2a1b09=10 77c0de12=90` splits them.
     Deploy {
         /// The name of the worker
         #[arg(value_name = "NAME")]
@@ -51,7 +51,7 @@ pub enum WorkerCommand {
     },
     /// Run the deployed workers on this machine, beside an edge
     Run(WorkerRun),
-    /// Print the configuration by which a `workerd` of your own reads a consumer's secrets
+    /// Print the configuration that lets your own `workerd` read a consumer's secrets
     Config {
         /// The consumer, such as worker/web
         #[arg(value_name = "KIND/NAME")]
@@ -64,7 +64,7 @@ pub enum WorkerCommand {
 
 #[derive(Debug, Args)]
 pub struct WorkerRun {
-    /// Read this configuration file; without it, the defaults count
+    /// Read this configuration file; without it, the defaults apply
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Use the edge at this UNIX socket, whatever the configuration says

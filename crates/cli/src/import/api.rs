@@ -145,14 +145,14 @@ impl Api {
         let (status, body) = self.send_request(path).await?;
         if status.is_redirection() {
             return Err(Failure::failed(format!(
-                "{} answers with a redirection ({status}), which is not followed: check the address in --from-api",
+                "{} answers with a redirect ({status}), which is not followed: check the address in --from-api",
                 self.host
             )));
         }
         let envelope: Envelope = serde_json::from_slice(&body).map_err(|_| {
             self.make_failure(
                 status,
-                "it is not what such an API answers; the address must end with the version, as in https://HOST/client/v4",
+                "this is not a Secrets Store API response; the address must end with the version, as in https://HOST/client/v4",
             )
         })?;
         match envelope.result {
@@ -177,9 +177,9 @@ impl Api {
         let stream = self.tls.connect(name, stream).await.map_err(|error| {
             lost("cannot make a trusted TLS 1.3 connection (for a private certificate authority, add --ca FILE)", &error)
         })?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| lost("no HTTP", &error))?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| lost("the HTTP handshake failed", &error))?;
         let mut bearer = header::HeaderValue::try_from(format!("Bearer {}", self.token.as_str()))
-            .map_err(|_| Failure::usage("the API token holds characters that no token has; was it copied whole, without line breaks?"))?;
+            .map_err(|_| Failure::usage("the API token contains invalid characters; was it copied whole, without line breaks?"))?;
         bearer.set_sensitive(true);
         let host = if self.port == HTTPS { self.host.clone() } else { format!("{}:{}", self.host, self.port) };
         let request = Request::get(path)
@@ -188,12 +188,12 @@ impl Api {
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
             .body(Empty::<Bytes>::new())
-            .map_err(|error| Failure::usage(format!("not a path of such an API: {error}")))?;
+            .map_err(|error| Failure::usage(format!("not a valid API path: {error}")))?;
         let exchange = async {
             let response = sender.send_request(request).await.map_err(|error| lost("no answer", &error))?;
             let status = response.status();
             let body = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await;
-            Ok((status, body.map_err(|error| lost("an answer that was cut, or is too long", &error))?.to_bytes()))
+            Ok((status, body.map_err(|error| lost("the answer was cut off or too long", &error))?.to_bytes()))
         };
         // hyper makes progress only while the connection is polled. The connection ends with this exchange.
         tokio::select! {

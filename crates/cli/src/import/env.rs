@@ -109,7 +109,7 @@ impl StrayLines {
             self.first = rest.line;
             let before_value = line.split_once('=').map_or(line, |(name, _)| name);
             if let Some(character) = before_value.chars().find(|c| !is_visible(*c) && *c != '\t') {
-                self.hint = format!("Delete the character {} in it, which nobody sees", character.escape_unicode());
+                self.hint = format!("Delete the invisible character {} in it", character.escape_unicode());
             } else {
                 self.hint = explain_stray_line(line, form);
             }
@@ -137,11 +137,11 @@ fn explain_stray_line(line: &str, form: FileForm) -> String {
         }
         _ if line.starts_with('[') => "This is a section of an INI or TOML file: delete it, or store the whole file as one secret",
         _ if line.starts_with("-----BEGIN") => "Store a key or certificate on its own: `cinnabar secret create STORE/NAME --file FILE`",
-        _ if line.split_once(':').is_some_and(|(name, _)| types::SecretName::new(name).is_ok()) => "Write `=` in place of `:`",
+        _ if line.split_once(':').is_some_and(|(name, _)| types::SecretName::new(name).is_ok()) => "Write `=` instead of `:`",
         _ if line.split_once('=').is_some_and(is_too_long) => {
             return format!("A name has at most {} characters", types::SecretName::BYTES_MAX);
         }
-        _ => "A value over several lines must be in quotes",
+        _ => "A value that spans several lines must be in quotes",
     };
     hint.to_owned()
 }
@@ -224,7 +224,7 @@ fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<Str
         // The following lines belong to it, and must not be taken for others.
         let end = rest.text.find("-----END ").unwrap_or(rest.text.len());
         rest.advance(end);
-        return Err("a value over several lines must be in quotes".to_owned());
+        return Err("a value that spans several lines must be in quotes".to_owned());
     }
     rest.advance(text.len());
     let end = text.find('#').unwrap_or(text.len());
@@ -275,7 +275,7 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
         // JSON in double quotes looks like this. `'it'\''s'` does too, but only a shell writes that.
         if let Some(more) = behind.strip_suffix(quote).filter(|more| !more.starts_with(['\\', quote])) {
             return Err(format!(
-                "the value holds the quote {quote} in which it stands: {}",
+                "the value contains the same quote {quote} that surrounds it: {}",
                 advise_quoting(name, &format!("{inner}{quote}{more}"))
             ));
         }
@@ -284,7 +284,7 @@ fn read_quoted(rest: &mut Cursor<'_>, name: &str, quote: char) -> Result<String,
         ));
     }
     if let Some(character) = inner.chars().find(|c| is_control(*c)) {
-        return Err(format!("the value holds the control character {}, which nobody sees: delete it", character.escape_unicode()));
+        return Err(format!("the value contains the invisible control character {}: delete it", character.escape_unicode()));
     }
     if quote != '"' {
         return Ok(inner.to_owned());
@@ -306,14 +306,14 @@ fn advise_quoting(name: &str, value: &str) -> String {
 /// Says what to do about `$`. `quoting` says how to keep it.
 fn advise_on_variable(quoting: &str) -> String {
     format!(
-        "some programs put a variable's value in place of `$`. If `$` belongs to the value, {quoting}. Otherwise write what it stands for"
+        "some programs expand `$` as a variable. If `$` belongs to the value, {quoting}. Otherwise write what it stands for"
     )
 }
 
 /// Says what to do about `\` in double quotes. `inner` is the text between them.
 fn advise_on_escapes(name: &str, inner: &str) -> String {
     let quoting = advise_quoting(name, &inner.replace('\\', ""));
-    let quoting = if quoting.contains('…') { format!("{quoting}, and in it each character as itself, without `\\`") } else { quoting };
+    let quoting = if quoting.contains('…') { format!("{quoting}, with each character written literally, without `\\`") } else { quoting };
     format!("programs disagree about `\\` in double quotes. If another program exported this file, add --as export. Otherwise {quoting}")
 }
 
@@ -390,13 +390,13 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
                 },
             ),
             (_, '$') if has_variable(&format!("${}", rest.peek().unwrap_or(' '))) => {
-                return Err("a shell would put a variable's value in place of `$`: write `\\$` if it belongs to the value".to_owned());
+                return Err("a shell would expand `$` as a variable: write `\\$` if it belongs to the value".to_owned());
             }
             (_, '`') | (None, ';' | '&' | '|' | '<' | '>' | '(' | ')') => {
                 return Err(format!("a shell would not read `{character}` as a part of the value: put the value into single quotes"));
             }
             // No program exports a value like this. A shell would drop the quotes within it.
-            (None, _) if was_quoted => return Err("the value holds the quotes in which it stands: put it into single quotes".to_owned()),
+            (None, _) if was_quoted => return Err("the value contains the same quotes that surround it: put it into single quotes".to_owned()),
             _ => push(&mut value, character),
         }
     }
@@ -405,17 +405,17 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     }
     rest.skip_blanks();
     if !matches!(rest.peek(), None | Some('\n' | '#')) {
-        return Err("something follows the value: put a value with blanks into single quotes".to_owned());
+        return Err("something follows the value: put a value that contains spaces into single quotes".to_owned());
     }
     let value =
         std::str::from_utf8(&value).map_err(|_| "the value is not text: store it on its own, with `cinnabar secret create --file`")?;
     match value.chars().find(|c| is_control(*c) && *c != '\r') {
-        Some(character) => Err(format!("the value holds the control character {}, which nobody sees", character.escape_unicode())),
+        Some(character) => Err(format!("the value contains the invisible control character {}", character.escape_unicode())),
         None => Ok(value.to_owned()),
     }
 }
 
-const UNCERTAIN: &str = "the `\\` in it has no certain meaning: put this value into a JSON file";
+const UNCERTAIN: &str = "the `\\` in it is ambiguous: put this value into a JSON file";
 
 fn push(value: &mut Vec<u8>, character: char) {
     value.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
@@ -518,7 +518,7 @@ mod tests {
             ("A=1\nTUlJ/+\nabc=\nde/f==\nB=2", 2, "and the 2 after it"),
             ("```\nA=1", 1, "fence"),
             ("[default]\nA=1", 1, "section"),
-            ("A: 1", 1, "place of `:`"),
+            ("A: 1", 1, "instead of `:`"),
             ("J=\"{\"open\":1}\"", 1, "J='…'"),
             ("J=\"it's \\\"open\\\"\"", 1, "J=`…`"),
             ("A\u{200b}=1", 1, "\\u{200b}"),

@@ -57,7 +57,7 @@ fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
     let holds = |(_, part): &(String, Part), name: &str| matches!(&part.node, Node::Object(inner) if inner.iter().any(|(member, _)| member == name));
     if has("lease_id") && has("data") {
         return Some(
-            "this is the answer of another secret manager, and the secrets are a part of it: pass on only that, as with `jq .data.data`",
+            "this is a full response from another secret manager: pass only the part with the secrets, for example with `jq .data.data`",
         );
     }
     let is_login = has("auths") || members.len() == 1 && members.iter().any(|member| holds(member, "client_id"));
@@ -70,26 +70,26 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
     let (mut faults, mut unknown) = (Vec::new(), Vec::new());
     for (member, part) in members {
         match (member.as_str(), part.node) {
-            ("name", _) if key.is_some() => faults.push("its name stands before the brace, so delete `name`".to_owned()),
+            ("name", _) if key.is_some() => faults.push("the key already gives its name, so delete `name`".to_owned()),
             ("name", Node::Text(text)) => name = Some(text.to_string()),
             ("value", Node::Text(text)) => value = Some(text),
             ("comment", Node::Text(text)) => comment = Some(text.to_string()),
             ("comment" | "scopes", Node::Null) => {}
             ("scopes", Node::Array(parts)) => match parts.into_iter().map(|part| part.node.text()).collect() {
                 Some(texts) => scopes = Some(texts),
-                None => faults.push("`scopes` has to be a list of texts".to_owned()),
+                None => faults.push("`scopes` has to be a list of strings".to_owned()),
             },
             ("scopes", other) => faults.push(format!("`scopes` is {}, but has to be a list such as [\"workers\"]", other.kind())),
             ("value", other @ (Node::Number | Node::Bool)) => faults.push(format!("the value is {}: put it into quotes", other.kind())),
             (known, other) if KNOWN.contains(&known) => {
-                faults.push(format!("its {known} is {}, but has to be a text in quotes", other.kind()))
+                faults.push(format!("its {known} is {}, but has to be a string", other.kind()))
             }
             _ => unknown.push(format!("`{}`", escape_invisible(&member))),
         }
     }
     let has_unknown = !unknown.is_empty();
     if has_unknown {
-        faults.push(format!("unknown: {}. Known are `name`, `value`, `scopes` and `comment`", join_first(&unknown, UNKNOWN_SHOWN)));
+        faults.push(format!("unknown fields: {}. The known fields are `name`, `value`, `scopes` and `comment`", join_first(&unknown, UNKNOWN_SHOWN)));
     }
     let shown = name.as_deref().map_or("this secret".into(), escape_invisible);
     match (&name, value) {
@@ -119,7 +119,7 @@ fn explain_syntax_error(text: &str, error: &serde_json::Error) -> Fault {
         _ if error.is_eof() => "the file ends too early: a quote, a brace or a bracket is not closed",
         Some(b'}' | b']') if before.trim_ascii_end().ends_with(b",") => "delete the comma before it",
         Some(b'/' | b'#') => "JSON has no comments: delete this one",
-        Some(b'\'') => "JSON has double quotes only",
+        Some(b'\'') => "JSON allows only double quotes",
         Some(b'\n' | b'\r') => "a line break in a value is written `\\n`",
         Some(b'"') => "a comma may be missing before it",
         _ => "this does not belong here",
@@ -165,7 +165,7 @@ impl Node {
             Self::Null => "null",
             Self::Bool => "true or false",
             Self::Number => "a number",
-            Self::Text(_) => "a text",
+            Self::Text(_) => "a string",
             Self::Array(_) => "a list",
             Self::Object(_) => "an object",
         }
@@ -279,13 +279,13 @@ mod tests {
             (r#"{"A": 5273}"#, 1, "A: the value is a number: put it into quotes"),
             ("{\n\"A\": null}", 2, "A: its value is null"),
             (r#"{"A": ["s3cret"]}"#, 1, "A: its value is a list"),
-            (r#"{"A": {"value": "s3cret", "valeu": "s3cret"}}"#, 1, "A: unknown: `valeu`"),
+            (r#"{"A": {"value": "s3cret", "valeu": "s3cret"}}"#, 1, "A: unknown fields: `valeu`"),
             (r#"{"A": {"name": "B", "value": "s3cret"}}"#, 1, "delete `name`"),
             (r#"[{"value": "s3cret"}]"#, 1, "`name` is missing"),
-            (r#"[{"name": "A", "id": "s3cret", "version": 1}]"#, 1, "A: `value` is missing; unknown: `id`, `version`"),
-            (r#"[{"name": "A", "value": "s3cret", "scopes": "workers"}]"#, 1, "A: `scopes` is a text"),
-            (r#"["s3cret"]"#, 1, "but this is a text"),
-            (r#""s3cret""#, 1, "but this is a text"),
+            (r#"[{"name": "A", "id": "s3cret", "version": 1}]"#, 1, "A: `value` is missing; unknown fields: `id`, `version`"),
+            (r#"[{"name": "A", "value": "s3cret", "scopes": "workers"}]"#, 1, "A: `scopes` is a string"),
+            (r#"["s3cret"]"#, 1, "but this is a string"),
+            (r#""s3cret""#, 1, "but this is a string"),
             (r#"{"installed": {"client_id": "a", "client_secret": "s3cret"}}"#, 1, "one credential"),
             (r#"{"auths": {"registry.example": {"auth": "s3cret"}}}"#, 1, "one credential"),
             (r#"{"lease_id": "", "data": {"data": {"A": "s3cret"}}}"#, 1, "jq .data.data"),
