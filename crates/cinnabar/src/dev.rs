@@ -59,7 +59,8 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
         let is_taken =
             |cause: &(dyn Error + 'static)| cause.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == ErrorKind::AddrInUse);
         let is_running = error.chain().any(is_taken);
-        let hint = "`cinnabar dev` seems to be running in this folder already. Use that cluster, stop it, or name another folder with --data";
+        let hint =
+            "`cinnabar dev` seems to be running in this folder already. Use that cluster, stop it, or name another folder with --data";
         failed(if is_running { error.context(hint) } else { error })
     })?;
     let stays = arguments.serve || !arguments.once && std::io::stdout().is_terminal();

@@ -41,7 +41,11 @@ impl Plan<'_> {
         let data = &self.config.node.data_dir;
         let entry = runtime::first_entry(data).with_context(|| format!("cannot read {}", data.display()))?;
         if let Some(entry) = entry {
-            bail!("{} is not empty: it contains {}. Choose another node.data_dir, or move these files away", data.display(), entry.display());
+            bail!(
+                "{} is not empty: it contains {}. Choose another node.data_dir, or move these files away",
+                data.display(),
+                entry.display()
+            );
         }
         let layout = Layout::control(self.config);
         let own = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key, &layout.signers];
@@ -51,7 +55,9 @@ impl Plan<'_> {
         match &self.arguments.recovery_key_file {
             Some(file) if file.exists() => bail!("{} already exists: name a new file for the recovery key", file.display()),
             None if !io::stdout().is_terminal() => {
-                bail!("the recovery key is shown once, on a terminal: run this command in a terminal, or name a file for it with --recovery-key-file")
+                bail!(
+                    "the recovery key is shown once, on a terminal: run this command in a terminal, or name a file for it with --recovery-key-file"
+                )
             }
             _ => {}
         }
@@ -122,7 +128,10 @@ impl Plan<'_> {
         let root = config.keys.root.display();
         out.line(&format!("cluster    {cluster}"))?;
         out.line(&format!("node       {node} ({}), reached at {}", config.node.name, config.advertise()))?;
-        out.line(&format!("root key   {root}{}", if root_made { ": keep a copy offline, separate from your backups" } else { " (already existed)" }))?;
+        out.line(&format!(
+            "root key   {root}{}",
+            if root_made { ": keep a copy offline, separate from your backups" } else { " (already existed)" }
+        ))?;
         if let Some(file) = &self.arguments.recovery_key_file {
             out.line(&format!("recovery   {}: move it offline. Only this key can restore a lost cluster", file.display()))?;
         }

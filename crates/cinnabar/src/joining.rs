@@ -119,8 +119,7 @@ fn token_file(configured: Option<&Path>, endpoints: &[HostPort], layout: &Layout
 /// Waits until the file has a token, and reads it. The node may be started before somebody writes the token.
 async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
     if file.to_str().is_some_and(|text| text.starts_with(JoinToken::PREFIX)) {
-        let message =
-            "join.token_file and CINNABAR_JOIN_TOKEN_FILE take the path of a file, not the token itself: put the token into a file of mode 0600";
+        let message = "join.token_file and CINNABAR_JOIN_TOKEN_FILE take the path of a file, not the token itself: put the token into a file of mode 0600";
         return Err(Failure::usage(message));
     }
     if file.is_dir() {

@@ -24,7 +24,9 @@ pub(crate) async fn run(global: &Global, command: SnapshotCommand) -> Result<(),
 }
 
 async fn off_the_async_threads(work: impl FnOnce() -> Result<(), Failure> + Send + 'static) -> Result<(), Failure> {
-    tokio::task::spawn_blocking(work).await.unwrap_or_else(|_| Err(Failure::failed("the thread that works on the archive stopped unexpectedly")))
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|_| Err(Failure::failed("the thread that works on the archive stopped unexpectedly")))
 }
 
 /// `snapshot verify` prints this.

@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn entry_of_newer_format_says_so() {
         let error = decode_entry(1, Bytes::from_static(&[2, 0, 0, 0, 0, 0, 0, 0, 0, 0])).unwrap_err();
-        assert_eq!(error.to_string(), "log record has format 2, this binary knows 1: run the newer binary that wrote it");
+        assert_eq!(error.to_string(), "log record has format 2, but this binary knows only 1: run the newer binary that wrote it");
     }
 
     #[test]

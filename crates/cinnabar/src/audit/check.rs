@@ -341,7 +341,8 @@ impl Checker {
         let first = self.first.map_or(0, |first| first.sequence);
         let Some(cut) = &begin.cut else {
             if first > 1 {
-                not_checked.push(format!("what came before entry {first}: the node became a member later, or the export was limited by time"));
+                not_checked
+                    .push(format!("what came before entry {first}: the node became a member later, or the export was limited by time"));
             }
             return;
         };

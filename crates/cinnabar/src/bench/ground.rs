@@ -41,7 +41,8 @@ impl Ground {
     pub(super) fn new(global: &Global, common: &BenchCommon, metrics: Metrics) -> Result<Self> {
         let within = common.data.canonicalize().with_context(|| format!("cannot find {}: make the folder first", common.data.display()))?;
         let folder = tempfile::Builder::new().prefix(".cinnabar-bench-").tempdir_in(&within);
-        let folder = folder.with_context(|| format!("cannot make a temporary folder in {}: choose another with --data", within.display()))?;
+        let folder =
+            folder.with_context(|| format!("cannot make a temporary folder in {}: choose another with --data", within.display()))?;
         let clock = RealClock::new();
         Ok(Self {
             disk: CountingDisk::new(clock)?,

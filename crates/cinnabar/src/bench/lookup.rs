@@ -38,7 +38,8 @@ pub(super) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         ("nodes", "1 voter, 1 edge, all in this process".to_owned()),
         (
             "callers",
-            "on threads of their own in this process, through the edge's UNIX socket (no TLS); the peer's uid identifies the caller".to_owned(),
+            "on threads of their own in this process, through the edge's UNIX socket (no TLS); the peer's uid identifies the caller"
+                .to_owned(),
         ),
         (
             "records",

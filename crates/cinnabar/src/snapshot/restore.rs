@@ -110,7 +110,10 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
             ("data", restored.data.clone()),
             ("root key", restored.root_key.clone()),
             ("signers", restored.signers.clone()),
-            ("operator", format!("a new token, valid until {}, in {}", runtime::date(made.way_in.ends.get()), restored.operator_token_file)),
+            (
+                "operator",
+                format!("a new token, valid until {}, in {}", runtime::date(made.way_in.ends.get()), restored.operator_token_file),
+            ),
         ],
     )?;
     if opened.origin == Origin::Unproven {
@@ -262,9 +265,9 @@ fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
 fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
     let record =
         state.authority()?.context("the archive has no certificate authority: restore it as a separate cluster, with --new-cluster")?;
-    let envelope = record
-        .envelope(EnvelopeHolder::Recovery)
-        .context("the archive's certificate authority is not sealed for the recovery key: restore it as a separate cluster, with --new-cluster")?;
+    let envelope = record.envelope(EnvelopeHolder::Recovery).context(
+        "the archive's certificate authority is not sealed for the recovery key: restore it as a separate cluster, with --new-cluster",
+    )?;
     let key = seal::open_authority(plan.cluster, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
         .context("cannot take over the certificate authority")?;
     Ok(Authority { issuer: Issuer::open(&record.certificate, key.expose())?, key })

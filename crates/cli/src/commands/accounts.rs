@@ -130,7 +130,9 @@ fn warn_about_undelete(session: &Session, quota: &v1::Quota) {
     if quota.undelete_window_ms == 0 || quota.undelete_secrets_max == 0 || quota.undelete_bytes_max == 0 {
         session.out.say("no deleted secrets are kept, so a deletion is final");
     } else if quota.undelete_bytes_max < quota.value_bytes_max {
-        session.out.say("a deleted secret is kept only if all its values fit into --undelete-bytes, which is below the size limit for a single value");
+        session.out.say(
+            "a deleted secret is kept only if all its values fit into --undelete-bytes, which is below the size limit for a single value",
+        );
     } else if quota.secrets_max > quota.undelete_secrets_max {
         let (kept, wanted) = (quota.undelete_secrets_max, quota.secrets_max);
         session.out.say(&format!(

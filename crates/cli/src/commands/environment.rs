@@ -56,9 +56,9 @@ pub(super) async fn print(session: &Session) -> Result<(), Failure> {
         session.out.line(&format!("{}\nunset {}", lines.join("\n"), OTHER_KEYS.join(" ")))?;
     }
     if hidden {
-        session
-            .out
-            .say(&format!("{TOKEN} is not printed to a terminal: use eval \"$(cinnabar context env)\", or `cinnabar context exec -- COMMAND`"));
+        session.out.say(&format!(
+            "{TOKEN} is not printed to a terminal: use eval \"$(cinnabar context env)\", or `cinnabar context exec -- COMMAND`"
+        ));
     }
     Ok(())
 }

@@ -51,7 +51,9 @@ async fn show(session: &Session) -> Result<(), Failure> {
         _ if report.nodes.iter().all(|node| node.feature_level <= report.in_force) => {
             format!("feature level {} is in force; no node knows a higher one", report.in_force)
         }
-        blockers => format!("feature level {} is in force. It cannot be raised to the next level yet: {}", report.in_force, blockers.join("; ")),
+        blockers => {
+            format!("feature level {} is in force. It cannot be raised to the next level yet: {}", report.in_force, blockers.join("; "))
+        }
     })?;
     let cells =
         |row: &LevelRow| vec![row.node.clone(), row.id.to_string(), row.role.into(), row.feature_level.to_string(), yes_or_no(row.counts)];

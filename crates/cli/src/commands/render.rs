@@ -90,7 +90,11 @@ async fn wait_for_new_tags(edge: &EdgeReader, seen: Vec<v1::Bound>, retry_at: Op
 /// Reads the values of these secrets, all from one state.
 async fn read_values(edge: &EdgeReader, wanted: &[TemplateSecret]) -> Result<Values, Failure> {
     if wanted.len() > wire::GET_MANY_MAX {
-        return Err(Failure::usage(format!("one file may use at most {} secrets, but this one needs {}", wire::GET_MANY_MAX, wanted.len())));
+        return Err(Failure::usage(format!(
+            "one file may use at most {} secrets, but this one needs {}",
+            wire::GET_MANY_MAX,
+            wanted.len()
+        )));
     }
     let asked = wanted.iter().map(|one| {
         let which = one.previous.then(|| v1::wanted::Which::Pointer(v1::Pointer::Previous.into()));

@@ -154,8 +154,9 @@ fn parse_expiry(text: &str) -> Result<u64, Failure> {
     {
         return Ok(RealClock::wall_millis().saturating_add(after));
     }
-    let time = parse_time(text)
-        .ok_or_else(|| Failure::usage("--expires is not a time: write 2026-12-31, 2026-12-31T09:30:00Z, or a duration from now, such as 90d"))?;
+    let time = parse_time(text).ok_or_else(|| {
+        Failure::usage("--expires is not a time: write 2026-12-31, 2026-12-31T09:30:00Z, or a duration from now, such as 90d")
+    })?;
     if time <= RealClock::wall_millis() {
         return Err(Failure::usage("--expires is in the past: give a time in the future, or `never` with `secret edit`"));
     }

@@ -40,9 +40,10 @@ pub(super) async fn run(session: &Session, client: &Client, secret: &str) -> Res
     let reads = client.list_readers(v1::ListReadersRequest { secret: Some(session.secret_by_id(&secret)?) }).await?;
     let rows = list_readers(session, client, &secret, &reads.readers).await?;
     if rows.is_empty() && !session.out.is_json() {
-        session
-            .out
-            .say(&format!("no binding points to {}/{}: `cinnabar bind KIND/NAME VAR=STORE/NAME` makes one", secret.store_name, secret.name));
+        session.out.say(&format!(
+            "no binding points to {}/{}: `cinnabar bind KIND/NAME VAR=STORE/NAME` makes one",
+            secret.store_name, secret.name
+        ));
         return Ok(());
     }
     session.out.rows(&["consumer", "reads it as", "by", "last read", "at", "note"], &rows, |row| {

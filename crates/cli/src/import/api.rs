@@ -177,7 +177,8 @@ impl Api {
         let stream = self.tls.connect(name, stream).await.map_err(|error| {
             lost("cannot make a trusted TLS 1.3 connection (for a private certificate authority, add --ca FILE)", &error)
         })?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|error| lost("the HTTP handshake failed", &error))?;
+        let (mut sender, connection) =
+            http1::handshake(TokioIo::new(stream)).await.map_err(|error| lost("the HTTP handshake failed", &error))?;
         let mut bearer = header::HeaderValue::try_from(format!("Bearer {}", self.token.as_str()))
             .map_err(|_| Failure::usage("the API token contains invalid characters; was it copied whole, without line breaks?"))?;
         bearer.set_sensitive(true);

@@ -305,9 +305,7 @@ fn advise_quoting(name: &str, value: &str) -> String {
 
 /// Says what to do about `$`. `quoting` says how to keep it.
 fn advise_on_variable(quoting: &str) -> String {
-    format!(
-        "some programs expand `$` as a variable. If `$` belongs to the value, {quoting}. Otherwise write what it stands for"
-    )
+    format!("some programs expand `$` as a variable. If `$` belongs to the value, {quoting}. Otherwise write what it stands for")
 }
 
 /// Says what to do about `\` in double quotes. `inner` is the text between them.
@@ -396,7 +394,9 @@ fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
                 return Err(format!("a shell would not read `{character}` as a part of the value: put the value into single quotes"));
             }
             // No program exports a value like this. A shell would drop the quotes within it.
-            (None, _) if was_quoted => return Err("the value contains the same quotes that surround it: put it into single quotes".to_owned()),
+            (None, _) if was_quoted => {
+                return Err("the value contains the same quotes that surround it: put it into single quotes".to_owned());
+            }
             _ => push(&mut value, character),
         }
     }

@@ -81,15 +81,16 @@ fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, p
             },
             ("scopes", other) => faults.push(format!("`scopes` is {}, but has to be a list such as [\"workers\"]", other.kind())),
             ("value", other @ (Node::Number | Node::Bool)) => faults.push(format!("the value is {}: put it into quotes", other.kind())),
-            (known, other) if KNOWN.contains(&known) => {
-                faults.push(format!("its {known} is {}, but has to be a string", other.kind()))
-            }
+            (known, other) if KNOWN.contains(&known) => faults.push(format!("its {known} is {}, but has to be a string", other.kind())),
             _ => unknown.push(format!("`{}`", escape_invisible(&member))),
         }
     }
     let has_unknown = !unknown.is_empty();
     if has_unknown {
-        faults.push(format!("unknown fields: {}. The known fields are `name`, `value`, `scopes` and `comment`", join_first(&unknown, UNKNOWN_SHOWN)));
+        faults.push(format!(
+            "unknown fields: {}. The known fields are `name`, `value`, `scopes` and `comment`",
+            join_first(&unknown, UNKNOWN_SHOWN)
+        ));
     }
     let shown = name.as_deref().map_or("this secret".into(), escape_invisible);
     match (&name, value) {

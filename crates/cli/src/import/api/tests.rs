@@ -132,7 +132,7 @@ async fn refusal_is_told_with_its_exit_code_and_without_the_token() {
         ("503 Service Unavailable", "<html>", 6, "503"),
         ("200 OK", "<html>", 1, "https://HOST/client/v4"),
         ("200 OK", r#"{"success":false,"errors":[]}"#, 1, "200"),
-        ("301 Moved Permanently", "", 1, "redirection"),
+        ("301 Moved Permanently", "", 1, "a redirect"),
     ] {
         let server = Recorder::start(vec![(status, body.to_owned())]).await;
         let failure = server.secrets().await.unwrap_err();
