@@ -5,7 +5,6 @@ mod audit;
 mod clocks;
 mod cluster;
 mod commands;
-mod files;
 mod forward;
 mod members;
 mod mutations;

@@ -2,14 +2,12 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use disk::RealDisk;
 use futures::future::BoxFuture;
 use seams::{Clock, Disk};
 use types::{NodeId, UnixMillis};
 
-use super::{
-    commands::{account_id, create_account, init},
-    files::RealDisk,
-};
+use super::commands::{account_id, create_account, init};
 use crate::{AuditLog, AuditOptions, Bootstrap, Consensus, Drive, Limits, Options, Timing, Unconnected};
 
 /// A clock whose ticks never come due.

@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
+use disk::RealDisk;
 use openraft::{
     StorageError,
     testing::log::{StoreBuilder, Suite},
@@ -13,7 +14,7 @@ use openraft_rt_tokio::TokioRuntime;
 use seams::{Disk, sim::SimDisk};
 use store::{Drive, LogOptions, LogWriter};
 
-use super::{files::RealDisk, rig::SEGMENT_BYTES};
+use super::rig::SEGMENT_BYTES;
 use crate::{
     NoAudit,
     log::{RaftLog, SnapshotMark},

@@ -1,9 +1,7 @@
 //! Tests that log and table are found again after an orderly shutdown and after `kill -9`.
 
 use std::{
-    fs::{File, OpenOptions},
     io::{self, BufRead, BufReader, Write},
-    os::unix::fs::FileExt,
     path::Path,
     process::{Command, Stdio},
     sync::Arc,
@@ -11,64 +9,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use seams::{Disk, DiskFile, OpenMode, Table as _, TableBatch};
+use disk::RealDisk;
+use seams::{Table as _, TableBatch};
 use store::{
     Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotFolder, SnapshotReader, WriteBehind, WriteBehindOptions,
     completion, open_or_set_aside,
 };
 
-/// The file system itself. The product's `RealDisk` is in `runtime`, and `store` may not depend on that crate.
-struct Files;
-
-struct OpenFile(File);
-
-impl Disk for Files {
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        let mut options = OpenOptions::new();
-        options.read(true).write(mode != OpenMode::Read).create_new(mode == OpenMode::CreateNew);
-        Ok(Box::new(OpenFile(options.open(path)?)))
-    }
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        let names = std::fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
-        let mut names: Vec<String> = names.collect::<io::Result<_>>()?;
-        names.sort();
-        Ok(names)
-    }
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(folder)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        std::fs::rename(from, to)
-    }
-    fn remove_file(&self, path: &Path) -> io::Result<()> {
-        std::fs::remove_file(path)
-    }
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        File::open(folder)?.sync_all()
-    }
-}
-
-impl DiskFile for OpenFile {
-    fn len(&self) -> io::Result<u64> {
-        Ok(self.0.metadata()?.len())
-    }
-    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        self.0.read_exact_at(buffer, offset)
-    }
-    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.0.write_all_at(bytes, offset)
-    }
-    fn set_len(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
-    }
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync_data()
-    }
-}
-
 fn open(folder: &Path) -> (LogWriter, LogReader) {
     let options = LogOptions { segment_bytes: 256 << 10, cache_bytes_max: 64 << 10, ..LogOptions::new(folder.join("log")) };
-    LogWriter::open(Arc::new(Files), options, Drive::Thread).unwrap()
+    LogWriter::open(Arc::new(RealDisk), options, Drive::Thread).unwrap()
 }
 
 fn entry(index: u64) -> Bytes {
@@ -122,12 +72,12 @@ async fn log_on_real_files_takes_concurrent_reads_and_purges() {
 #[test]
 fn snapshot_on_real_files_is_found_again() {
     let folder = tempfile::tempdir().unwrap();
-    let snapshots = SnapshotFolder::open(Arc::new(Files), folder.path().join("snapshots")).unwrap();
+    let snapshots = SnapshotFolder::open(Arc::new(RealDisk), folder.path().join("snapshots")).unwrap();
     let mut writer = snapshots.create(3, b"meta").unwrap();
     (0..3000).for_each(|index| writer.put(&index.to_string().into_bytes(), &entry(index)).unwrap());
     let info = writer.finish().unwrap();
     assert_eq!(std::fs::metadata(&info.path).unwrap().len(), info.bytes);
-    let snapshots = SnapshotFolder::open(Arc::new(Files), folder.path().join("snapshots")).unwrap();
+    let snapshots = SnapshotFolder::open(Arc::new(RealDisk), folder.path().join("snapshots")).unwrap();
     assert_eq!(snapshots.read_newest(SnapshotReader::verify).unwrap().0.unwrap(), info);
 }
 
