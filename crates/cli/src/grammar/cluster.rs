@@ -73,7 +73,7 @@ pub enum CaCommand {
     /// Replace the certificate authority.
     ///
     /// Nodes get new certificates by themselves. The former authority stays trusted for a while, longer if a node still needs its new
-    /// certificate. Unused join tokens stop working.
+    /// certificate. All existing join tokens stop working.
     Rotate {
         /// Trust the former authority for at least this time. By default 7 days
         #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
