@@ -24,7 +24,6 @@
 
 use std::{
     fs, io,
-    os::unix::fs::MetadataExt,
     path::Path,
     pin::Pin,
     sync::atomic::{AtomicBool, AtomicU32, Ordering},
@@ -239,8 +238,7 @@ pub(crate) async fn ask_every(every: Duration, client: impl Fn() -> Option<Clien
     }
 }
 
-/// Replaces the list in the file. Other users may read it too, so the file keeps its mode. Certificates are no secret.
+/// Replaces the list in the file. Certificates are no secret, and programs of other users may read the same file.
 fn write_list(path: &Path, text: &str) -> io::Result<()> {
-    let mode = fs::metadata(path).map_or(0o644, |old| old.mode() & 0o777);
-    disk::replace_file(path, text.as_bytes(), Some(disk::FileAccess { mode, owner: None, group: None }))
+    disk::replace_file(path, text.as_bytes(), Some(disk::FileAccess { mode: 0o644, owner: None, group: None }))
 }

@@ -82,7 +82,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
 
 /// Syncs the file and gives it its final name.
 pub(super) async fn finish_file(file: PendingFile, name: &str) -> Result<(), Failure> {
-    let finished = tokio::task::spawn_blocking(|| file.finish_in_any_folder())
+    let finished = tokio::task::spawn_blocking(|| file.finish())
         .await
         .map_err(|_| Failure::failed("the thread that writes the file stopped unexpectedly"))?;
     finished.map_err(|error| Failure::failed(format!("cannot finish {name}: {error}; no file was kept")))

@@ -73,11 +73,14 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
 
     /// Like [`PendingFile::finish`], for a folder that a user has chosen. Some cannot be synced: the user may write but not read them, or
     /// their file system does not offer it. The file is complete there too, but a power loss may bring the old one back.
+    ///
+    /// # Errors
+    /// Those of the disk. The older file is then always unchanged.
     pub fn finish_in_any_folder(mut self) -> io::Result<()> {
-        use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
         self.put_in_place()?;
-        self.sync_folder()
-            .or_else(|error| if matches!(error.kind(), PermissionDenied | InvalidInput | Unsupported) { Ok(()) } else { Err(error) })
+        // Do not report this error. Readers see the new file already, and the caller must act on that, such as by reloading a service.
+        let _ = self.sync_folder();
+        Ok(())
     }
 
     fn put_in_place(&mut self) -> io::Result<()> {
