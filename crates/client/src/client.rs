@@ -66,6 +66,10 @@ pub(crate) struct Ticket {
 /// that gives up sooner would leave the server that is about to answer, and might come to the one that hangs.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
+/// A call is repeated only if this much time is left, or a tenth of a short timeout. An attempt that the deadline cuts off would replace a
+/// clear error, such as "connection refused", with "no answer".
+const ATTEMPT_MIN: Duration = Duration::from_millis(200);
+
 impl Ticket {
     pub(crate) fn read() -> Self {
         Self { id: make_request_id(), repeatable: true, changes: false, patient: false }
@@ -187,6 +191,10 @@ impl Client {
             match self.pause_after(&error, attempts, left) {
                 Some(pause) => retry::wait(pause).await,
                 None => return Err(error),
+            }
+            // Look at the clock after the pause, because a busy machine makes it longer.
+            if deadline.saturating_duration_since(Instant::now()) < ATTEMPT_MIN.min(self.timeout / 10) {
+                return Err(error);
             }
         }
     }

@@ -106,6 +106,14 @@ async fn call_without_answer_ends_at_its_deadline() {
 }
 
 #[tokio::test]
+async fn call_with_hardly_any_time_left_is_not_repeated_and_keeps_its_error() {
+    let busy = PublicError::new(ErrorKind::Unavailable, "no majority").with_retry_after(Duration::from_millis(3_850));
+    let server = Server::unix(Script::failing([busy.into()])).await;
+    let error = client(&server.socket).timeout(Duration::from_secs(4)).create_store(create("")).await.unwrap_err();
+    assert_eq!((error.kind(), error.attempts), (ErrorKind::Unavailable, 1));
+}
+
+#[tokio::test]
 async fn server_that_is_absent_is_unavailable_and_named_with_the_cause() {
     let folder = tempfile::tempdir().unwrap();
     let error = client(&folder.path().join("none.sock")).show_store(v1::ShowStoreRequest::default()).await.unwrap_err();
