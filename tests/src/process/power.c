@@ -91,7 +91,7 @@ static void name_changes(const char *path, char *keep) {
     int there = !lstat(path, &file);
     if (there) {
         kept(file.st_ino, keep);
-        if (S_ISREG(file.st_mode) && linkat(AT_FDCWD, path, AT_FDCWD, keep, 0) && errno != EEXIST) {
+        if (!S_ISDIR(file.st_mode) && linkat(AT_FDCWD, path, AT_FDCWD, keep, 0) && errno != EEXIST) {
             abort();
         }
     }

@@ -251,6 +251,16 @@ os.rename('folder', 'old')
     }
 
     #[test]
+    fn power_cut_puts_a_removed_socket_back_and_no_file_in_its_place() {
+        use std::os::unix::{fs::FileTypeExt, net::UnixListener};
+        let (_folder, power, data) = ground(false);
+        drop(UnixListener::bind(data.join("socket")).unwrap());
+        run(&power, &data, "os.unlink('socket'); write('new', 'may get the inode of the socket')");
+        power.cut();
+        assert!(fs::symlink_metadata(data.join("socket")).unwrap().file_type().is_socket());
+    }
+
+    #[test]
     fn disk_that_lies_loses_what_it_said_to_have_synced() {
         let (_folder, power, data) = ground(true);
         let before = content(&data);
