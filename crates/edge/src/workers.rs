@@ -222,7 +222,7 @@ fn worker_plan(
         }
     }
     let shares = newest.shares.iter().map(|share| SharePlan { version: share.version.to_string(), basis_points: share.basis_points });
-    Ok(Some(WorkerPlan { name: name.to_string(), routes: record.routes.clone(), shares: shares.collect(), versions }))
+    Ok(Some(WorkerPlan { name: name.to_string(), routes: record.routes.clone(), private: false, shares: shares.collect(), versions }))
 }
 
 /// Lists what `cinnabar bind worker/NAME` has bound. Every version finds it in `env`, unless it has something else of that name.
@@ -263,11 +263,13 @@ fn version_plan(
             WorkerTarget::Secret { store, name: secret_name, .. } => {
                 BindingPlan::Secret { name, store_id: store.to_string(), secret_name: secret_name.to_string(), path }
             }
-            WorkerTarget::OwnSecret { version, .. } => BindingPlan::OwnSecret { name, path: format!("{path}?version={version}") },
+            WorkerTarget::OwnSecret { version, .. } => {
+                BindingPlan::OwnSecret { name, path: format!("{path}?version={version}"), withdrawn: false }
+            }
             WorkerTarget::Text(text) => BindingPlan::Text { name, text: text.clone() },
             WorkerTarget::Json(json) => BindingPlan::Json { name, json: json.clone() },
             WorkerTarget::Worker { name: worker, entrypoint } => {
-                BindingPlan::Worker { name, worker: worker.to_string(), entrypoint: entrypoint.clone() }
+                BindingPlan::Worker { name, worker: worker.to_string(), entrypoint: entrypoint.clone(), props: None }
             }
             WorkerTarget::VersionMetadata => {
                 let tag = content.annotations.get("workers/tag").cloned().unwrap_or_default();

@@ -20,6 +20,7 @@ mod names;
 mod numbers;
 pub mod prefixes;
 mod roughly;
+mod route;
 mod scope;
 mod sealed;
 
@@ -39,5 +40,6 @@ pub use numbers::{
     ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version, to_millis,
 };
 pub use roughly::roughly;
+pub use route::{ParseRouteError, RoutePattern};
 pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
 pub use sealed::{SealedFormatError, SealedValue, VALUE_BYTES_MAX};

@@ -32,8 +32,9 @@ use parking_lot::Mutex;
 use seams::Clock;
 use tokio::net::{TcpListener, UnixStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use types::RoutePattern;
 
-use crate::routes::{Pattern, choose_share, point_of_key};
+use crate::routes::{choose_share, point_of_key};
 
 /// A caller who sends this header always gets the same version of a deployment.
 const KEY: HeaderName = HeaderName::from_static("cloudflare-workers-version-key");
@@ -65,7 +66,7 @@ pub(crate) type AccountTable = Vec<WorkerTable>;
 #[derive(Clone)]
 pub(crate) struct WorkerTable {
     pub(crate) name: String,
-    pub(crate) routes: Vec<Pattern>,
+    pub(crate) routes: Vec<RoutePattern>,
     pub(crate) shares: Vec<(u16, Target)>,
     /// All running versions, by id.
     pub(crate) versions: HashMap<String, Target>,
@@ -96,12 +97,12 @@ pub(crate) struct Front {
     /// Held while the table is changed.
     changing: Mutex<()>,
     /// These routes come from the configuration, and go before those of the workers.
-    routes: Vec<(Pattern, String)>,
+    routes: Vec<(RoutePattern, String)>,
     next: AtomicU32,
 }
 
 impl Front {
-    pub(crate) fn new(routes: Vec<(Pattern, String)>) -> Self {
+    pub(crate) fn new(routes: Vec<(RoutePattern, String)>) -> Self {
         Self { table: ArcSwap::default(), changing: Mutex::default(), routes, next: AtomicU32::new(0) }
     }
 

@@ -28,7 +28,6 @@ mod start;
 mod workerd_config;
 
 pub use edge_socket::{EdgeSocket, SocketError};
-pub use plan::{AccountPlan, BindingPlan, ModulePlan, Plan, SharePlan, VersionPlan, WorkerPlan};
-pub use routes::{Pattern, PatternError};
+pub use plan::{AccountPlan, BindingPlan, ModulePlan, Plan, Report, SharePlan, VersionPlan, VersionReport, VersionState, WorkerPlan};
 pub use run::{RunError, Running, run};
 pub use workerd_config::render_consumer_config;

@@ -1,4 +1,4 @@
-//! The plan says which workers to run. An edge sends it as JSON to `cinnabar worker run`.
+//! The plan says which workers to run. An edge sends it as JSON to `cinnabar worker run`, which answers with a [`Report`] of what runs.
 
 use serde::{Deserialize, Serialize};
 
@@ -21,9 +21,13 @@ pub struct WorkerPlan {
     pub name: String,
     /// Patterns of the requests that it answers.
     pub routes: Vec<String>,
+    /// If this is set, requests do not reach it by its name, but only by routes and service bindings (`workers_dev = false`).
+    #[serde(default)]
+    pub private: bool,
     /// The versions that answer requests, with their shares.
     pub shares: Vec<SharePlan>,
-    /// Those versions, and the ones that answered before, so that a rollback needs no restart.
+    /// Those versions, and then the replaced ones that may still read their secrets, the last replaced first. These stand in while a
+    /// deployed version does not start.
     pub versions: Vec<VersionPlan>,
 }
 
@@ -76,6 +80,9 @@ pub enum BindingPlan {
         name: String,
         /// The edge answers at this path with the value.
         path: String,
+        /// The value was deleted, or workers may not read it any more. A version that holds it must end.
+        #[serde(default)]
+        withdrawn: bool,
     },
     Text {
         name: String,
@@ -91,7 +98,43 @@ pub enum BindingPlan {
         worker: String,
         /// Its class; none for the default export.
         entrypoint: Option<String>,
+        /// JSON that the other worker finds in `ctx.props`.
+        #[serde(default)]
+        props: Option<String>,
     },
+}
+
+/// The state of the versions at one runner. It goes to `/v1/workers/report` after each change, and at least every [`Report::EVERY`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Each version that has a share, and each replaced one that still answers new requests.
+    pub versions: Vec<VersionReport>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionReport {
+    pub account: String,
+    pub worker: String,
+    pub version: String,
+    #[serde(flatten)]
+    pub state: VersionState,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+pub enum VersionState {
+    Starting,
+    /// It listens, and the front sends requests to it.
+    Running,
+    /// It does not start. Everybody who may list workers reads the reason, so it must not hold a value.
+    Failed {
+        reason: String,
+    },
+}
+
+impl Report {
+    /// An edge forgets a runner that was silent for three times as long.
+    pub const EVERY: std::time::Duration = std::time::Duration::from_secs(5);
 }
 
 impl WorkerPlan {

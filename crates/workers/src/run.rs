@@ -11,6 +11,7 @@ use seams::Clock;
 use tempfile::TempDir;
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use types::ParseRouteError;
 
 use crate::{
     account::{self, Shared},
@@ -18,7 +19,6 @@ use crate::{
     front::{self, Front},
     health::{AccountHealth, HealthSummary},
     plan::{AccountPlan, Plan},
-    routes::PatternError,
 };
 
 /// The edge answers at the latest after this time, also without a change.
@@ -40,7 +40,7 @@ pub enum RunError {
     #[error("cannot make a folder for sockets in {}", folder.display())]
     Folder { folder: PathBuf, source: io::Error },
     #[error("route.pattern: {0}")]
-    Route(#[from] PatternError),
+    Route(#[from] ParseRouteError),
 }
 
 /// A handle to the front and to the processes behind it.
@@ -57,7 +57,7 @@ pub struct Running {
 /// Begins to run the workers that the edge names.
 pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics) -> Result<Running, RunError> {
     let routes = config.route.iter().map(|route| Ok((route.pattern.parse()?, route.worker.clone())));
-    let front = Arc::new(Front::new(routes.collect::<Result<_, PatternError>>()?));
+    let front = Arc::new(Front::new(routes.collect::<Result<_, ParseRouteError>>()?));
     // systemd gives a unit a folder in memory.
     let place = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
     let folder = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&place);

@@ -184,13 +184,13 @@ fn write_binding(out: &mut String, plan: &AccountPlan, secrets: &str, binding: &
             let props = serde_json::json!({ "store_id": store_id, "secret_name": secret_name }).to_string();
             write_secret_binding(out, name, secrets, &props)
         }
-        BindingPlan::OwnSecret { name, path } => {
+        BindingPlan::OwnSecret { name, path, .. } => {
             let value = parts.contents.secrets.get(path).map(|value| value.as_slice()).unwrap_or_default();
             writeln!(out, "        (name = {}, text = {}),", Text(name), Text(value))
         }
         BindingPlan::Text { name, text } => writeln!(out, "        (name = {}, text = {}),", Text(name), Text(text)),
         BindingPlan::Json { name, json } => writeln!(out, "        (name = {}, json = {}),", Text(name), Text(json)),
-        BindingPlan::Worker { name, worker, entrypoint } => {
+        BindingPlan::Worker { name, worker, entrypoint, .. } => {
             let other = plan.workers.iter().find(|other| other.name == *worker);
             let running = other.and_then(|other| Some(service_name(other, other.main_version()?)));
             match (running.filter(|service| parts.chosen.contains(service)), entrypoint) {
