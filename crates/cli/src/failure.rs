@@ -13,45 +13,46 @@ const READER_GONE: u8 = 141;
 pub struct Failure {
     code: u8,
     message: String,
+    kind: Option<ErrorKind>,
 }
 
 impl Failure {
     /// Makes a failure with exit code 1, for a reason that has no code of its own.
     pub fn failed(message: impl Into<String>) -> Self {
-        Self { code: 1, message: message.into() }
+        Self::with_code(1, message)
     }
 
     /// Makes a failure with exit code 2: the command was not understood.
     pub fn usage(message: impl Into<String>) -> Self {
-        Self { code: 2, message: message.into() }
+        Self::with_code(2, message)
     }
 
     /// Makes a failure with the exit code from the table of public errors.
     pub(crate) fn with_kind(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self::with_code(kind.exit_code(), message)
+        Self { kind: Some(kind), ..Self::with_code(kind.exit_code(), message) }
     }
 
     pub fn with_code(code: u8, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), kind: None }
     }
 
     /// Makes a failure with exit code 7: the change is written, but it was not live at every edge when the time ran out.
     pub fn deadline(message: impl Into<String>) -> Self {
-        Self { code: 7, message: message.into() }
+        Self::with_code(7, message)
     }
 
     /// Makes the failure of a write to stdout. The reader of a pipe may stop early, as `head` does. Then the failure is silent and has the
     /// exit code of any tool in a pipe.
     pub fn from_stdout_error(error: &io::Error) -> Self {
         match error.kind() {
-            io::ErrorKind::BrokenPipe => Self { code: READER_GONE, message: "stdout was closed".to_owned() },
+            io::ErrorKind::BrokenPipe => Self::with_code(READER_GONE, "stdout was closed"),
             _ => Self::failed(format!("cannot write to stdout: {error}")),
         }
     }
 
     /// Makes a silent failure with the exit code of a command that this process ran. That command has already said why it failed.
     pub fn from_child_exit(code: u8) -> Self {
-        Self { code, message: String::new() }
+        Self::with_code(code, "")
     }
 
     /// Returns whether there is no message to print.
@@ -61,6 +62,13 @@ impl Failure {
 
     pub fn code(&self) -> u8 {
         self.code
+    }
+}
+
+/// The message of a server has details that change, such as a position or a request id. So its kind stands for the cause.
+impl runtime::follow::Cause for Failure {
+    fn is_same_cause(&self, earlier: &Self) -> bool {
+        self.kind == earlier.kind && (self.kind.is_some() || self.message == earlier.message)
     }
 }
 

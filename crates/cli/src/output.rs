@@ -100,8 +100,13 @@ impl Output {
     /// Prints a message for a person, unless `--quiet` was given.
     pub fn say(self, text: &str) {
         if !self.quiet {
-            let _ = writeln!(io::stderr().lock(), "{text}");
+            self.warn(text);
         }
+    }
+
+    /// Prints a problem that does not end the command, or the end of such a problem. `--quiet` does not hide it.
+    pub fn warn(self, text: &str) {
+        let _ = writeln!(io::stderr().lock(), "{text}");
     }
 }
 

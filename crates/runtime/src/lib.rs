@@ -19,6 +19,7 @@ mod date;
 mod entropy;
 mod environment;
 mod files;
+pub mod follow;
 pub mod health;
 mod level;
 pub mod listen;

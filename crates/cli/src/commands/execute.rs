@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use super::{
     Session,
-    lookups::EdgeReader,
+    edge_reader::EdgeReader,
     supervise,
     variables::{self, VariableChoice},
 };

@@ -1,15 +1,19 @@
 //! Runs `get` and `watch`, which read secrets from an edge as a consumer does.
 
-use std::path::Path;
+use std::time::Duration;
 
-use client::{Client, Config, Token};
+use client::Watch;
 use serde::Serialize;
 use types::{Position, to_millis};
 use wire::{PublicError, v1};
 use zeroize::Zeroizing;
 
-use super::{Session, variables};
-use crate::{Contexts, EdgeContext, Failure, LookupArgs, value};
+use super::{
+    Session,
+    edge_reader::{EdgeReader, refuses_caller},
+    variables,
+};
+use crate::{Failure, LookupArgs};
 
 #[derive(Serialize)]
 struct ValueRow<'a> {
@@ -22,105 +26,65 @@ struct ValueRow<'a> {
 }
 
 pub(super) async fn get(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let client = make_edge_client(session, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
-    let found = client.get(build_request(session, &arguments)?).await?;
+    let (edge, request) = (make_reader(session, &arguments)?, build_request(session, &arguments)?);
+    let found = edge.call(async |client| client.get(request.clone()).await).await?;
     print_value(session, found, arguments.raw)
 }
 
 pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let client = make_edge_client(session, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
-    let mut watch = client.watch(build_request(session, &arguments)?);
-    // An edge that was restarted sends the present value again.
-    let mut shown = None;
+    tokio::select! {
+        biased;
+        _ = tokio::signal::ctrl_c() => Ok(()),
+        failed = print_new_values(session, &arguments) => failed,
+    }
+}
+
+async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(), Failure> {
+    let (edge, mut request) = (make_reader(session, arguments)?, build_request(session, arguments)?);
+    // A caller that is refused from the start has made a mistake, so that ends the command.
+    let mut first = open_watch(&edge, &request).await?.1.ok();
+    let mut following = edge.follow(session, Duration::ZERO)?;
+    let (mut open, mut shown) = (None, None);
     loop {
-        tokio::select! {
-            biased;
-            _ = tokio::signal::ctrl_c() => return Ok(()),
-            next = watch.next() => match next? {
-                Ok(found) if shown == Some((found.version, found.tag)) => {}
-                Ok(found) => {
-                    shown = Some((found.version, found.tag));
-                    print_value(session, found, arguments.raw)?;
-                }
-                Err(error) => session.out.say(&format!("{} [{}]", error.message, error.kind.name())),
-            },
+        let found = match first.take() {
+            Some(found) => found,
+            None => following.next(async || receive_value(&edge, &request, &mut open).await).await,
+        };
+        // A new watch sends the present value again. It must not send an older one.
+        request.freshness.get_or_insert_default().min_position = found.position;
+        if shown.replace((found.version, found.tag)) != Some((found.version, found.tag)) {
+            print_value(session, found, arguments.raw)?;
         }
     }
 }
 
-/// An edge listens here unless its configuration says otherwise.
-const USUAL_SOCKET: &str = "/run/cinnabar/edge.sock";
-/// This variable names the file of a consumer's token, like `--token-file`.
-const TOKEN_FILE_VARIABLE: &str = "CINNABAR_CONSUMER_TOKEN_FILE";
-
-/// Reads the secrets of one consumer from an edge, for `exec` and `render`.
-pub(super) struct EdgeReader {
-    client: Client,
-    consumer: v1::ConsumerRef,
-}
-
-impl EdgeReader {
-    /// Waits until the edge answers this consumer, for up to `--timeout`. At boot a service may start before its edge.
-    pub(super) async fn connect(
-        session: &Session,
-        consumer: v1::ConsumerRef,
-        edge: Option<&str>,
-        token_file: Option<&Path>,
-    ) -> Result<Self, Failure> {
-        let reader = Self { client: make_edge_client(session, edge, token_file)?, consumer };
-        reader.list_bound().await?;
-        Ok(reader)
-    }
-
-    /// Lists the secrets that the consumer may read. A new value has a new tag.
-    pub(super) async fn list_bound(&self) -> Result<v1::ListBoundReply, Failure> {
-        Ok(self.client.list_bound(v1::ListBoundRequest { consumer: Some(self.consumer.clone()), freshness: None }).await?)
-    }
-
-    /// Reads these secrets, all from one state.
-    pub(super) async fn get_many(&self, wanted: Vec<v1::Wanted>) -> Result<Vec<Result<v1::Found, PublicError>>, Failure> {
-        Ok(self.client.get_many(v1::GetManyRequest { consumer: Some(self.consumer.clone()), wanted, freshness: None }).await?)
-    }
-}
-
-/// Makes a client of an edge. Without a token file, the edge identifies the caller by its user.
-fn make_edge_client(session: &Session, edge: Option<&str>, token_file: Option<&Path>) -> Result<Client, Failure> {
-    let chosen = choose_edge(session, edge)?;
-    let mut config = session.add_patience(Config::unix(&chosen.socket), "the edge".to_owned());
-    if let Some(path) = token_file {
-        let is_from_variable = runtime::variable(TOKEN_FILE_VARIABLE).is_some_and(|named| Path::new(&named) == path);
-        let origin = if is_from_variable { format!(" of {TOKEN_FILE_VARIABLE}") } else { String::new() };
-        let text = value::read_text(&format!("consumer token{origin}"), path, session.global.timeout)?;
-        config = config.token(Token::new(text).map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?);
-    }
-    Client::new(config).map_err(|error| Failure::usage(format!("cannot reach edge {}: {error}", chosen.name)))
-}
-
-/// Chooses an edge by the path of its socket or by its name in the context. By default this is the first edge of the context. If the context
-/// has none, it is the usual socket of this machine, unless the person has named the context: that may be another cluster.
-fn choose_edge(session: &Session, wanted: Option<&str>) -> Result<EdgeContext, Failure> {
-    if wanted.is_some_and(|wanted| wanted.contains("://")) {
-        return Err(Failure::usage("--edge takes the name of an edge or the path of its socket, not an address"));
-    }
-    if let Some(path) = wanted.filter(|wanted| wanted.contains('/')) {
-        return Ok(EdgeContext { name: path.to_owned(), socket: path.into() });
-    }
-    // A systemd service has no HOME, and so no place for a context file.
-    let has_contexts = Contexts::path().is_ok() && !session.contexts()?.contexts.is_empty();
-    let edges = if has_contexts || session.global.context.is_some() { session.context()?.edges } else { Vec::new() };
-    let known = edges.iter().map(|edge| edge.name.as_str()).collect::<Vec<_>>().join(", ");
-    let found = edges.into_iter().find(|edge| wanted.is_none_or(|name| edge.name == name));
-    match (found, wanted) {
-        (Some(edge), _) => Ok(edge),
-        (None, Some(path)) if Path::new(path).exists() => Ok(EdgeContext { name: path.to_owned(), socket: path.into() }),
-        (None, None) if session.global.context.is_none() => Ok(EdgeContext { name: USUAL_SOCKET.to_owned(), socket: USUAL_SOCKET.into() }),
-        (None, _) => {
-            let known = if known.is_empty() { "the context names no edge".to_owned() } else { format!("the context knows {known}") };
-            Err(Failure::usage(format!(
-                "no such edge: {known}. You can also give the path of an edge's socket, as in `--edge {USUAL_SOCKET}`"
-            )))
+/// Waits for the next answer of the watch in `open`. If there is none, or it has ended, this opens a new one.
+async fn receive_value(edge: &EdgeReader, request: &v1::GetRequest, open: &mut Option<Watch>) -> Result<v1::Found, Failure> {
+    let explain = |error: PublicError| Failure::with_kind(error.kind, format!("{} [{}]", error.message, error.kind.name()));
+    if let Some(watch) = open {
+        match watch.next().await {
+            Ok(Ok(found)) => return Ok(found),
+            Ok(Err(error)) if !refuses_caller(error.kind) => return Err(explain(error)),
+            _ => *open = None,
         }
     }
+    let (watch, first) = open_watch(edge, request).await?;
+    *open = Some(watch);
+    first.map_err(explain)
+}
+
+/// Returns a new watch and its first answer.
+async fn open_watch(edge: &EdgeReader, request: &v1::GetRequest) -> Result<(Watch, Result<v1::Found, PublicError>), Failure> {
+    edge.call(async |client| {
+        let mut watch = client.watch(request.clone());
+        let first = watch.next().await?;
+        Ok((watch, first))
+    })
+    .await
+}
+
+fn make_reader(session: &Session, arguments: &LookupArgs) -> Result<EdgeReader, Failure> {
+    EdgeReader::new(session, session.consumer_at_edge(&arguments.consumer)?, arguments.edge.as_deref(), arguments.token_file.as_deref())
 }
 
 fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, Failure> {

@@ -22,9 +22,9 @@ use zeroize::Zeroizing;
 
 use super::{
     Session,
-    lookups::EdgeReader,
+    edge_reader::{EdgeReader, Following},
     render_file::{RenderFile, Target},
-    supervise::{LOOK_EVERY, RETRY_AFTER, RETRY_AFTER_MAX, pause},
+    supervise::{LOOK_EVERY, RETRY_AFTER, RETRY_AFTER_MAX},
     template::{self, TemplateSecret, Values},
     variables,
 };
@@ -56,6 +56,7 @@ async fn render_files(session: &Session, arguments: RenderArgs) -> Result<(), Fa
         return broken.map_or(Ok(()), Err);
     }
     notify_ready("the files are written");
+    let mut following = edge.follow(session, LOOK_EVERY)?;
     let mut failure = broken;
     let mut said: Option<String> = None;
     let mut backoff = Backoff::new(RETRY_AFTER, RETRY_AFTER_MAX);
@@ -70,19 +71,23 @@ async fn render_files(session: &Session, arguments: RenderArgs) -> Result<(), Fa
         if failure.is_none() {
             backoff.reset();
         }
-        seen = wait_for_new_tags(&edge, seen, retry_at).await;
+        seen = wait_for_new_tags(&edge, &mut following, seen, retry_at).await;
         failure = write_all(session, &plan, &edge, &mut commands).await.unwrap_or_else(Some);
     }
 }
 
 /// Waits until the tags differ from those in `seen`, or until `retry_at`,
 /// and also while no edge answers. Returns the tags that it found last.
-async fn wait_for_new_tags(edge: &EdgeReader, seen: Vec<v1::Bound>, retry_at: Option<Instant>) -> Vec<v1::Bound> {
+async fn wait_for_new_tags(
+    edge: &EdgeReader,
+    following: &mut Following,
+    seen: Vec<v1::Bound>,
+    retry_at: Option<Instant>,
+) -> Vec<v1::Bound> {
     loop {
-        pause(LOOK_EVERY).await;
-        match edge.list_bound().await.map(|reply| reply.bound) {
-            Ok(now) if now != seen || retry_at.is_some_and(|at| at <= Instant::now()) => return now,
-            _ => {}
+        let now = following.next(async || edge.list_bound().await).await.bound;
+        if now != seen || retry_at.is_some_and(|at| at <= Instant::now()) {
+            return now;
         }
     }
 }

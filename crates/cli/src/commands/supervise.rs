@@ -25,8 +25,8 @@ use types::Backoff;
 
 use super::{
     Session,
+    edge_reader::EdgeReader,
     execute::{BELOW, CHECK, choose_variables},
-    lookups::EdgeReader,
     variables::Variable,
 };
 use crate::{ExecArgs, Failure};

@@ -1,0 +1,125 @@
+//! The loop with which every long-running command follows its edge.
+//!
+//! Such a command keeps working with what it has while the edge is away or refuses it. That must not happen in silence, and must not
+//! fill the log either. So a [`Follower`] reads until it succeeds, and reports only the changes:
+//!
+//! ```text
+//! reads:    ok  down  down  refused  refused  ok        ok
+//! notices:      Lost        Lost              Regained
+//! ```
+
+use std::{sync::Arc, time::Duration};
+
+use seams::Clock;
+use types::Backoff;
+
+/// The pauses after failed reads grow from the first to the second. The edge is on this machine, so asking often costs little.
+const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
+
+/// The error of a read.
+pub trait Cause {
+    /// Tells if this error needs no report after `earlier`. Details that change by themselves, such as an age, must not count.
+    fn is_same_cause(&self, earlier: &Self) -> bool;
+}
+
+#[derive(Debug)]
+pub enum Notice<'a, E> {
+    /// Reads have begun to fail, or now fail for another cause.
+    Lost(&'a E),
+    /// A read has succeeded after `Lost`.
+    Regained,
+}
+
+pub struct Follower<E> {
+    clock: Arc<dyn Clock>,
+    every: Duration,
+    /// The pause before the next read.
+    pause: Duration,
+    backoff: Backoff,
+    reported: Option<E>,
+}
+
+impl<E: Cause> Follower<E> {
+    /// The first read starts at once, and each later one `every` after a success. Use zero if a read itself waits for a change.
+    pub fn new(clock: Arc<dyn Clock>, every: Duration) -> Self {
+        Self { clock, every, pause: Duration::ZERO, backoff: RETRY, reported: None }
+    }
+
+    /// Calls `read` until it succeeds, and returns what it has read. This is safe to cancel if `read` is.
+    pub async fn next<T>(&mut self, mut read: impl AsyncFnMut() -> Result<T, E>, mut report: impl FnMut(Notice<'_, E>)) -> T {
+        loop {
+            if !self.pause.is_zero() {
+                self.clock.sleep(self.pause).await;
+            }
+            match read().await {
+                Ok(state) => {
+                    if self.reported.take().is_some() {
+                        report(Notice::Regained);
+                    }
+                    self.backoff.reset();
+                    self.pause = self.every;
+                    return state;
+                }
+                Err(error) => {
+                    if !self.reported.as_ref().is_some_and(|earlier| error.is_same_cause(earlier)) {
+                        report(Notice::Lost(&error));
+                        self.reported = Some(error);
+                    }
+                    self.pause = self.backoff.next_pause();
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+    use seams::BoxFuture;
+    use types::UnixMillis;
+
+    use super::*;
+
+    /// Notes each pause in milliseconds, and ends it at once.
+    #[derive(Default)]
+    struct Pauses(Mutex<Vec<u128>>);
+
+    impl Clock for Pauses {
+        fn wall(&self) -> UnixMillis {
+            UnixMillis::new(0)
+        }
+
+        fn monotonic(&self) -> Duration {
+            Duration::ZERO
+        }
+
+        fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+            self.0.lock().push(duration.as_millis());
+            Box::pin(async {})
+        }
+    }
+
+    impl Cause for char {
+        fn is_same_cause(&self, earlier: &Self) -> bool {
+            self == earlier
+        }
+    }
+
+    #[tokio::test]
+    async fn follower_reports_each_cause_once_and_pauses_longer_while_reads_fail() {
+        let clock = Arc::new(Pauses::default());
+        let mut follower = Follower::new(clock.clone(), Duration::from_secs(5));
+        let followed = tokio::spawn(async move {
+            let mut reads = [Ok(1), Err('a'), Err('a'), Err('b'), Err('b'), Err('b'), Ok(2), Ok(3), Err('b'), Ok(4)].into_iter();
+            let (mut states, mut notices) = (Vec::new(), Vec::new());
+            for _ in 0..4 {
+                states.push(follower.next(async || reads.next().unwrap(), |notice| notices.push(format!("{notice:?}"))).await);
+            }
+            (states, notices)
+        });
+        let (states, notices) = followed.await.unwrap();
+        assert_eq!(states, [1, 2, 3, 4]);
+        assert_eq!(notices, ["Lost('a')", "Lost('b')", "Regained", "Lost('b')", "Regained"]);
+        assert_eq!(*clock.0.lock(), [5000, 250, 500, 1000, 2000, 2000, 5000, 5000, 250]);
+    }
+}
