@@ -6,6 +6,7 @@
 mod answers;
 mod cluster;
 mod surface;
+mod workers;
 
 use std::{
     fs,
@@ -13,10 +14,10 @@ use std::{
     process::Command,
 };
 
-use runtime::config::{self, ControlConfig, EdgeConfig};
+use runtime::config::{self, ControlConfig, EdgeConfig, WorkersConfig};
 use tests::process::{Ports, until};
 
-use self::{answers::parse_answers, cluster::Cluster};
+use self::{answers::parse_answers, cluster::Cluster, workers::check_workers};
 use crate::first_minutes::Dev;
 
 /// A folder of `tests/released`.
@@ -46,6 +47,11 @@ impl Release {
         fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}; `tests/released/make` writes it", path.display()))
     }
 
+    /// The first release could not run workers.
+    fn has_workers(&self) -> bool {
+        self.folder.join("workers.txt").exists()
+    }
+
     fn unpack_data(&self, to: &Path) {
         let archive = self.folder.join("data.tar.gz");
         let output = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
@@ -57,28 +63,70 @@ impl Release {
 async fn data_of_every_release_is_opened_and_clients_see_the_same() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
-        let control = cluster.start_control().await;
-        let _edge = cluster.start_edge().await;
-        let answers = parse_answers(&release.read("answers.txt"));
-        let mut differences = String::new();
-        for answer in &answers {
-            differences.extend(answer.check(&cluster.cli).await.err());
-        }
-        assert!(differences.is_empty(), "clients see something else than before:{differences}");
-
-        let written = cluster.cli.pipe(b"four", &["secret", "set", "web/DB", "--wait"]).await;
-        assert_eq!(written.code, 0, "the old data takes no write: {written:?}");
-        assert_eq!(cluster.cli.ok(&["get", "worker/shop", "DB", "--raw"]).await.stdout, "four");
-        cluster.cli.ok(&["secret", "undelete", "ops/DELETED"]).await;
+        let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
+        compare_answers(&release, &cluster).await;
+        write_and_undelete(&cluster).await;
 
         // The archive is older than this write. The edge must follow the restored control node, and show the older value.
         control.kill();
-        cluster.restore_archive().await;
+        cluster.restore_archive("state.cbsnap").await;
         let _restored = cluster.start_control().await;
-        for lookup in answers.iter().filter(|answer| answer.is_lookup()) {
-            until("the edge to show what the old archive holds", async || lookup.check(&cluster.cli).await).await;
-        }
+        wait_for_old_values(&release, &cluster).await;
     }
+}
+
+/// Migrations run when the feature level rises. Their result has to survive a restart and an archive.
+#[tokio::test]
+async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_same() {
+    for release in releases() {
+        let cluster = Cluster::unpack(&release);
+        let (control, edge) = (cluster.start_control().await, cluster.start_edge().await);
+        cluster.raise_to_highest_level().await;
+        compare_answers(&release, &cluster).await;
+
+        edge.kill();
+        control.kill();
+        let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
+        compare_answers(&release, &cluster).await;
+        write_and_undelete(&cluster).await;
+
+        // The archive of the release takes the cluster back to the old level, and the edge has to follow.
+        control.kill();
+        cluster.restore_archive("state.cbsnap").await;
+        let control = cluster.start_control().await;
+        wait_for_old_values(&release, &cluster).await;
+
+        cluster.raise_to_highest_level().await;
+        cluster.save_archive("raised.cbsnap").await;
+        write_and_undelete(&cluster).await;
+        control.kill();
+        cluster.restore_archive("raised.cbsnap").await;
+        let _restored = cluster.start_control().await;
+        wait_for_old_values(&release, &cluster).await;
+    }
+}
+
+async fn compare_answers(release: &Release, cluster: &Cluster) {
+    let mut differences = String::new();
+    for answer in parse_answers(&release.read("answers.txt")) {
+        differences.extend(answer.check(&cluster.cli).await.err());
+    }
+    differences.extend(check_workers(release, &cluster.socket()).err());
+    assert!(differences.is_empty(), "clients see something else than before:{differences}");
+}
+
+async fn write_and_undelete(cluster: &Cluster) {
+    let written = cluster.cli.pipe(b"four", &["secret", "set", "web/DB", "--wait"]).await;
+    assert_eq!(written.code, 0, "the old data takes no write: {written:?}");
+    assert_eq!(cluster.cli.ok(&["get", "worker/shop", "DB", "--raw"]).await.stdout, "four");
+    cluster.cli.ok(&["secret", "undelete", "ops/DELETED"]).await;
+}
+
+async fn wait_for_old_values(release: &Release, cluster: &Cluster) {
+    for lookup in parse_answers(&release.read("answers.txt")).iter().filter(|answer| answer.is_lookup()) {
+        until("the edge to show what the archive holds", async || lookup.check(&cluster.cli).await).await;
+    }
+    until("the edge to show the workers of the archive", async || check_workers(release, &cluster.socket())).await;
 }
 
 #[tokio::test]
@@ -119,7 +167,9 @@ fn configuration_files_of_every_release_are_accepted() {
             let read = |file| if set_optional_keys { uncomment(&release.read(file)) } else { release.read(file) };
             let control = config::parse::<ControlConfig>(Path::new("control.toml"), &read("control.toml")).err();
             let edge = config::parse::<EdgeConfig>(Path::new("edge.toml"), &read("edge.toml")).err();
-            let refusals: Vec<_> = control.into_iter().chain(edge).map(|error| error.to_string()).collect();
+            let workers = release.has_workers().then(|| config::parse::<WorkersConfig>(Path::new("workers.toml"), &read("workers.toml")));
+            let refusals: Vec<_> =
+                control.into_iter().chain(edge).chain(workers.and_then(Result::err)).map(|error| error.to_string()).collect();
             assert!(refusals.is_empty(), "nodes do not start with the old configuration: {}", refusals.join("; "));
         }
     }

@@ -3,6 +3,7 @@
 use std::{array, fs, net::SocketAddr, path::PathBuf};
 
 use cli::{Contexts, EdgeContext};
+use state::FEATURE_LEVEL_MAX;
 use tempfile::TempDir;
 use tests::process::{Cli, Ports, Server, WallClock, until};
 
@@ -54,7 +55,7 @@ impl Cluster {
     /// Writes the configuration files, and points the operator's context to the new addresses.
     fn configure(&self) {
         let Addresses { control, control_health, edge, edge_health, .. } = &self.addresses;
-        let (control_data, edge_data, socket) = (self.path("control"), self.path("edge"), self.path("edge.sock"));
+        let (control_data, edge_data, socket) = (self.path("control"), self.path("edge"), self.socket());
         let account = fs::read_to_string(self.path("account")).unwrap().trim().to_owned();
         let uid = rustix::process::getuid().as_raw();
         let control_config = format!(
@@ -100,11 +101,34 @@ impl Cluster {
         server
     }
 
-    /// Replaces the control node's data with the content of the release's archive. The node must be down.
-    pub(super) async fn restore_archive(&self) {
+    /// Raises the feature level step by step, and waits until the edge has the result.
+    pub(super) async fn raise_to_highest_level(&self) {
+        let in_force = self.cli.ok(&["cluster", "level", "--format", "json"]).await.json()["in_force"].as_u64().unwrap();
+        for level in in_force + 1..=FEATURE_LEVEL_MAX.get().into() {
+            // The nodes report their new build a moment after they are ready.
+            until(&format!("feature level {level}"), async || {
+                let run = self.cli.quiet(&["cluster", "level", "raise", "--yes"]).await;
+                if run.code == 0 { Ok(()) } else { Err(run.stderr) }
+            })
+            .await;
+        }
+        // This edit changes nothing. Its receipt is the newest position.
+        self.cli.ok(&["secret", "edit", "web/DB", "--comment", "orders", "--wait"]).await;
+    }
+
+    pub(super) async fn save_archive(&self, name: &str) {
+        self.cli.ok(&["snapshot", "save", &self.text(name)]).await;
+    }
+
+    /// Replaces the control node's data with the content of an archive. The node must be down.
+    pub(super) async fn restore_archive(&self, name: &str) {
         fs::remove_dir_all(self.path("control")).unwrap();
-        let (archive, config, key) = (self.text("state.cbsnap"), self.text("control.toml"), self.text("recovery.key"));
+        let (archive, config, key) = (self.text(name), self.text("control.toml"), self.text("recovery.key"));
         self.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &key]).await;
+    }
+
+    pub(super) fn socket(&self) -> PathBuf {
+        self.path("edge.sock")
     }
 
     fn path(&self, name: &str) -> PathBuf {
