@@ -46,27 +46,37 @@ impl<E: Cause> Follower<E> {
     }
 
     /// Calls `read` until it succeeds, and returns what it has read. This is safe to cancel if `read` is.
+    ///
+    /// The compiler cannot prove that a future with an async closure is `Send`. So a spawned task calls [`Follower::try_next`] in its own loop.
     pub async fn next<T>(&mut self, mut read: impl AsyncFnMut() -> Result<T, E>, mut report: impl FnMut(Notice<'_, E>)) -> T {
         loop {
-            if !self.pause.is_zero() {
-                self.clock.sleep(self.pause).await;
+            if let Some(state) = self.try_next(read(), &mut report).await {
+                return state;
             }
-            match read().await {
-                Ok(state) => {
-                    if self.reported.take().is_some() {
-                        report(Notice::Regained);
-                    }
-                    self.backoff.reset();
-                    self.pause = self.every;
-                    return state;
+        }
+    }
+
+    /// Pauses, and then awaits `read`. Returns none if that fails.
+    pub async fn try_next<T>(&mut self, read: impl Future<Output = Result<T, E>>, report: impl FnOnce(Notice<'_, E>)) -> Option<T> {
+        if !self.pause.is_zero() {
+            self.clock.sleep(self.pause).await;
+        }
+        match read.await {
+            Ok(state) => {
+                if self.reported.take().is_some() {
+                    report(Notice::Regained);
                 }
-                Err(error) => {
-                    if !self.reported.as_ref().is_some_and(|earlier| error.is_same_cause(earlier)) {
-                        report(Notice::Lost(&error));
-                        self.reported = Some(error);
-                    }
-                    self.pause = self.backoff.next_pause();
+                self.backoff.reset();
+                self.pause = self.every;
+                Some(state)
+            }
+            Err(error) => {
+                if !self.reported.as_ref().is_some_and(|earlier| error.is_same_cause(earlier)) {
+                    report(Notice::Lost(&error));
+                    self.reported = Some(error);
                 }
+                self.pause = self.backoff.next_pause();
+                None
             }
         }
     }
@@ -110,10 +120,9 @@ mod tests {
         let clock = Arc::new(Pauses::default());
         let mut follower = Follower::new(clock.clone(), Duration::from_secs(5));
         let followed = tokio::spawn(async move {
-            let mut reads = [Ok(1), Err('a'), Err('a'), Err('b'), Err('b'), Err('b'), Ok(2), Ok(3), Err('b'), Ok(4)].into_iter();
             let (mut states, mut notices) = (Vec::new(), Vec::new());
-            for _ in 0..4 {
-                states.push(follower.next(async || reads.next().unwrap(), |notice| notices.push(format!("{notice:?}"))).await);
+            for read in [Ok(1), Err('a'), Err('a'), Err('b'), Err('b'), Err('b'), Ok(2), Ok(3), Err('b'), Ok(4)] {
+                states.extend(follower.try_next(async { read }, |notice| notices.push(format!("{notice:?}"))).await);
             }
             (states, notices)
         });
