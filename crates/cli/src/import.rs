@@ -27,7 +27,7 @@ pub(crate) struct Entry {
     /// The file may name scopes. An empty list lets no service use the secret.
     pub(crate) scopes: Option<Vec<String>>,
     pub(crate) comment: Option<String>,
-    /// The entry begins at this line, counted from 1.
+    /// The entry begins at this line, counted from 1. It is 0 for a value that has a file of its own.
     line: usize,
 }
 
@@ -70,6 +70,28 @@ pub(crate) fn read(path: &Path, reading: ReadOptions, timeout: Duration) -> Resu
     let bytes = value::read_file(path, timeout)?;
     let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
     parse(&bytes, reading).map_err(|faults| refuse_file(&shown, &faults))
+}
+
+/// Reads values that each have a file of their own, such as a certificate and its key. Each of `pairs` is `NAME=FILE`. `say` receives
+/// messages for the person.
+///
+/// # Errors
+/// [`Failure`] with exit code 2. It repeats no text that may be a value.
+pub(crate) fn read_value_files(pairs: &[String], timeout: Duration, say: impl Fn(&str)) -> Result<Vec<Entry>, Failure> {
+    let mut entries = Vec::<Entry>::new();
+    for pair in pairs {
+        let parts = pair.split_once('=').filter(|(name, file)| types::SecretName::new(*name).is_ok() && !file.trim_matches('=').is_empty());
+        let (name, file) = parts.ok_or_else(|| {
+            Failure::usage("--from-file takes NAME=FILE, such as TLS_KEY=key.pem. A name has only letters, digits, `-` and `_`")
+        })?;
+        if entries.iter().any(|entry| entry.name == name) {
+            return Err(Failure::usage(format!("--from-file names {name} twice; nothing was done")));
+        }
+        let prompt = format!("value of {name}");
+        let value = value::read_secret(Some(Path::new(file)), false, &prompt, timeout, |said| say(&format!("{name}: {said}")))?;
+        entries.push(Entry { name: name.to_owned(), value, scopes: None, comment: None, line: 0 });
+    }
+    Ok(entries)
 }
 
 fn refuse_file(file: &str, faults: &[Fault]) -> Failure {

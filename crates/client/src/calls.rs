@@ -73,6 +73,8 @@ calls! {
         change create_secrets = create(CreateSecretsRequest) -> CreateSecretsReply;
         /// Gives a secret a new value.
         change set_value = set_value(SetValueRequest) -> SetValueReply;
+        /// Gives several secrets new values, and creates others: all of them in one change set, or none.
+        change set_values = set_values(SetValuesRequest) -> SetValuesReply;
         /// Changes the comment or the scopes of a secret.
         change edit_secret = edit(EditSecretRequest) -> EditSecretReply;
         /// Lists the secrets of a store, a page at a time.

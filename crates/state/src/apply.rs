@@ -174,7 +174,11 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek } => {
             deks::install_if_new(view, *account, new_dek.as_ref())?;
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
-            secrets::set_value(view, at, value, *expect, *stage, &secrets::Edit { scopes: *scopes, comment: comment.clone() })
+            let edit = secrets::Edit { scopes: *scopes, comment: comment.clone() };
+            Ok(ReplyBody::ValueSet { version: secrets::set_value(view, at, value, *expect, *stage, &edit)? })
+        }
+        CommandBody::SetValues { account, store, values, create, new_dek } => {
+            secrets::set_values(view, (*account, *store), values, create, new_dek.as_ref())
         }
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };

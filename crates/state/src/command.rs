@@ -23,8 +23,8 @@ use types::{FeatureLevel, NodeId, RequestId, UnixMillis};
 
 pub use body::{
     AuthorityShare, ChangePhase, CommandBody, EnrolNode, InitCluster, KekStep, LimitsEdit, MemberChange, MemberNote, NewDek, NewDeployment,
-    NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NodeEnvelope, PointerMove, Reminder, ReminderEdit, ReportedRead, Rewrap,
-    RotateAuthority, SealedInput, Stage, TokenHolder, WorkerLimitsEdit,
+    NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, PointerMove, Reminder, ReminderEdit, ReportedRead,
+    Rewrap, RotateAuthority, SealedInput, Stage, TokenHolder, WorkerLimitsEdit,
 };
 pub use kind::CommandKind;
 

@@ -50,9 +50,9 @@ pub use audit::{AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRigh
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
     AuthorityShare, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster, KekStep, LimitsEdit,
-    MemberChange, MemberNote, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NodeEnvelope, Origin,
-    PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, RotateAuthority, SealedInput, Stage, TokenHolder,
-    WorkerLimitsEdit,
+    MemberChange, MemberNote, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope,
+    Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, RotateAuthority, SealedInput, Stage,
+    TokenHolder, WorkerLimitsEdit,
 };
 pub use format::FormatError;
 pub use generation::{
@@ -83,7 +83,8 @@ use types::FeatureLevel;
 /// | 5 | scopes of stores, which secrets can follow; secrets without scopes; dropped candidates are deleted; access by recovery key |
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
+/// | 8 | [`CommandBody::SetValues`], which changes several secrets together |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
 /// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.
-pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(7);
+pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(8);

@@ -14,7 +14,7 @@ pub const CHANGES_MAX: usize = 4096;
 /// The most changes in one step of a deletion. A larger deletion marks its data as deleted and continues in the background, so that other
 /// commands can run between the steps.
 pub const STEP_CHANGES_MAX: usize = 1000;
-/// The most secrets that one command creates or deletes.
+/// The most secrets that one command creates, changes or deletes.
 pub const ITEMS_MAX: usize = 1000;
 /// The most versions that a secret keeps, including those that pointers name. A new version pushes out the oldest one, whose
 /// number is not used again.

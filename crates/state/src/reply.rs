@@ -124,6 +124,8 @@ pub enum ReplyBody {
     WorkerDeleted,
     /// A worker has these labels and routes.
     WorkerEdited,
+    /// The secrets with their current versions, in the order of the command. `modified` is false if no secret got a new version.
+    ValuesSet { values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)>, modified: bool },
 }
 
 /// How the caller can react to a refusal. Kinds are stored by their place, so new ones come last. The table of public errors maps

@@ -1,7 +1,8 @@
 /// Lists the messages that carry a plaintext or a token, by full name. The build script includes this file, and tests check that the list
 /// is complete.
-pub(crate) const CARRIERS: [&str; 8] = [
+pub(crate) const CARRIERS: [&str; 9] = [
     "cinnabar.v1.NewSecret",
+    "cinnabar.v1.NewValue",
     "cinnabar.v1.SetValueRequest",
     "cinnabar.v1.ConsumerTokenReply",
     "cinnabar.v1.Found",

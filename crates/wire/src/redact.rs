@@ -26,6 +26,7 @@ macro_rules! redacted_debug {
 }
 
 redacted_debug! { v1::NewSecret { name, value as Length, scopes, comment } }
+redacted_debug! { v1::NewValue { secret, value as Length, expect_version, comment, scopes } }
 redacted_debug! { v1::SetValueRequest { secret, value as Length, expect_version, stage, request_id, comment, scopes } }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag } }
@@ -63,6 +64,7 @@ mod tests {
         assert!(format!("{new:?}").contains("<11 bytes>"));
         assert!(!shows(&new));
         assert!(!shows(&v1::CreateSecretsRequest { secrets: vec![new], ..Default::default() }));
+        assert!(!shows(&v1::NewValue { value: value(), ..Default::default() }));
         assert!(!shows(&v1::SetValueRequest { value: value(), ..Default::default() }));
         assert!(!shows(&v1::ConsumerTokenReply { token: MARK.into(), ..Default::default() }));
         assert!(!shows(&v1::JoinTokenReply { token: MARK.into(), ..Default::default() }));

@@ -80,7 +80,7 @@ async fn none_when_one_is_refused(dev: &Dev, cli: &Cli) {
     cli.expect(3, &["secret", "import", "nostore", &dev.path(".dev.vars")]).await;
 }
 
-/// With `--update`, an import first creates the new secrets and then sets new values for the others. Their scopes stay.
+/// With `--update`, an import creates the new secrets and sets new values for the others. Their scopes stay.
 async fn update(cli: &Cli) {
     let array = format!(
         r#"[{{"name": "FRESH", "value": "{VALUE}", "scopes": ["containers"], "comment": "of a file"}}, {{"name": "API_KEY", "value": "{VALUE}2"}}]"#

@@ -9,6 +9,7 @@ mod doors;
 mod durable;
 pub(crate) mod first_minutes;
 mod hostile;
+mod imports;
 mod joining;
 mod life;
 mod packages;

@@ -22,6 +22,8 @@ use crate::{
 
 /// A table names at most this many calls of an entry.
 const CALLS_SHOWN: usize = 3;
+/// A table names at most this many secrets of an entry. JSON has them all.
+const SECRETS_SHOWN: usize = 2;
 
 /// Parses a date, a moment, or how long ago that was.
 fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
@@ -171,11 +173,12 @@ fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
         return target.binding.as_ref().map_or_else(|| consumer.clone(), |binding| format!("{consumer} {binding}"));
     }
     let node = (target.node != 0).then(|| format!("node:{}", target.node));
-    if let [secret, rest @ ..] = target.secret_ids.as_slice() {
-        let named = target.store_name.as_ref().zip(target.secret_names.first().filter(|name| !name.is_empty()));
-        let shown = named.map_or_else(|| secret.clone(), |(store, name)| format!("{store}/{name}"));
-        let more = if rest.is_empty() { String::new() } else { format!(" and {} more", rest.len()) };
-        return format!("secret {shown}{more}");
+    if !target.secret_ids.is_empty() {
+        let describe = |(place, id): (usize, &String)| {
+            let named = target.store_name.as_ref().zip(target.secret_names.get(place).filter(|name| !name.is_empty()));
+            named.map_or_else(|| id.clone(), |(store, name)| format!("{store}/{name}"))
+        };
+        return format!("secret {}", join_first(&target.secret_ids.iter().enumerate().map(describe).collect::<Vec<_>>(), SECRETS_SHOWN));
     }
     let token = target.token_id.as_ref().map(|token| format!("token {token}{}", describe_rights(target)));
     let member = target.member.as_ref().map(|member| format!("{member}{}", describe_rights(target)));

@@ -1,9 +1,10 @@
-//! Runs `secret import`, which creates many secrets at once.
+//! Runs `secret import`, which writes many secrets at once.
+
+mod write;
 
 use std::{collections::BTreeMap, path::Path};
 
 use client::Client;
-use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
@@ -24,10 +25,6 @@ const API_TOKEN: &str = "CLOUDFLARE_API_TOKEN";
 
 /// The name of the permission that allows no changes.
 const READ_ONLY: &str = "read";
-
-/// One call creates at most so many secrets, with so many bytes in their values.
-const CALL_SECRETS_MAX: usize = 1000;
-const CALL_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Serialize)]
 struct ImportRow {
@@ -60,6 +57,11 @@ impl Action {
 }
 
 pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArgs) -> Result<(), Failure> {
+    if !arguments.from_file.is_empty() {
+        let entries = import::read_value_files(&arguments.from_file, session.global.timeout, |said| session.out.say(said))?;
+        check_options(&arguments, &entries)?;
+        return import_entries(session, client, &arguments, entries).await;
+    }
     let source = match &arguments.from_api {
         Some(url) => Some(list_remote_secrets(session, &arguments, url).await?),
         None => None,
@@ -194,19 +196,21 @@ fn show_names(session: &Session, source: Vec<RemoteSecret>) -> Result<(), Failur
 
 async fn import_entries(session: &Session, client: &Client, arguments: &ImportArgs, entries: Vec<Entry>) -> Result<(), Failure> {
     let store = session.store(&arguments.store)?;
-    let is_one_call = entries.len() <= CALL_SECRETS_MAX && entries.iter().map(|entry| entry.value.len()).sum::<usize>() <= CALL_BYTES_MAX;
     let present: BTreeMap<_, _> = fetch::secrets(client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
     let longest = entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default();
     let (known, fresh): (Vec<_>, Vec<_>) = entries.into_iter().partition(|entry| present.contains_key(&entry.name));
     let total = known.len() + fresh.len();
-    if arguments.dry_run || !is_one_call {
+    let fresh: Vec<_> = fresh.into_iter().map(|entry| new_secret(entry, arguments)).collect();
+    let values = known.iter().map(|entry| new_value(entry, &present[&entry.name])).collect();
+    let calls = write::split_into_calls(&store, fresh.clone(), values);
+    if arguments.dry_run || calls.len() > 1 {
         check_quota(client, &store.account, fresh.len(), longest).await?;
     }
-    let fresh = fresh.into_iter().map(|entry| new_secret(entry, arguments)).collect();
     if arguments.dry_run {
         if client.who_am_i(v1::WhoAmIRequest {}).await.is_ok_and(|me| me.permission == READ_ONLY) {
             session.out.say("this token may only read, so the import itself needs another one");
         }
+        write::warn_if_split(session, &calls);
         let of_store = fetch::store(client, store).await?.scopes;
         return show_plan(session, arguments, (&present, &of_store), &known, fresh);
     }
@@ -220,31 +224,8 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
     if !known.is_empty() && !arguments.scopes.is_empty() {
         session.out.say("--scope is for new secrets. Those that exist keep their scopes, unless the file names others");
     }
-    let mut rows = Vec::new();
-    let style = ProgressStyle::with_template("{pos} of {len} secrets written {wide_bar}").unwrap_or_else(|_| ProgressStyle::default_bar());
-    let make_bar = || ProgressBar::new(total as u64).with_style(style);
-    let bar = if known.is_empty() && is_one_call { ProgressBar::hidden() } else { session.out.show_progress(make_bar) };
-    let mut receipt = create_secrets(client, &store, fresh, &mut rows, &bar).await?;
-    for entry in known {
-        match set_value(client, &store, &present, &entry).await {
-            Ok((row, changed)) => {
-                rows.push(row);
-                receipt = changed.or(receipt);
-            }
-            Err(failure) => {
-                let _ = print_rows(session, &rows);
-                let message = format!(
-                    "{failure}\n  {} of {total} secrets were written, but not {} and those after it. Run the same command again to continue",
-                    rows.len(),
-                    entry.name
-                );
-                return Err(Failure::with_code(failure.code(), message));
-            }
-        }
-        bar.inc(1);
-    }
-    bar.finish_and_clear();
-    print_rows(session, &rows)?;
+    write::warn_if_split(session, &calls);
+    let receipt = write::send_calls(session, client, calls).await?;
     session.wait_if(arguments.wait, client, receipt).await
 }
 
@@ -253,7 +234,7 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
 async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usize) -> Result<(), Failure> {
     let Ok(quota) = client.show_quota(v1::ShowQuotaRequest { account: account.to_owned() }).await else { return Ok(()) };
     let refuse = |message: String| Err(Failure::with_kind(ErrorKind::QuotaExceeded, message));
-    if quota.secrets.saturating_add(fresh as u64) > quota.secrets_max {
+    if fresh > 0 && quota.secrets.saturating_add(fresh as u64) > quota.secrets_max {
         return refuse(format!(
             "the file adds {fresh} secrets, and the account has {} of at most {}. Delete some, or raise the limit with `cinnabar quota set --secrets`",
             quota.secrets, quota.secrets_max
@@ -292,68 +273,16 @@ fn new_secret(entry: Entry, arguments: &ImportArgs) -> v1::NewSecret {
     }
 }
 
-/// Divides new secrets among calls.
-fn split_into_calls(fresh: Vec<v1::NewSecret>) -> Vec<Vec<v1::NewSecret>> {
-    let (mut calls, mut bytes) = (Vec::<Vec<_>>::new(), 0);
-    for secret in fresh {
-        bytes += secret.value.len();
-        match calls.last_mut().filter(|call| call.len() < CALL_SECRETS_MAX && bytes <= CALL_BYTES_MAX) {
-            Some(call) => call.push(secret),
-            None => {
-                bytes = secret.value.len();
-                calls.push(vec![secret]);
-            }
-        }
-    }
-    calls
-}
-
-/// Creates all new secrets. After each call, either all of its secrets exist or none.
-async fn create_secrets(
-    client: &Client,
-    store: &v1::StoreRef,
-    fresh: Vec<v1::NewSecret>,
-    rows: &mut Vec<ImportRow>,
-    bar: &ProgressBar,
-) -> Result<Option<v1::Receipt>, Failure> {
-    let (total, mut receipt) = (fresh.len(), None);
-    for secrets in split_into_calls(fresh) {
-        let request = v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() };
-        let reply = client.create_secrets(request).await.map_err(|error| {
-            let failure = Failure::from(error);
-            let advice = match rows.len() {
-                0 => "nothing was written".to_owned(),
-                written => format!("{written} of {total} new secrets were written. Run the same command with --update to continue"),
-            };
-            Failure::with_code(failure.code(), format!("{failure}\n  {advice}"))
-        })?;
-        rows.extend(reply.secrets.into_iter().map(|secret| make_row(secret, Action::Create)));
-        receipt = reply.receipt.or(receipt);
-        bar.set_position(rows.len() as u64);
-    }
-    Ok(receipt)
-}
-
-/// Sets a new value only if the version is still the one that was seen. So a value that somebody else has set meanwhile is not overwritten.
-async fn set_value(
-    client: &Client,
-    store: &v1::StoreRef,
-    present: &BTreeMap<String, v1::Secret>,
-    entry: &Entry,
-) -> Result<(ImportRow, Option<v1::Receipt>), Failure> {
-    let seen = present.get(&entry.name).cloned().unwrap_or_default();
-    let reference = v1::SecretRef { account: store.account.clone(), store: seen.store_id, secret: seen.id };
-    let request = v1::SetValueRequest {
-        secret: Some(reference),
+/// The value is set only over the version that was seen. So a value that somebody else has set meanwhile is not overwritten.
+fn new_value(entry: &Entry, seen: &v1::Secret) -> v1::NewValue {
+    v1::NewValue {
+        secret: seen.id.clone(),
         value: entry.value.to_vec(),
         expect_version: Some(seen.current_version),
         // The new value gets the scopes that the file gives it. With the old ones, more consumers could read it than the file allows.
         scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
         comment: entry.comment.clone(),
-        ..Default::default()
-    };
-    let reply = client.set_value(request).await?;
-    Ok((make_row(reply.secret.unwrap_or_default(), Action::Set), reply.receipt))
+    }
 }
 
 fn make_row(secret: v1::Secret, action: Action) -> ImportRow {
@@ -416,18 +345,6 @@ fn print_rows(session: &Session, rows: &[ImportRow]) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn new_secrets_are_divided_by_number_and_size() {
-        let sizes = |values: Vec<usize>| {
-            let fresh = values.into_iter().map(|bytes| v1::NewSecret { value: vec![0; bytes], ..Default::default() }).collect();
-            split_into_calls(fresh).iter().map(Vec::len).collect::<Vec<_>>()
-        };
-        assert_eq!(sizes(vec![]), [0; 0]);
-        assert_eq!(sizes(vec![1; 1000]), [1000]);
-        assert_eq!(sizes(vec![1; 2001]), [1000, 1000, 1]);
-        assert_eq!(sizes(vec![CALL_BYTES_MAX / 2; 5]), [2, 2, 1]);
-    }
 
     #[test]
     fn token_of_a_cluster_from_the_environment_is_sent_to_that_cluster_alone() {

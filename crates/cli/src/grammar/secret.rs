@@ -188,9 +188,9 @@ pub enum SecretCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// Create all secrets of a file at once, or none.
+    /// Write all secrets of a file at once, or none.
     ///
-    /// With --from-api, names, scopes and comments come from another store.
+    /// With --update, services see either all old or all new values. With --from-api, names, scopes and comments come from another store.
     Import(ImportArgs),
 }
 
@@ -214,8 +214,12 @@ pub struct ImportArgs {
     pub store: String,
     /// Lines NAME=VALUE as in `.env` and `.dev.vars`, or JSON; `-` is stdin. With --from-api, the file has the values for the names that
     /// are found there
-    #[arg(value_name = "FILE", required_unless_present = "from_api")]
+    #[arg(value_name = "FILE", required_unless_present_any = ["from_api", "from_file"])]
     pub file: Option<PathBuf>,
+    /// Take the value of NAME from a file of its own, byte for byte. Repeat the option for secrets that belong together, such as a
+    /// certificate and its key
+    #[arg(long, value_name = "NAME=FILE", conflicts_with_all = ["file", "from_api", "form", "skip_empty"])]
+    pub from_file: Vec<String>,
     /// Set the file's format, if it cannot be detected from the start of the file
     #[arg(long = "as", value_name = "FORM", value_enum)]
     pub form: Option<FileForm>,
@@ -226,7 +230,7 @@ pub struct ImportArgs {
     /// Add this comment to the secrets that have none in the file
     #[arg(long, default_value = "", hide_default_value = true, allow_hyphen_values = true)]
     pub comment: String,
-    /// Give existing secrets a new value, after creating the others. Without this, the whole file is refused if any secret exists
+    /// Give existing secrets a new value, in the same change that creates the others. Without this, the whole file is refused if any secret exists
     #[arg(long)]
     pub update: bool,
     /// Leave out names without a value. Without this, the whole file is refused if any name has no value

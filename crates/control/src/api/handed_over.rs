@@ -40,6 +40,7 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
     let outcome = match request.operation.as_str() {
         "secrets.create" => encode_outcome(run_change(core, "secrets.create", call, decode(message)?, secrets::create).await),
         "secrets.set_value" => encode_outcome(run_change(core, "secrets.set_value", call, decode(message)?, secrets::set_value).await),
+        "secrets.set_values" => encode_outcome(run_change(core, "secrets.set_values", call, decode(message)?, secrets::set_values).await),
         "secrets.duplicate" => encode_outcome(run_change(core, "secrets.duplicate", call, decode(message)?, secrets::duplicate).await),
         REMOVE => encode_outcome(run_read(core, REMOVE, call, decode(message)?, cluster::remove).await),
         _ => return Err(malformed()),

@@ -95,6 +95,7 @@ pub const RPCS: &[(&str, Need)] = &[
     ("Receipts.WaitLive", Need::Known),
     ("Secrets.Create", Need::Of(CommandKind::CreateSecrets.operation())),
     ("Secrets.SetValue", Need::Of(CommandKind::SetValue.operation())),
+    ("Secrets.SetValues", Need::Of(CommandKind::SetValues.operation())),
     ("Secrets.Edit", Need::Of(CommandKind::EditSecret.operation())),
     ("Secrets.List", Need::Of(Operation::ReadMetadata)),
     ("Secrets.Show", Need::Of(Operation::ReadMetadata)),

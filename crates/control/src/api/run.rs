@@ -45,7 +45,7 @@ macro_rules! changes {
     };
 }
 
-changes! { true true: CreateSecretsRequest SetValueRequest }
+changes! { true true: CreateSecretsRequest SetValueRequest SetValuesRequest }
 changes! { false true: DuplicateSecretRequest }
 changes! { false false:
     CreateAccountRequest SetQuotaRequest CreateStoreRequest EditStoreRequest DeleteStoreRequest EditSecretRequest RaiseLevelRequest

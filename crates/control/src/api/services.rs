@@ -92,6 +92,7 @@ serve! { "stores" v1::stores_server::Stores {
 serve! { "secrets" v1::secrets_server::Secrets {
     change create(v1::CreateSecretsRequest) -> v1::CreateSecretsReply = secrets::create;
     change set_value(v1::SetValueRequest) -> v1::SetValueReply = secrets::set_value;
+    change set_values(v1::SetValuesRequest) -> v1::SetValuesReply = secrets::set_values;
     change edit(v1::EditSecretRequest) -> v1::EditSecretReply = secrets::edit;
     read list(v1::ListSecretsRequest) -> v1::ListSecretsReply = secrets::list;
     read show(v1::ShowSecretRequest) -> v1::Secret = secrets::show;

@@ -230,8 +230,17 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
 
 /// Finds the id of a secret in a store that is already known.
 pub(crate) fn id_in_store(state: &State, store: &ResolvedStore, secret: &IdOrName<SecretId, SecretName>) -> Result<SecretId, PublicError> {
+    secret_in_store(state, store, secret).map(|(id, _)| id)
+}
+
+/// Finds a secret in a store that is already known.
+pub(crate) fn secret_in_store(
+    state: &State,
+    store: &ResolvedStore,
+    secret: &IdOrName<SecretId, SecretName>,
+) -> Result<(SecretId, SecretRecord), PublicError> {
     let found = find_in_store(state, store.id, secret)?;
-    found.map(|(id, _)| id).ok_or_else(|| not_there("secret", format_args!("secret {secret} in store {}", store.record.name)))
+    found.ok_or_else(|| not_there("secret", format_args!("secret {secret} in store {}", store.record.name)))
 }
 
 /// Finds the account of a consumer. `apply` checks whether the consumer exists.

@@ -2,6 +2,8 @@
 //!
 //! A value is sealed while its command is planned, before anything is proposed. Its plaintext is wiped when the operation ends.
 
+mod together;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
@@ -16,6 +18,7 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
+pub(crate) use self::together::set_values;
 use super::{deleted, page_token, parse_page};
 use crate::{
     api::{call::Call, caller::Caller},
@@ -35,6 +38,28 @@ struct NewItem {
     scopes: SecretScopes,
     comment: Comment,
     value: Zeroizing<Vec<u8>>,
+}
+
+impl NewItem {
+    /// Parses the list that a request has under `field`.
+    fn parse_all(field: &str, messages: Vec<v1::NewSecret>) -> Result<Vec<Self>, FieldError> {
+        let parse = |(place, message)| {
+            let (parsed, value) = parse::new_secret(message).map_err(|error| error.under(format_args!("{field}[{place}]")))?;
+            Ok(Self { name: parsed.name, scopes: parsed.scopes, comment: parsed.comment, value: Zeroizing::new(value) })
+        };
+        messages.into_iter().enumerate().map(parse).collect()
+    }
+
+    /// Gives the secret an id, and seals its value.
+    fn seal(&self, core: &Core, state: &State, key: &SealingKey, store: StoreId, writer: Principal) -> Result<NewSecret, PublicError> {
+        let id = SecretId::from_bytes(core.entropy.id());
+        let value = key.seal(core, (store, id, &self.name), value_ids::generate(core, id, writer), &self.value)?;
+        Ok(NewSecret { id, name: self.name.clone(), scopes: scopes_for_level(state, self.scopes)?, comment: self.comment.clone(), value })
+    }
+
+    fn show_created(&self, core: &Core, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
+        show::created(core, store, &show::RequestedSecret { id, name: &self.name, scopes: self.scopes, comment: &self.comment }, written)
+    }
 }
 
 /// Finds the store, if the caller may change secrets in it.
@@ -67,17 +92,12 @@ fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes,
 }
 
 /// Refuses an empty list, and one that is too long for a command, before any work is done for it.
-fn check_count(items: usize, when_empty: &str) -> Result<(), FieldError> {
+fn check_count(field: &str, items: usize, when_empty: &str) -> Result<(), FieldError> {
     match items {
-        0 => Err(FieldError::new("secrets", when_empty)),
+        0 => Err(FieldError::new(field, when_empty)),
         1..=ITEMS_MAX => Ok(()),
-        items => Err(FieldError::too_large("secrets", format_args!("has {items} entries; one call takes at most {ITEMS_MAX}"))),
+        items => Err(FieldError::too_large(field, format_args!("has {items} entries; one call takes at most {ITEMS_MAX}"))),
     }
-}
-
-fn parse_new_item((place, message): (usize, v1::NewSecret)) -> Result<NewItem, FieldError> {
-    let (parsed, value) = parse::new_secret(message).map_err(|error| error.under(format_args!("secrets[{place}]")))?;
-    Ok(NewItem { name: parsed.name, scopes: parsed.scopes, comment: parsed.comment, value: Zeroizing::new(value) })
 }
 
 /// Adds a subject to the error, for programs: the name that is taken, or the number of secrets that the account may have.
@@ -108,25 +128,14 @@ async fn with_subject(core: &Core, call: &Call, target: &StoreTarget, names: &[S
 /// Creates secrets: all of them, or none.
 pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) -> Result<v1::CreateSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    check_count(message.secrets.len(), "is empty: name at least one secret")?;
-    let items = message.secrets.into_iter().enumerate().map(parse_new_item).collect::<Result<Vec<_>, _>>()?;
+    check_count("secrets", message.secrets.len(), "is empty: name at least one secret")?;
+    let items = NewItem::parse_all("secrets", message.secrets)?;
     let names: Vec<SecretName> = items.iter().map(|item| item.name.clone()).collect();
     let reminder = deleted::reminder(message.reminder);
     let find = |state: &State, caller: &Caller| changeable_store(state, caller, &target);
     let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
         let key = SealingKey::choose(&core, state, store.account, items.len())?;
-        let seal = |item: &NewItem| {
-            let id = SecretId::from_bytes(core.entropy.id());
-            let value = key.seal(&core, (store.id, id, &item.name), value_ids::generate(&core, id, writer), &item.value)?;
-            Ok(NewSecret {
-                id,
-                name: item.name.clone(),
-                scopes: scopes_for_level(state, item.scopes)?,
-                comment: item.comment.clone(),
-                value,
-            })
-        };
-        let items = items.iter().map(seal).collect::<Result<Vec<_>, PublicError>>()?;
+        let items = items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<Vec<_>, _>>()?;
         let (account, store, new_dek) = (store.account, store.id, key.new_dek);
         Ok(if reminder == Reminder::default() {
             CommandBody::CreateSecrets { account, store, items, new_dek }
@@ -141,10 +150,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecre
     };
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let store = store.map_or(StoreId::from_bytes([0; 16]), |store| store.id);
-    let shown = |((id, _), item): ((SecretId, _), &NewItem)| {
-        let new = show::RequestedSecret { id, name: &item.name, scopes: item.scopes, comment: &item.comment };
-        show::created(&core, store, &new, reply.position)
-    };
+    let shown = |((id, _), item): ((SecretId, _), &NewItem)| item.show_created(&core, store, id, reply.position);
     let secrets = secrets.into_iter().zip(&items).map(shown).collect::<Result<_, _>>()?;
     Ok(v1::CreateSecretsReply { secrets, receipt: Some(reply.position.into()) })
 }
@@ -193,12 +199,30 @@ pub(crate) async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValue
     Ok(v1::SetValueReply { secret, version: version.get(), receipt: Some(reply.position.into()) })
 }
 
-/// Returns the current version if it already has this value. The value is not written again then. Otherwise a job that sets the same value
-/// every night would push out the versions that a rollback needs.
+/// Returns true if the secret's current version already has this value. The value is not written again then. Otherwise a job that sets the
+/// same value every night would push out the versions that a rollback needs.
 ///
 /// A caller who may write but not read could use this to guess a value. So values are compared only for callers who wrote the current one,
-/// or who could read it by binding it to a consumer of their own. If this check ends with an error, the value is written as usual, because
-/// the write recognises requests that were already answered.
+/// or who could read it by binding it to a consumer of their own.
+fn has_value(
+    core: &Core,
+    state: &State,
+    caller: &Caller,
+    store: &ResolvedStore,
+    (id, record): (SecretId, &SecretRecord),
+    value: &[u8],
+) -> bool {
+    let Some(current) = record.current_entry() else { return false };
+    let may_read = || {
+        caller.may(CommandKind::Bind.operation(), store.reach())
+            && caller.may(CommandKind::CreateConsumerToken.operation(), GrantScope::Account(store.account))
+    };
+    (value_ids::is_written_by(current.value_id, id, caller.principal()) || may_read())
+        && keys::open_value(core, state, id, record, current.value_id).is_ok_and(|held| held.expose() == value)
+}
+
+/// Returns the current version if it already has this value. If this check ends with an error, the value is written as usual, because the
+/// write recognises requests that were already answered.
 async fn find_equal_version(
     core: &Core,
     call: &Call,
@@ -207,21 +231,9 @@ async fn find_equal_version(
     value: &[u8],
 ) -> Result<Option<Version>, PublicError> {
     let compare = |state: &State, caller: &Caller| {
-        let secret = changeable_secret(state, caller, target)?;
-        let Some(current) = secret.record.current_entry() else { return Ok(None) };
-        if expect.is_some_and(|expect| expect != current.version) {
-            return Ok(None);
-        }
-        let may_read = || {
-            let account = GrantScope::Account(secret.store.account);
-            caller.may(CommandKind::Bind.operation(), secret.store.reach())
-                && caller.may(CommandKind::CreateConsumerToken.operation(), account)
-        };
-        if !value_ids::is_written_by(current.value_id, secret.id, caller.principal()) && !may_read() {
-            return Ok(None);
-        }
-        let is_same = keys::open_value(core, state, secret.id, &secret.record, current.value_id).is_ok_and(|held| held.expose() == value);
-        Ok(is_same.then_some(current.version))
+        let ResolvedSecret { store, id, record } = changeable_secret(state, caller, target)?;
+        let is_expected = expect.is_none_or(|expect| expect == record.current);
+        Ok((is_expected && has_value(core, state, caller, &store, (id, &record), value)).then_some(record.current))
     };
     // Check again on the newest state: this write may have to replace a newer value.
     match core.find(call, compare).await? {
@@ -292,7 +304,7 @@ pub(crate) async fn readers(core: Arc<Core>, call: Call, message: v1::ListReader
 /// Deletes secrets: all of them, or none.
 pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteSecretsRequest) -> Result<v1::DeleteSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    check_count(message.secrets.len(), "is empty: name the secrets to delete")?;
+    check_count("secrets", message.secrets.len(), "is empty: name the secrets to delete")?;
     let secrets = parse_each(message.secrets)?;
     let plan = |state: &State, caller: &Caller| {
         let store = changeable_store(state, caller, &target)?;

@@ -22,6 +22,7 @@ mod requests;
 mod rest;
 mod rest_bindings;
 mod snapshots;
+mod together;
 mod tokens;
 mod workers;
 mod writes;

@@ -5,7 +5,7 @@ use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
 use super::{Halt, Identity, View, operators};
 use crate::{
     AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, Grant, GrantScope, MemberRef,
-    Origin, Permission, Principal, Refusal, Reply, TokenHolder, TypedKey,
+    Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, TypedKey,
     limits::{GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord},
     state::{member_of, own_account},
@@ -43,7 +43,7 @@ pub(super) fn append_audit_entry(
         time: view.time,
         principal: describe_caller(view, identity, command)?,
         action: command.body.kind(),
-        target: AuditTarget { value_modified: result.is_ok() && modifies_value(&command.body), ..target },
+        target: AuditTarget { value_modified: result.as_ref().is_ok_and(|reply| modifies_value(&command.body, reply)), ..target },
         outcome: match result {
             Ok(reply) if let CommandBody::NoteCalls(notes) = &command.body => {
                 AuditOutcome::Noted { position: reply.position, notes: notes.clone() }
@@ -74,7 +74,10 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
     })
 }
 
-fn modifies_value(body: &CommandBody) -> bool {
+fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
+    if let ReplyBody::ValuesSet { modified, .. } = reply.body {
+        return modified;
+    }
     matches!(
         body,
         CommandBody::CreateSecrets { .. }
@@ -194,6 +197,10 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::MovePointer { account, store, secret, .. }
         | CommandBody::ResealValue { account, store, secret, .. } => {
             AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![*secret], ..none }
+        }
+        CommandBody::SetValues { account, store, values, create, .. } => {
+            let secrets = values.iter().map(|new| new.secret).chain(create.iter().map(|item| item.id)).collect();
+            AuditTarget { account: Some(*account), store: Some(*store), secrets, ..none }
         }
         CommandBody::DeleteSecrets { account, store, secrets, .. } => {
             AuditTarget { account: Some(*account), store: Some(*store), secrets: secrets.clone(), ..none }

@@ -152,6 +152,7 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         | CommandBody::EditStore { account, store, .. }
         | CommandBody::CreateSecrets { account, store, .. }
         | CommandBody::SetValue { account, store, .. }
+        | CommandBody::SetValues { account, store, .. }
         | CommandBody::EditSecret { account, store, .. }
         | CommandBody::DeleteSecrets { account, store, .. }
         | CommandBody::DuplicateSecret { account, store, .. }

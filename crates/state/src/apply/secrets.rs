@@ -1,5 +1,7 @@
 //! Secrets: their values, versions and pointers.
 
+use std::collections::BTreeSet;
+
 use types::{
     AccountId, Comment, FeatureLevel, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version,
     mutation::{self, Mutation},
@@ -7,7 +9,7 @@ use types::{
 
 use super::{Halt, Verdict, View, deks, refuse, reminders};
 use crate::{
-    CommandKind, NewDek, NewSecret, PointerMove, RefusalKind, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, TypedKey,
+    CommandKind, NewDek, NewSecret, NewValue, PointerMove, RefusalKind, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, TypedKey,
     limits::{ITEMS_MAX, VERSIONS_MAX},
     record::{SecretRecord, ValueRecord, VersionEntry},
 };
@@ -65,17 +67,21 @@ pub(super) fn create(
     new_dek: Option<&NewDek>,
 ) -> Verdict<ReplyBody> {
     view.store(account, store)?;
-    if items.is_empty() || items.len() > ITEMS_MAX {
-        let message = format!("{} secrets in one command; 1 to {ITEMS_MAX} are allowed", items.len());
-        return refuse(RefusalKind::InvalidArgument, message);
-    }
+    check_count(items.len())?;
     reserve_quota(view, account, items.len())?;
     deks::install_if_new(view, account, new_dek)?;
-    let mut secrets = Vec::with_capacity(items.len());
-    for item in items {
-        secrets.push((item.id, insert(view, account, store, item)?));
+    Ok(ReplyBody::SecretsCreated { secrets: insert_all(view, account, store, items)? })
+}
+
+fn check_count(secrets: usize) -> Verdict<()> {
+    if secrets == 0 || secrets > ITEMS_MAX {
+        return refuse(RefusalKind::InvalidArgument, format!("{secrets} secrets in one command; 1 to {ITEMS_MAX} are allowed"));
     }
-    Ok(ReplyBody::SecretsCreated { secrets })
+    Ok(())
+}
+
+fn insert_all(view: &mut View<'_>, account: AccountId, store: StoreId, items: &[NewSecret]) -> Verdict<Vec<(SecretId, Version)>> {
+    items.iter().map(|item| Ok((item.id, insert(view, account, store, item)?))).collect()
 }
 
 /// Counts new secrets, if the account's quota has room for them.
@@ -197,6 +203,43 @@ pub(super) fn edit_with_reminder(view: &mut View<'_>, at: SecretRef, change: &Ed
     Ok(reply)
 }
 
+/// Gives secrets new values and creates others. Each follows the rules of its own command, and one refusal discards them all.
+pub(super) fn set_values(
+    view: &mut View<'_>,
+    (account, store): (AccountId, StoreId),
+    values: &[NewValue],
+    create: &[NewSecret],
+    new_dek: Option<&NewDek>,
+) -> Verdict<ReplyBody> {
+    view.store(account, store)?;
+    check_count(values.len() + create.len())?;
+    // An account that is over its quota may still change the secrets that it has.
+    if !create.is_empty() {
+        reserve_quota(view, account, create.len())?;
+    }
+    deks::install_if_new(view, account, new_dek)?;
+    let (mut seen, mut versions, mut modified) = (BTreeSet::new(), Vec::with_capacity(values.len()), !create.is_empty());
+    for new in values {
+        let at = SecretRef { account, store, secret: new.secret };
+        let record = find_secret(view, at)?;
+        if !seen.insert(new.secret) {
+            return refuse(RefusalKind::InvalidArgument, format!("{} is named twice; give each secret one value", record.name));
+        }
+        let change = Edit { scopes: new.scopes, comment: new.comment.clone() };
+        let version = if new.same_as == Some(record.current) {
+            check_expected_version(&record, new.expect)?;
+            edit(view, at, &change)?;
+            record.current
+        } else {
+            modified = true;
+            set_value(view, at, &new.value, new.expect, Stage::Current, &change)?
+        };
+        versions.push((new.secret, version));
+    }
+    Ok(ReplyBody::ValuesSet { values: versions, created: insert_all(view, account, store, create)?, modified })
+}
+
+/// Adds a version, and returns its number.
 pub(super) fn set_value(
     view: &mut View<'_>,
     at: SecretRef,
@@ -204,7 +247,7 @@ pub(super) fn set_value(
     expect: Option<Version>,
     stage: Stage,
     edit: &Edit,
-) -> Verdict<ReplyBody> {
+) -> Verdict<Version> {
     let mut record = find_secret(view, at)?;
     check_expected_version(&record, expect)?;
     apply_edit(view, &mut record, edit)?;
@@ -222,7 +265,7 @@ pub(super) fn set_value(
     prune_versions(view, at, &mut record);
     view.put(at.key(), &record);
     reminders::update_due_time(view, at, &record)?;
-    Ok(ReplyBody::ValueSet { version })
+    Ok(version)
 }
 
 /// Drops the candidate, if there is one. If it was never live, its value may have been staged by mistake. So delete it, because

@@ -52,6 +52,20 @@ pub struct NewSecret {
     pub value: SealedInput,
 }
 
+/// A new current value for an existing secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewValue {
+    pub secret: SecretId,
+    pub value: SealedInput,
+    /// The proposer found the same plaintext in this version. If it is still the current one, the secret gets no new version.
+    pub same_as: Option<Version>,
+    /// The command is refused if this is not the current version.
+    pub expect: Option<Version>,
+    /// `None` leaves the scopes as they are, and likewise the comment.
+    pub scopes: Option<SecretScopes>,
+    pub comment: Option<Comment>,
+}
+
 /// Decides whether a new value is served at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
@@ -541,6 +555,8 @@ pub enum CommandBody {
     EditWorker { account: AccountId, worker: WorkerName, tags: Option<Vec<String>>, routes: Option<Vec<String>> },
     /// Changes the limits of an account for workers.
     EditWorkerLimits { account: AccountId, edit: WorkerLimitsEdit },
+    /// Gives secrets new values and creates others, all in one change set or not at all. Since feature level 8.
+    SetValues { account: AccountId, store: StoreId, values: Vec<NewValue>, create: Vec<NewSecret>, new_dek: Option<NewDek> },
 }
 
 impl fmt::Debug for CommandBody {

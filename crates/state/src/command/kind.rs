@@ -106,6 +106,7 @@ kinds! {
     DeleteWorker = 68, "delete-worker", level 7, needs DeployWorkers;
     EditWorker = 69, "edit-worker", level 7, needs DeployWorkers;
     EditWorkerLimits = 70, "edit-worker-limits", level 7, needs SetQuota;
+    SetValues = 71, "set-values", level 8, needs ManageSecrets;
 }
 
 impl CommandKind {
@@ -182,6 +183,7 @@ impl CommandBody {
             Self::DeleteWorker { .. } => CommandKind::DeleteWorker,
             Self::EditWorker { .. } => CommandKind::EditWorker,
             Self::EditWorkerLimits { .. } => CommandKind::EditWorkerLimits,
+            Self::SetValues { .. } => CommandKind::SetValues,
         }
     }
 }

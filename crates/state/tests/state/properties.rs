@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use proptest::{collection::vec, prelude::*};
 use state::{
-    ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, JobId, KekStep, Key, LimitsEdit, PointerMove, Principal, Propagated, ReminderEdit,
-    ReportedRead, SealStatement, Stage, State, TypedKey, bucket_hash, bucket_of,
+    ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, JobId, KekStep, Key, LimitsEdit, NewValue, PointerMove, Principal, Propagated,
+    ReminderEdit, ReportedRead, SealStatement, Stage, State, TypedKey, bucket_hash, bucket_of,
     record::{BoundTo, DeletedRecord},
     root_of_buckets,
 };
@@ -65,6 +65,12 @@ fn body(world: &mut World, step: Step) -> CommandBody {
                 items: vec![new_secret(one, ["workers", "workers,access", "containers", "store"][usize::from(a % 4)], value)],
                 new_dek: brings.then_some(brought),
             }
+        }
+        10 if b % 2 == 0 => {
+            let same_as = Some(Version::new(u64::from(a % 3)));
+            let values = vec![NewValue { secret: secret(one), value, same_as, expect: None, scopes: None, comment: None }];
+            let create = (a % 2 == 0).then(|| new_secret(two, "workers", sealed(world.value_id(), key, 16))).into_iter().collect();
+            CommandBody::SetValues { account: owner, store: shelf, values, create, new_dek: None }
         }
         8..=10 => CommandBody::SetValue {
             account: owner,

@@ -8,6 +8,7 @@
 mod arguments;
 mod entries;
 mod looks;
+mod values;
 
 use std::{collections::BTreeMap, error::Error, fmt::Write as _};
 
@@ -47,6 +48,7 @@ macro_rules! scripts {
 scripts! {
     accounts_and_stores;
     secrets_and_versions;
+    values_together;
     pointers;
     bindings;
     consumers_and_tokens;
@@ -138,6 +140,7 @@ impl Script {
             "create-secrets" => self.create_secrets(args)?,
             "fill" => self.fill(args)?,
             "set-value" => self.set_value(args)?,
+            "set-values" => self.set_values(args)?,
             "edit-secret" => {
                 let ((account, store), secret) = (args.at()?, secret(&args.next()?));
                 let scopes = args.key("scopes").map(|names| scopes(&names));

@@ -120,6 +120,10 @@ fn secrets() -> Vec<Call> {
             let (secret, value) = (place.secret(), b"other".to_vec());
             v1::SetValueRequest { secret, value, expect_version: Some(999), ..Default::default() }.encode_to_vec()
         }),
+        call("Secrets.SetValues", |place, _| {
+            let new = v1::NewValue { secret: TAKEN.into(), value: b"other".to_vec(), expect_version: Some(999), ..Default::default() };
+            v1::SetValuesRequest { store: place.store(), values: vec![new], ..Default::default() }.encode_to_vec()
+        }),
         call("Secrets.Edit", |place, _| {
             v1::EditSecretRequest { secret: place.secret(), comment: Some("the same".into()), ..Default::default() }.encode_to_vec()
         }),

@@ -1,0 +1,182 @@
+//! Sends the secrets of an import to the cluster, as one change where that is possible.
+//!
+//! It is not possible if the file is larger than a change set, or if the cluster is too old. Services may then see old and new values side
+//! by side, so both cases print a warning, even with `--quiet`.
+
+use client::{Client, ClientError};
+use indicatif::{ProgressBar, ProgressStyle};
+use wire::{ErrorKind, v1};
+
+use super::{Action, ImportRow, Session, make_row, print_rows};
+use crate::Failure;
+
+/// One call writes at most so many secrets, with so many bytes in their values. Their records then fit into one change set.
+const CALL_SECRETS_MAX: usize = 1000;
+const CALL_BYTES_MAX: usize = 4 << 20;
+
+/// Divides secrets among as few calls as their order allows. The new secrets come first.
+pub(super) fn split_into_calls(store: &v1::StoreRef, fresh: Vec<v1::NewSecret>, values: Vec<v1::NewValue>) -> Vec<v1::SetValuesRequest> {
+    let empty = || v1::SetValuesRequest { store: Some(store.clone()), ..Default::default() };
+    let (mut calls, mut call, mut bytes) = (Vec::new(), empty(), 0);
+    let mut make_room = |call: &mut v1::SetValuesRequest, value: &[u8]| {
+        if count_secrets(call) == CALL_SECRETS_MAX || bytes + value.len() > CALL_BYTES_MAX {
+            calls.push(std::mem::replace(call, empty()));
+            bytes = 0;
+        }
+        bytes += value.len();
+    };
+    for secret in fresh {
+        make_room(&mut call, &secret.value);
+        call.create.push(secret);
+    }
+    for new in values {
+        make_room(&mut call, &new.value);
+        call.values.push(new);
+    }
+    calls.push(call);
+    calls
+}
+
+fn count_secrets(call: &v1::SetValuesRequest) -> usize {
+    call.create.len() + call.values.len()
+}
+
+pub(super) fn warn_if_split(session: &Session, calls: &[v1::SetValuesRequest]) {
+    if calls.len() > 1 {
+        session.out.warn(&format!(
+            "warning: this import takes {} changes, because one holds at most {CALL_SECRETS_MAX} secrets and {} MiB of values. Services may see a part of it before the rest. Import secrets that must change together from a smaller file",
+            calls.len(),
+            CALL_BYTES_MAX >> 20
+        ));
+    }
+}
+
+/// Sends the calls in order, prints what was written, and returns the receipt of the last change.
+pub(super) async fn send_calls(
+    session: &Session,
+    client: &Client,
+    calls: Vec<v1::SetValuesRequest>,
+) -> Result<Option<v1::Receipt>, Failure> {
+    let total = calls.iter().map(count_secrets).sum();
+    let mut writer = Writer { session, client, total, rows: Vec::new(), receipt: None, bar: ProgressBar::hidden(), is_one_by_one: false };
+    if calls.len() > 1 {
+        writer.show_progress();
+    }
+    let sent = writer.send_all(calls).await;
+    writer.bar.finish_and_clear();
+    match sent {
+        Ok(()) => print_rows(session, &writer.rows).map(|()| writer.receipt),
+        Err(error) => {
+            if !writer.rows.is_empty() {
+                let _ = print_rows(session, &writer.rows);
+            }
+            Err(explain_failure(error, writer.rows.len(), total))
+        }
+    }
+}
+
+fn explain_failure(error: ClientError, written: usize, total: usize) -> Failure {
+    let is_unknown = matches!(error.kind(), ErrorKind::DeadlineExceeded | ErrorKind::Unavailable);
+    let advice = match (written, is_unknown) {
+        (0, false) => "nothing was written".to_owned(),
+        (0, true) => "the cluster did not confirm the change. Run the same command with --update to be sure".to_owned(),
+        _ => format!("{written} of {total} secrets are confirmed. Run the same command with --update to continue"),
+    };
+    let failure = Failure::from(error);
+    Failure::with_code(failure.code(), format!("{failure}\n  {advice}"))
+}
+
+/// An import under way.
+struct Writer<'a> {
+    session: &'a Session,
+    client: &'a Client,
+    total: usize,
+    /// These secrets are written.
+    rows: Vec<ImportRow>,
+    receipt: Option<v1::Receipt>,
+    bar: ProgressBar,
+    /// The cluster has said that it cannot change secrets together.
+    is_one_by_one: bool,
+}
+
+impl Writer<'_> {
+    async fn send_all(&mut self, calls: Vec<v1::SetValuesRequest>) -> Result<(), ClientError> {
+        for call in calls {
+            // Every cluster can create secrets together, or set a single value.
+            if call.values.is_empty() || count_secrets(&call) == 1 || self.is_one_by_one {
+                self.send_separately(call).await?;
+                continue;
+            }
+            match self.client.set_values(call.clone()).await {
+                Ok(reply) => {
+                    self.note_written(reply.created, Action::Create, None);
+                    self.note_written(reply.secrets, Action::Set, reply.receipt);
+                }
+                // A control node that is older than the call does not know it.
+                Err(error) if matches!(error.kind(), ErrorKind::Level | ErrorKind::Unsupported) => {
+                    self.begin_one_by_one();
+                    self.send_separately(call).await?;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_one_by_one(&mut self) {
+        self.bar.finish_and_clear();
+        self.session.out.warn(
+            "warning: the values change one by one, so services may see old and new ones side by side. Changing them together needs feature level 8: `cinnabar cluster level` shows what is missing",
+        );
+        self.is_one_by_one = true;
+        self.show_progress();
+    }
+
+    /// Creates the new secrets with one call, and then sets each value with a call of its own.
+    async fn send_separately(&mut self, call: v1::SetValuesRequest) -> Result<(), ClientError> {
+        let v1::SetValuesRequest { store, values, create, .. } = call;
+        if !create.is_empty() {
+            let request = v1::CreateSecretsRequest { store: store.clone(), secrets: create, ..Default::default() };
+            let reply = self.client.create_secrets(request).await?;
+            self.note_written(reply.secrets, Action::Create, reply.receipt);
+        }
+        let v1::StoreRef { account, store } = store.unwrap_or_default();
+        for v1::NewValue { secret, value, expect_version, comment, scopes } in values {
+            let secret = Some(v1::SecretRef { account: account.clone(), store: store.clone(), secret });
+            let request = v1::SetValueRequest { secret, value, expect_version, comment, scopes, ..Default::default() };
+            let reply = self.client.set_value(request).await?;
+            self.note_written(vec![reply.secret.unwrap_or_default()], Action::Set, reply.receipt);
+        }
+        Ok(())
+    }
+
+    fn note_written(&mut self, secrets: Vec<v1::Secret>, action: Action, receipt: Option<v1::Receipt>) {
+        self.rows.extend(secrets.into_iter().map(|secret| make_row(secret, action)));
+        self.receipt = receipt.or(self.receipt);
+        self.bar.set_position(self.rows.len() as u64);
+    }
+
+    fn show_progress(&mut self) {
+        let style = ProgressStyle::with_template("{pos} of {len} secrets written {wide_bar}");
+        let style = style.unwrap_or_else(|_| ProgressStyle::default_bar());
+        self.bar = self.session.out.show_progress(|| ProgressBar::new(self.total as u64).with_style(style));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_divided_by_number_and_size() {
+        let sizes = |fresh: usize, known: usize, bytes: usize| {
+            let fresh = vec![v1::NewSecret { value: vec![0; bytes], ..Default::default() }; fresh];
+            let values = vec![v1::NewValue { value: vec![0; bytes], ..Default::default() }; known];
+            let calls = split_into_calls(&v1::StoreRef::default(), fresh, values);
+            calls.iter().map(|call| (call.create.len(), call.values.len())).collect::<Vec<_>>()
+        };
+        assert_eq!(sizes(400, 600, 1), [(400, 600)]);
+        assert_eq!(sizes(1001, 1000, 1), [(1000, 0), (1, 999), (0, 1)]);
+        assert_eq!(sizes(1, 4, CALL_BYTES_MAX / 2), [(1, 1), (0, 2), (0, 1)]);
+    }
+}

@@ -1,0 +1,117 @@
+//! Changes secrets that belong together, such as a certificate and its key, with one command.
+//!
+//! Every value is sealed, even one that its secret has already. `apply` leaves it out only if the version that was compared is still the
+//! current one. Otherwise a write in between could leave half of the secrets with somebody else's values.
+
+use std::sync::Arc;
+
+use state::{CommandBody, CommandKind, NewValue, Principal, ReplyBody, State};
+use types::{Comment, SecretId, SecretName, SecretScopes, StoreId, Version};
+use wire::{
+    ErrorKind, PublicError,
+    parse::{self, FieldError, IdOrName, StoreTarget},
+    v1,
+};
+use zeroize::Zeroizing;
+
+use super::{NewItem, changeable_store, check_count, has_value};
+use crate::{
+    api::{call::Call, caller::Caller},
+    core::Core,
+    error::{damaged, unexpected},
+    keys::SealingKey,
+    operations::{
+        resolve::{self, ResolvedStore, parse_required},
+        show, value_ids,
+        write::commit,
+    },
+};
+
+/// A new value as the request has it. It is wiped when this is dropped.
+struct WantedValue {
+    secret: IdOrName<SecretId, SecretName>,
+    value: Zeroizing<Vec<u8>>,
+    expect: Option<Version>,
+    scopes: Option<SecretScopes>,
+    comment: Option<Comment>,
+}
+
+/// The secret that a [`WantedValue`] is for.
+struct FoundSecret {
+    id: SecretId,
+    name: SecretName,
+    /// This version has the value already.
+    same_as: Option<Version>,
+}
+
+/// Gives secrets new values and creates others: all of them, or none.
+pub(crate) async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) -> Result<v1::SetValuesReply, PublicError> {
+    let target: StoreTarget = parse_required("store", message.store)?;
+    check_count("values", message.values.len() + message.create.len(), "is empty: name at least one secret")?;
+    let parse = |(place, new)| parse_value(new).map_err(|error| error.under(format_args!("values[{place}]")));
+    let wanted = message.values.into_iter().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
+    let items = NewItem::parse_all("create", message.create)?;
+
+    let find = |state: &State, caller: &Caller| {
+        let store = changeable_store(state, caller, &target)?;
+        check_level(state)?;
+        let found = wanted.iter().map(|new| find_secret(&core, state, caller, &store, new)).collect::<Result<Vec<_>, _>>()?;
+        Ok((store, found))
+    };
+    let plan = |state: &State, writer: Principal, (store, found): &(ResolvedStore, Vec<FoundSecret>)| {
+        let key = SealingKey::choose(&core, state, store.account, wanted.len() + items.len())?;
+        let seal = |(new, FoundSecret { id, name, same_as }): (&WantedValue, &FoundSecret)| {
+            let value = key.seal(&core, (store.id, *id, name), value_ids::generate(&core, *id, writer), &new.value)?;
+            Ok(NewValue { secret: *id, value, same_as: *same_as, expect: new.expect, scopes: new.scopes, comment: new.comment.clone() })
+        };
+        let values = wanted.iter().zip(found).map(seal).collect::<Result<_, PublicError>>()?;
+        let create = items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<_, _>>()?;
+        Ok(CommandBody::SetValues { account: store.account, store: store.id, values, create, new_dek: key.new_dek })
+    };
+    let (found, reply) = commit(&core, &call, find, plan).await?;
+    let ReplyBody::ValuesSet { values, created, .. } = reply.body else { return Err(unexpected()) };
+
+    let store = match found {
+        Some((store, _)) => store.id,
+        // This is a retry, and something was deleted since the first attempt. The other secrets are still shown as they are.
+        None => {
+            let found = core.find(&call, |state, caller| changeable_store(state, caller, &target)).await;
+            found.map_or(StoreId::from_bytes([0; 16]), |store| store.id)
+        }
+    };
+    let secrets = values.into_iter().map(|(id, version)| show::secret_at_version(&core, store, id, reply.position, version));
+    let created = created.into_iter().zip(&items).map(|((id, _), item)| item.show_created(&core, store, id, reply.position));
+    Ok(v1::SetValuesReply {
+        secrets: secrets.collect::<Result<_, _>>()?,
+        created: created.collect::<Result<_, _>>()?,
+        receipt: Some(reply.position.into()),
+    })
+}
+
+fn parse_value(message: v1::NewValue) -> Result<WantedValue, FieldError> {
+    let value = Zeroizing::new(message.value);
+    parse::value("value", &value)?;
+    Ok(WantedValue {
+        secret: IdOrName::parse("secret", message.secret)?,
+        value,
+        expect: message.expect_version.map(Version::new),
+        scopes: message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?,
+        comment: message.comment.map(|text| parse::name("comment", text)).transpose()?,
+    })
+}
+
+/// Keeps the command out of the log while older nodes may be running. They would stop at a command that they do not know.
+fn check_level(state: &State) -> Result<(), PublicError> {
+    let (needed, level) = (CommandKind::SetValues.level(), state.feature_level().map_err(damaged)?);
+    if level < needed {
+        let message = format!("changing secrets together needs feature level {needed}, but the cluster is at level {level}");
+        return Err(PublicError::new(ErrorKind::Level, message));
+    }
+    Ok(())
+}
+
+fn find_secret(core: &Core, state: &State, caller: &Caller, store: &ResolvedStore, new: &WantedValue) -> Result<FoundSecret, PublicError> {
+    let (id, record) = resolve::secret_in_store(state, store, &new.secret)?;
+    let same_as = has_value(core, state, caller, store, (id, &record), &new.value).then_some(record.current);
+    Ok(FoundSecret { id, name: record.name, same_as })
+}
