@@ -11,6 +11,7 @@
 pub(crate) mod api;
 mod env;
 mod json;
+pub(crate) mod locked;
 
 use std::{collections::BTreeMap, path::Path, time::Duration};
 
@@ -69,7 +70,13 @@ pub(crate) struct ReadOptions {
 pub(crate) fn read(path: &Path, reading: ReadOptions, timeout: Duration) -> Result<Vec<Entry>, Failure> {
     let bytes = value::read_file(path, timeout)?;
     let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
-    parse(&bytes, reading).map_err(|faults| refuse_file(&shown, &faults))
+    parse(&bytes, reading).map_err(|faults| {
+        let refusal = refuse_file(&shown, &faults);
+        match locked::explain_locked_file(&bytes) {
+            Some(cause) => Failure::usage(format!("{refusal}\n  {cause}")),
+            None => refusal,
+        }
+    })
 }
 
 /// Reads values that each have a file of their own, such as a certificate and its key. Each of `pairs` is `NAME=FILE`. `say` receives

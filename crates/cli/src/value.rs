@@ -12,7 +12,7 @@ use runtime::OsEntropy;
 use types::{is_visible, prefixes};
 use zeroize::Zeroizing;
 
-use crate::{Failure, SourceArgs, arguments::explain_unreadable};
+use crate::{Failure, SourceArgs, arguments::explain_unreadable, import::locked};
 
 /// Read at most this many bytes: the longest value, a line break of two bytes, and one byte more. So a value that is too long is refused,
 /// never cut.
@@ -30,7 +30,11 @@ pub(crate) fn read_or_generate(
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
     match arguments.generate {
         Some(length) => Ok(generate_value(length.into())),
-        None => read_secret(arguments.file.as_deref(), arguments.raw, prompt, timeout, say),
+        None => read_secret(arguments.file.as_deref(), arguments.raw, prompt, timeout, &say).inspect(|value| {
+            if let Some(tool) = locked::find_tool(value) {
+                say(&format!("the value seems to be still {}. It is stored as it is", tool.state));
+            }
+        }),
     }
 }
 

@@ -42,6 +42,14 @@ async fn certificate_and_key_change_together_or_not_at_all() {
     assert_eq!(cli.ok(&["secret", "show", "default/CERT", "--format", "json"]).await.json()["version"], 2);
     cli.expect(3, &["secret", "show", "default/FRESH"]).await;
 
+    let reference = b"CERT=op://prod/tls/cert\n";
+    let locked = cli.pipe(reference, &["secret", "import", "default", "-", "--update"]).await;
+    assert!(locked.code == 2 && locked.stderr.contains("op inject"), "{locked:?}");
+    assert_eq!(
+        cli.pipe(reference, &["secret", "import", "default", "-", "--update", "--yes", "--format", "json"]).await.json()[0]["version"],
+        3
+    );
+
     for misplaced in ["KEY=s3cret", "s3cret", "s3cret=="] {
         let run = cli.expect(2, &["secret", "import", "default", "--from-file", misplaced]).await;
         assert!(!run.stderr.contains("s3cret"), "{run:?}");

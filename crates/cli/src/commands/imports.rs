@@ -59,7 +59,7 @@ impl Action {
 pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArgs) -> Result<(), Failure> {
     if !arguments.from_file.is_empty() {
         let entries = import::read_value_files(&arguments.from_file, session.global.timeout, |said| session.out.say(said))?;
-        check_options(&arguments, &entries)?;
+        check_import(&arguments, &entries)?;
         return import_entries(session, client, &arguments, entries).await;
     }
     let source = match &arguments.from_api {
@@ -74,7 +74,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         (None, Some(entries)) => entries,
         (None, None) => return Err(Failure::usage("name a file, or - for stdin")),
     };
-    check_options(&arguments, &entries)?;
+    check_import(&arguments, &entries)?;
     for Entry { name, value, .. } in &entries {
         if let Some(warning) = value::find_hidden_part(value) {
             session.out.say(&format!("{name}: {warning}. It is stored as it is"));
@@ -90,8 +90,11 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
     import_entries(session, client, &arguments, entries).await
 }
 
-/// Checks the scopes and the comment of the command line, and the scopes of the secrets. So a dry run finds their faults too.
-fn check_options(arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failure> {
+/// Checks the scopes and the comment of the command line, and the values and scopes of the secrets. So a dry run finds their faults too.
+fn check_import(arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failure> {
+    if !arguments.yes {
+        import::locked::refuse_locked_values(entries)?;
+    }
     wire::parse::new_scopes("scopes", &arguments.scopes).map_err(|error| Failure::usage(format!("--scope: {}", error.reason)))?;
     types::Comment::new(arguments.comment.as_str()).map_err(|error| Failure::usage(format!("--comment: {error}")))?;
     for entry in entries {

@@ -239,7 +239,7 @@ pub struct ImportArgs {
     /// Show what would be done, by name, and write nothing
     #[arg(long)]
     pub dry_run: bool,
-    /// Do not ask, even if the file looks like one secret
+    /// Import the file even if it looks like one secret, or like values that another tool has to decrypt or look up
     #[arg(long)]
     pub yes: bool,
     /// Take names, scopes and comments from the store behind this API, such as https://HOST/client/v4. No such API returns values

@@ -1,0 +1,121 @@
+//! Recognises texts that another tool still has to decrypt or look up, such as `ENC[AES256_GCM,…]` and `op://prod/db/password`.
+//!
+//! Such a file looks like any other. If it were imported, every service would get the ciphertext or the reference as its password. Only
+//! marks that a tool writes at the start of a value or file count, so a real password is hardly ever taken for one.
+
+use super::Entry;
+use crate::{Failure, words::join_first};
+
+/// A tool whose output is not the secret yet.
+pub(crate) struct Tool {
+    /// Its values or files begin with one of these.
+    marks: &'static [&'static str],
+    /// Completes "the value is …".
+    pub(crate) state: &'static str,
+    /// This command prints the file with the real values.
+    unlock: Option<&'static str>,
+}
+
+const fn tool(marks: &'static [&'static str], state: &'static str, unlock: Option<&'static str>) -> Tool {
+    Tool { marks, state, unlock }
+}
+
+const TOOLS: &[Tool] = &[
+    tool(&["ENC[AES256_GCM,"], "encrypted by sops", Some("sops decrypt FILE")),
+    // The ciphertext begins with a public key, whose first byte is `B` in Base64.
+    tool(&["encrypted:B"], "encrypted by dotenvx", Some("dotenvx get -f FILE")),
+    tool(&["EJ[1:"], "encrypted by ejson", Some("ejson decrypt FILE")),
+    tool(&["ENC[PKCS7,", "ENC[GPG,"], "encrypted by eyaml", Some("eyaml decrypt --file FILE")),
+    tool(&["$ANSIBLE_VAULT;"], "encrypted by Ansible Vault", Some("ansible-vault view FILE")),
+    tool(&["age-encryption.org/v1", "-----BEGIN AGE ENCRYPTED FILE-----"], "encrypted by age", Some("age --decrypt -i KEY FILE")),
+    tool(&["-----BEGIN PGP MESSAGE-----"], "encrypted by GnuPG", Some("gpg --decrypt FILE")),
+    tool(&["\0GITCRYPT\0"], "encrypted by git-crypt", None),
+    tool(&["Salted__", "U2FsdGVkX1"], "encrypted by `openssl enc`", None),
+    tool(&["ENC(", "{cipher}"], "encrypted for Spring", None),
+    tool(&["op://", "{{ op://", "{{op://"], "a reference to 1Password", Some("op inject --in-file FILE")),
+    tool(&["vault:v1:", "vault:v2:", "vault:secret/", "vault:kv/"], "encrypted by Vault, or a reference to it", None),
+    tool(&["ref+vault://", "ref+aws", "ref+gcp", "ref+azure", "ref+sops://", "ref+op://"], "a reference for vals", None),
+    tool(&["{{resolve:"], "a reference to a secret at AWS", None),
+    tool(&["@Microsoft.KeyVault("], "a reference to Azure Key Vault", None),
+    tool(&["sm://", "berglas://"], "a reference to a secret at Google Cloud", None),
+    tool(&["keeper://"], "a reference to Keeper", None),
+];
+
+/// A message names at most this many secrets.
+const NAMES_SHOWN: usize = 5;
+
+/// Returns the tool whose mark stands at the start of a value or a file.
+pub(crate) fn find_tool(text: &[u8]) -> Option<&'static Tool> {
+    // A file for `docker run` keeps its quotes in the value.
+    let start = text.iter().position(|byte| !b" \t\r\n\"'".contains(byte))?;
+    TOOLS.iter().find(|tool| tool.marks.iter().any(|mark| text[start..].starts_with(mark.as_bytes())))
+}
+
+impl Tool {
+    fn describe_way_out(&self) -> String {
+        match self.unlock {
+            Some(command) => format!("Import the real values: `{command} | cinnabar secret import STORE -`"),
+            None => "Let that tool print the real values, and pipe them to `cinnabar secret import STORE -`".to_owned(),
+        }
+    }
+}
+
+/// Refuses secrets of which any is not a real value yet.
+pub(crate) fn refuse_locked_values(entries: &[Entry]) -> Result<(), Failure> {
+    let Some(tool) = entries.iter().find_map(|entry| find_tool(&entry.value)) else { return Ok(()) };
+    let is_of_tool = |entry: &&Entry| find_tool(&entry.value).is_some_and(|found| found.state == tool.state);
+    let names: Vec<_> = entries.iter().filter(is_of_tool).map(|entry| entry.name.clone()).collect();
+    Err(Failure::usage(format!(
+        "nothing was done, because the value of {} is still {}. {}. To store such values as they are, add --yes",
+        join_first(&names, NAMES_SHOWN),
+        tool.state,
+        tool.describe_way_out()
+    )))
+}
+
+/// Explains a file that cannot be parsed because it is encrypted as a whole, or has a tool's marks where they are not valid.
+pub(super) fn explain_locked_file(bytes: &[u8]) -> Option<String> {
+    let values = bytes.split(|byte| *byte == b'\n').flat_map(|line| {
+        let separators = line.iter().enumerate().filter(|(_, byte)| b"=:".contains(byte));
+        separators.map(move |(place, _)| &line[place + 1..])
+    });
+    let tool = std::iter::once(bytes).chain(values).find_map(find_tool)?;
+    Some(format!("What it holds seems to be still {}. {}", tool.state, tool.describe_way_out()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::import::{ReadOptions, parse};
+
+    const SOPS: &str = "ENC[AES256_GCM,data:c2VjcmV0,iv:BBBB=,tag:CCCC==,type:str]";
+
+    fn find_refusal(file: &str) -> Option<String> {
+        match parse(file.as_bytes(), ReadOptions::default()) {
+            Ok(entries) => refuse_locked_values(&entries).err().map(|refusal| refusal.to_string()),
+            Err(_) => explain_locked_file(file.as_bytes()),
+        }
+    }
+
+    #[test]
+    fn encrypted_values_and_references_are_refused_with_their_tool_and_without_their_text() {
+        for (file, way_out) in [
+            (format!("PORT_unencrypted=80\nDB={SOPS}\nsops_version=3.13.1\n"), "sops decrypt"),
+            (format!(r#"{{"DB": "{SOPS}", "sops": {{"mac": "{SOPS}", "version": "3.13.1"}}}}"#), "sops decrypt"),
+            (format!("db:\n    password: {SOPS}\n"), "sops decrypt"),
+            ("DB=\"op://prod/c2VjcmV0/password\"\n".to_owned(), "op inject"),
+            ("DOTENV_PUBLIC_KEY=\"03ab\"\nDB=\"encrypted:BEc2VjcmV0\"\n".to_owned(), "dotenvx get"),
+            ("$ANSIBLE_VAULT;1.1;AES256\n6231\n".to_owned(), "ansible-vault view"),
+            ("-----BEGIN AGE ENCRYPTED FILE-----\nc2VjcmV0\n".to_owned(), "age --decrypt"),
+            ("\0GITCRYPT\0c2VjcmV0".to_owned(), "git-crypt"),
+        ] {
+            let refusal = find_refusal(&file).unwrap_or_else(|| panic!("accepted: {file}"));
+            assert!(refusal.contains(way_out) && !refusal.contains("c2VjcmV0"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn values_that_only_contain_a_mark_are_imported() {
+        assert_eq!(find_refusal("# was op://prod/db\nURL=https://shop://x\nNOTE='see op://prod/db'\nMODE=encrypted:yes\n"), None);
+    }
+}
