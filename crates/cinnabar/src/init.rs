@@ -6,7 +6,7 @@
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context as _, Result, bail};
-use cli::{ClusterInit, Context, Contexts, Failure, Global, Output};
+use cli::{ClusterInit, Context, Contexts, Destination, Failure, Global, Output};
 use enrol::{Layout, certificates_pem};
 use runtime::config::{self, ControlConfig};
 use seal::{OperatorToken, RecoveryKey};
@@ -22,15 +22,18 @@ const CONTEXT: &str = "default";
 pub(crate) fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let name = global.context.clone().unwrap_or_else(|| CONTEXT.to_owned());
-    let plan = Plan { config: &config, arguments, name: &name, account: global.account.clone() };
+    let recovery_file = arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
+    let out = recovery_file.as_ref().map_or(Output::new(global), |file| file.choose_output(Output::new(global)));
+    let plan = Plan { config: &config, arguments, recovery_file, name: &name, account: global.account.clone() };
     plan.check().map_err(misused)?;
-    plan.carry_out(Output::new(global))
+    plan.carry_out(out)
         .map_err(|error| Failure::failed(format!("{error:#}; nothing was founded: empty {} and try again", config.node.data_dir.display())))
 }
 
 struct Plan<'a> {
     config: &'a ControlConfig,
     arguments: &'a ClusterInit,
+    recovery_file: Option<Destination>,
     name: &'a str,
     account: Option<String>,
 }
@@ -52,14 +55,10 @@ impl Plan<'_> {
         if let Some(there) = own.into_iter().chain(&layout.signing_key).find(|file| file.exists()) {
             bail!("{} already exists: move it away, or name other files in [tls] and [keys]", there.display());
         }
-        match &self.arguments.recovery_key_file {
-            Some(file) if file.exists() => bail!("{} already exists: name a new file for the recovery key", file.display()),
-            None if !io::stdout().is_terminal() => {
-                bail!(
-                    "the recovery key is shown once, on a terminal: run this command in a terminal, or name a file for it with --recovery-key-file"
-                )
-            }
-            _ => {}
+        if self.recovery_file.is_none() && !io::stdout().is_terminal() {
+            bail!(
+                "the recovery key is shown once, on a terminal: run this command in a terminal, or name a file for it with --recovery-key-file"
+            );
         }
         if self.config.listen.grpc.port() == 0 && self.config.listen.advertise.is_none() {
             bail!("listen.grpc has port 0: choose a fixed port, because other nodes need to know it");
@@ -91,8 +90,10 @@ impl Plan<'_> {
     /// Gives the recovery key to the operator. This happens only once.
     fn hand_out_recovery_key(&self, recovery: &RecoveryKey, out: Output) -> Result<()> {
         let text = recovery.text();
-        if let Some(file) = &self.arguments.recovery_key_file {
-            return Ok(runtime::write_secret_file(file, format!("{}\n", text.expose()).as_bytes())?);
+        if let Some(destination) = &self.recovery_file {
+            let mut file = destination.open()?;
+            file.write(format!("{}\n", text.expose()).as_bytes())?;
+            return Ok(file.finish()?);
         }
         out.line("Recovery key, shown this once. Write it down and keep it offline: only this key can restore a lost cluster.\n")?;
         out.line(&format!("    {}\n", text.expose()))?;
@@ -132,8 +133,8 @@ impl Plan<'_> {
             "root key   {root}{}",
             if root_made { ": keep a copy offline, separate from your backups" } else { " (already existed)" }
         ))?;
-        if let Some(file) = &self.arguments.recovery_key_file {
-            out.line(&format!("recovery   {}: move it offline. Only this key can restore a lost cluster", file.display()))?;
+        if let Some(file) = &self.recovery_file {
+            out.line(&format!("recovery   {file}: move it offline. Only this key can restore a lost cluster"))?;
         }
         out.line(&format!(
             "signers    {}: store it with your backups. `snapshot verify --signers` uses it to prove that a backup is from this cluster",

@@ -3,7 +3,11 @@
 mod restore;
 mod way_in;
 
-use std::{fs::File, io, path::Path};
+use std::{
+    fs::File,
+    io::{self, IsTerminal, Read},
+    path::Path,
+};
 
 use archive::{ArchiveError, CheckedArchive, OpenedArchive, Origin};
 use cli::{Command, Failure, Global, Output, SnapshotCommand, SnapshotVerify};
@@ -66,9 +70,10 @@ struct ContentsReport {
 
 fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     let path = &arguments.file;
+    check_stdin_is_used_once([Some(path), arguments.recovery_key_file.as_ref(), arguments.key_file.as_ref()].into_iter().flatten())?;
     let key = match (&arguments.recovery_key_file, &arguments.key_file) {
         (Some(file), _) => Some(Opening::Recovery(read_recovery_key(Some(file), global)?.into())),
-        (None, Some(file)) => Some(Opening::Node(node_key(file)?.into())),
+        (None, Some(file)) => Some(Opening::Node(node_key(file, global)?.into())),
         (None, None) if arguments.signers.is_some() => {
             return Err(Failure::usage("--signers needs a key that opens the archive: add --recovery-key-file or --key-file"));
         }
@@ -200,10 +205,25 @@ impl Opening {
     }
 }
 
-/// Opens the archive for reading.
-fn open_archive(path: &Path) -> Result<io::BufReader<File>, Failure> {
-    let file = File::open(path).map_err(|error| Failure::usage(format!("cannot open {}: {error}", path.display())))?;
-    Ok(io::BufReader::with_capacity(1 << 20, file))
+fn is_stdin(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+fn check_stdin_is_used_once(files: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<(), Failure> {
+    if files.into_iter().filter(|file| is_stdin(file.as_ref())).count() > 1 {
+        return Err(Failure::usage("only one file can come from stdin: name the others, such as the key with --recovery-key-file FILE"));
+    }
+    Ok(())
+}
+
+/// Opens the archive for reading. It is read once from start to end, so it may come from a pipe.
+fn open_archive(path: &Path) -> Result<impl Read, Failure> {
+    let source: Box<dyn Read> = match is_stdin(path) {
+        true if io::stdin().is_terminal() => return Err(Failure::usage("stdin is a terminal: pipe the archive in, or name its file")),
+        true => Box::new(io::stdin()),
+        false => Box::new(File::open(path).map_err(|error| Failure::usage(format!("cannot open {}: {error}", path.display())))?),
+    };
+    Ok(io::BufReader::with_capacity(1 << 20, source))
 }
 
 fn explain_refusal(path: &Path, error: &ArchiveError) -> Failure {
@@ -213,12 +233,13 @@ fn explain_refusal(path: &Path, error: &ArchiveError) -> Failure {
         }
         _ => "",
     };
-    Failure::failed(format!("{}: {}{hint}", path.display(), types::with_causes(error)))
+    let name = if is_stdin(path) { Path::new("stdin") } else { path };
+    Failure::failed(format!("{}: {}{hint}", name.display(), types::with_causes(error)))
 }
 
 /// Reads the recovery key from a file of mode 0600, from stdin, or from a hidden prompt.
 pub(crate) fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
-    let text = match file.filter(|file| *file != Path::new("-")) {
+    let text = match file.filter(|file| !is_stdin(file)) {
         Some(file) => key_file("the recovery key", file)?,
         None => cli::value::read(None, "recovery key", global.timeout)?,
     };
@@ -235,8 +256,9 @@ fn key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
     read.map(Zeroizing::new)
 }
 
-fn node_key(file: &Path) -> Result<NodeKeyPair, Failure> {
-    let bytes = key_file("the node's key", file)?;
+fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
+    let bytes =
+        if is_stdin(file) { cli::value::read(Some(file), "node's key", global.timeout)? } else { key_file("the node's key", file)? };
     NodeKeyPair::from_file_bytes(&bytes).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
 }
 

@@ -156,6 +156,9 @@ impl Contexts {
         let disk = |source| ContextError::Disk { path: path.into(), source };
         let invalid = |error: TomlError| ContextError::Invalid { path: path.into(), reason: error.message().to_owned() };
         let file = follow_links(path);
+        if fs::metadata(&file).is_ok_and(|found| !found.is_file()) {
+            return Err(disk(io::Error::other("it is not a plain file, so it is not replaced")));
+        }
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         fs::create_dir_all(folder).map_err(disk)?;
         // Two commands at once must not undo each other's change. Some network disks have no locks, and there this is left to chance.

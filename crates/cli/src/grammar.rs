@@ -245,7 +245,7 @@ pub struct ServerArgs {
 pub enum ConfigCommand {
     /// Check whether a file is a valid configuration, and show where it is wrong
     Check {
-        /// The configuration file
+        /// The configuration file; `-` is stdin
         file: PathBuf,
         /// The server that the file is for
         #[arg(long, value_parser = ["control", "edge", "workers"])]
@@ -253,7 +253,7 @@ pub enum ConfigCommand {
     },
     /// Print the configuration in force: the file's settings over the defaults
     Show {
-        /// The configuration file
+        /// The configuration file; `-` is stdin
         file: PathBuf,
         /// The server that the file is for
         #[arg(long, value_parser = ["control", "edge", "workers"])]

@@ -16,6 +16,7 @@ mod arguments;
 pub mod audit_file;
 mod commands;
 mod context;
+mod destination;
 mod failure;
 mod grammar;
 mod import;
@@ -28,6 +29,7 @@ mod words;
 pub use arguments::explain_unreadable;
 pub use commands::{recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};
+pub use destination::{Destination, OpenDestination};
 pub use failure::Failure;
 pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,

@@ -18,11 +18,17 @@ use crate::{Failure, Format, Global};
 pub struct Output {
     format: Format,
     quiet: bool,
+    /// Stdout carries something else, such as an archive, so results go to stderr.
+    is_diverted: bool,
 }
 
 impl Output {
     pub fn new(global: &Global) -> Self {
-        Self { format: global.format, quiet: global.quiet }
+        Self { format: global.format, quiet: global.quiet, is_diverted: false }
+    }
+
+    pub(crate) fn divert_to_stderr(self) -> Self {
+        Self { is_diverted: true, ..self }
     }
 
     pub fn is_json(self) -> bool {
@@ -78,9 +84,9 @@ impl Output {
 
     /// Prints bytes unchanged, followed by a line break if `line_break` is set.
     pub fn bytes(self, bytes: &[u8], line_break: bool) -> Result<(), Failure> {
-        let mut stdout = io::stdout().lock();
+        let mut stream: Box<dyn Write> = if self.is_diverted { Box::new(io::stderr().lock()) } else { Box::new(io::stdout().lock()) };
         let written =
-            stdout.write_all(bytes).and_then(|()| if line_break { stdout.write_all(b"\n") } else { Ok(()) }).and_then(|()| stdout.flush());
+            stream.write_all(bytes).and_then(|()| if line_break { stream.write_all(b"\n") } else { Ok(()) }).and_then(|()| stream.flush());
         written.map_err(|error| Failure::from_stdout_error(&error))
     }
 

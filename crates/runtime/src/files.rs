@@ -12,7 +12,7 @@
 use std::{
     fs,
     io::{self, Read},
-    os::unix::fs::MetadataExt,
+    os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -56,21 +56,28 @@ pub enum SecretFileError {
     TooLong { path: PathBuf, got: u64 },
 }
 
-/// Reads a file that only its owner may read. The mode is checked on the open file, so that it cannot change in between.
+/// Reads a file or a pipe that only its owner may read. The mode is checked on the open file, so that it cannot change in between.
 ///
 /// systemd and Kubernetes put files where this user cannot change them, and often
 /// let a group read them. Such a file is accepted, and the log has a warning.
 pub fn read_secret_file(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     let failed = |operation| move |source| SecretFileError::Io { operation, path: path.to_owned(), source };
-    let mut file = fs::File::open(path).map_err(failed("open"))?;
+    let file = fs::File::open(path).map_err(failed("open"))?;
     let metadata = file.metadata().map_err(failed("read"))?;
-    check_mode(path, metadata.mode() & 0o7777, || can_change_mode(&file, &metadata))?;
+    // A device keeps nothing that others could read, and nobody should be told to change its mode.
+    if metadata.is_file() || metadata.file_type().is_fifo() {
+        check_mode(path, metadata.mode() & 0o7777, || can_change_mode(&file, &metadata))?;
+    }
     if metadata.len() > SECRET_FILE_BYTES_MAX {
         return Err(SecretFileError::TooLong { path: path.to_owned(), got: metadata.len() });
     }
-    // Allocate the final size at once. A buffer that grows leaves copies behind.
-    let mut bytes = vec![0; metadata.len() as usize];
-    file.read_exact(&mut bytes).map_err(failed("read"))?;
+    // Allocate enough at once. A buffer that grows leaves copies behind. A pipe does not know its length.
+    let room = if metadata.is_file() { metadata.len() } else { SECRET_FILE_BYTES_MAX };
+    let mut bytes = Vec::with_capacity(room as usize + 1);
+    let got = file.take(SECRET_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed("read"))? as u64;
+    if got > SECRET_FILE_BYTES_MAX {
+        return Err(SecretFileError::TooLong { path: path.to_owned(), got });
+    }
     Ok(bytes)
 }
 

@@ -13,4 +13,5 @@ mod imports;
 mod joining;
 mod life;
 mod packages;
+mod pipes;
 mod released;

@@ -17,7 +17,7 @@
 //! keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data folder and run
 //! the command again.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use archive::{OpenedArchive, Origin};
@@ -41,7 +41,7 @@ use state::{
 use types::{ClusterId, KekEpoch, NodeId, Revision, UnixMillis};
 
 use super::{
-    choose_origin, explain_refusal, open_archive, read_recovery_key,
+    check_stdin_is_used_once, choose_origin, explain_refusal, open_archive, read_recovery_key,
     way_in::{self, WayIn},
 };
 use crate::{
@@ -71,6 +71,9 @@ struct Restored {
 
 pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Failure> {
     let out = Output::new(global);
+    // Without a file, the recovery key comes from stdin, too.
+    let key_file = arguments.recovery_key_file.as_deref().unwrap_or(Path::new("-"));
+    check_stdin_is_used_once([arguments.file.as_path(), &arguments.config, key_file])?;
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let layout = Layout::control(&config);
     check_nothing_is_overwritten(&config, &layout)?;

@@ -2,22 +2,21 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io::Write,
+    path::Path,
 };
 
-use disk::PendingFile;
 use indicatif::ProgressBar;
 use runtime::RealClock;
 use serde::Serialize;
 use types::to_millis;
 use wire::v1::{self, export_audit_reply::Part};
 
-use super::{Session, snapshots};
+use super::Session;
 use crate::{
-    Failure,
+    Destination, Failure,
     audit_file::{AuditCallLine, AuditEnd, AuditEntryLine, AuditLine, AuditPrincipalLine, AuditTargetLine},
     grammar::{AuditExport, AuditFilters, AuditList},
-    words::{join_first, non_empty, or_dash, parse_time, some_or_dash},
+    words::{join_first, non_empty, or_dash, parse_time},
 };
 
 /// A table names at most this many calls of an entry.
@@ -196,29 +195,14 @@ fn describe_rights(target: &AuditTargetLine) -> String {
     if grants.is_empty() { name + &permission } else { format!("{name}: {}{reach}{permission}", grants.join(", ")) }
 }
 
-/// Writes a line of an export to the file, or without one to stdout.
-fn write_line(file: Option<&mut PendingFile>, line: &AuditLine) -> Result<(), Failure> {
-    let text = serde_json::to_string(line).map_err(|error| Failure::failed(format!("cannot write an entry as JSON: {error}")))? + "\n";
-    match file {
-        Some(file) => file
-            .write(text.as_bytes())
-            .map_err(|error| Failure::failed(format!("cannot write the export: {error}; the partial file was removed"))),
-        None => std::io::stdout().lock().write_all(text.as_bytes()).map_err(|error| Failure::from_stdout_error(&error)),
-    }
-}
-
 pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<(), Failure> {
     let AuditExport { file, force, filters } = arguments;
-    let file = file.filter(|path| path.as_os_str() != "-");
     let filter = build_filter(session, filters)?;
-    if let Some(path) = file.as_ref().filter(|path| !force && path.exists()) {
-        return Err(Failure::usage(format!("{} already exists: name another file, or replace it with --force", path.display())));
-    }
-    let mut parts = session.control()?.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await?;
-    let to = some_or_dash(file.as_ref().map(|path| path.display()));
-    let pending = file.as_deref().map(disk::start_file).transpose();
-    let mut pending = pending.map_err(|error| Failure::failed(format!("cannot create {to}: {error}")))?;
-    let bar = if file.is_some() { session.out.show_spinner("exporting".to_owned()) } else { ProgressBar::hidden() };
+    let destination = Destination::choose(file.as_deref().unwrap_or(Path::new("-")), Some(force))?;
+    let client = session.control()?;
+    let mut file = destination.open()?;
+    let mut parts = client.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await?;
+    let bar = if destination.is_stdout() { ProgressBar::hidden() } else { session.out.show_spinner("exporting".to_owned()) };
     let (mut whole, mut end) = (false, None);
     while let Some(part) = parts.next().await? {
         let line = match part {
@@ -234,15 +218,15 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
             }
         };
         bar.inc(1);
-        write_line(pending.as_mut(), &line)?;
+        let text = serde_json::to_string(&line).map_err(|error| Failure::failed(format!("cannot write an entry as JSON: {error}")))?;
+        file.write((text + "\n").as_bytes())?;
     }
     bar.finish_and_clear();
-    if let Some(pending) = pending {
-        snapshots::finish_file(pending, &to).await?;
-    }
     let Some(end) = end else { return Err(Failure::failed("the export ended too early: run the command again")) };
+    file.finish()?;
     session.out.say(&format!("{} entries up to {}, {}", end.entries, end.sequence, end.hash));
     if whole {
+        let to = destination.name_for_advice();
         session.out.say(&format!("check it where it will be kept: cinnabar audit verify {to} --head {}:{}", end.sequence, end.hash));
     } else {
         session.out.say("this file cannot be verified, because a filter or the rights of this token left out some entries");

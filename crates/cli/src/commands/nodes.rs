@@ -8,7 +8,7 @@ use wire::v1;
 
 use super::{Session, fetch, names};
 use crate::{
-    Failure, JoinTokenCommand, NodeCommand, NodeKind,
+    Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind,
     words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no},
 };
 
@@ -130,17 +130,18 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 expires_in_ms: to_millis(expires_in),
                 request_id: String::new(),
             };
-            if let Some(file) = out.as_ref().filter(|file| file.exists()) {
-                return Err(Failure::usage(format!("{} exists: name a new file", file.display())));
-            }
+            // Open the file first, so that no token is made that nobody gets.
+            let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
+            let file = destination.as_ref().map(Destination::open).transpose()?;
             let reply = client.create_join_token(request).await?;
             let mut made = NewJoinToken { token_id: reply.token_id, token: Some(reply.token), expires: format_time(reply.expires_ms) };
             let mut fields = vec![("token id", made.token_id.clone()), ("expires", made.expires.clone())];
-            if let Some(file) = out {
+            if let Some((destination, mut file)) = destination.as_ref().zip(file) {
                 let token = zeroize::Zeroizing::new(format!("{}\n", made.token.take().unwrap_or_default()));
-                runtime::write_secret_file(&file, token.as_bytes()).map_err(|error| Failure::failed(error.to_string()))?;
-                session.out.record(&made, &fields)?;
-                session.out.say(&format!("wrote the token to {}: name it in the new node's `[join] token_file`", file.display()));
+                file.write(token.as_bytes())?;
+                file.finish()?;
+                destination.choose_output(session.out).record(&made, &fields)?;
+                session.out.say(&format!("wrote the token to {destination}: the new node reads it from its `[join] token_file`"));
             } else {
                 fields.insert(1, ("token", made.token.clone().unwrap_or_default()));
                 session.out.record(&made, &fields)?;

@@ -1,13 +1,15 @@
-//! Runs `snapshot save`. The archive gets its final name only when it is complete.
+//! Runs `snapshot save`. A file gets its final name only when the archive is complete.
 
-use std::path::Path;
+use std::{
+    io::{self, IsTerminal},
+    path::Path,
+};
 
-use disk::PendingFile;
 use serde::Serialize;
 use wire::v1::save_snapshot_reply::Part;
 
 use super::Session;
-use crate::{Failure, words::format_position};
+use crate::{Destination, Failure, words::format_position};
 
 #[derive(Serialize)]
 struct SnapshotRow {
@@ -20,13 +22,14 @@ struct SnapshotRow {
 }
 
 pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<(), Failure> {
-    let shown = path.display();
-    if !force && path.exists() {
-        return Err(Failure::usage(format!("{shown} already exists: name another file, or replace it with --force")));
+    let destination = Destination::choose(path, Some(force))?;
+    if destination.is_stdout() && io::stdout().is_terminal() {
+        return Err(Failure::usage("an archive is not text, so it is not written to a terminal: redirect stdout, or name a file"));
     }
-    let local = |what: &str, error: std::io::Error| Failure::failed(format!("cannot {what} {shown}: {error}; no file was kept"));
-    let mut parts = session.control()?.save_snapshot().await?;
-    let mut file = disk::start_file(path).map_err(|error| local("create", error))?;
+    let client = session.control()?;
+    // Open this first. A named pipe may wait for its reader longer than the server waits for this command.
+    let mut file = destination.open()?;
+    let mut parts = client.save_snapshot().await?;
     let bar = session.out.show_progress(|| {
         let style = indicatif::ProgressStyle::with_template("{msg} {bar:30} {bytes} of about {total_bytes}, {bytes_per_sec}");
         let bar = indicatif::ProgressBar::no_length().with_message("saving");
@@ -34,38 +37,39 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     });
     let mut begin = None;
     let mut end = None;
+    let mut bytes = 0;
     while let Some(part) = parts.next().await? {
         match part {
             Part::Begin(part) => {
                 bar.set_length(part.bytes_about);
                 begin = Some(part);
             }
-            Part::Data(bytes) => {
-                // These short writes go into the page cache, so they need no thread of their own.
-                file.write(&bytes).map_err(|error| local("write", error))?;
-                bar.set_position(file.written());
+            Part::Data(data) => {
+                // The command has nothing else to do, so a slow reader may block it.
+                file.write(&data)?;
+                bytes += data.len() as u64;
+                bar.set_position(bytes);
             }
             Part::End(part) => end = Some(part),
         }
     }
     bar.finish_and_clear();
     let (Some(begin), Some(end)) = (begin, end) else {
-        return Err(Failure::failed("the server's stream lacks its beginning or its end; nothing was saved"));
+        return Err(Failure::failed("the server's stream lacks its beginning or its end: save it again"));
     };
-    let bytes = file.written();
     if bytes != end.bytes {
-        return Err(Failure::failed(format!("received {bytes} bytes, but the server sent {}; nothing was saved", end.bytes)));
+        return Err(Failure::failed(format!("received {bytes} bytes, but the server sent {}: save it again", end.bytes)));
     }
-    finish_file(file, &shown.to_string()).await?;
+    file.finish()?;
     let saved = SnapshotRow {
-        file: shown.to_string(),
+        file: path.display().to_string(),
         cluster: begin.cluster_id,
         position: format_position(begin.position),
         records: begin.records,
         bytes,
         signers: begin.first_signer_set,
     };
-    session.out.record(
+    destination.choose_output(session.out).record(
         &saved,
         &[
             ("file", saved.file.clone()),
@@ -76,14 +80,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
             ("signers", saved.signers.clone()),
         ],
     )?;
+    let shown = destination.name_for_advice();
     session.out.say(&format!("check it where it will be kept: cinnabar snapshot verify {shown} --recovery-key-file recovery.key"));
     Ok(())
-}
-
-/// Syncs the file and gives it its final name.
-pub(super) async fn finish_file(file: PendingFile, name: &str) -> Result<(), Failure> {
-    let finished = tokio::task::spawn_blocking(|| file.finish())
-        .await
-        .map_err(|_| Failure::failed("the thread that writes the file stopped unexpectedly"))?;
-    finished.map_err(|error| Failure::failed(format!("cannot finish {name}: {error}; no file was kept")))
 }

@@ -74,7 +74,7 @@ pub struct AuditList {
 pub struct AuditExport {
     /// The file to write; stdout if left out or `-`
     pub file: Option<PathBuf>,
-    /// Replace the file if it exists
+    /// Replace the file if it exists, or write into a device
     #[arg(long)]
     pub force: bool,
     /// With any filter but a time, the file cannot be verified.

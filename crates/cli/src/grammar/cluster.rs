@@ -100,7 +100,7 @@ pub struct ClusterInit {
     /// The configuration of the first control node, a TOML file
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Write the recovery key to this new file (mode 0600). Otherwise it is shown once, on a terminal
+    /// Write the recovery key to this new file (mode 0600); `-` is stdout. Otherwise it is shown once, on a terminal
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
 }

@@ -64,7 +64,7 @@ pub enum JoinTokenCommand {
         /// Let the token expire after this time, at most 30 days
         #[arg(long, default_value = "1h", value_name = "D", value_parser = parse_duration)]
         expires_in: Duration,
-        /// Write the token to this new file (mode 0600) instead of showing it
+        /// Write the token to this new file (mode 0600) instead of showing it; `-` is stdout
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },

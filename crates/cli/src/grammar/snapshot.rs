@@ -10,9 +10,9 @@ pub enum SnapshotCommand {
     ///
     /// A cut connection or a full disk leaves no file.
     Save {
-        /// The file to write, such as backup.cbsnap
+        /// The file to write, such as backup.cbsnap; `-` is stdout
         file: PathBuf,
-        /// Replace the file if it exists
+        /// Replace the file if it exists, or write into a device
         #[arg(long)]
         force: bool,
     },
@@ -29,12 +29,12 @@ pub enum SnapshotCommand {
 
 #[derive(Debug, Args)]
 pub struct SnapshotVerify {
-    /// The archive
+    /// The archive; `-` is stdin
     pub file: PathBuf,
     /// Open the archive with the recovery key in this file; `-` is stdin
     #[arg(long, value_name = "FILE")]
     pub recovery_key_file: Option<PathBuf>,
-    /// Open the archive with a control node's envelope key in this file
+    /// Open the archive with a control node's envelope key in this file; `-` is stdin
     #[arg(long, value_name = "FILE", conflicts_with = "recovery_key_file")]
     pub key_file: Option<PathBuf>,
     /// Trust only the cluster with this hash of its first signer set, as `cluster init` and `snapshot save` show it
@@ -47,7 +47,7 @@ pub struct SnapshotVerify {
 
 #[derive(Debug, Args)]
 pub struct SnapshotRestore {
-    /// The archive
+    /// The archive; `-` is stdin
     pub file: PathBuf,
     /// The configuration of the new control node. Its data folder must be empty or absent
     #[arg(long, value_name = "FILE")]

@@ -1,0 +1,202 @@
+//! The place that a command writes its product to: an archive, an export, a token or a key.
+//!
+//! | the user names | the command |
+//! |---|---|
+//! | `-`, or a link to stdout | writes to stdout, and prints its summary to stderr |
+//! | a pipe, or an open descriptor such as `/dev/fd/3` | writes into it |
+//! | a device | writes into it, but only with `--force` |
+//! | a file | writes beside it, and gives that the name when it is complete. Replacing one needs `--force` |
+//!
+//! Nothing but a plain file, or a link to one, is ever replaced.
+
+use std::{
+    fs::{self, File, Metadata, OpenOptions},
+    io::{self, Write},
+    os::{
+        fd::AsFd,
+        unix::fs::{FileTypeExt, MetadataExt},
+    },
+    path::{Path, PathBuf},
+};
+
+use disk::PendingFile;
+
+use crate::{Failure, Output};
+
+/// Linux follows at most this many links in a row.
+const LINKS_MAX: usize = 40;
+
+/// A place that may be written to. Nothing has been opened yet.
+pub struct Destination {
+    path: PathBuf,
+    kind: PlaceKind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum PlaceKind {
+    Stdout,
+    Stream,
+    File,
+}
+
+impl Destination {
+    /// Looks at what `path` is. `force` is the command's `--force`, or `None` if it has no such option.
+    ///
+    /// # Errors
+    /// [`Failure`] with exit code 2 for a folder, and without `--force` for an existing file or a device.
+    pub fn choose(path: &Path, force: Option<bool>) -> Result<Self, Failure> {
+        let refuse = |what: &str| Err(Failure::usage(format!("{} {what}", path.display())));
+        let kind = match (fs::metadata(path), force) {
+            _ if path == Path::new("-") => PlaceKind::Stdout,
+            (Ok(found), _) if found.is_dir() => return refuse("is a folder: name a file"),
+            (Ok(found), _) if is_stdout(&found) && (found.file_type().is_fifo() || is_descriptor(path)) => PlaceKind::Stdout,
+            (Ok(found), _) if found.file_type().is_fifo() => PlaceKind::Stream,
+            _ if is_descriptor(path) => PlaceKind::Stream,
+            (Ok(found), Some(true)) if !found.is_file() => PlaceKind::Stream,
+            (Ok(_), Some(true)) | (Err(_), _) => PlaceKind::File,
+            (Ok(found), Some(false)) if found.is_file() => return refuse("already exists: name another file, or replace it with --force"),
+            (Ok(_), Some(false)) => return refuse("is not a plain file: name another one, or write into it with --force"),
+            (Ok(_), None) => return refuse("already exists: name a new file, or - for stdout"),
+        };
+        Ok(Self { path: path.to_owned(), kind })
+    }
+
+    pub fn is_stdout(&self) -> bool {
+        self.kind == PlaceKind::Stdout
+    }
+
+    /// Returns the name under which a later command can read the product, or `FILE` if only the user knows it.
+    pub fn name_for_advice(&self) -> String {
+        if self.kind == PlaceKind::File { self.path.display().to_string() } else { "FILE".to_owned() }
+    }
+
+    /// Returns the output for the command's summary, which must not mix with the product.
+    pub fn choose_output(&self, out: Output) -> Output {
+        if self.is_stdout() { out.divert_to_stderr() } else { out }
+    }
+
+    /// Begins to write. For a named pipe, this waits until somebody reads it.
+    pub fn open(&self) -> Result<OpenDestination<'_>, Failure> {
+        let sink = match self.kind {
+            PlaceKind::Stdout => duplicate_stdout().map(Sink::Stream),
+            // The shell has emptied a file behind a descriptor, unless the user wants to add to it.
+            PlaceKind::Stream => OpenOptions::new().write(true).append(self.path.is_file()).open(&self.path).map(Sink::Stream),
+            PlaceKind::File => disk::start_file(&self.path).map(Sink::File),
+        };
+        let sink = sink.map_err(|error| Failure::failed(format!("cannot write to {self}: {error}")))?;
+        Ok(OpenDestination { destination: self, sink })
+    }
+
+    fn explain_error(&self, error: &io::Error) -> Failure {
+        match self.kind {
+            PlaceKind::Stdout => Failure::from_stdout_error(error),
+            PlaceKind::Stream => Failure::failed(format!("cannot write to {self}: {error}; what it got is incomplete")),
+            PlaceKind::File => Failure::failed(format!("cannot write {self}: {error}; no file was kept")),
+        }
+    }
+}
+
+impl std::fmt::Display for Destination {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if self.is_stdout() { f.write_str("stdout") } else { self.path.display().fmt(f) }
+    }
+}
+
+/// A destination that is being written. If this is dropped unfinished, a file is removed again.
+pub struct OpenDestination<'a> {
+    destination: &'a Destination,
+    sink: Sink,
+}
+
+enum Sink {
+    Stream(File),
+    File(PendingFile),
+}
+
+impl OpenDestination<'_> {
+    pub fn write(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        let written = match &mut self.sink {
+            Sink::Stream(stream) => stream.write_all(bytes),
+            Sink::File(file) => file.write(bytes),
+        };
+        written.map_err(|error| self.destination.explain_error(&error))
+    }
+
+    /// Makes the bytes durable, and gives a file its name.
+    pub fn finish(self) -> Result<(), Failure> {
+        let finished = match self.sink {
+            // Pipes and terminals cannot be synced, and say so with this error.
+            Sink::Stream(stream) => {
+                stream.sync_data().or_else(|error| (error.kind() == io::ErrorKind::InvalidInput).then_some(()).ok_or(error))
+            }
+            Sink::File(file) => file.finish(),
+        };
+        finished.map_err(|error| self.destination.explain_error(&error))
+    }
+}
+
+fn duplicate_stdout() -> io::Result<File> {
+    io::stdout().as_fd().try_clone_to_owned().map(File::from)
+}
+
+fn is_stdout(found: &Metadata) -> bool {
+    duplicate_stdout().and_then(|stdout| stdout.metadata()).is_ok_and(|stdout| (stdout.dev(), stdout.ino()) == (found.dev(), found.ino()))
+}
+
+/// Returns true if the path leads through `/proc`, as `/dev/stdout` and `/dev/fd/3` do. It may then end at a plain file, but it stands
+/// for a descriptor that the user has opened.
+fn is_descriptor(path: &Path) -> bool {
+    let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
+    let mut steps = std::iter::successors(std::path::absolute(path).ok(), follow).take(LINKS_MAX);
+    steps.any(|step| step.parent().and_then(|folder| folder.canonicalize().ok()).is_some_and(|folder| folder.starts_with("/proc")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::{fd::AsRawFd, unix::fs::symlink};
+
+    use super::*;
+
+    fn write_to(path: &Path, force: Option<bool>) -> Result<(), Failure> {
+        let destination = Destination::choose(path, force)?;
+        let mut open = destination.open()?;
+        open.write(b"new")?;
+        open.finish()
+    }
+
+    #[test]
+    fn pipe_and_descriptor_behind_a_link_are_written_into_and_stay() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        rustix::fs::mkfifoat(rustix::fs::CWD, path("pipe"), rustix::fs::Mode::RWXU).unwrap();
+        symlink("pipe", path("to-pipe")).unwrap();
+        for (name, force) in [("pipe", None), ("to-pipe", Some(false)), ("to-pipe", Some(true))] {
+            let read = std::thread::scope(|scope| {
+                let reader = scope.spawn(|| fs::read(path("pipe")).unwrap());
+                write_to(&path(name), force).unwrap();
+                reader.join().unwrap()
+            });
+            assert_eq!(read, b"new");
+        }
+        fs::write(path("log"), "old ").unwrap();
+        let log = OpenOptions::new().append(true).open(path("log")).unwrap();
+        symlink(format!("/proc/self/fd/{}", log.as_raw_fd()), path("to-descriptor")).unwrap();
+        write_to(&path("to-descriptor"), Some(true)).unwrap();
+        assert_eq!(fs::read(path("log")).unwrap(), b"old new");
+        assert!(path("to-pipe").is_symlink() && path("to-descriptor").is_symlink() && !path("pipe").is_file());
+    }
+
+    #[test]
+    fn file_and_device_need_force_and_only_the_file_is_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let (file, device) = (folder.path().join("file"), folder.path().join("device"));
+        fs::write(&file, "an older one").unwrap();
+        symlink("/dev/null", &device).unwrap();
+        for path in [&file, &device] {
+            assert_eq!([None, Some(false)].map(|force| write_to(path, force).unwrap_err().code()), [2, 2]);
+            write_to(path, Some(true)).unwrap();
+        }
+        assert_eq!((fs::read(&file).unwrap(), device.is_symlink()), (b"new".to_vec(), true));
+        assert_eq!(write_to(folder.path(), Some(true)).unwrap_err().code(), 2);
+    }
+}
