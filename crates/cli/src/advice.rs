@@ -7,9 +7,15 @@ use crate::Failure;
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
+        Self::with_advice(&error, choose_advice(&error))
+    }
+}
+
+impl Failure {
+    /// Describes a failed call, for a command that knows better than [`choose_advice`] what to do next.
+    pub(crate) fn with_advice(error: &ClientError, advice: &str) -> Self {
         let public = &error.error;
         let mut text = reword_field(&public.message);
-        let advice = choose_advice(&error);
         if !advice.is_empty() {
             text = format!("{text}\n  {advice}");
         }

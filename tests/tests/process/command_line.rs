@@ -187,13 +187,15 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
     let list = cli.ok(&["--format", "json", "secrets-store", "secret", "list", "default", "--per-page", "2", "--page", "2"]).await.json();
     let names: Vec<_> = list.as_array().unwrap().iter().map(|row| row["name"].as_str().unwrap().to_owned()).collect();
     assert_eq!(names, ["C", "GREETING"]);
-    cli.expect(5, &["secrets-store", "secret", "delete", "default", "--name", "A"]).await;
+    let bound = cli.expect(5, &["secrets-store", "secret", "delete", "default", "--name", "A"]).await;
+    assert!(bound.stderr.contains("`cinnabar secret delete default/A --force -c dev`"), "{bound:?}");
     cli.ok(&["secrets-store", "secret", "delete", "default", "--name", "B"]).await;
     cli.expect(2, &["secrets-store", "secret", "get", "default"]).await;
     let store = cli.ok(&["secrets-store", "store", "create", "mine"]).await;
     assert!(store.stdout.starts_with("✅ Created store! (Name: mine, ID: "), "{store:?}");
     assert!(cli.ok(&["secrets-store", "store", "list"]).await.stdout.contains("ACCOUNTID"));
-    cli.expect(5, &["secrets-store", "store", "delete", "default"]).await;
+    let full = cli.expect(5, &["secrets-store", "store", "delete", "default"]).await;
+    assert!(full.stderr.contains("`cinnabar store delete default --force -c dev`"), "{full:?}");
     cli.ok(&["secrets-store", "store", "delete", "mine"]).await;
     assert!(cli.ok(&["secrets-store", "quota"]).await.stdout.contains("of 100"));
 

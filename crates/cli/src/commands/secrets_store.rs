@@ -5,6 +5,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use client::ClientError;
 use wire::{ErrorKind, v1};
 use zeroize::Zeroizing;
 
@@ -80,7 +81,8 @@ async fn run_store(session: &Session, command: AliasStoreCommand) -> Result<(), 
         AliasStoreCommand::Delete { store, place } => {
             let session = open_session(session, place).await?;
             let request = v1::DeleteStoreRequest { store: Some(session.store(&store)?), ..Default::default() };
-            session.control()?.delete_store(request).await?;
+            let deleted = session.control()?.delete_store(request).await;
+            deleted.map_err(|error| explain_refused_delete(&session, error, &format!("store delete {store}")))?;
             print_line(&session, &format!("✅ Deleted store! (ID: {store})"))
         }
     }
@@ -126,7 +128,8 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let found = fetch::secret(&client, reference).await?;
             let (store, id) = (Some(session.store(&found.store_id)?), found.id);
             let request = v1::DeleteSecretsRequest { store, secrets: vec![id.clone()], ..Default::default() };
-            client.delete_secrets(request).await?;
+            let command = format!("secret delete {}/{}", found.store_name, found.name);
+            client.delete_secrets(request).await.map_err(|error| explain_refused_delete(&session, error, &command))?;
             print_line(&session, &format!("✅ Deleted secret! (ID: {id})"))
         }
         AliasSecretCommand::Duplicate { store, secret_id, name, new_name, scopes, comment, place } => {
@@ -138,6 +141,16 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             print_written(&session, "Duplicated", reply.secret.unwrap_or_default())
         }
     }
+}
+
+/// wrangler's commands have no `--force`. So this names the command that has it, for the same cluster and account.
+fn explain_refused_delete(session: &Session, error: ClientError, command: &str) -> Failure {
+    if error.kind() != ErrorKind::Precondition {
+        return error.into();
+    }
+    let option = |flag: &str, value: &Option<String>| value.as_ref().map(|value| format!(" {flag} {value}")).unwrap_or_default();
+    let (context, account) = (option("-c", &session.global.context), option("-a", &session.global.account));
+    Failure::with_advice(&error, &format!("To delete it all the same: `cinnabar {command} --force{context}{account}`"))
 }
 
 /// Returns the source of a copy, and the copy's name. wrangler has `--secret-id ID --name NEW`, and `--name OLD --new-name NEW` works too.
