@@ -22,10 +22,10 @@ const CONTEXT: &str = "default";
 pub(crate) fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let name = global.context.clone().unwrap_or_else(|| CONTEXT.to_owned());
-    let recovery_file = arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
-    let out = recovery_file.as_ref().map_or(Output::new(global), |file| file.choose_output(Output::new(global)));
-    let plan = Plan { config: &config, arguments, recovery_file, name: &name, account: global.account.clone() };
+    let mut plan = Plan { config: &config, arguments, recovery_file: None, name: &name, account: global.account.clone() };
     plan.check().map_err(misused)?;
+    plan.recovery_file = arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
+    let out = plan.recovery_file.as_ref().map_or(Output::new(global), |file| file.choose_output(Output::new(global)));
     plan.carry_out(out)
         .map_err(|error| Failure::failed(format!("{error:#}; nothing was founded: empty {} and try again", config.node.data_dir.display())))
 }
@@ -55,7 +55,7 @@ impl Plan<'_> {
         if let Some(there) = own.into_iter().chain(&layout.signing_key).find(|file| file.exists()) {
             bail!("{} already exists: move it away, or name other files in [tls] and [keys]", there.display());
         }
-        if self.recovery_file.is_none() && !io::stdout().is_terminal() {
+        if self.arguments.recovery_key_file.is_none() && !io::stdout().is_terminal() {
             bail!(
                 "the recovery key is shown once, on a terminal: run this command in a terminal, or name a file for it with --recovery-key-file"
             );
