@@ -65,6 +65,28 @@ async fn unix_connection_over_the_limit_is_closed_and_a_freed_place_is_used() {
 }
 
 #[tokio::test]
+async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
+    // With one place, the second connection waits for a place. With many, the last ones wait for room in the stream.
+    for (places, handed_out) in [(1, 1), (2 * READY_MAX, READY_MAX)] {
+        let temporary = tempfile::tempdir().unwrap();
+        let (listen, tasks) = (unix_listen(&temporary), tasks());
+        let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(places), &tasks);
+        let clients: Vec<_> = (0..handed_out + 2).map(|_| std::os::unix::net::UnixStream::connect(&listen.path).unwrap()).collect();
+        while stream.as_ref().len() < handed_out {
+            tokio::task::yield_now().await;
+        }
+        tasks.drain(Duration::from_secs(60)).await.unwrap();
+        while let Some(connection) = stream.next().await {
+            connection.unwrap().write_all(b"x").await.unwrap();
+        }
+        for mut client in clients {
+            let read = io::Read::read(&mut client, &mut [0]).map_err(|error| error.kind());
+            assert!(matches!(read, Ok(1) | Err(io::ErrorKind::ConnectionReset)), "{places} places: {read:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn unix_socket_of_a_dead_server_is_replaced_and_that_of_a_live_one_is_not() {
     let temporary = tempfile::tempdir().unwrap();
     let listen = unix_listen(&temporary);

@@ -141,6 +141,9 @@ fn refuse_other_files(path: &Path) -> io::Result<()> {
 }
 
 /// Accepts connections on a UNIX socket until the token of `tasks` is cancelled.
+///
+/// A connection that was accepted is handed out even if the server stops meanwhile. Otherwise its client would see an orderly end, which
+/// systemd takes for an empty credential. Clients that still wait in the kernel's queue see a reset.
 pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn) -> ReceiverStream<io::Result<UnixConnection>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     let (places, entrance) = (Places::new(limits), limits.entrance.clone());
@@ -148,7 +151,7 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
     let accepting = async move {
         // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.
         let mut socket = socket;
-        loop {
+        while let Some(Ok(slot)) = cancel.run_until_cancelled(ready.reserve()).await {
             let next = tokio::time::timeout(LOOK_EVERY, accept_with_retries(&cancel, &places, || socket.listener.accept())).await;
             let stream = match next {
                 Ok(Some((stream, _))) => stream,
@@ -162,17 +165,14 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
             };
             // If the peer's user is unknown, the peer has already disconnected.
             let Ok(credentials) = stream.peer_cred() else { continue };
-            let Some(admitted) = cancel.run_until_cancelled(places.admit(Holder::User(credentials.uid()))).await else { break };
-            let Some(place) = admitted else {
+            // This waits only for the grace of one stranger, so it does not hold up a stop.
+            let Some(place) = places.admit(Holder::User(credentials.uid())).await else {
                 count_refusal("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all connections are in use"));
                 continue;
             };
             place.finish_handshake();
             let transport = Transport::Unix { uid: credentials.uid(), pid: credentials.pid() };
-            let sending = ready.send(Ok(Connection::new(stream, transport, place, None)));
-            if !matches!(cancel.run_until_cancelled(sending).await, Some(Ok(()))) {
-                break;
-            }
+            slot.send(Ok(Connection::new(stream, transport, place, None)));
         }
     };
     tasks.spawn("accept_unix", Box::pin(accepting));
