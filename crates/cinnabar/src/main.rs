@@ -30,7 +30,10 @@ use cli::{Cli, ClusterCommand, Command, Failure, Output, TokenCommand, WorkerCom
 static ZEROING: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
-    let Cli { global, command } = Cli::from_arguments();
+    let Cli { global, command } = match cli::read_command_line() {
+        Ok(cli) => cli,
+        Err(failure) => return report(&failure),
+    };
     // Every command may hold a token or a value, so none leaves a core dump.
     if let Err(error) = runtime::process::harden() {
         return report(&Failure::failed(format!("cannot harden the process: {error}")));

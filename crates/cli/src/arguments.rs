@@ -49,7 +49,7 @@ impl Cli {
         Self::parse_from_arguments(&arguments).unwrap_or_else(|error| error.exit())
     }
 
-    fn parse_from_arguments(arguments: &[OsString]) -> Result<Self, Error> {
+    pub(crate) fn parse_from_arguments(arguments: &[OsString]) -> Result<Self, Error> {
         let matches = ignore_empty_variables(group_commands(Self::command())).try_get_matches_from(arguments);
         let parsed = matches.and_then(|mut matches| Self::from_arg_matches_mut(&mut matches));
         parsed

@@ -14,6 +14,7 @@ mod execute;
 mod fetch;
 mod fleet;
 mod imports;
+mod launch;
 mod levels;
 mod login;
 mod lookups;
@@ -46,6 +47,7 @@ use runtime::{
 use self::session::Session;
 use crate::{AuditCommand, Command, Failure, Global, SnapshotCommand};
 
+pub use supervise::read_command_line;
 pub use tokens::recover as recover_access;
 
 /// Runs an operator command. The binary runs servers, `dev`, `bench`, `config` and `completion` itself.

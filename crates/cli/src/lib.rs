@@ -27,7 +27,7 @@ pub mod value;
 mod words;
 
 pub use arguments::explain_unreadable;
-pub use commands::{recover_access, run};
+pub use commands::{read_command_line, recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use destination::{Destination, OpenDestination};
 pub use failure::Failure;

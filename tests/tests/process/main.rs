@@ -15,3 +15,4 @@ mod life;
 mod packages;
 mod pipes;
 mod released;
+mod supervisor;

@@ -69,18 +69,6 @@ impl EdgeReader {
         Ok(Self { edge, consumer, token_file, timeout, connection })
     }
 
-    /// Makes a reader, and waits until the edge answers this consumer.
-    pub(super) async fn connect(
-        session: &Session,
-        consumer: v1::ConsumerRef,
-        edge: Option<&str>,
-        token_file: Option<&Path>,
-    ) -> Result<Self, Failure> {
-        let reader = Self::new(session, consumer, edge, token_file)?;
-        reader.list_bound().await?;
-        Ok(reader)
-    }
-
     /// Begins to follow the edge, with a read `every` so often. From now on calls no longer wait for an edge that is away, because
     /// [`Following`] must learn of that.
     pub(super) fn follow(&self, session: &Session, every: Duration) -> Result<Following, Failure> {

@@ -24,11 +24,16 @@ use super::{
     Session,
     edge_reader::{EdgeReader, Following},
     render_file::{RenderFile, Target},
-    supervise::{LOOK_EVERY, RETRY_AFTER, RETRY_AFTER_MAX},
     template::{self, TemplateSecret, Values},
     variables,
 };
 use crate::{Failure, RenderArgs, advice::reword_field};
+
+/// Ask the edge for new values this often.
+const LOOK_EVERY: std::time::Duration = std::time::Duration::from_secs(2);
+/// After a failure, try again after this time. The time doubles with each attempt.
+const RETRY_AFTER: std::time::Duration = std::time::Duration::from_secs(2);
+const RETRY_AFTER_MAX: std::time::Duration = std::time::Duration::from_secs(60);
 
 pub(super) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     if !arguments.watch {
@@ -46,7 +51,7 @@ async fn render_files(session: &Session, arguments: RenderArgs) -> Result<(), Fa
     if let Some(account) = &plan.account {
         consumer.account.clone_from(account);
     }
-    let edge = EdgeReader::connect(session, consumer, plan.edge.as_deref(), plan.token_file.as_deref()).await?;
+    let edge = EdgeReader::new(session, consumer, plan.edge.as_deref(), plan.token_file.as_deref())?;
     // Write the files once before watching. A mistake in the configuration or a template then ends the command, instead of only reaching
     // the log of a service that seems to run.
     let mut seen = edge.list_bound().await?.bound;

@@ -1,13 +1,13 @@
 //! Chooses which secrets a command gets as environment variables, and under which names.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use wire::v1;
 
 use crate::Failure;
 
-/// These variables can make a program run other code, read other files or talk to other hosts. Whoever may write to a bound store must not
-/// gain that power. A `*` stands for any ending.
+/// These variables can make a program run other code, read other files or talk to other hosts. Only `--map` passes them. No list can be
+/// complete, so this only takes the well-known ways from whoever may write to a bound store. A `*` stands for any ending.
 const HARMFUL: [&str; 39] = [
     "PATH",
     "HOME",
@@ -49,6 +49,55 @@ const HARMFUL: [&str; 39] = [
     "ALL_PROXY",
     "CINNABAR*",
 ];
+/// These variables can steer a program, too, but people also keep ordinary settings under such names. So `--only` passes them as well.
+const RISKY: &[&str] = &[
+    "ENV",
+    "ZDOTDIR",
+    "FPATH",
+    "CDPATH",
+    "TMPDIR",
+    "XDG_*",
+    "TERMINFO*",
+    "HOSTALIASES",
+    "NLSPATH",
+    "BROWSER",
+    "MANPAGER",
+    "TAR_OPTIONS",
+    "ZIPOPT",
+    "RSYNC_RSH",
+    "RSYNC_CONNECT_PROG",
+    "MAKEFLAGS",
+    "MAKEFILES",
+    "LESSOPEN",
+    "LESSCLOSE",
+    "SSH_ASKPASS*",
+    "SUDO_ASKPASS",
+    "LUA_*",
+    "ERL_*",
+    "ELIXIR_ERL_OPTIONS",
+    "GUNICORN_CMD_ARGS",
+    "UWSGI_*",
+    "CATALINA_*",
+    "MAVEN_OPTS",
+    "GRADLE_OPTS",
+    "JVM_OPTS",
+    "BUN_OPTIONS",
+    "GOFLAGS",
+    "GODEBUG",
+    "RUSTC_WRAPPER",
+    "CURL_HOME",
+    "WGETRC",
+    "KUBECONFIG",
+    "KRB5_CONFIG",
+    "DOCKER_HOST",
+    "CURL_CA_BUNDLE",
+    "REQUESTS_CA_BUNDLE",
+    "SSLKEYLOGFILE",
+    "GRPC_PROXY",
+    "AWS_CA_BUNDLE",
+    "AWS_CONFIG_FILE",
+    "AWS_ENDPOINT_URL*",
+];
 /// These begin like harmful variables, but no program is steered by them.
 const HARMLESS: [&str; 2] = ["NODE_ENV", "DOTNET_ENVIRONMENT"];
 /// Credentials end like this, such as `NPM_TOKEN` and `LD_SDK_KEY`. No harmful variable does.
@@ -62,7 +111,7 @@ pub(super) struct Variable {
     pub(super) secret: String,
     /// A new value has a new tag.
     pub(super) tag: u64,
-    /// The user named this variable, so the command must not start without it.
+    /// The user named this variable, or the running command has it. So the command must not start without it.
     pub(super) is_wanted: bool,
 }
 
@@ -71,22 +120,34 @@ pub(super) struct Variable {
 pub(super) struct VariableChoice {
     pub(super) variables: Vec<Variable>,
     pub(super) left_out: Vec<String>,
+    /// These variables are chosen only because the running command has them. Without that, their names would occur twice.
+    pub(super) contested: Vec<String>,
 }
 
-/// Chooses the variables: all secrets that the consumer may read, or only those
-/// in `only`. Those in `map` are added under the names that it gives them.
+/// Chooses the variables: all secrets that the consumer may read, or only those in `only`. Those in `map` are added under the names that it
+/// gives them. `held` has the variables of the running command, and each of them must be found again. The result is sorted by name.
 ///
-/// Whoever may add a secret to a bound store must not be able to stop the command.
-/// So a secret that cannot be passed is left out, unless the user has named it.
-pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String]) -> Result<VariableChoice, Failure> {
-    let mut chosen =
-        VariableChoice { variables: map.iter().map(|text| parse_mapping(bound, text)).collect::<Result<_, _>>()?, left_out: Vec::new() };
+/// Whoever may add a secret to a bound store must not be able to stop the command. So a secret that cannot be passed is left out, unless
+/// the user has named it.
+pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held: &[Variable]) -> Result<VariableChoice, Failure> {
+    let mut chosen = VariableChoice {
+        variables: map.iter().map(|text| parse_mapping(bound, text)).collect::<Result<_, _>>()?,
+        left_out: Vec::new(),
+        contested: Vec::new(),
+    };
+    let held: BTreeMap<&str, &Variable> = held.iter().map(|variable| (variable.name.as_str(), variable)).collect();
+    let mut by_name: BTreeMap<String, Vec<&v1::Bound>> = BTreeMap::new();
+    for one in bound {
+        by_name.entry(derive_name(one)).or_default().push(one);
+    }
     if only.is_empty() {
-        let names: BTreeSet<String> = bound.iter().map(derive_name).collect();
-        for name in names.into_iter().filter(|name| !map.iter().any(|text| text.split_once('=').is_some_and(|(mapped, _)| mapped == name)))
-        {
-            match find_by_name(bound, &name) {
-                Ok(one) => chosen.variables.push(make_variable(name, one, false)),
+        by_name.retain(|name, _| !chosen.variables.iter().any(|mapped| mapped.name == *name));
+        for (name, candidates) in &by_name {
+            let before = held.get(name.as_str()).copied();
+            match refuse_steering(name, candidates[0], &[&HARMFUL, RISKY])
+                .and_then(|()| choose_source(name, candidates, before, &mut chosen.contested))
+            {
+                Ok(one) => chosen.variables.push(make_variable(name.clone(), one, before.is_some())),
                 Err(reason) => chosen.left_out.push(reason),
             }
         }
@@ -95,19 +156,24 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String]) -> Re
         if chosen.variables.iter().any(|variable| variable.name == wanted) {
             continue;
         }
-        let by_path = bound.iter().find(|one| format_path(one) == wanted);
+        let by_path = find_by_path(bound, wanted).filter(|one| !one.secret.is_empty());
         let name = by_path.map_or_else(|| sanitize_name(wanted), derive_name);
-        if !bound.iter().any(|one| derive_name(one) == name) {
-            return Err(refuse_unbound(wanted, bound));
-        }
-        let one = match by_path {
-            Some(one) if !is_harmful(&name) => one,
-            _ => find_by_name(bound, &name).map_err(Failure::usage)?,
-        };
-        chosen.variables.push(make_variable(derive_name(one), one, true));
+        let candidates =
+            by_path.map(|one| vec![one]).or_else(|| by_name.get(&name).cloned()).ok_or_else(|| refuse_unbound(wanted, bound))?;
+        refuse_steering(&name, candidates[0], &[&HARMFUL]).map_err(Failure::usage)?;
+        let one = choose_source(&name, &candidates, held.get(name.as_str()).copied(), &mut chosen.contested).map_err(Failure::usage)?;
+        chosen.variables.push(make_variable(name, one, true));
     }
-    chosen.variables.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(chosen)
+    // Of two variables with one name, the command gets the later one.
+    let unique: BTreeMap<String, Variable> = chosen.variables.into_iter().map(|variable| (variable.name.clone(), variable)).collect();
+    let gone: Vec<&str> = held.into_keys().filter(|name| !unique.contains_key(*name)).collect();
+    if !gone.is_empty() {
+        return Err(Failure::failed(format!(
+            "{} can no longer be read: the command keeps its values, and is not restarted until all of them can be read again",
+            gone.join(", ")
+        )));
+    }
+    Ok(VariableChoice { variables: unique.into_values().collect(), ..chosen })
 }
 
 /// Parses the name by which a program or a template refers to a secret: `DB`, or `STORE/NAME` for a secret of a bound store.
@@ -123,23 +189,38 @@ fn make_variable(name: String, one: &v1::Bound, is_wanted: bool) -> Variable {
     Variable { name, binding: one.binding.clone(), secret: one.secret.clone(), tag: one.tag, is_wanted }
 }
 
-/// Finds the one secret that a variable of this name stands for, or says why
-/// there is none. A binding to a secret goes before the secrets of a bound store.
-fn find_by_name<'a>(bound: &'a [v1::Bound], name: &str) -> Result<&'a v1::Bound, String> {
-    let all: Vec<&v1::Bound> = bound.iter().filter(|one| derive_name(one) == name).collect();
-    if is_harmful(name) {
-        let path = all.first().map(|one| format_path(one)).unwrap_or_default();
-        return Err(format!("{name} is left out, because it changes how programs run; `--map {name}={path}` gives it to the command"));
+/// Chooses among the secrets that have one name, or says why it cannot.
+///
+/// No secret goes before another, because the writer of one store could then replace a value that comes from another store. But a running
+/// command keeps the secret that it has, and the same value under two paths is no conflict.
+fn choose_source<'a>(
+    name: &str,
+    candidates: &[&'a v1::Bound],
+    held: Option<&Variable>,
+    contested: &mut Vec<String>,
+) -> Result<&'a v1::Bound, String> {
+    let kept = candidates.iter().find(|one| held.is_some_and(|held| held.binding == one.binding && held.secret == one.secret));
+    if candidates.iter().all(|one| one.tag == candidates[0].tag) {
+        return Ok(kept.unwrap_or(&candidates[0]));
     }
-    let own: Vec<&v1::Bound> = all.iter().copied().filter(|one| one.secret.is_empty()).collect();
-    match (&own[..], &all[..]) {
-        ([one], _) | ([], [one]) => Ok(one),
-        _ => {
-            let paths: Vec<String> = all.iter().map(|one| format_path(one)).collect();
-            let (first, paths) = (paths.first().cloned().unwrap_or_default(), paths.join(" and "));
-            Err(format!("{name} is left out, because it could be {paths}; choose one, as in `--map {name}={first}`"))
-        }
+    let paths: Vec<String> = candidates.iter().map(|one| format_path(one)).collect();
+    let choices: Vec<String> = paths.iter().map(|path| format!("`--map {name}={path}`")).collect();
+    let conflict = format!("it could be {}; choose with {}", paths.join(" and "), choices.join(" or "));
+    let kept = kept.ok_or_else(|| format!("{name} is left out, because {conflict}"))?;
+    contested.push(format!("{name} stays with {} only until `exec` ends, because {conflict}", format_path(kept)));
+    Ok(kept)
+}
+
+fn refuse_steering(name: &str, source: &v1::Bound, lists: &[&[&str]]) -> Result<(), String> {
+    if !lists.iter().any(|list| is_listed(name, list)) {
+        return Ok(());
     }
+    Err(format!("{name} is left out, because it changes how programs run; `--map {name}={}` gives it to the command", format_path(source)))
+}
+
+fn find_by_path<'a>(bound: &'a [v1::Bound], path: &str) -> Option<&'a v1::Bound> {
+    let v1::Wanted { binding, secret, .. } = parse_path(path);
+    bound.iter().find(|one| one.binding == binding && one.secret == secret)
 }
 
 /// Reads `NAME=BINDING` or `NAME=STORE/SECRET`.
@@ -149,8 +230,7 @@ fn parse_mapping(bound: &[v1::Bound], text: &str) -> Result<Variable, Failure> {
     if !usable {
         return Err(Failure::usage("--map: a variable's name may contain only letters, digits and `_`, and must not begin with a digit"));
     }
-    let v1::Wanted { binding, secret, .. } = parse_path(path);
-    let found = bound.iter().find(|one| one.binding == binding && one.secret == secret).ok_or_else(|| refuse_unbound(path, bound))?;
+    let found = find_by_path(bound, path).ok_or_else(|| refuse_unbound(path, bound))?;
     Ok(make_variable(name.to_owned(), found, true))
 }
 
@@ -167,12 +247,12 @@ fn sanitize_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect()
 }
 
-fn is_harmful(name: &str) -> bool {
+fn is_listed(name: &str, list: &[&str]) -> bool {
     let name = name.to_ascii_uppercase();
     if HARMLESS.contains(&name.as_str()) || CREDENTIALS.iter().any(|ending| name.ends_with(ending)) {
         return false;
     }
-    HARMFUL.iter().any(|known| known.strip_suffix('*').map_or(*known == name, |start| name.starts_with(start)))
+    list.iter().any(|known| known.strip_suffix('*').map_or(*known == name, |start| name.starts_with(start)))
 }
 
 fn refuse_unbound(missing: &str, bound: &[v1::Bound]) -> Failure {
@@ -193,21 +273,22 @@ mod tests {
     fn bound(names: &[(&str, &str)]) -> Vec<v1::Bound> {
         names
             .iter()
-            .map(|(binding, secret)| v1::Bound { binding: (*binding).into(), secret: (*secret).into(), version: 1, tag: 7 })
+            .zip(0..)
+            .map(|((binding, secret), tag)| v1::Bound { binding: (*binding).into(), secret: (*secret).into(), version: 1, tag })
             .collect()
     }
 
     fn names(bound: &[v1::Bound], only: &[&str], map: &[&str]) -> Vec<String> {
         let text = |list: &[&str]| list.iter().map(|one| (*one).to_owned()).collect::<Vec<_>>();
         let path = |one: &Variable| if one.secret.is_empty() { one.binding.clone() } else { format!("{}/{}", one.binding, one.secret) };
-        let chosen = choose(bound, &text(only), &text(map)).unwrap();
+        let chosen = choose(bound, &text(only), &text(map), &[]).unwrap();
         chosen.variables.iter().map(|one| format!("{}={}", one.name, path(one))).collect()
     }
 
     fn refusal(bound: &[v1::Bound], only: &str, map: &[&str]) -> String {
         let map: Vec<String> = map.iter().map(|one| (*one).to_owned()).collect();
         let only: Vec<String> = only.split(',').filter(|one| !one.is_empty()).map(ToOwned::to_owned).collect();
-        choose(bound, &only, &map).unwrap_err().to_string()
+        choose(bound, &only, &map, &[]).unwrap_err().to_string()
     }
 
     #[test]
@@ -227,10 +308,26 @@ mod tests {
     }
 
     #[test]
-    fn secret_that_somebody_adds_to_a_store_takes_no_name_and_stops_no_command() {
-        let all = bound(&[("DB", ""), ("one", "DB"), ("one", "KEY"), ("two", "KEY")]);
+    fn running_command_keeps_the_source_of_each_variable_and_loses_none() {
+        let held = choose(&bound(&[("one", "DB")]), &[], &[], &[]).unwrap().variables;
+        for only in [&[][..], &["DB".to_owned()]] {
+            let next = choose(&bound(&[("DB", ""), ("one", "DB")]), only, &[], &held).unwrap();
+            assert!(next.contested[0].starts_with("DB stays with one/DB"), "{next:?}");
+            let next = next.variables;
+            assert!(next.len() == 1 && next[0].binding == "one" && next[0].is_wanted, "{next:?}");
+        }
+        assert!(choose(&bound(&[("one", "KEY")]), &[], &[], &held).unwrap_err().to_string().starts_with("DB can no longer be read"));
+    }
+
+    #[test]
+    fn name_that_occurs_twice_is_left_out_unless_the_value_is_the_same() {
+        let mut all = bound(&[("DB", ""), ("one", "DB"), ("one", "KEY"), ("two", "KEY")]);
+        assert!(names(&all, &[], &[]).is_empty());
+        assert!(refusal(&all, "DB", &[]).contains("`--map DB=DB` or `--map DB=one/DB`"));
+        assert_eq!(names(&all, &["DB"], &["DB=DB"]), ["DB=DB"]);
+        all[1].tag = all[0].tag;
         assert_eq!(names(&all, &[], &[]), ["DB=DB"]);
-        assert!(choose(&all, &[], &[]).unwrap().left_out[0].contains("could be one/KEY and two/KEY"));
+        assert!(choose(&all, &[], &[], &[]).unwrap().left_out[0].contains("could be one/KEY and two/KEY"));
         assert_eq!(names(&all, &[], &["KEY=two/KEY"]), ["DB=DB", "KEY=two/KEY"]);
         assert_eq!(names(&all, &["one/KEY"], &[]), ["KEY=one/KEY"]);
         assert!(refusal(&all, "KEY", &[]).contains("--map KEY=one/KEY"));
@@ -240,15 +337,19 @@ mod tests {
     fn secret_that_would_change_how_programs_run_is_left_out_unless_it_was_asked_for() {
         let all = bound(&[("shared", "LD_PRELOAD"), ("shared", "path"), ("shared", "NODE_OPTIONS"), ("shared", "PATHOLOGY")]);
         assert_eq!(names(&all, &[], &[]), ["PATHOLOGY=shared/PATHOLOGY"]);
-        assert!(choose(&all, &[], &[]).unwrap().left_out[0].contains("--map LD_PRELOAD=shared/LD_PRELOAD"));
-        for ordinary in ["NODE_ENV", "NPM_TOKEN", "LD_SDK_KEY", "JAVA_KEYSTORE_PASSWORD", "ENV"] {
+        assert!(choose(&all, &[], &[], &[]).unwrap().left_out[0].contains("--map LD_PRELOAD=shared/LD_PRELOAD"));
+        for ordinary in ["NODE_ENV", "NPM_TOKEN", "LD_SDK_KEY", "JAVA_KEYSTORE_PASSWORD"] {
             assert_eq!(names(&bound(&[("shared", ordinary)]), &[], &[]), [format!("{ordinary}=shared/{ordinary}")]);
         }
-        assert_eq!(choose(&all, &[], &[]).unwrap().left_out.len(), 3);
+        assert_eq!(choose(&all, &[], &[], &[]).unwrap().left_out.len(), 3);
         assert_eq!(
             names(&all, &[], &["NODE_OPTIONS=shared/NODE_OPTIONS"]),
             ["NODE_OPTIONS=shared/NODE_OPTIONS", "PATHOLOGY=shared/PATHOLOGY"]
         );
+        for risky in ["ENV", "TAR_OPTIONS", "LUA_INIT_5_4", "XDG_CONFIG_HOME", "AWS_ENDPOINT_URL_S3"] {
+            let all = bound(&[("shared", risky)]);
+            assert_eq!((names(&all, &[], &[]).len(), names(&all, &[risky], &[]).len()), (0, 1), "{risky}");
+        }
         for only in ["LD_PRELOAD", "shared/LD_PRELOAD"] {
             assert!(refusal(&all, only, &[]).contains("changes how programs run"), "{only}");
         }

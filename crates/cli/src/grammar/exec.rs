@@ -49,6 +49,6 @@ pub struct RenderArgs {
 pub enum OnChange {
     /// The command keeps the values that it was started with
     Keep,
-    /// The command is stopped with SIGTERM and restarted with the new values
+    /// The command and its processes are stopped with SIGTERM, and it is restarted with the new values
     Restart,
 }

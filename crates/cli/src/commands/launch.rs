@@ -1,0 +1,292 @@
+//! Gathers all that the command of `exec` needs for a start, and starts it.
+//!
+//! Whoever may add a secret to a bound store must not be able to stop the command. So a secret that no variable can hold, or for which the
+//! environment has no room, is left out. That is an error only for a secret that the user has named, or that the running command has.
+
+use std::{
+    collections::BTreeMap,
+    ffi::{OsStr, OsString},
+    fs::File,
+    io::{self, Read},
+    os::unix::{ffi::OsStrExt, process::CommandExt},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use rustix::{
+    fs::Access,
+    process::{Resource, getrlimit},
+};
+use wire::{ErrorKind, v1};
+use zeroize::Zeroizing;
+
+use super::{
+    Session,
+    edge_reader::EdgeReader,
+    variables::{self, Variable, VariableChoice},
+};
+use crate::{ExecArgs, Failure, Output};
+
+/// A supervisor sets this variable for the processes that it starts on the way to the command. The command must not get it.
+pub(super) const HANDOVER: &str = "CINNABAR_EXEC_BELOW_SUPERVISOR";
+
+/// At most this many secrets are named that the command does not get.
+const LEFT_OUT_SHOWN: usize = 10;
+/// A message about a full environment names this many of the largest secrets.
+const LARGEST_SHOWN: usize = 3;
+/// The kernel adds the paths of the program and of its interpreter to the arguments.
+const PATHS_BYTES: usize = 2 * 4096;
+
+/// Shells use these exit codes when a program does not exist or cannot be run.
+const NOT_FOUND: u8 = 127;
+const NOT_RUNNABLE: u8 = 126;
+
+/// The variables of one start with their values, and the reasons why the command does not get the other secrets.
+pub(super) struct Launch {
+    values: Vec<(Variable, Zeroizing<Vec<u8>>)>,
+    left_out: Vec<String>,
+}
+
+impl Launch {
+    /// Waits for the edge, and reads the values for the first start.
+    pub(super) async fn connect_and_read(session: &Session, arguments: &ExecArgs) -> Result<(EdgeReader, Self), Failure> {
+        let consumer = session.consumer_at_edge(&arguments.consumer)?;
+        let edge = EdgeReader::new(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
+        let launch = Self::read(&edge, arguments, &[]).await?;
+        if launch.values.is_empty() && launch.left_out.is_empty() {
+            session.out.say(&format!(
+                "{0} may not read any secret, so the command gets none: `cinnabar bind {0} VAR=STORE/NAME` gives it one",
+                arguments.consumer
+            ));
+        }
+        Ok((edge, launch))
+    }
+
+    /// Reads the values from one state. It fails unless there is one for each variable in `held`.
+    pub(super) async fn read(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Result<Self, Failure> {
+        let VariableChoice { variables, left_out, .. } = choose_variables(edge, arguments, held).await?;
+        let wanted = variables.iter().map(|one| v1::Wanted { binding: one.binding.clone(), secret: one.secret.clone(), which: None });
+        let outcomes = edge.get_many(wanted.collect()).await?;
+        let mut launch = Self { values: Vec::new(), left_out };
+        for (variable, outcome) in variables.into_iter().zip(outcomes) {
+            let name = &variable.name;
+            let (tag, value) = match outcome {
+                Ok(found) => (found.tag, Zeroizing::new(found.value)),
+                // The secret was deleted or unbound since it was listed.
+                Err(error) if !variable.is_wanted && matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound) => continue,
+                Err(error) => return Err(Failure::with_kind(error.kind, format!("{name}: {}", error.message))),
+            };
+            if !value.contains(&0) {
+                launch.values.push((Variable { tag, ..variable }, value));
+                continue;
+            }
+            let reason = format!(
+                "{name} is binary, so it cannot be an environment variable: read it with `cinnabar get --raw`, or write it to a file with `cinnabar render`"
+            );
+            if variable.is_wanted {
+                return Err(Failure::usage(reason));
+            }
+            launch.left_out.push(format!("left out: {reason}"));
+        }
+        launch.fit_into(&Room::measure(&arguments.command))?;
+        Ok(launch)
+    }
+
+    /// Leaves out the largest secrets that nobody asked for, until the rest fits.
+    fn fit_into(&mut self, room: &Room) -> Result<(), Failure> {
+        self.values.sort_by_key(|(variable, value)| (!variable.is_wanted, value.len()));
+        let mut used = room.used;
+        let first_without_room = self.values.iter().position(|(variable, value)| {
+            used += count_bytes(variable.name.len() + 1 + value.len());
+            used -= room.inherited.get(OsStr::new(&variable.name)).copied().unwrap_or(0).min(used);
+            // The command needs some room to pass its environment on to other programs.
+            used > room.limit - if variable.is_wanted { 0 } else { room.limit / 16 }
+        });
+        let Some(first) = first_without_room else { return Ok(()) };
+        let advice = "Choose fewer with `--only`, or write them to files with `cinnabar render`";
+        let limit = room.limit / 1024;
+        if self.values[first].0.is_wanted {
+            self.values.retain(|(variable, _)| variable.is_wanted);
+            let largest = self.name_largest_from(0);
+            let message = format!("the secrets do not fit into an environment of {limit} KiB. The largest are {largest}. {advice}");
+            return Err(Failure::with_code(NOT_RUNNABLE, message));
+        }
+        let (count, largest) = (self.values.len() - first, self.name_largest_from(first));
+        let message =
+            format!("the environment of {limit} KiB is full, so {count} of the secrets are left out, such as {largest}. {advice}");
+        self.left_out.insert(0, message);
+        self.values.truncate(first);
+        Ok(())
+    }
+
+    /// Names the last values from `first` on. They are the largest, because the values are sorted.
+    fn name_largest_from(&self, first: usize) -> String {
+        let largest = self.values[first..].iter().rev().take(LARGEST_SHOWN);
+        largest.map(|(variable, value)| format!("{} ({} KiB)", variable.name, value.len().div_ceil(1024))).collect::<Vec<_>>().join(", ")
+    }
+
+    /// Checks that the program is still there and may be run, and also the interpreter of a script.
+    pub(super) fn check_program(&self, command: &[OsString]) -> Result<(), Failure> {
+        let program = command.first().map_or(OsStr::new(""), OsString::as_os_str);
+        let mapped = self.environment().find(|(name, _)| *name == "PATH").map(|(_, value)| value.to_owned());
+        // Without the variable, the C library looks in these folders.
+        let folders = mapped.or_else(|| std::env::var_os("PATH")).unwrap_or_else(|| "/bin:/usr/bin".into());
+        let found = find_program(program, &folders).map_err(|error| explain_failed_start(program, &error))?;
+        let Some(interpreter) = read_interpreter(&found) else { return Ok(()) };
+        check_runnable(&interpreter).map_err(|error| explain_failed_start(interpreter.as_os_str(), &error))
+    }
+
+    /// Says which secrets the command does not get. `--quiet` does not hide this, because the command may need one of them.
+    pub(super) fn report_left_out(&self, out: Output) {
+        for reason in self.left_out.iter().take(LEFT_OUT_SHOWN) {
+            out.warn(reason);
+        }
+        if self.left_out.len() > LEFT_OUT_SHOWN {
+            out.warn(&format!("{} more secrets are left out", self.left_out.len() - LEFT_OUT_SHOWN));
+        }
+    }
+
+    pub(super) fn variables(&self) -> Vec<Variable> {
+        self.values.iter().map(|(variable, _)| variable.clone()).collect()
+    }
+
+    pub(super) fn environment(&self) -> impl Iterator<Item = (&OsStr, &OsStr)> {
+        self.values.iter().map(|(variable, value)| (OsStr::new(&variable.name), OsStr::from_bytes(value)))
+    }
+}
+
+/// Chooses the command's variables from what is bound now. It fails if one of those in `held` is missing.
+pub(super) async fn choose_variables(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Result<VariableChoice, Failure> {
+    let listed = edge.list_bound().await?;
+    let asked = arguments.only.iter().map(|name| name.trim()).chain(arguments.map.iter().filter_map(|text| Some(text.split_once('=')?.1)));
+    if let Some(missing) = asked.into_iter().find_map(|name| listed.unreadable.iter().find(|one| one.binding == name)) {
+        return Err(Failure::with_kind(ErrorKind::Absent, format!("{}: {}", missing.binding, missing.reason)));
+    }
+    let mut chosen = variables::choose(&listed.bound, &arguments.only, &arguments.map, held)?;
+    if arguments.only.is_empty() {
+        chosen.left_out.extend(listed.unreadable.iter().map(|one| format!("{} is left out: {}", one.binding, one.reason)));
+    }
+    Ok(chosen)
+}
+
+/// The room that Linux has for the arguments and the environment of a program, in bytes.
+struct Room {
+    limit: usize,
+    /// The command and the inherited variables take this much.
+    used: usize,
+    /// A secret with the name of an inherited variable frees that variable's bytes.
+    inherited: BTreeMap<OsString, usize>,
+}
+
+impl Room {
+    fn measure(command: &[OsString]) -> Self {
+        // See "Limits on size of arguments and environment" in execve(2).
+        let stack = getrlimit(Resource::Stack).current.and_then(|bytes| usize::try_from(bytes).ok()).unwrap_or(usize::MAX);
+        let limit = (stack / 4).clamp(128 << 10, 6 << 20);
+        let sizes = std::env::vars_os().map(|(name, value)| (count_bytes(name.len() + 1 + value.len()), name));
+        let inherited: BTreeMap<_, _> = sizes.map(|(bytes, name)| (name, bytes)).collect();
+        let used = PATHS_BYTES + inherited.values().sum::<usize>() + command.iter().map(|word| count_bytes(word.len())).sum::<usize>();
+        Self { limit, used, inherited }
+    }
+}
+
+/// Each argument and each variable also needs a zero byte and a pointer.
+fn count_bytes(length: usize) -> usize {
+    length + 1 + size_of::<usize>()
+}
+
+fn find_program(program: &OsStr, folders: &OsStr) -> io::Result<PathBuf> {
+    if program.as_bytes().contains(&b'/') {
+        return check_runnable(program.as_ref()).map(|()| program.into());
+    }
+    let found = std::env::split_paths(folders).map(|folder| folder.join(program)).find(|path| check_runnable(path).is_ok());
+    found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "no folder in PATH has such a program"))
+}
+
+fn check_runnable(path: &Path) -> io::Result<()> {
+    rustix::fs::access(path, Access::EXEC_OK)?;
+    if path.is_file() { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
+}
+
+/// Returns the program that a script names after `#!`.
+fn read_interpreter(script: &Path) -> Option<PathBuf> {
+    let mut start = Vec::new();
+    File::open(script).ok()?.take(256).read_to_end(&mut start).ok()?;
+    let line = start.strip_prefix(b"#!")?.split(|byte| *byte == b'\n').next()?;
+    line.split(|byte| matches!(byte, b' ' | b'\t')).find(|word| !word.is_empty()).map(|word| OsStr::from_bytes(word).into())
+}
+
+/// Makes this process the command. It returns only if that fails.
+pub(super) fn become_command<'a>(command: &[OsString], environment: impl Iterator<Item = (&'a OsStr, &'a OsStr)>) -> Failure {
+    let Some((program, rest)) = command.split_first() else { return Failure::usage("name a command after `--`") };
+    explain_failed_start(program, &Command::new(program).args(rest).env_remove(HANDOVER).envs(environment).exec())
+}
+
+fn explain_failed_start(program: &OsStr, error: &io::Error) -> Failure {
+    let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_RUNNABLE };
+    let program = program.display().to_string();
+    // A shell would take NAME=VALUE before a command as a variable. The value may be a secret.
+    let message = match program.split_once('=') {
+        Some((name, _)) if !name.contains('/') => {
+            "to set a variable for the command, use `env`, as in `-- env NAME=VALUE COMMAND`. Nothing was started".to_owned()
+        }
+        _ => format!("cannot run {program}: {error}"),
+    };
+    Failure::with_code(code, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::PermissionsExt};
+
+    use super::*;
+
+    /// Makes a launch from names, sizes in KiB, and whether each secret is wanted.
+    fn make_launch(secrets: &[(&str, usize, bool)]) -> Launch {
+        let make_value = |&(name, size, is_wanted): &(&str, usize, bool)| {
+            let variable = Variable { name: name.into(), binding: name.into(), secret: String::new(), tag: 0, is_wanted };
+            (variable, Zeroizing::new(vec![b'x'; size << 10]))
+        };
+        Launch { values: secrets.iter().map(make_value).collect(), left_out: Vec::new() }
+    }
+
+    #[test]
+    fn full_environment_loses_the_largest_secrets_that_nobody_asked_for() {
+        let room = Room { limit: 128 << 10, used: 0, inherited: BTreeMap::new() };
+        let mut launch = make_launch(&[("A", 50, false), ("B", 1, false), ("C", 60, true), ("D", 40, false)]);
+        launch.fit_into(&room).unwrap();
+        assert_eq!(launch.environment().map(|(name, _)| name).collect::<Vec<_>>(), ["C", "B", "D"]);
+        assert!(launch.left_out[0].contains("such as A (50 KiB). Choose fewer with `--only`"), "{:?}", launch.left_out);
+
+        let refusal = make_launch(&[("A", 64, true), ("B", 1, true), ("C", 63, true), ("D", 64, false)]).fit_into(&room).unwrap_err();
+        assert!(refusal.to_string().contains("A (64 KiB), C (63 KiB), B (1 KiB). Choose fewer with `--only`"), "{refusal}");
+    }
+
+    #[test]
+    fn environment_that_was_fitted_is_accepted_by_the_kernel() {
+        let names: Vec<String> = (0..7000).map(|number| format!("V{number}")).collect();
+        let mut launch = make_launch(&names.iter().map(|name| (name.as_str(), 1, false)).collect::<Vec<_>>());
+        assert!(Command::new("true").envs(launch.environment()).status().is_err());
+        launch.fit_into(&Room::measure(&["true".into()])).unwrap();
+        assert!(Command::new("true").envs(launch.environment()).status().unwrap().success());
+    }
+
+    #[test]
+    fn program_that_cannot_start_is_noticed_without_starting_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let check = |program: &OsStr| make_launch(&[]).check_program(&[program.into()]).map_err(|failure| failure.code());
+        assert_eq!((check("sh".as_ref()), check("no-such-program".as_ref())), (Ok(()), Err(NOT_FOUND)));
+        assert_eq!(check(folder.path().as_ref()), Err(NOT_RUNNABLE));
+        let script = folder.path().join("script");
+        for (text, mode, expected) in [
+            ("#! /bin/sh -e\n", 0o700, Ok(())),
+            ("true\n", 0o700, Ok(())),
+            ("#!/bin/sh\n", 0o600, Err(NOT_RUNNABLE)),
+            ("#!/no/such/shell\n", 0o700, Err(NOT_FOUND)),
+        ] {
+            fs::write(&script, text).unwrap();
+            fs::set_permissions(&script, fs::Permissions::from_mode(mode)).unwrap();
+            assert_eq!(check(script.as_ref()), expected, "{text:?} {mode:o}");
+        }
+    }
+}

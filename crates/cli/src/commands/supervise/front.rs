@@ -1,0 +1,40 @@
+//! The process that the user started. It stands for the command towards a shell, systemd or a container runtime.
+
+use std::{ffi::OsStr, io, io::Write};
+
+use rustix::process::{Signal, WaitStatus};
+
+use super::{
+    handover::{self, Role},
+    signals::{self, SignalInbox},
+    tree::ProcessTree,
+};
+use crate::Output;
+
+/// Starts the supervisor, and relays all signals to it. Returns how it ended.
+pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
+    let (mut tree, inbox) = (ProcessTree::new(out)?, SignalInbox::new()?);
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
+    let (supervisor, mut relay) = handover::start(Role::Supervisor, &[&arguments])?;
+    tree.watch_child(supervisor);
+    loop {
+        // A supervisor that was not killed has left nothing behind. Other children were inherited, such as a logger of the calling script.
+        if let Some(status) = tree.child_status().filter(|status| status.exited()) {
+            return Ok(status);
+        }
+        tokio::select! {
+            biased;
+            signal = inbox.next() => {
+                // This fails only if the supervisor has ended.
+                let _ = relay.write_all(&[u8::try_from(signal.as_raw()).unwrap_or(0)]);
+                if signal == Signal::TSTP {
+                    signals::suspend_process()?;
+                }
+            }
+            ended = tree.advance(true) => if let Some(status) = ended {
+                return Ok(status);
+            },
+        }
+    }
+}

@@ -1,0 +1,204 @@
+//! `exec --on-change restart` ends whole trees of processes, and treats signals and terminals as if it were not there.
+
+use std::{
+    fs,
+    io::Write,
+    os::unix::process::CommandExt,
+    process::{Child, Command, Stdio},
+};
+
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use tests::process::{CONSUMER, Cluster, binary, until};
+
+/// Notes its start, each signal, and each line of input in the file `log`. SIGTERM ends it with code 9.
+const PROGRAM: &str = r#"
+import os, signal, sys
+
+def note(text: str) -> None:
+    with open("log", "a") as log:
+        log.write(text + "\n")
+
+def handle(number: int, _frame: object) -> None:
+    note(signal.Signals(number).name)
+    if number == signal.SIGTERM:
+        sys.exit(9)
+
+for name in ["SIGINT", "SIGQUIT", "SIGALRM", "SIGRTMIN", "SIGTERM"]:
+    signal.signal(getattr(signal, name), handle)
+with open("ids", "w") as ids:
+    ids.write(f"{os.getppid()} {os.getpid()}")
+note(os.environ["KEY"])
+for line in sys.stdin:
+    note(line.strip())
+"#;
+
+/// Starts two processes that outlive their parents, one in a session of its own. They hold a lock, so a start notices earlier survivors.
+const TREE: &str = r#"
+exec 9>lock
+flock -n 9 || KEY=overlap
+(setsid sh -c 'trap "sleep 0.3; exit" TERM; echo "$KEY" >>log; while :; do sleep 1; done' &)
+sleep 1000 &
+echo $PPID $$ >ids
+wait
+"#;
+
+/// A cluster with the secret KEY, and a folder in which a command runs.
+struct Bench {
+    cluster: Cluster,
+    folder: tempfile::TempDir,
+    running: Option<Child>,
+}
+
+impl Bench {
+    async fn start() -> Self {
+        let (cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+        let operator = cluster.operator();
+        operator.found().await;
+        operator.live(operator.create_bound("KEY", b"one").await).await;
+        fs::write(folder.path().join("program.py"), PROGRAM).unwrap();
+        fs::write(folder.path().join("tree.sh"), TREE).unwrap();
+        Self { cluster, folder, running: None }
+    }
+
+    /// Returns the line for a shell that supervises `command`.
+    fn supervise(&self, command: &str) -> String {
+        let socket = self.cluster.edge_config(1).listen.unix.path;
+        format!("\"$CINNABAR\" exec worker/{CONSUMER} --edge {socket:?} --on-change restart --spread 0s -- {command}")
+    }
+
+    /// Runs a script in a process group of its own, and returns its id.
+    fn run(&mut self, script: &str) -> Pid {
+        fs::write(self.folder.path().join("log"), "").unwrap();
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]).env_clear().env("PATH", std::env::var("PATH").unwrap()).env("CINNABAR", binary());
+        shell.current_dir(self.folder.path()).process_group(0).stdin(Stdio::piped());
+        Pid::from_child(self.running.insert(shell.spawn().unwrap()))
+    }
+
+    fn type_keys(&mut self, keys: &str) {
+        self.running.as_mut().unwrap().stdin.as_mut().unwrap().write_all(keys.as_bytes()).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.folder.path().join(name)).unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
+    }
+
+    async fn until_logged(&self, expected: &str) {
+        until(expected, async || Some(self.read("log")).filter(|log| log != expected).map_or(Ok(()), Err)).await;
+    }
+
+    /// Returns the ids of the supervisor and the command.
+    async fn read_ids(&self) -> (Pid, Pid) {
+        let parse = |id: &str| Pid::from_raw(id.parse().unwrap()).unwrap();
+        until("the ids", async || self.read("ids").split_once(' ').map(|(a, b)| (parse(a), parse(b))).ok_or_else(String::new)).await
+    }
+
+    async fn until_exit(&mut self) -> Option<i32> {
+        until("the exit", async || self.running.as_mut().unwrap().try_wait().unwrap().ok_or_else(String::new)).await.code()
+    }
+
+    fn is_tree_gone(&self) -> bool {
+        fs::File::open(self.folder.path().join("lock")).unwrap().try_lock().is_ok()
+    }
+}
+
+impl Drop for Bench {
+    fn drop(&mut self) {
+        if let Some(running) = &mut self.running {
+            let _ = running.kill();
+            let _ = running.wait();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn supervisor_ends_every_process_of_the_command_at_a_restart_and_at_its_own_end() {
+    let mut bench = Bench::start().await;
+    // The program is removed after its start, as by an upgrade.
+    let front = bench.run(&format!("cp \"$CINNABAR\" copy; CINNABAR=./copy; exec {}", bench.supervise("sh tree.sh")));
+    bench.until_logged("one").await;
+    fs::remove_file(bench.folder.path().join("copy")).unwrap();
+    bench.cluster.operator().set("KEY", b"two").await;
+    bench.until_logged("one two").await;
+    kill_process(front, Signal::TERM).unwrap();
+    assert_eq!(bench.until_exit().await, Some(143));
+    assert!(bench.is_tree_gone());
+
+    for victim in 0..3 {
+        fs::remove_file(bench.folder.path().join("ids")).unwrap();
+        let front = bench.run(&format!("exec {}", bench.supervise("sh tree.sh")));
+        bench.until_logged("two").await;
+        let (supervisor, command) = bench.read_ids().await;
+        kill_process([front, supervisor, command][victim], Signal::KILL).unwrap();
+        assert_eq!(bench.until_exit().await, [None, Some(137), Some(137)][victim]);
+        until("the tree to end", async || bench.is_tree_gone().then_some(()).ok_or_else(|| format!("victim {victim}"))).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_gets_each_signal_once_and_ignores_what_was_ignored() {
+    let mut bench = Bench::start().await;
+    let front = bench.run(&format!("trap '' HUP; exec {}", bench.supervise("python3 program.py")));
+    let mut expected = "one".to_owned();
+    bench.until_logged(&expected).await;
+    let (supervisor, _) = bench.read_ids().await;
+    kill_process(front, Signal::HUP).unwrap();
+    let (to_front, to_group) = (|signal| kill_process(front, signal), |signal| kill_process_group(front, signal));
+    for (signal, name) in [(Signal::INT, "SIGINT"), (Signal::QUIT, "SIGQUIT"), (Signal::ALARM, "SIGALRM")] {
+        for send in [&to_front as &dyn Fn(_) -> _, &to_group] {
+            send(signal).unwrap();
+            expected = format!("{expected} {name}");
+            bench.until_logged(&expected).await;
+        }
+    }
+    assert!(Command::new("bash").args(["-c", &format!("kill -RTMIN {}", front.as_raw_pid())]).status().unwrap().success());
+    bench.until_logged(&format!("{expected} SIGRTMIN")).await;
+    // A signal to the supervisor takes the slowest way, so a second copy of an earlier one would come before it.
+    kill_process(supervisor, Signal::TERM).unwrap();
+    assert_eq!((bench.until_exit().await, bench.read("log")), (Some(9), format!("{expected} SIGRTMIN SIGTERM")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_at_a_terminal_gets_keys_and_is_suspended_and_resumed() {
+    let mut bench = Bench::start().await;
+    bench.run(r#"exec python3 -c 'import pty; pty.spawn(["bash", "--norc", "-i"])'"#);
+    bench.type_keys(&format!("unset HISTFILE; {}\n", bench.supervise("python3 program.py")));
+    bench.until_logged("one").await;
+    bench.cluster.operator().set("KEY", b"two").await;
+    let mut expected = "one SIGTERM two".to_owned();
+    bench.until_logged(&expected).await;
+    for (keys, logged) in [("typed\n", "typed"), ("\x03", "SIGINT"), ("\x1c", "SIGQUIT")] {
+        bench.type_keys(keys);
+        expected = format!("{expected} {logged}");
+        bench.until_logged(&expected).await;
+    }
+    let (supervisor, command) = bench.read_ids().await;
+    bench.type_keys("\x1a");
+    let status = format!("/proc/{}/status", command.as_raw_pid());
+    until("the command to stop", async || Some(bench.read(&status)).filter(|text| !text.contains("State: T")).map_or(Ok(()), Err)).await;
+    bench.type_keys("echo shell $? >>log; fg; echo $? >>log; exit\n");
+    bench.until_logged(&format!("{expected} shell 148")).await;
+    bench.type_keys("again\n");
+    bench.until_logged(&format!("{expected} shell 148 again")).await;
+    kill_process(supervisor, Signal::TERM).unwrap();
+    bench.until_logged(&format!("{expected} shell 148 again SIGTERM 9")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn supervisor_waits_for_orphans_and_keeps_a_command_that_could_not_start_again() {
+    let mut bench = Bench::start().await;
+    let script = "#!/bin/sh\n(true & echo $! >orphan); echo $KEY >>log; exec sleep 1000\n";
+    fs::write(bench.folder.path().join("start"), script).unwrap();
+    bench.run(&format!("chmod +x start; exec {} 2>said", bench.supervise("./start")));
+    bench.until_logged("one").await;
+    let status = format!("/proc/{}/status", bench.read("orphan"));
+    until("the orphan to go", async || Some(bench.read(&status)).filter(|text| !text.is_empty()).map_or(Ok(()), Err)).await;
+
+    let (start, away) = (bench.folder.path().join("start"), bench.folder.path().join("away"));
+    fs::rename(&start, &away).unwrap();
+    bench.cluster.operator().set("KEY", b"two").await;
+    until("the reason", async || Some(bench.read("said")).filter(|said| !said.contains("cannot run ./start")).map_or(Ok(()), Err)).await;
+    assert_eq!(bench.read("log"), "one");
+    fs::rename(&away, &start).unwrap();
+    bench.until_logged("one two").await;
+}
