@@ -112,8 +112,7 @@ impl Service {
         let as_json = headers.get(header::ACCEPT).is_some_and(|accept| wants_json(accept.as_bytes()));
         let Some(wanted) = target.wanted else { return self.list_names(&credential, target.consumer, target.freshness).await };
         let caller = self.find_http_caller(&credential, target.consumer, Some(&wanted.binding), target.freshness).await?;
-        let known = headers.get(header::IF_NONE_MATCH).map(HeaderValue::as_bytes);
-        if let Some(wait) = target.wait.filter(|_| known.is_some()) {
+        if let Some(wait) = target.wait.filter(|_| headers.contains_key(header::IF_NONE_MATCH)) {
             // Leave time to wait for the position before, and to read the value after.
             let limit = self.options.patience_max;
             let wait = wait.min(limit - self.options.patience.min(limit / 10));
@@ -122,10 +121,10 @@ impl Service {
             proven();
             let _place = self.watches.take(|| Holder::Consumer(reader), 1)?;
             let query = Query { caller: &caller, wanted: &wanted, freshness: target.freshness };
-            self.wait_while(wait, LOOK_EVERY, || self.lookup.peek(&query).map(|(.., tag)| matches_etag(known, tag))).await?;
+            self.wait_while(wait, LOOK_EVERY, || self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag))).await?;
         }
         let found = self.lookup.fetch(&caller, &wanted, target.freshness).await?;
-        if matches_etag(known, found.tag) {
+        if matches_etag(headers, found.tag) {
             return Ok(build_value_response(&found, StatusCode::NOT_MODIFIED, Body::empty()));
         }
         let place = self.take_reply_place(&caller, found.value.expose().len())?;
@@ -279,10 +278,10 @@ fn wants_json(accept: &[u8]) -> bool {
 }
 
 /// Tells if the caller already has the value with this tag.
-fn matches_etag(sent: Option<&[u8]>, tag: Tag) -> bool {
+fn matches_etag(headers: &HeaderMap, tag: Tag) -> bool {
     let own = format!("\"{:016x}\"", tag.0);
-    let sent = sent.and_then(|sent| std::str::from_utf8(sent).ok()).unwrap_or_default();
-    sent.split(',').any(|one| one.trim().trim_start_matches("W/") == own)
+    let sent = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|line| std::str::from_utf8(line.as_bytes()).ok());
+    sent.flat_map(|line| line.split(',')).map(str::trim).any(|one| one == "*" || one.trim_start_matches("W/") == own)
 }
 
 fn build_value_response(found: &OpenedValue, status: StatusCode, body: Body) -> http::Response<Body> {

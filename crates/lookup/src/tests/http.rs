@@ -67,6 +67,10 @@ async fn value_stands_alone_in_the_body_and_its_version_position_and_tag_in_head
 
     let (status, _, body) = http.ask("/v1/secrets/API_KEY", &[authorized[0], ("if-none-match", &tag)]).await;
     assert_eq!((status, body.len()), (StatusCode::NOT_MODIFIED, 0));
+    for (second, expected) in [("*", StatusCode::NOT_MODIFIED), (&tag, StatusCode::NOT_MODIFIED), ("\"*\"", StatusCode::OK)] {
+        let headers = [authorized[0], ("if-none-match", "\"other\""), ("if-none-match", second)];
+        assert_eq!(http.ask("/v1/secrets/API_KEY", &headers).await.0, expected, "{second}");
+    }
 
     // A waiting caller gets the next value as soon as there is one.
     let headers = vec![("authorization".to_owned(), token.clone()), ("if-none-match".to_owned(), tag)];
