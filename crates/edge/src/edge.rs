@@ -163,6 +163,7 @@ impl Edge {
         doors.open(offer, &config.connections, server_tls, &tasks, &clock);
         let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
         tasks.spawn("health", Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health endpoint has stopped"))));
+        tasks.spawn("wipe keys", Box::pin(Arc::clone(lookup.serving()).wipe_useless_keys(tasks.token().child_token())));
         tasks.spawn("status", Box::pin(status::watch(Arc::clone(&source), Arc::clone(&checks), tasks.token().child_token())));
         let edge = Self { addresses, lookup, checks, source, tasks, _lock: lock };
         let status = edge.status();

@@ -7,7 +7,7 @@
 //! 1. The next lookup by the same caller uses it only if all records behind it are the same in the root that this lookup reads, and if no key was taken
 //!    away since. The checks would then have the same result. So a revoked token, a removed binding or a new value counts at once.
 //! 2. Values are kept sealed. Each lookup opens the value again.
-//! 3. The keys are wiped when an entry is replaced, and within [`SWEEPS`] checkpoints after the entry has become useless.
+//! 3. The keys are wiped when an entry is replaced, and within [`SWEEPS`] sweeps after the entry has become useless.
 //!
 //! **Concurrency**: readers take no lock. Two writers of one place do not wait for each other either: the last one stays.
 
@@ -17,6 +17,7 @@ use std::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
+    time::Duration,
 };
 
 use arc_swap::ArcSwapOption;
@@ -32,8 +33,9 @@ use crate::{Caller, Serving, Tag, serving::View};
 const PLACES: usize = 1 << 18;
 /// Longer values are not kept: opening them takes longer than all other steps.
 const VALUE_BYTES_MAX: usize = 1024;
-/// A full sweep for useless entries takes this many checkpoints. One arrives each second.
+/// This many sweeps for useless entries cover all places. Together they must take less than the half minute that P2 promises.
 const SWEEPS: usize = 32;
+pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(900);
 
 /// All that is needed to repeat a lookup.
 pub(crate) struct Prepared {

@@ -19,9 +19,13 @@ use seal::KeyRing;
 use seams::Clock;
 use state::{Propagated, Root};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use types::{Position, UnixMillis};
 
-use crate::{Age, Checkpoint, prepared::PreparedLookups};
+use crate::{
+    Age, Checkpoint,
+    prepared::{PreparedLookups, SWEEP_EVERY},
+};
 
 /// This limit applies while the state has no settings record. A new cluster starts with the same value.
 const EDGE_OFFLINE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -96,12 +100,19 @@ impl Serving {
         }
         let stale = !self.fresh_enough();
         self.checkpoint.store(Some(Arc::new(checkpoint)));
-        if let Some(view) = &*self.view.load() {
-            self.prepared.sweep(self, view);
-        }
         if stale {
             // The state was too old and is not any more, so wake the watches and the lookups that wait.
             self.position.send_modify(|_| {});
+        }
+    }
+
+    /// Wipes the keys of lookups that can no longer be repeated, until `stop` is cancelled. This goes by the clock, because tokens also
+    /// expire while the node is cut off.
+    pub async fn wipe_useless_keys(self: Arc<Self>, stop: CancellationToken) {
+        while stop.run_until_cancelled(self.clock.sleep(SWEEP_EVERY)).await.is_some() {
+            if let Some(view) = &*self.view.load() {
+                self.prepared.sweep(&self, view);
+            }
         }
     }
 

@@ -1,5 +1,8 @@
 use std::time::Duration;
 
+use futures::FutureExt;
+use tokio_util::sync::CancellationToken;
+
 use super::world::*;
 
 impl World {
@@ -34,9 +37,11 @@ fn prepared_lookup_that_is_useless_is_wiped_within_half_a_minute_and_all_are_whe
     world.unbind("worker/web", "API_KEY");
     world.publish();
     assert_eq!(world.serving.prepared().len(), 1);
-    for _ in 0..32 {
-        world.advance(Duration::from_secs(1));
-        world.checkpoint();
+    // No checkpoint arrives, as on an edge that is cut off.
+    let mut wiping = Box::pin(world.serving.clone().wipe_useless_keys(CancellationToken::new()));
+    for _ in 0..300 {
+        assert!(wiping.as_mut().now_or_never().is_none());
+        world.advance(Duration::from_millis(100));
     }
     assert_eq!(world.serving.prepared().len(), 0);
 

@@ -50,6 +50,7 @@ pub(crate) async fn open(
     let (authenticator, stop) = (::doors::authenticator(&config.peer), core.tasks.token().child_token());
     let served = Arc::clone(lookup.served());
     core.spawn("report reads", report_reads(core.clone(), served, config.lookups.reads_every));
+    core.spawn("wipe keys", lookups.serving().clone().wipe_useless_keys(stop.clone()));
     let offer = Offer::lookups(Arc::new(lookup), authenticator, core.name.clone(), limits, stop).await;
     let entrance = doors.entrance();
     doors.open(offer, &config.connections, tls, &core.tasks, &core.clock);
