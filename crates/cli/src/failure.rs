@@ -8,7 +8,7 @@ use wire::ErrorKind;
 const READER_GONE: u8 = 141;
 
 /// A failed command. The message says what went wrong, why, and what to do next.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Failure {
     code: u8,
@@ -53,6 +53,11 @@ impl Failure {
     /// Makes a silent failure with the exit code of a command that this process ran. That command has already said why it failed.
     pub fn from_child_exit(code: u8) -> Self {
         Self::with_code(code, "")
+    }
+
+    /// Puts `prefix` before the message.
+    pub(crate) fn prefixed(self, prefix: &str) -> Self {
+        Self { message: format!("{prefix}{}", self.message), ..self }
     }
 
     /// Returns whether there is no message to print.

@@ -114,7 +114,12 @@ impl Programs {
 
     /// Runs a script in Node. It can import Cloudflare's library.
     pub async fn node(&self, script: &str) -> Run {
-        let folder = installed("node-7.3.0");
+        self.node_with("7.3.0", script).await
+    }
+
+    /// Runs a script in Node. `library` is the version of Cloudflare's library that it can import, or `dotenv`.
+    pub async fn node_with(&self, library: &str, script: &str) -> Run {
+        let folder = installed(&format!("node-{library}"));
         let file = self.home.join("script.mjs");
         fs::write(&file, script).expect("a script");
         // Node looks for a module beside the script that imports it.
@@ -125,7 +130,7 @@ impl Programs {
         run(self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
 
-    /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, or `grpc`.
+    /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc` or `parsers`.
     pub async fn python(&self, library: &str, script: &str) -> Run {
         let folder = installed(&format!("python-{library}"));
         let file = self.home.join(format!("script-{library}.py"));

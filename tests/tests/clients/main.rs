@@ -2,6 +2,7 @@
 
 mod encodings;
 mod examples;
+mod filters;
 mod ground;
 mod kubernetes;
 mod load;

@@ -15,4 +15,5 @@ mod life;
 mod packages;
 mod pipes;
 mod released;
+mod rendering;
 mod supervisor;

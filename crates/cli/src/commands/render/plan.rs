@@ -1,17 +1,22 @@
 //! The configuration of `render`: it says which secrets to write, and where.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use runtime::config::{Checks, Fault, FileMode};
+use runtime::config::{Checks, DurationOrNever, Fault, FileMode};
 use serde::{Deserialize, Serialize};
 
 /// `render` writes into this folder if neither the file nor systemd's `RuntimeDirectory=` names one. `/run` is in memory.
 const USUAL_FOLDER: &str = "/run/cinnabar-render";
+/// The time limit of a command, unless one of its files names another.
+const USUAL_TIME_LIMIT: Duration = Duration::from_secs(60);
 
 /// The content of `render.toml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct RenderFile {
+pub(super) struct Plan {
     /// This consumer reads the secrets, such as `worker/shop`.
     pub(super) consumer: String,
     /// The consumer's account. It is needed only if the edge cannot tell it from the caller.
@@ -21,7 +26,7 @@ pub(super) struct RenderFile {
     /// The file with the consumer's token. Without one, the edge identifies the caller by its user.
     pub(super) token_file: Option<PathBuf>,
     /// Files without an absolute path are written here.
-    pub(super) folder: Option<PathBuf>,
+    folder: Option<PathBuf>,
     pub(super) file: Vec<Target>,
 }
 
@@ -34,8 +39,9 @@ pub(super) struct Target {
     pub(super) secret: Option<String>,
     /// The path of the template that makes the content.
     pub(super) template: Option<PathBuf>,
-    #[serde(default = "only_the_owner_reads")]
-    pub(super) mode: FileMode,
+    /// The content is decoded before it is written.
+    pub(super) decode: Option<Encoding>,
+    pub(super) mode: Option<FileMode>,
     /// The name or number of a user.
     pub(super) owner: Option<String>,
     /// The name or number of a group.
@@ -43,13 +49,30 @@ pub(super) struct Target {
     /// This command runs after the content has changed.
     #[serde(default)]
     pub(super) on_change: Vec<String>,
+    on_change_timeout: Option<DurationOrNever>,
+    /// Files with the same name here belong together, as do those with the same command.
+    set: Option<String>,
 }
 
-const fn only_the_owner_reads() -> FileMode {
-    FileMode::new(0o400)
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Encoding {
+    Base64,
 }
 
-impl RenderFile {
+impl Target {
+    /// Returns the time limit of the command that these files share. The longest one that they name counts.
+    pub(super) fn choose_time_limit(files: &[&Self]) -> Duration {
+        let named = files.iter().filter_map(|target| target.on_change_timeout);
+        named.map(|limit| limit.duration().unwrap_or(Duration::MAX)).max().unwrap_or(USUAL_TIME_LIMIT)
+    }
+
+    fn belongs_with(&self, other: &Self) -> bool {
+        (self.set.is_some() && self.set == other.set) || (!self.on_change.is_empty() && self.on_change == other.on_change)
+    }
+}
+
+impl Plan {
     /// Makes relative paths absolute. Templates are beside the configuration, and written files go into the folder.
     pub(super) fn resolve_paths(mut self, configuration: &Path) -> Self {
         let beside = configuration.parent().unwrap_or(Path::new("")).to_owned();
@@ -66,9 +89,25 @@ impl RenderFile {
         self.folder = Some(folder);
         self
     }
+
+    pub(super) fn folder(&self) -> &Path {
+        self.folder.as_deref().unwrap_or(Path::new(USUAL_FOLDER))
+    }
+
+    /// Returns the sets of files that belong together, directly or through other files. Each file comes with its place in the plan.
+    pub(super) fn group_files(&self) -> Vec<Vec<(usize, &Target)>> {
+        let mut sets: Vec<Vec<(usize, &Target)>> = Vec::new();
+        for (place, target) in self.file.iter().enumerate() {
+            let related = sets.extract_if(.., |set| set.iter().any(|(_, other)| target.belongs_with(other)));
+            let mut joined: Vec<_> = related.flatten().chain([(place, target)]).collect();
+            joined.sort_by_key(|(place, _)| *place);
+            sets.push(joined);
+        }
+        sets
+    }
 }
 
-impl Checks for RenderFile {
+impl Checks for Plan {
     fn check(&self) -> Result<(), Fault> {
         if self.consumer.is_empty() {
             return Err(("consumer", "is missing; name the consumer, such as \"worker/shop\"".into()));
@@ -80,6 +119,9 @@ impl Checks for RenderFile {
             if target.secret.is_some() == target.template.is_some() {
                 return Err(("file", format!("{} needs either `secret` or `template`", target.path.display())));
             }
+            if target.on_change_timeout.is_some_and(|limit| limit.duration() == Some(Duration::ZERO)) {
+                return Err(("file.on_change_timeout", "leaves the command no time; write \"never\" for no limit".into()));
+            }
             if self.file.iter().filter(|other| other.path == target.path).count() > 1 {
                 return Err(("file.path", format!("names {} twice", target.path.display())));
             }
@@ -89,5 +131,18 @@ impl Checks for RenderFile {
 
     fn resolved(self) -> Self {
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_belong_together_by_command_or_by_name_and_through_each_other() {
+        let files = ["on_change = ['x']", "", "set = 'tls'", "on_change = ['y']", "set = 'tls'\non_change = ['x']", ""];
+        let plan: Plan = toml::from_str(&files.map(|more| format!("[[file]]\npath = 'a'\n{more}\n")).concat()).unwrap();
+        let places: Vec<Vec<_>> = plan.group_files().iter().map(|set| set.iter().map(|(place, _)| *place).collect()).collect();
+        assert_eq!(places, [&[1][..], &[3], &[0, 2, 4], &[5]]);
     }
 }

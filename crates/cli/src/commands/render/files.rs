@@ -1,0 +1,294 @@
+//! Replaces the files of `render` in two steps. [`prepare`] does all that is likely to fail, and [`put_in_place`] only renames.
+//!
+//! A new file gets the owner, group, mode and access list of the old one, unless the plan names others.
+
+use std::{
+    ffi::OsString,
+    fs::{self, Metadata},
+    io,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::{Path, PathBuf},
+};
+
+use disk::{FileAccess, PendingFile, RealDisk};
+use nix::unistd::{Group, User};
+use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use zeroize::Zeroizing;
+
+use super::plan::Target;
+use crate::Failure;
+
+/// The mode of a new file, unless the plan names one.
+const USUAL_MODE: u32 = 0o400;
+/// These extended attributes decide who may read a file, beside its mode and owners.
+const ACCESS_ATTRIBUTES: [&str; 2] = ["system.posix_acl_access", "security.selinux"];
+/// Linux allows no longer attribute.
+const ATTRIBUTE_BYTES_MAX: usize = 1 << 16;
+
+/// A complete file that waits beside its place. It is removed if it is dropped.
+pub(super) struct Prepared<'a> {
+    target: &'a Target,
+    file: PendingFile,
+    /// This is false if only the owners or the mode change.
+    is_new_content: bool,
+    old: Option<OldFile>,
+}
+
+struct OldFile {
+    /// It is none if this user may not read the file.
+    content: Option<Zeroizing<Vec<u8>>>,
+    access: Access,
+}
+
+/// The owners and the mode of a file that exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Access {
+    owner: u32,
+    group: u32,
+    mode: u32,
+}
+
+impl Access {
+    pub(super) fn read(path: &Path) -> Option<Self> {
+        fs::symlink_metadata(path).ok().as_ref().map(Self::from)
+    }
+
+    const fn to_file_access(self) -> FileAccess {
+        FileAccess { mode: self.mode, owner: Some(self.owner), group: Some(self.group) }
+    }
+
+    fn describe(self) -> String {
+        let owner = User::from_uid(self.owner.into()).ok().flatten().map_or_else(|| self.owner.to_string(), |user| user.name);
+        let group = Group::from_gid(self.group.into()).ok().flatten().map_or_else(|| self.group.to_string(), |group| group.name);
+        format!("{owner}:{group} {:04o}", self.mode)
+    }
+}
+
+impl From<&Metadata> for Access {
+    fn from(found: &Metadata) -> Self {
+        Self { owner: found.uid(), group: found.gid(), mode: found.mode() & 0o777 }
+    }
+}
+
+/// A file that has been replaced.
+pub(super) struct Replaced<'a> {
+    pub(super) target: &'a Target,
+    pub(super) is_new_content: bool,
+    old: Option<OldFile>,
+}
+
+/// Prepares the file, unless it is as it should be. Missing folders are made only below `folder`.
+pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], folder: &Path) -> Result<Option<Prepared<'a>>, Failure> {
+    let path = &target.path;
+    let old = read_old_file(path)?;
+    let inherited = old.as_ref().map(|old| old.access).filter(|old| !may_be_planted(path, *old));
+    let access = choose_access(target, inherited)?;
+    let is_new_content = old.as_ref().and_then(|old| old.content.as_ref()).is_none_or(|held| held.as_slice() != content);
+    if !is_new_content && inherited.is_some_and(|old| old.to_file_access() == access) {
+        return Ok(None);
+    }
+    if let Some(parent) = path.parent().filter(|parent| parent.starts_with(folder)) {
+        make_folder(parent).map_err(|error| Failure::failed(format!("cannot make the folder {}: {error}", parent.display())))?;
+    }
+    let file = write_beside(path, content, access, inherited.is_some())?;
+    Ok(Some(Prepared { target, file, is_new_content, old }))
+}
+
+/// Renames the files of one set. If one rename fails, the files before it get their old content back.
+pub(super) fn put_in_place(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>, Failure> {
+    // Mark first. After a crash between two renames, the next start completes the set and then runs its commands.
+    for Prepared { target, .. } in files.iter().filter(|file| file.is_new_content && !file.target.on_change.is_empty()) {
+        disk::replace_file(&name_mark(target), &[], None).map_err(|error| explain_write(&target.path, &error))?;
+    }
+    let mut replaced = Vec::new();
+    for Prepared { target, file, is_new_content, old } in files {
+        if let Err(error) = file.finish_in_any_folder() {
+            let failure = explain_write(&target.path, &error);
+            let stuck = replaced.iter().filter_map(|earlier: &Replaced<'_>| earlier.undo().err());
+            return Err(stuck.fold(failure, |failure, stuck| Failure::failed(format!("{failure}. A file stays new: {stuck}"))));
+        }
+        replaced.push(Replaced { target, is_new_content, old });
+    }
+    Ok(replaced)
+}
+
+impl Replaced<'_> {
+    /// Says how the owners or the mode have changed, if they have.
+    pub(super) fn describe_new_access(&self) -> Option<String> {
+        let (old, new) = (self.old.as_ref()?.access, Access::read(&self.target.path)?);
+        (old != new).then(|| format!("changed {} from {} to {}", self.target.path.display(), old.describe(), new.describe()))
+    }
+
+    fn undo(&self) -> Result<(), Failure> {
+        let path = &self.target.path;
+        let undone = match &self.old {
+            None => fs::remove_file(path),
+            Some(OldFile { content: None, .. }) => Err(io::Error::other("its old content could not be read")),
+            Some(OldFile { content: Some(content), access }) => {
+                write_beside(path, content, access.to_file_access(), true)?.finish_in_any_folder()
+            }
+        };
+        undone.map_err(|error| explain_write(path, &error))
+    }
+}
+
+/// Names the empty file that exists while the command of `target` is due.
+pub(super) fn name_mark(target: &Target) -> PathBuf {
+    name_hidden(&target.path, "due")
+}
+
+/// Names a file beside `path`. It is hidden, because services include whole folders with `*`.
+fn name_hidden(path: &Path, ending: &str) -> PathBuf {
+    path.with_file_name(OsString::from_iter([".".as_ref(), path.file_name().unwrap_or_default(), ".".as_ref(), ending.as_ref()]))
+}
+
+fn read_old_file(path: &Path) -> Result<Option<OldFile>, Failure> {
+    let Ok(found) = fs::symlink_metadata(path) else { return Ok(None) };
+    let shown = path.display();
+    if let Ok(behind) = fs::read_link(path) {
+        // Whoever made the link would choose which file root overwrites.
+        return Err(Failure::usage(format!("{shown} is a link to {}: name that file in `path`, or remove the link", behind.display())));
+    }
+    if !found.is_file() {
+        return Err(Failure::usage(format!("{shown} is not a plain file: remove it, or choose another `path`")));
+    }
+    Ok(Some(OldFile { content: fs::read(path).ok().map(Zeroizing::new), access: Access::from(&found) }))
+}
+
+/// In a folder such as `/tmp`, any user could make the file first, and would then own the secret.
+fn may_be_planted(path: &Path, old: Access) -> bool {
+    let is_open_to_all = fs::metadata(path.with_file_name(".")).is_ok_and(|folder| folder.mode() & 0o002 != 0);
+    is_open_to_all && old.owner != 0 && old.owner != rustix::process::geteuid().as_raw()
+}
+
+fn choose_access(target: &Target, old: Option<Access>) -> Result<FileAccess, Failure> {
+    let (owner, group) = find_owners(target)?;
+    // A file that a package has installed is often readable by all. Only the plan may allow that for a secret.
+    let mode = target.mode.map(|mode| mode.bits()).or(old.map(|old| old.mode & 0o770)).unwrap_or(USUAL_MODE);
+    Ok(FileAccess { mode, owner: owner.or(old.map(|old| old.owner)), group: group.or(old.map(|old| old.group)) })
+}
+
+/// Returns the ids of the owner and the group that the plan names.
+pub(super) fn find_owners(target: &Target) -> Result<(Option<u32>, Option<u32>), Failure> {
+    let find = |what: &str, name: &Option<String>, by_name: fn(&str) -> Option<u32>| {
+        let Some(name) = name else { return Ok(None) };
+        name.parse().ok().or_else(|| by_name(name)).map(Some).ok_or_else(|| Failure::usage(format!("this machine has no {what} {name}")))
+    };
+    let owner = find("user", &target.owner, |name| Some(User::from_name(name).ok()??.uid.as_raw()))?;
+    Ok((owner, find("group", &target.group, |name| Some(Group::from_name(name).ok()??.gid.as_raw()))?))
+}
+
+/// Creates folders that every user may enter. The mode of each file in them decides who may read that file.
+fn make_folder(folder: &Path) -> io::Result<()> {
+    let missing: Vec<_> = folder.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.exists()).collect();
+    fs::create_dir_all(folder)?;
+    missing.into_iter().try_for_each(|made| fs::set_permissions(made, fs::Permissions::from_mode(0o755)))
+}
+
+fn write_beside(path: &Path, content: &[u8], access: FileAccess, inherits: bool) -> Result<PendingFile, Failure> {
+    let explain = |error: io::Error| explain_write(path, &error);
+    let beside = name_hidden(path, &std::process::id().to_string());
+    let mut file = PendingFile::create_as(&RealDisk, path, beside.clone()).map_err(explain)?;
+    file.write(content).map_err(explain)?;
+    file.set_access(access).map_err(|error| match error.kind() {
+        io::ErrorKind::PermissionDenied => Failure::failed(format!(
+            "this user may not give {} its owner and group: run as root, or name this user's own in `owner` and `group`",
+            path.display()
+        )),
+        _ => explain(error),
+    })?;
+    // An access list brings the old mode with it.
+    if inherits && copy_access_attributes(path, &beside).map_err(explain)? {
+        file.set_access(access).map_err(explain)?;
+    }
+    Ok(file)
+}
+
+/// Returns whether there was anything to copy.
+fn copy_access_attributes(from: &Path, to: &Path) -> io::Result<bool> {
+    let read = |path: &Path, name: &str| {
+        let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
+        let length = lgetxattr(path, name, &mut value[..]).ok()?;
+        value.truncate(length);
+        Some(value)
+    };
+    let mut has_copied = false;
+    for name in ACCESS_ATTRIBUTES {
+        if let Some(value) = read(from, name).filter(|value| read(to, name).as_ref() != Some(value)) {
+            lsetxattr(to, name, &value, XattrFlags::empty())?;
+            has_copied = true;
+        }
+    }
+    Ok(has_copied)
+}
+
+fn explain_write(path: &Path, error: &io::Error) -> Failure {
+    let text = error.to_string();
+    let reason = match error.kind() {
+        io::ErrorKind::ResourceBusy => "it is a mount point, so it cannot be replaced. Mount its folder instead",
+        // The system's reason comes last. The part before it names the unfinished file, which the user does not know.
+        _ => text.rsplit(": ").next().unwrap_or_default(),
+    };
+    Failure::failed(format!("cannot write {}: {reason}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn make_target(folder: &Path, name: &str, more: &str) -> Target {
+        toml::from_str(&format!("path = {:?}\n{more}", folder.join(name))).unwrap()
+    }
+
+    fn write(target: &Target, content: &str, folder: &Path) -> Result<Option<String>, Failure> {
+        let prepared = prepare(target, content.as_bytes(), folder)?;
+        Ok(put_in_place(Vec::from_iter(prepared))?.first().and_then(Replaced::describe_new_access))
+    }
+
+    #[test]
+    fn new_value_changes_only_the_content_unless_all_users_could_read_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, target) = (folder.path(), make_target(folder.path(), "tls/shop/key", ""));
+        let (path, access) = (&target.path, || Access::read(&target.path).unwrap());
+        assert_eq!(write(&target, "one", folder).unwrap(), None);
+        assert_eq!((access().mode, Access::read(&folder.join("tls")).unwrap().mode), (0o400, 0o755));
+
+        let is_root = rustix::process::geteuid().is_root();
+        if is_root {
+            std::os::unix::fs::chown(path, Some(33), Some(34)).unwrap();
+        }
+        fs::set_permissions(path, fs::Permissions::from_mode(0o640)).unwrap();
+        let before = access();
+        assert_eq!(write(&target, "two", folder).unwrap(), None);
+        assert!(access() == before && fs::read(path).unwrap() == b"two");
+
+        fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
+        assert!(write(&target, "two", folder).unwrap().unwrap().ends_with(" 0640"));
+        fs::set_permissions(path.parent().unwrap(), fs::Permissions::from_mode(0o1777)).unwrap();
+        assert_eq!(write(&target, "two", folder).unwrap().is_some(), is_root, "a stranger's file in an open folder is taken from them");
+        assert_eq!(access().owner, rustix::process::geteuid().as_raw());
+    }
+
+    #[test]
+    fn link_is_refused_and_errors_name_the_users_path() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path();
+        std::os::unix::fs::symlink("real", folder.join("link")).unwrap();
+        let refuse = |name| write(&make_target(folder, name, ""), "one", &folder.join("out")).unwrap_err().to_string();
+        assert!(refuse("link").contains("is a link to real") && folder.join("link").is_symlink());
+        assert_eq!(refuse("none/key"), format!("cannot write {}/none/key: No such file or directory (os error 2)", folder.display()));
+    }
+
+    #[test]
+    fn rename_that_fails_undoes_those_before_it() {
+        let folder = tempfile::tempdir().unwrap();
+        let folder = folder.path();
+        let targets = ["crt", "chain", "key"].map(|name| make_target(folder, name, ""));
+        write(&targets[0], "old", folder).unwrap();
+        let prepared = targets.iter().map(|target| prepare(target, b"new", folder).unwrap().unwrap()).collect();
+        fs::create_dir(folder.join("key")).unwrap();
+        assert!(put_in_place(prepared).is_err());
+        assert_eq!(fs::read(folder.join("crt")).unwrap(), b"old");
+        assert_eq!(fs::read_dir(folder).unwrap().count(), 2, "there is no chain, and no unfinished file");
+    }
+}

@@ -1,0 +1,77 @@
+//! The filters that put a value into a format. After each, the format's reader gets exactly the value, or the filter refuses it.
+
+use std::fmt::Write;
+
+use base64::{
+    Engine,
+    alphabet::STANDARD as ALPHABET,
+    engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig, general_purpose::STANDARD},
+};
+use minijinja::{Environment, Error, ErrorKind, Value, filters, value::Kwargs};
+use zeroize::Zeroizing;
+
+/// Errors of this kind are our own. They hold no value, so they are shown in full.
+pub(super) const REFUSED: ErrorKind = ErrorKind::BadSerialization;
+
+pub(super) fn add_all(environment: &mut Environment<'_>) {
+    environment.add_filter("urlencode", encode_for_url);
+    environment.add_filter("tojson", quote_for_json);
+    environment.add_filter("quote", quote_for_shell);
+    environment.add_filter("dotenv", quote_for_dotenv);
+    environment.add_filter("b64encode", |text: String| STANDARD.encode(text));
+    environment.add_filter("b64decode", decode_to_text);
+}
+
+/// Jinja's filter is made for paths, and keeps `/`. In a password, that ends the host of the address.
+fn encode_for_url(value: &Value) -> Result<String, Error> {
+    Ok(filters::urlencode(value)?.replace('/', "%2F"))
+}
+
+/// Also escapes the characters that JSON allows in a string, but that TOML or YAML refuse or take for a line break.
+fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Result<String, Error> {
+    let mut quoted = String::new();
+    for character in filters::tojson(value, indent, options)?.to_string().chars() {
+        match character {
+            '\u{7f}'..='\u{9f}' | '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}' => {
+                write!(quoted, "\\u{:04x}", u32::from(character))?;
+            }
+            _ => quoted.push(character),
+        }
+    }
+    Ok(quoted)
+}
+
+fn quote_for_shell(text: String) -> Result<String, Error> {
+    if text.contains('\0') {
+        return Err(Error::new(REFUSED, "a shell cannot hold this value, because it has a zero byte"));
+    }
+    Ok(format!("'{}'", text.replace('\'', r"'\''")))
+}
+
+/// Readers of `.env` files agree on no escape. So this takes quotes in which none of them changes the value, and in which a shell that
+/// reads the file runs nothing. Even in single quotes, python-dotenv expands `${` and reads `\\` and `\'` as escapes.
+fn quote_for_dotenv(text: String) -> Result<String, Error> {
+    let is_never_safe = text.contains(['\0', '\r']) || text.contains("${") || text.contains(r"\\") || text.ends_with('\\');
+    if !is_never_safe && !text.contains('\'') {
+        Ok(format!("'{text}'"))
+    } else if !is_never_safe && !text.contains(['"', '\\', '$', '`']) {
+        Ok(format!("\"{text}\""))
+    } else {
+        let advice = "readers of .env files would change this value, however it is quoted: \
+                      write it to a file of its own, pass it with `cinnabar exec`, or use `quote` if a shell reads the file";
+        Err(Error::new(REFUSED, advice))
+    }
+}
+
+fn decode_to_text(text: String) -> Result<String, Error> {
+    let bytes = decode_base64(text.as_bytes()).ok_or_else(|| Error::new(REFUSED, "the value is not base64"))?;
+    let advice = "the decoded value is not text: write it to a file of its own with `secret = …` and `decode = \"base64\"`";
+    std::str::from_utf8(&bytes).map(str::to_owned).map_err(|_| Error::new(REFUSED, advice))
+}
+
+/// Accepts line breaks, which the `base64` command writes, and missing padding.
+pub(super) fn decode_base64(text: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
+    let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
+    let joined = Zeroizing::new(text.iter().copied().filter(|byte| !byte.is_ascii_whitespace()).collect::<Vec<_>>());
+    GeneralPurpose::new(&ALPHABET, config).decode(&*joined).ok().map(Zeroizing::new)
+}

@@ -1,0 +1,253 @@
+//! Decides when each set of files is written, and when its commands run.
+//!
+//! Commands that become due in one pass run one after the other, in the order of the plan. Commands of other passes do not wait for them,
+//! and neither do the files of other sets.
+
+use std::{
+    fs,
+    io::{self, IsTerminal},
+    pin::pin,
+};
+
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use runtime::follow::Cause;
+use tokio::time::{Instant, timeout_at};
+use types::Backoff;
+
+use super::{
+    RETRY,
+    contents::Content,
+    files::{self, Access, Prepared},
+    plan::{Plan, Target},
+    reload::run_command,
+    template::Unfilled,
+};
+use crate::{Failure, Output, words::join_first};
+
+/// A message names at most this many files.
+const FILES_SHOWN: usize = 10;
+
+pub(super) struct Sets<'a> {
+    plan: &'a Plan,
+    sets: Vec<FileSet<'a>>,
+    reloads: Vec<Reload<'a>>,
+    /// Each command ends with its place in `reloads`.
+    running: FuturesUnordered<BoxFuture<'a, (usize, Result<(), String>)>>,
+    passes: u64,
+    out: Output,
+    is_watching: bool,
+}
+
+struct FileSet<'a> {
+    /// Each file has its place in the plan beside it.
+    files: Vec<(usize, &'a Target)>,
+    /// The files as the last pass or command left them.
+    left: Vec<Option<Access>>,
+    /// A pass has left this set out, because one of its commands was running.
+    was_skipped: bool,
+    /// The set is held back while it has a problem.
+    problem: Problem,
+}
+
+/// An `on_change` command, and the files that have it.
+struct Reload<'a> {
+    words: &'a [String],
+    files: Vec<&'a Target>,
+    set: usize,
+    /// The pass that made the command due.
+    due_since: Option<u64>,
+    is_running: bool,
+    problem: Problem,
+}
+
+/// The last failure of something that is tried again.
+struct Problem {
+    failure: Option<Failure>,
+    is_told: bool,
+    backoff: Backoff,
+    retry_at: Option<Instant>,
+}
+
+impl<'a> Sets<'a> {
+    pub(super) fn new(plan: &'a Plan, out: Output, is_watching: bool) -> Self {
+        let make_set = |files| FileSet { files, left: Vec::new(), was_skipped: false, problem: Problem::NONE };
+        let sets: Vec<_> = plan.group_files().into_iter().map(make_set).collect();
+        let mut files: Vec<_> = sets.iter().enumerate().flat_map(|(set, one)| one.files.iter().map(move |file| (*file, set))).collect();
+        files.sort_by_key(|((place, _), _)| *place);
+        let mut reloads: Vec<Reload<'a>> = Vec::new();
+        for ((_, target), set) in files.into_iter().filter(|((_, target), _)| !target.on_change.is_empty()) {
+            let words = &target.on_change[..];
+            match reloads.iter_mut().find(|reload| reload.words == words) {
+                Some(reload) => reload.files.push(target),
+                None => {
+                    reloads.push(Reload { words, files: vec![target], set, due_since: None, is_running: false, problem: Problem::NONE })
+                }
+            }
+        }
+        Self { plan, sets, reloads, running: FuturesUnordered::new(), passes: 0, out, is_watching }
+    }
+
+    /// Makes a pass. It prepares the changed files of all sets, and then renames those of each set that is complete.
+    pub(super) fn write(&mut self, contents: &[Content]) {
+        self.passes += 1;
+        let prepared: Vec<_> = (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, contents))).collect();
+        for (set, prepared) in prepared.into_iter().enumerate() {
+            self.sets[set].was_skipped = prepared.is_none();
+            if let Some(prepared) = prepared {
+                self.replace_set(set, prepared);
+            }
+        }
+    }
+
+    /// Tells if a pass is needed although no value and no template has changed.
+    pub(super) fn need_writing(&self) -> bool {
+        let is_needed = |set: &FileSet<'_>| {
+            set.was_skipped || set.problem.retry_at.is_some_and(|at| at <= Instant::now()) || set.left != set.read_access()
+        };
+        self.sets.iter().enumerate().any(|(number, set)| !self.is_busy(number) && is_needed(set))
+    }
+
+    pub(super) fn are_all_held_back(&self) -> bool {
+        self.sets.iter().all(|set| set.problem.failure.is_some())
+    }
+
+    /// Runs each due command once. Returns one failure, with the messages of all.
+    pub(super) async fn finish(mut self) -> Result<(), Failure> {
+        self.start_due_commands();
+        while let Some((number, ended)) = self.running.next().await {
+            self.note_end(number, ended);
+            self.reloads[number].due_since = None;
+            self.start_due_commands();
+        }
+        let failures: Vec<_> = self.problems().filter_map(|problem| problem.failure.take()).collect();
+        let message = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+        failures.first().map_or(Ok(()), |first| Err(Failure::with_code(first.code(), message)))
+    }
+
+    /// Does `work`. Meanwhile it runs the due commands, repeats those that fail, and says each new problem once.
+    pub(super) async fn run_commands_during<T>(&mut self, work: impl Future<Output = T>) -> T {
+        let (mut work, out) = (pin!(work), self.out);
+        loop {
+            self.problems().for_each(|problem| problem.tell(out));
+            let now = Instant::now();
+            self.start_due_commands();
+            let next_retry = self.reloads.iter().filter_map(|reload| reload.problem.retry_at).filter(|at| *at > now).min();
+            tokio::select! {
+                biased;
+                Some((number, ended)) = self.running.next() => self.note_end(number, ended),
+                done = &mut work => return done,
+                _ = timeout_at(next_retry.unwrap_or(now), std::future::pending::<()>()), if next_retry.is_some() => {}
+            }
+        }
+    }
+
+    fn problems(&mut self) -> impl Iterator<Item = &mut Problem> + use<'_, 'a> {
+        self.sets.iter_mut().map(|set| &mut set.problem).chain(self.reloads.iter_mut().map(|reload| &mut reload.problem))
+    }
+
+    fn is_busy(&self, set: usize) -> bool {
+        self.reloads.iter().any(|reload| reload.set == set && reload.is_running)
+    }
+
+    fn prepare_set(&self, set: usize, contents: &[Content]) -> Result<Vec<Prepared<'a>>, Failure> {
+        let prepare = |&(place, target): &(usize, &'a Target)| match &contents[place] {
+            Ok(content) => files::prepare(target, content, self.plan.folder()),
+            Err(Unfilled::Mistake(failure) | Unfilled::Value(failure)) => Err(failure.clone()),
+        };
+        self.sets[set].files.iter().map(prepare).filter_map(Result::transpose).collect()
+    }
+
+    fn replace_set(&mut self, number: usize, prepared: Result<Vec<Prepared<'a>>, Failure>) {
+        let replaced = prepared.and_then(files::put_in_place);
+        let set = &mut self.sets[number];
+        set.left = set.read_access();
+        let names = name_files(set.files.iter().map(|(_, target)| *target));
+        let replaced = match replaced {
+            Ok(replaced) => replaced,
+            Err(failure) => return set.problem.note(failure.prefixed(&format!("held back {names}: "))),
+        };
+        for file in &replaced {
+            if file.is_new_content {
+                self.out.say(&format!("wrote {}", file.target.path.display()));
+            }
+            if let Some(change) = file.describe_new_access() {
+                self.out.warn(&change);
+            }
+        }
+        if set.problem.clear() {
+            self.out.warn(&format!("no longer held back: {names}"));
+        }
+        for reload in self.reloads.iter_mut().filter(|reload| reload.set == number) {
+            let is_changed = replaced.iter().any(|file| file.is_new_content && file.target.on_change == reload.words);
+            let is_left_over = reload.due_since.is_none() && reload.files.iter().any(|target| files::name_mark(target).exists());
+            if is_changed || is_left_over {
+                (reload.due_since, reload.problem.retry_at) = (Some(self.passes), None);
+            }
+        }
+    }
+
+    fn start_due_commands(&mut self) {
+        for number in 0..self.reloads.len() {
+            let reload = &self.reloads[number];
+            let is_due = reload.due_since.is_some() && reload.problem.retry_at.is_none_or(|at| at <= Instant::now());
+            let must_wait =
+                self.reloads.iter().any(|other| other.is_running && (other.set == reload.set || other.due_since == reload.due_since));
+            if is_due && !must_wait && self.sets[reload.set].problem.failure.is_none() {
+                let (words, limit) = (reload.words, Target::choose_time_limit(&reload.files));
+                let keeps_terminal = !self.is_watching && io::stdin().is_terminal();
+                self.running.push(Box::pin(async move { (number, run_command(words, limit, keeps_terminal).await) }));
+                self.reloads[number].is_running = true;
+            }
+        }
+    }
+
+    fn note_end(&mut self, number: usize, ended: Result<(), String>) {
+        let reload = &mut self.reloads[number];
+        reload.is_running = false;
+        // A command may move its file, or change the mode. That must not cause another pass, and so another run.
+        let set = &mut self.sets[reload.set];
+        set.left = set.read_access();
+        let names = name_files(reload.files.iter().copied());
+        if let Err(reason) = ended {
+            return reload.problem.note(Failure::failed(format!("the command of {names} is still due: {reason}")));
+        }
+        reload.due_since = None;
+        // A mark that cannot be removed only costs another run.
+        reload.files.iter().for_each(|target| drop(fs::remove_file(files::name_mark(target))));
+        if reload.problem.clear() {
+            self.out.warn(&format!("the command of {names} has succeeded"));
+        }
+    }
+}
+
+impl FileSet<'_> {
+    fn read_access(&self) -> Vec<Option<Access>> {
+        self.files.iter().map(|(_, target)| Access::read(&target.path)).collect()
+    }
+}
+
+impl Problem {
+    const NONE: Self = Self { failure: None, is_told: false, backoff: RETRY, retry_at: None };
+
+    fn note(&mut self, failure: Failure) {
+        self.is_told &= self.failure.as_ref().is_some_and(|earlier| failure.is_same_cause(earlier));
+        self.failure = Some(failure);
+        self.retry_at = Some(Instant::now() + self.backoff.next_pause());
+    }
+
+    fn tell(&mut self, out: Output) {
+        if let Some(failure) = self.failure.as_ref().filter(|_| !self.is_told) {
+            out.warn(&failure.to_string());
+            self.is_told = true;
+        }
+    }
+
+    /// Returns whether there was a failure.
+    fn clear(&mut self) -> bool {
+        std::mem::replace(self, Self::NONE).failure.is_some()
+    }
+}
+
+fn name_files<'a>(files: impl Iterator<Item = &'a Target>) -> String {
+    join_first(&files.map(|target| target.path.display().to_string()).collect::<Vec<_>>(), FILES_SHOWN)
+}

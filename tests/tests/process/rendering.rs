@@ -1,0 +1,218 @@
+//! `render` and `watch` over time: tokens are replaced, secrets rotate or go missing, and commands hang.
+
+use std::{fs, os::unix::net::UnixDatagram, path::PathBuf};
+
+use tests::{
+    drill_number,
+    process::{CONSUMER, Cluster, Operator, STORE, Server, until},
+};
+
+/// A cluster with bound secrets, and a folder for `render`.
+struct Machine {
+    cluster: Cluster,
+    operator: Operator,
+    folder: tempfile::TempDir,
+}
+
+impl Machine {
+    async fn start(secrets: &[(&str, &str)]) -> Self {
+        let cluster = Cluster::start(1).await;
+        let operator = cluster.operator();
+        operator.found().await;
+        for (name, value) in secrets {
+            operator.live(operator.create_bound(name, value.as_bytes()).await).await;
+        }
+        Self { cluster, operator, folder: tempfile::tempdir().unwrap() }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap_or_default()
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.path("unfinished"), text).unwrap();
+        fs::rename(self.path("unfinished"), self.path(name)).unwrap();
+    }
+
+    fn socket(&self) -> String {
+        self.cluster.edge_config(1).listen.unix.path.display().to_string()
+    }
+
+    /// Writes the configuration. In `rest`, `HERE` stands for the folder.
+    fn plan(&self, rest: &str) {
+        let text = format!("consumer = 'worker/{CONSUMER}'\nedge = '{}'\nfolder = 'HERE'\n{rest}", self.socket());
+        self.write("render.toml", &text.replace("HERE", self.folder.path().to_str().unwrap()));
+    }
+
+    /// Starts `render`, with its messages in the file `log`.
+    fn render(&self, log: &str, more: &[&str]) -> Server {
+        let (plan, notify, path) = (self.path("render.toml"), self.path("notify"), std::env::var("PATH").unwrap());
+        let environment = [("PATH", path.as_str()), ("NOTIFY_SOCKET", notify.to_str().unwrap())];
+        Server::start("render", &[&["render", plan.to_str().unwrap()], more].concat(), &environment, &self.path(log), None)
+    }
+
+    async fn until_has(&self, name: &str, part: &str) {
+        let look = async || Some(self.read(name)).filter(|text| text.contains(part)).ok_or_else(|| self.read(name) + &self.read("log"));
+        until(&format!("{part:?} in {name}"), look).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn render_and_watch_say_once_that_their_token_is_refused_and_go_on_with_the_next_one() {
+    let machine = Machine::start(&[("DB", "one")]).await;
+    let ((id, old), (_, new)) = (machine.operator.consumer_token().await, machine.operator.consumer_token().await);
+    machine.operator.live(machine.operator.set("DB", b"first").await.1).await;
+    machine.write("token", &old);
+    machine.plan("token_file = 'HERE/token'\n[[file]]\npath = 'db'\nsecret = 'DB'");
+    let _render = machine.render("log", &["--watch", "--quiet"]);
+    let (consumer, socket, token) = (format!("worker/{CONSUMER}"), machine.socket(), machine.path("token"));
+    let arguments = ["watch", &consumer, "DB", "--edge", &socket, "--token-file", token.to_str().unwrap()];
+    let _watch = Server::start("watch", &arguments, &[], &machine.path("watched"), None);
+    machine.until_has("db", "first").await;
+    machine.until_has("watched", "version 2").await;
+
+    machine.cluster.cli().await.ok(&["consumer", "token", "revoke", &consumer, &id]).await;
+    for log in ["log", "watched"] {
+        machine.until_has(log, "cannot follow new values").await;
+    }
+    machine.operator.set("DB", b"second").await;
+    machine.write("token", &new);
+    machine.until_has("db", "second").await;
+    machine.until_has("watched", "version 3").await;
+    for log in ["log", "watched"].map(|log| machine.read(log)) {
+        assert_eq!(["cannot follow", "[revoked", "following new values again"].map(|part| log.matches(part).count()), [1; 3], "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn problem_holds_back_its_own_set_and_a_mistake_all_files() {
+    let machine = Machine::start(&[("CERT", "cert"), ("OTHER", "other")]).await;
+    let plan = |key: &str| {
+        machine.plan(&format!(
+            "[[file]]\npath = 'other'\nsecret = 'OTHER'\n\
+             [[file]]\npath = 'crt'\nsecret = 'CERT'\nset = 'tls'\non_change = ['cp', 'HERE/key', 'HERE/reloaded']\n\
+             [[file]]\nset = 'tls'\n{key}"
+        ));
+    };
+    for (key, code, other) in [
+        ("path = 'key'\nsecret = 'CERT'\nowner = 'no-such-user'", 2, ""),
+        ("path = 'key'\ntemplate = 'no-such-template'", 2, ""),
+        ("path = 'render.toml/key'\nsecret = 'CERT'", 1, "other"),
+        ("path = 'key'\nsecret = 'KEY'", 4, "other"),
+    ] {
+        plan(key);
+        assert_eq!(machine.render("once", &[]).ended().await.code(), Some(code), "{key}: {}", machine.read("once"));
+        assert_eq!(["other", "crt", "reloaded"].map(|name| machine.read(name)), [other, "", ""], "{key}");
+    }
+    let _render = machine.render("log", &["--watch"]);
+    machine.until_has("log", &format!("held back {}, {}: KEY: ", machine.path("crt").display(), machine.path("key").display())).await;
+    machine.operator.create_bound("KEY", b"key").await;
+    machine.until_has("reloaded", "key").await;
+    machine.until_has("log", "no longer held back").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_that_failed_is_repeated_until_it_succeeds_and_the_next_one_runs_once() {
+    let machine = Machine::start(&[("A", "a")]).await;
+    machine.plan(
+        "[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', '-c', 'cd HERE; printf 1 >>runs; test -e service']\n\
+         [[file]]\npath = 'b'\nsecret = 'A'\non_change = ['sh', '-c', 'cd HERE; printf 2 >>runs']",
+    );
+    let _render = machine.render("log", &["--watch"]);
+    machine.until_has("runs", "12").await;
+    machine.write("service", "");
+    machine.until_has("log", "has succeeded").await;
+    assert_eq!((machine.read("runs").matches('2').count(), machine.read("log").matches("is still due").count()), (1, 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn file_follows_a_destroyed_previous_value_its_template_and_its_removal() {
+    let machine = Machine::start(&[("SIGN", "old")]).await;
+    machine.operator.live(machine.operator.set("SIGN", b"new").await.1).await;
+    // Each change has a process of its own, so that no pass for one of them hides the lack of another.
+    let mut renders = Vec::new();
+    for name in ["destroyed", "edited", "removed"] {
+        let before = if name == "destroyed" { "{{ previous('SIGN') }}" } else { "old" };
+        machine.write(&format!("{name}.template"), &format!("{{{{ secret('SIGN') }}}} [{before}]"));
+        machine.plan(&format!("[[file]]\npath = '{name}'\ntemplate = '{name}.template'"));
+        renders.push(machine.render(&format!("{name}.log"), &["--watch"]));
+        machine.until_has(&format!("{name}.log"), "wrote").await;
+        assert_eq!(machine.read(name), "new [old]");
+    }
+    machine.write("edited.template", "edited");
+    fs::remove_file(machine.path("removed")).unwrap();
+    machine.cluster.cli().await.ok(&["secret", "destroy", &format!("{STORE}/SIGN"), "--exact", "1", "--yes"]).await;
+    for (name, text) in [("destroyed", "new []"), ("edited", "edited"), ("removed", "new [old]")] {
+        machine.until_has(name, text).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succeeds() {
+    let machine = Machine::start(&[("A", "a1"), ("B", "b1")]).await;
+    let plan = |limit: &str| {
+        machine.plan(&format!(
+            "[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', 'HERE/reload', 'HERE']\non_change_timeout = '{limit}'\n\
+             [[file]]\npath = 'b'\nsecret = 'B'"
+        ));
+    };
+    machine.write("reload", "cd $1; (trap 'echo ended >ended; exit' TERM; echo hangs >hangs; sleep 600 & wait) & wait");
+    plan("never");
+    let systemd = UnixDatagram::bind(machine.path("notify")).unwrap();
+    systemd.set_nonblocking(true).unwrap();
+    let mut render = machine.render("log", &["--watch"]);
+    machine.until_has("hangs", "hangs").await;
+    let mut message = [0; 100];
+    assert!(systemd.recv(&mut message).is_ok() && message.starts_with(b"READY=1"), "it is ready before its commands");
+    machine.operator.set("A", b"a2").await;
+    machine.operator.set("B", b"b2").await;
+    machine.until_has("b", "b2").await;
+    assert_eq!(machine.read("a"), "a1", "the command may be reading it");
+    render.terminate();
+    assert!(render.ended().await.success());
+    machine.until_has("ended", "ended").await;
+
+    plan("100ms");
+    assert_eq!(machine.render("late", &[]).ended().await.code(), Some(1));
+    assert!(machine.read("late").contains("sh was ended after 100ms"), "{}", machine.read("late"));
+    plan("never");
+    machine.write("reload", "cd $1; cat a >>reloaded");
+    for _ in 0..2 {
+        assert!(machine.render("log", &[]).ended().await.success());
+        assert_eq!(machine.read("reloaded"), "a2", "it runs although the file is not new, but only once");
+    }
+}
+
+/// The pair rotates without a pause, until the command has seen `CINNABAR_DRILL_ROTATIONS` new pairs.
+#[tokio::test(flavor = "multi_thread")]
+async fn certificate_and_key_that_rotate_together_never_reach_their_command_as_a_wrong_pair() {
+    let machine = Machine::start(&[("CERT", "0"), ("KEY", "0")]).await;
+    let reload = "on_change = ['sh', '-c', 'cd HERE; crt=$(cat crt); sleep 0.2; echo $crt $(cat key) >>pairs']";
+    machine.write("key.template", "{{ secret('KEY') }}");
+    machine
+        .plan(&format!("[[file]]\npath = 'crt'\nsecret = 'CERT'\n{reload}\n[[file]]\npath = 'key'\ntemplate = 'key.template'\n{reload}"));
+    let _render = machine.render("log", &["--watch"]);
+    machine.until_has("pairs", "0 0\n").await;
+    let (cli, mut rotations) = (machine.cluster.cli().await, 0);
+    for reloads in 1..=drill_number("CINNABAR_DRILL_ROTATIONS", 2) {
+        until("the next reload", async || {
+            while machine.read("pairs").lines().count() <= reloads {
+                rotations += 1;
+                let pair = format!("CERT={rotations}\nKEY={rotations}\n");
+                let run = cli.pipe(pair.as_bytes(), &["secret", "import", STORE, "-", "--update"]).await;
+                assert_eq!(run.code, 0, "{run:?}");
+            }
+            Ok(())
+        })
+        .await;
+    }
+    machine.until_has("pairs", &format!("{rotations} {rotations}\n")).await;
+    let pairs = machine.read("pairs");
+    let wrong: Vec<_> = pairs.lines().filter(|pair| pair.split_once(' ').is_none_or(|(crt, key)| crt != key)).collect();
+    println!("{rotations} rotations, {} reloads, {} wrong pairs", pairs.lines().count(), wrong.len());
+    assert!(wrong.is_empty(), "{wrong:?}");
+}
