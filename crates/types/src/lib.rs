@@ -40,6 +40,6 @@ pub use numbers::{
     ChainId, FeatureLevel, Generation, KekEpoch, LogIndex, ParsePositionError, Position, Revision, UnixMillis, Version, to_millis,
 };
 pub use roughly::roughly;
-pub use route::{ParseRouteError, RoutePattern};
+pub use route::{HostPattern, ParseRouteError, RoutePattern, normalise_path};
 pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
 pub use sealed::{SealedFormatError, SealedValue, VALUE_BYTES_MAX};

@@ -1,16 +1,22 @@
 //! Routes say which requests a worker answers. The control plane and the runners parse them in the same way.
 
-use std::str::FromStr;
+use std::{fmt, str::FromStr};
 
 /// A pattern of requests, as `routes` in `wrangler.toml` have it: `shop.example.com/*`, `*.example.com/api/*`.
 ///
 /// A `*` may stand at the start of the host, at the end of the path, or in both places.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutePattern {
-    host: String,
-    any_subdomain: bool,
+    hosts: HostPattern,
     path: String,
     any_end: bool,
+}
+
+/// One host, or with a `*` in front, all hosts that end in the same way: `shop.example.com`, `*.example.com`.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct HostPattern {
+    host: String,
+    any_start: bool,
 }
 
 /// The text is no route.
@@ -27,26 +33,92 @@ impl FromStr for RoutePattern {
         let refuse = || ParseRouteError { pattern: text.to_owned() };
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).unwrap_or(text);
         let (host, path) = rest.split_once('/').unwrap_or((rest, "*"));
-        let (host, any_subdomain) = host.strip_prefix('*').map_or((host, false), |host| (host, true));
         let (path, any_end) = path.strip_suffix('*').map_or((path, false), |path| (path, true));
-        if host.contains('*') || path.contains('*') || (host.is_empty() && !any_subdomain) {
-            return Err(refuse());
-        }
-        Ok(Self { host: host.to_ascii_lowercase(), any_subdomain, path: format!("/{path}"), any_end })
+        let hosts = HostPattern::parse(host).filter(|_| !path.contains('*')).ok_or_else(refuse)?;
+        Ok(Self { hosts, path: format!("/{}", normalise_escapes(path)), any_end })
     }
 }
 
 impl RoutePattern {
-    /// Tells if a request for `path` at `host` fits. The host has no port and is in lower case.
+    /// Tells if a request for `path` at `host` fits. The host is as for [`HostPattern::matches`], and the path comes from [`normalise_path`].
     pub fn matches(&self, host: &str, path: &str) -> bool {
-        let host_fits = if self.any_subdomain { host.ends_with(&self.host) } else { host == self.host };
-        host_fits && if self.any_end { path.starts_with(&self.path) } else { path == self.path }
+        self.hosts.matches(host) && if self.any_end { path.starts_with(&self.path) } else { path == self.path }
     }
 
     /// If several patterns fit, the one with the greatest rank decides: an exact host before any, then the longer host, then the longer path.
-    pub fn rank(&self) -> (bool, usize, usize, bool) {
-        (!self.any_subdomain, self.host.len(), self.path.len(), !self.any_end)
+    pub fn rank(&self) -> ((bool, usize), usize, bool) {
+        (self.hosts.rank(), self.path.len(), !self.any_end)
     }
+
+    /// The part before the path.
+    pub fn hosts(&self) -> &HostPattern {
+        &self.hosts
+    }
+}
+
+impl HostPattern {
+    /// Returns none if the text is empty, has a path, or has a `*` behind its start.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (host, any_start) = text.strip_prefix('*').map_or((text, false), |host| (host, true));
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        (!host.contains(['*', '/']) && (any_start || !host.is_empty())).then_some(Self { host, any_start })
+    }
+
+    /// The host must be in lower case, without a port and without a dot at its end.
+    pub fn matches(&self, host: &str) -> bool {
+        if self.any_start { host.ends_with(&self.host) } else { host == self.host }
+    }
+
+    /// If several patterns fit, the one with the greatest rank decides.
+    pub fn rank(&self) -> (bool, usize) {
+        (!self.any_start, self.host.len())
+    }
+
+    /// Tells if this is `*`, which fits every host.
+    pub fn is_any(&self) -> bool {
+        self.host.is_empty()
+    }
+}
+
+impl fmt::Display for HostPattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", if self.any_start { "*" } else { "" }, self.host)
+    }
+}
+
+/// Gives all spellings of a path one form, which a worker's `new URL()` does not change: `/a/../%62` becomes `/b`.
+pub fn normalise_path(path: &str) -> String {
+    let path = normalise_escapes(path);
+    let mut segments = Vec::new();
+    for segment in path.strip_prefix('/').unwrap_or(&path).split('/') {
+        match segment {
+            "." => {}
+            ".." => drop(segments.pop()),
+            _ => segments.push(segment),
+        }
+    }
+    if path.ends_with("/.") || path.ends_with("/..") {
+        segments.push("");
+    }
+    format!("/{}", segments.join("/"))
+}
+
+/// Decodes the escapes of letters, digits and `-._~`, writes the others in upper case, and escapes what may not stand in a path.
+fn normalise_escapes(path: &str) -> String {
+    let (mut normal, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
+    while let [first, after @ ..] = rest {
+        let digit = |at: usize| char::from(*after.get(at)?).to_digit(16);
+        let escaped = digit(0).zip(digit(1)).filter(|_| *first == b'%').map(|(high, low)| (high * 16 + low) as u8);
+        rest = if escaped.is_some() { &after[2..] } else { after };
+        match (escaped.unwrap_or(*first), escaped.is_some()) {
+            (byte, _) if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) => normal.push(char::from(byte)),
+            (b'\\', false) => normal.push('/'),
+            (byte, false) if b"/!$&'()*+,;=:@[]|".contains(&byte) => normal.push(char::from(byte)),
+            // A lone `%` is escaped too. Otherwise it could form a new escape with the digits that are decoded behind it.
+            (byte, _) => normal.push_str(&format!("%{byte:02X}")),
+        }
+    }
+    normal
 }
 
 #[cfg(test)]
@@ -66,6 +138,7 @@ mod tests {
             ("*example.com/*", "example.com", "/", true),
             ("https://Shop.Example.com/login", "shop.example.com", "/login", true),
             ("https://Shop.Example.com/login", "shop.example.com", "/login/", false),
+            ("example.com./caf\u{e9}/%61*", "example.com", "/caf%C3%A9/a", true),
             ("*/health", "any.host", "/health", true),
         ];
         for (pattern, host, path, fits) in cases {
@@ -73,6 +146,24 @@ mod tests {
         }
         for wrong in ["", "/a", "a.*.com/*", "example.com/*/b", "exa*mple.com"] {
             assert!(wrong.parse::<RoutePattern>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn path_has_one_normal_form() {
+        let cases = [
+            ("/", "/"),
+            ("/public/../admin", "/admin"),
+            ("/public/%2e%2E/admin", "/admin"),
+            ("/public\\..\\admin", "/admin"),
+            ("/%70ublic/./x/", "/public/x/"),
+            ("/../a/b/..", "/a/"),
+            ("/a%2fb//c", "/a%2Fb//c"),
+            ("/a/%%32%65%%32%65/b", "/a/%252e%252e/b"),
+            ("/{\u{e9}}@a:b", "/%7B%C3%A9%7D@a:b"),
+        ];
+        for (path, normal) in cases {
+            assert_eq!([normalise_path(path), normalise_path(normal)], [normal; 2]);
         }
     }
 }
