@@ -38,7 +38,7 @@ pub use rates::Rates;
 pub use sections::{ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen};
 pub use snapshots::SnapshotsConfig;
 pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError};
-pub use workers::{WorkerRoute, Workerd, WorkersConfig, WorkersEdge, WorkersListen};
+pub use workers::{AccountHosts, WorkerRoute, Workerd, WorkersConfig, WorkersEdge, WorkersLimits, WorkersListen};
 
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {

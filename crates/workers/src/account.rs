@@ -1,200 +1,339 @@
-//! Runs the workers of one account.
+//! Decides which versions of an account's workers run, and which of them answer. It starts nothing itself: the supervisor does what
+//! [`Account::decide`] says, and tells what came of it.
 //!
-//! There is one process for all of them. A plan with other versions needs another process: the new one
-//! starts beside the old one, takes over when it listens, and the old one ends with its last request.
-//! A plan that only shares requests out in another way takes effect at once, also during a start.
+//! Each worker has one *lead* version. The lead answers service bindings, and takes the share of every version that does not listen. It
+//! is the first of these that has started:
+//!
+//! 1. the deployed version with the largest share
+//! 2. the versions that were deployed after the last lead, and replaced before they could start
+//! 3. the last lead, even if the plan has dropped it
+//! 4. the other deployed versions that have a share
+//! 5. the other replaced versions
+//!
+//! Every deployed version is started. A replaced one is started only when all before it in this list have failed.
 
-use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
-
-use futures::{FutureExt, future::BoxFuture};
-use runtime::config::WorkersConfig;
-use seams::Clock;
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
-use types::Backoff;
-
-use crate::{
-    edge_socket::EdgeSocket,
-    front::{AccountTable, Front, Target, WorkerTable},
-    health::{AccountHealth, HealthSummary},
-    plan::{AccountPlan, WorkerPlan},
-    process::Process,
-    start::{self, Fault, Faults, History, Programs, Started},
-    workerd_config::service_name,
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock},
 };
 
-/// Waits between two attempts to start a process, and after a crash.
-const RETRY_FIRST: Duration = Duration::from_millis(200);
-const RETRY_MAX: Duration = Duration::from_secs(10);
-/// Requests that chose a version just before another process took over have connected by then.
-const HAND_OVER: Duration = Duration::from_secs(1);
-/// Versions that were left out and may run later are tried again after these waits.
-const LEFT_OUT_FIRST: Duration = Duration::from_secs(10);
-const LEFT_OUT_MAX: Duration = Duration::from_secs(300);
+use crate::{
+    plan::{SharePlan, VersionPlan, VersionState, WorkerPlan},
+    program::{Contents, Member, Program, Service},
+};
 
-#[derive(Clone)]
-pub(crate) struct Shared {
-    pub(crate) config: Arc<WorkersConfig>,
-    pub(crate) edge: EdgeSocket,
-    pub(crate) front: Arc<Front>,
-    pub(crate) summary: Arc<HealthSummary>,
-    pub(crate) clock: Arc<dyn Clock>,
-    /// The folder of all sockets.
-    pub(crate) folder: PathBuf,
+#[derive(Default)]
+pub(crate) struct Account {
+    workers: BTreeMap<String, Worker>,
 }
 
-/// A start that is under way.
-struct Starting {
-    programs: Programs,
-    ended: BoxFuture<'static, (Started, Faults)>,
+struct Worker {
+    plan: WorkerPlan,
+    /// The versions that are needed, and those that are known to fail, by id.
+    slots: BTreeMap<String, Slot>,
+    lead: Option<String>,
+    /// The versions that were deployed together with the lead. They are not newer than it.
+    beside_lead: Vec<String>,
 }
 
-/// Follows the plans of an account until `cancel` is cancelled.
-pub(crate) async fn run(shared: Shared, mut plans: watch::Receiver<AccountPlan>, cancel: CancellationToken) {
-    let (mut live, mut faults): (Option<Started>, _) = (None, Faults::new());
-    let mut starting: Option<Starting> = None;
-    let mut after_crash = Duration::ZERO;
-    loop {
-        let plan = plans.borrow_and_update().clone();
-        shared.front.set_table(&plan.id, build_table(&plan, live.as_ref(), &faults));
-        shared.summary.set(&plan.id, assess_health(&plan, live.as_ref(), &faults));
-        let programs = Programs::from_plan(&plan);
-        if starting.as_ref().is_none_or(|starting| starting.programs != programs) {
-            let running = live.as_ref().map(|live| live.targets.keys().cloned().collect()).unwrap_or_default();
-            let history = History { running, faults: faults.clone() };
-            let ended = match &live {
-                Some(live) if live.programs == programs => retry_left_out(shared.clone(), plan, history).boxed(),
-                Some(_) => start(shared.clone(), plan, history, Duration::ZERO).boxed(),
-                None => start(shared.clone(), plan, history, after_crash).boxed(),
+struct Slot {
+    plan: Arc<VersionPlan>,
+    contents: Arc<OnceLock<Arc<Contents>>>,
+    /// The last program that started. It stays here while its process is restarted.
+    started: Option<Arc<Program>>,
+    listens: bool,
+    /// The last start failed. An earlier process may still listen.
+    fault: Option<Fault>,
+}
+
+/// The reason that a start failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Fault {
+    pub(crate) kind: FaultKind,
+    /// Users read this, so it holds no value.
+    pub(crate) reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FaultKind {
+    /// The edge cannot give a part now. The version still counts as starting.
+    Passing,
+    /// The edge refuses one of the version's own secrets.
+    Secret,
+    Other,
+}
+
+/// The next step for a version that is needed.
+pub(crate) enum Step {
+    /// Its process runs the right program.
+    Keep,
+    /// A worker that it calls is about to change.
+    Wait,
+    Start(Arc<Program>),
+}
+
+/// The state of a worker, for the front and for `/readyz`.
+pub(crate) struct Standing<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) shares: &'a [SharePlan],
+    pub(crate) lead: Option<&'a str>,
+    /// A version that would become the lead is being started for the first time, or the lead is being restarted.
+    pub(crate) is_starting: bool,
+    /// A deployed version does not start.
+    pub(crate) has_fault: bool,
+    /// It goes on calling replaced versions of other workers, because it does not start with their new ones.
+    pub(crate) is_behind: bool,
+}
+
+impl Account {
+    pub(crate) fn set_plan(&mut self, plans: Vec<WorkerPlan>) {
+        let mut before = std::mem::take(&mut self.workers);
+        for plan in plans {
+            let worker = match before.remove(&plan.name) {
+                Some(worker) => worker.with_plan(plan),
+                None => Worker { plan, slots: BTreeMap::new(), lead: None, beside_lead: Vec::new() },
             };
-            starting = Some(Starting { programs, ended });
-        }
-        tokio::select! {
-            biased;
-            () = cancel.cancelled() => break,
-            changed = plans.changed() => if changed.is_err() { break },
-            how = wait_for_crash(live.as_mut()) => {
-                metrics::counter!("cinnabar_workers_crashes_total").increment(1);
-                tracing::error!(account = plans.borrow().id, how, "workerd exited unexpectedly; restarting it");
-                // Back off, so that a crash loop does not use up the machine.
-                let ran_for = live.take().map(|live| shared.clock.monotonic().saturating_sub(live.since)).unwrap_or_default();
-                after_crash = if ran_for > RETRY_MAX { Duration::ZERO } else { (after_crash * 2).clamp(RETRY_FIRST, RETRY_MAX) };
-                starting = None;
-            }
-            (started, left_out) = wait_for_start(starting.as_mut()) => {
-                (starting, faults) = (None, left_out);
-                if let Some(process) = live.replace(started).and_then(|before| before.process) {
-                    tokio::spawn(retire(process, shared.clock.clone()));
-                }
-            }
+            self.workers.insert(worker.plan.name.clone(), worker);
         }
     }
-    if let Some(process) = live.and_then(|live| live.process) {
-        process.stop(&*shared.clock).await;
-    }
-}
 
-/// Stops a process that was replaced.
-async fn retire(process: Process, clock: Arc<dyn Clock>) {
-    clock.sleep(HAND_OVER).await;
-    process.stop(&*clock).await;
-}
-
-/// Completes when the process has ended by itself.
-async fn wait_for_crash(live: Option<&mut Started>) -> String {
-    match live.and_then(|live| live.process.as_mut()) {
-        Some(process) => process.wait_for_exit().await,
-        None => std::future::pending().await,
+    pub(crate) fn note_started(&mut self, program: Arc<Program>) {
+        if let Some(slot) = self.slot_mut(&program.main) {
+            (slot.started, slot.listens, slot.fault) = (Some(program), true, None);
+        }
     }
-}
 
-async fn wait_for_start(starting: Option<&mut Starting>) -> (Started, Faults) {
-    match starting {
-        Some(starting) => (&mut starting.ended).await,
-        None => std::future::pending().await,
+    pub(crate) fn note_exited(&mut self, service: &Service) {
+        if let Some(slot) = self.slot_mut(service) {
+            slot.listens = false;
+        }
     }
-}
 
-/// Starts a process after a pause, and tries again until there is one.
-async fn start(shared: Shared, plan: AccountPlan, history: History, mut pause: Duration) -> (Started, Faults) {
-    loop {
-        shared.clock.sleep(pause).await;
-        let error = match start::start(&shared, &plan, &history).await {
-            Ok(started) => return started,
-            Err(error) => error,
-        };
-        tracing::error!(
-            account = plan.id,
-            error = &error as &dyn std::error::Error,
-            "cannot start the workers; the previous ones keep running"
-        );
-        let reason = "workers cannot be started, and the log says why".to_owned();
-        let health = if history.running.is_empty() { AccountHealth::Down(reason) } else { AccountHealth::Degraded(reason) };
-        shared.summary.set(&plan.id, health);
-        pause = (pause * 2).clamp(RETRY_FIRST, RETRY_MAX);
+    /// Returns whether the reason is a new one. A process that listens stays, unless it holds a version that must end.
+    pub(crate) fn note_failed(&mut self, service: &Service, fault: Fault) -> bool {
+        let must_end = self.started(service).is_some_and(|program| program.has_member(|member, plan| self.must_end(member, plan)));
+        let Some(slot) = self.slot_mut(service) else { return false };
+        if must_end || !slot.listens {
+            (slot.started, slot.listens) = (None, false);
+        }
+        let is_new = slot.fault.as_ref().is_none_or(|earlier| earlier.reason != fault.reason);
+        slot.fault = Some(fault);
+        is_new
     }
-}
 
-/// Waits until a version that was left out can run, and then starts a new process with it.
-async fn retry_left_out(shared: Shared, plan: AccountPlan, mut history: History) -> (Started, Faults) {
-    let left_out: Vec<String> =
-        history.faults.iter().filter(|(_, fault)| **fault == Fault::Temporary).map(|(service, _)| service.clone()).collect();
-    if left_out.is_empty() {
-        return std::future::pending().await;
+    /// Returns a step for each version that is needed. All other processes must end.
+    pub(crate) fn decide(&mut self) -> BTreeMap<Service, Step> {
+        let needed: Vec<Service> = self.workers.values_mut().flat_map(Worker::choose_versions).collect();
+        let steps: BTreeMap<Service, Step> =
+            needed.into_iter().filter_map(|service| Some((service.clone(), self.next_step(&service)?))).collect();
+        for (service, _) in steps.iter().filter(|(_, step)| matches!(step, Step::Keep)) {
+            // The program that failed is no longer wanted.
+            self.slot_mut(service).into_iter().for_each(|slot| slot.fault = None);
+        }
+        steps
     }
-    let mut backoff = Backoff::new(LEFT_OUT_FIRST, LEFT_OUT_MAX);
-    loop {
-        shared.clock.sleep(backoff.next_pause()).await;
-        for service in &left_out {
-            if start::would_run(&shared, &plan, service).await {
-                history.faults.remove(service);
-                return start(shared, plan, history, Duration::ZERO).await;
+
+    fn next_step(&self, service: &Service) -> Option<Step> {
+        let slot = self.slot(service)?;
+        let must_end = |member: &Service, plan: &VersionPlan| self.must_end(member, plan);
+        // After a crash, and to get rid of a version, start what is known to work. Changes can follow when it listens.
+        if let Some(started) = slot.started.as_ref().filter(|started| !slot.listens || started.has_member(must_end)) {
+            return Some(Step::Start(Arc::new(started.without(must_end))));
+        }
+        let mut calls = BTreeMap::new();
+        for name in slot.plan.called_workers() {
+            let Some(called) = self.workers.get(name) else { continue };
+            if name == service.worker {
+                calls.insert(name.to_owned(), service.clone());
+            } else if called.is_about_to_change() && !self.reaches(name, &service.worker) {
+                // Workers that call each other cannot both wait. They start without each other, and then once more.
+                return Some(Step::Wait);
+            } else if let Some(lead) = called.running_lead() {
+                calls.insert(name.to_owned(), Service::new(name, lead));
             }
+        }
+        let member = Member { plan: slot.plan.clone(), calls, contents: slot.contents.clone() };
+        let program = Program::link(service, member, |called| self.started(called), must_end);
+        Some(if slot.started.as_deref() == Some(&program) { Step::Keep } else { Step::Start(Arc::new(program)) })
+    }
+
+    /// Tells if a chain of service bindings leads from one worker to another.
+    fn reaches(&self, from: &str, to: &str) -> bool {
+        let (mut seen, mut waiting) = (BTreeSet::new(), vec![from]);
+        while let Some(name) = waiting.pop() {
+            if let Some(worker) = self.workers.get(name).filter(|_| seen.insert(name)) {
+                waiting.extend(worker.slots.values().flat_map(|slot| slot.plan.called_workers()));
+            }
+        }
+        seen.contains(to)
+    }
+
+    fn must_end(&self, service: &Service, plan: &VersionPlan) -> bool {
+        !self.workers.contains_key(&service.worker) || self.is_withdrawn(service, plan)
+    }
+
+    /// Tells if the version holds a secret that it may not have any more.
+    pub(crate) fn is_withdrawn(&self, service: &Service, plan: &VersionPlan) -> bool {
+        self.workers.get(&service.worker).is_some_and(|worker| worker.is_withdrawn(plan))
+    }
+
+    pub(crate) fn listens(&self, service: &Service) -> bool {
+        self.slot(service).is_some_and(|slot| slot.listens)
+    }
+
+    pub(crate) fn has_failed(&self, service: &Service) -> bool {
+        self.slot(service).is_some_and(|slot| slot.fault.is_some())
+    }
+
+    pub(crate) fn standings(&self) -> impl Iterator<Item = Standing<'_>> {
+        self.workers.values().map(|worker| {
+            let is_starting = |id: &str| worker.slots.get(id).is_none_or(|slot| !slot.listens);
+            Standing {
+                name: &worker.plan.name,
+                shares: &worker.plan.shares,
+                lead: worker.running_lead(),
+                is_starting: worker.candidates().into_iter().find(|id| !worker.has_failed(id)).is_some_and(is_starting),
+                has_fault: worker.plan.shares.iter().any(|share| worker.has_failed(&share.version)),
+                is_behind: worker.slots.values().any(|slot| slot.listens && slot.fault.is_some()),
+            }
+        })
+    }
+
+    /// The states of the deployed versions, and of the replaced ones that still answer callers or service bindings.
+    pub(crate) fn states(&self) -> BTreeMap<Service, VersionState> {
+        let programs = self.workers.values().flat_map(|worker| worker.slots.values()).filter_map(|slot| slot.started.as_ref());
+        let members = programs.flat_map(|program| program.members.keys()).filter(|service| self.workers.contains_key(&service.worker));
+        let mut states: BTreeMap<_, _> = members.map(|service| (service.clone(), VersionState::Running)).collect();
+        for (name, worker) in &self.workers {
+            states.extend(worker.plan.shares.iter().map(|share| (Service::new(name, &share.version), worker.state(&share.version))));
+        }
+        states
+    }
+
+    fn started(&self, service: &Service) -> Option<&Program> {
+        self.slot(service)?.started.as_deref()
+    }
+
+    fn slot(&self, service: &Service) -> Option<&Slot> {
+        self.workers.get(&service.worker)?.slots.get(&service.version)
+    }
+
+    fn slot_mut(&mut self, service: &Service) -> Option<&mut Slot> {
+        self.workers.get_mut(&service.worker)?.slots.get_mut(&service.version)
+    }
+}
+
+impl Worker {
+    fn with_plan(mut self, plan: WorkerPlan) -> Self {
+        let before = std::mem::replace(&mut self.plan, plan);
+        let slots = std::mem::take(&mut self.slots);
+        for (id, mut slot) in slots {
+            // A version that is deployed again gets a fresh attempt, so that its old fault is not reported for the new deployment.
+            let is_deployed_again = slot.started.is_none() && self.plan.is_deployed(&id) && !before.is_deployed(&id);
+            if is_deployed_again || self.is_withdrawn(&slot.plan) {
+                continue;
+            }
+            // `cinnabar bind` changes the bindings of a version.
+            if let Some(planned) = self.plan.version(&id).filter(|planned| **planned != *slot.plan) {
+                slot.plan = Arc::new(planned.clone());
+            }
+            self.slots.insert(id, slot);
+        }
+        self
+    }
+
+    /// Chooses the lead, forgets the versions that are not needed, and returns the others.
+    fn choose_versions(&mut self) -> Vec<Service> {
+        if let Some(lead) = self.candidates().into_iter().find(|id| self.has_started(id)).map(str::to_owned) {
+            if self.plan.is_deployed(&lead) {
+                self.beside_lead = self.plan.shares.iter().map(|share| share.version.clone()).collect();
+            }
+            self.lead = Some(lead);
+        }
+        let candidates = self.candidates();
+        let tried = candidates.iter().position(|id| !self.has_failed(id)).map_or(candidates.len(), |first| first + 1);
+        let deployed = self.plan.shares.iter().map(|share| share.version.as_str());
+        let needed: BTreeSet<String> =
+            deployed.chain(candidates.into_iter().take(tried)).chain(self.lead.as_deref()).map(str::to_owned).collect();
+        self.slots
+            .retain(|id, slot| needed.contains(id) || (slot.started.is_none() && slot.fault.is_some() && self.plan.version(id).is_some()));
+        for version in self.plan.versions.iter().filter(|version| needed.contains(&version.id) && version.withdrawn_secret().is_none()) {
+            let new = || Slot { plan: Arc::new(version.clone()), contents: Arc::default(), started: None, listens: false, fault: None };
+            self.slots.entry(version.id.clone()).or_insert_with(new);
+        }
+        needed.iter().map(|id| Service::new(&self.plan.name, id)).collect()
+    }
+
+    /// The versions that may be the lead, in the order of this module's header.
+    fn candidates(&self) -> Vec<&str> {
+        let mut shares: Vec<&SharePlan> = self.plan.shares.iter().filter(|share| share.basis_points > 0).collect();
+        shares.sort_by_key(|share| Reverse(share.basis_points));
+        let mut deployed = shares.into_iter().map(|share| share.version.as_str());
+        let largest = deployed.next();
+        // Whoever deletes a secret does not want an earlier version to come back, with an earlier value or without any.
+        let may_go_back = !largest.is_some_and(|id| self.lacks_secret(id));
+        let replaced = self.plan.versions.iter().map(|version| version.id.as_str()).filter(|id| may_go_back && !self.plan.is_deployed(id));
+        let replaced: Vec<&str> = replaced.collect();
+        let lead = self.lead.as_deref();
+        let is_newer =
+            |id: &str| lead.is_some_and(|lead| lead != id && !self.plan.is_deployed(lead)) && !self.beside_lead.iter().any(|old| old == id);
+        let (newer, older) = replaced.split_at(replaced.iter().take_while(|id| is_newer(id)).count());
+        largest.into_iter().chain(newer.iter().copied()).chain(lead).chain(deployed).chain(older.iter().copied()).collect()
+    }
+
+    fn running_lead(&self) -> Option<&str> {
+        self.lead.as_deref().filter(|id| self.has_started(id))
+    }
+
+    /// Tells if its callers should wait for a version that is starting. They do not wait for one stand-in to replace another.
+    fn is_about_to_change(&self) -> bool {
+        let next = self.candidates().into_iter().find(|id| !self.has_failed(id));
+        next.is_some_and(|id| !self.has_started(id) && (self.plan.is_deployed(id) || self.running_lead().is_none()))
+    }
+
+    fn has_started(&self, id: &str) -> bool {
+        self.slots.get(id).is_some_and(|slot| slot.started.is_some())
+    }
+
+    fn has_failed(&self, id: &str) -> bool {
+        match self.slots.get(id) {
+            Some(slot) => slot.started.is_none() && slot.fault.is_some(),
+            None => self.plan.version(id).is_none_or(|version| version.withdrawn_secret().is_some()),
+        }
+    }
+
+    fn lacks_secret(&self, id: &str) -> bool {
+        let fault = self.slots.get(id).and_then(|slot| slot.fault.as_ref());
+        fault.is_some_and(|fault| fault.kind == FaultKind::Secret)
+            || self.plan.version(id).and_then(VersionPlan::withdrawn_secret).is_some()
+    }
+
+    fn is_withdrawn(&self, version: &VersionPlan) -> bool {
+        match self.plan.version(&version.id) {
+            Some(planned) => planned.withdrawn_secret().is_some(),
+            // The plan says nothing about a version that it has dropped, so go by the same name in the other versions.
+            None => {
+                let mut secrets = self.plan.versions.iter().flat_map(VersionPlan::own_secrets);
+                secrets.any(|(name, withdrawn)| withdrawn && version.own_secrets().any(|(held, _)| held == name))
+            }
+        }
+    }
+
+    fn state(&self, id: &str) -> VersionState {
+        if let Some(name) = self.plan.version(id).and_then(VersionPlan::withdrawn_secret) {
+            let reason = format!("its secret {name} was deleted, or workers may not read it; set it again: wrangler secret put {name}");
+            return VersionState::Failed { reason };
+        }
+        match self.slots.get(id) {
+            Some(Slot { listens: true, .. }) => VersionState::Running,
+            Some(Slot { fault: Some(fault), .. }) if fault.kind != FaultKind::Passing => {
+                VersionState::Failed { reason: fault.reason.clone() }
+            }
+            _ => VersionState::Starting,
         }
     }
 }
 
-fn has_fault(worker: &WorkerPlan, faults: &Faults) -> bool {
-    worker.versions.iter().any(|version| faults.contains_key(&service_name(worker, version)))
-}
-
-fn assess_health(plan: &AccountPlan, live: Option<&Started>, faults: &Faults) -> AccountHealth {
-    let names: Vec<&str> = plan.workers.iter().filter(|worker| has_fault(worker, faults)).map(|worker| worker.name.as_str()).collect();
-    match live {
-        None => AccountHealth::Down("starting".to_owned()),
-        Some(_) if names.is_empty() => AccountHealth::Running,
-        Some(_) => AccountHealth::Degraded(format!("these workers have a version that does not start: {}", names.join(", "))),
-    }
-}
-
-/// Tells the front which versions answer the requests for each worker.
-fn build_table(plan: &AccountPlan, live: Option<&Started>, faults: &Faults) -> AccountTable {
-    let none = HashMap::new();
-    let targets = live.map_or(&none, |live| &live.targets);
-    plan.workers.iter().map(|worker| worker_table(worker, targets, faults)).collect()
-}
-
-fn worker_table(worker: &WorkerPlan, targets: &HashMap<String, Target>, faults: &Faults) -> WorkerTable {
-    let running: HashMap<&str, Target> = worker
-        .versions
-        .iter()
-        .filter_map(|version| Some((version.id.as_str(), targets.get(&service_name(worker, version))?.clone())))
-        .collect();
-    // An earlier version takes the share of one that does not start.
-    let fallback = worker.versions.iter().rev().find_map(|version| running.get(version.id.as_str()));
-    let shares = worker.shares.iter().filter_map(|share| {
-        let target = running.get(share.version.as_str()).or(fallback)?;
-        Some((share.basis_points, target.clone()))
-    });
-    let routes = worker.routes.iter().filter_map(|route| {
-        let parsed = route.parse();
-        parsed.inspect_err(|error| tracing::warn!(worker = worker.name, %error, "skipped an invalid route")).ok()
-    });
-    WorkerTable {
-        name: worker.name.clone(),
-        routes: routes.collect(),
-        shares: shares.collect(),
-        has_fault: has_fault(worker, faults),
-        versions: running.into_iter().map(|(version, target)| (version.to_owned(), target)).collect(),
-    }
-}
+#[cfg(test)]
+mod tests;

@@ -7,13 +7,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
+use http_body_util::{BodyExt, Full};
 use hyper::{
     Request, StatusCode,
     client::conn::http1,
-    header::{ETAG, HOST, IF_NONE_MATCH},
+    header::{CONTENT_TYPE, ETAG, HOST, IF_NONE_MATCH},
+    http::request::Builder,
 };
 use hyper_util::rt::TokioIo;
+use runtime::follow::Cause;
 use seams::{Clock, timeout};
 use tokio::net::UnixStream;
 use tower::BoxError;
@@ -26,7 +28,45 @@ pub enum SocketError {
     #[error("the edge does not answer at {}", socket.display())]
     Unreachable { socket: PathBuf, source: BoxError },
     #[error("the edge refused {path}: {message}")]
-    Refused { path: String, message: String },
+    Refused {
+        path: String,
+        status: StatusCode,
+        /// The name of the error's kind, such as `revoked`. It is empty if the edge named none.
+        kind: String,
+        message: String,
+    },
+    #[error("the edge's answer cannot be read: run the same version of the edge and this program")]
+    Unreadable(#[from] serde_json::Error),
+}
+
+impl SocketError {
+    /// Tells if the same request may succeed in a moment.
+    pub(crate) fn may_pass(&self) -> bool {
+        !matches!(self, Self::Refused { status, .. } if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS)
+    }
+
+    /// Tells if the edge itself may no longer hand out secrets.
+    pub(crate) fn is_edge_barred(&self) -> bool {
+        matches!(self, Self::Refused { kind, .. } if kind == "revoked" || kind == "too_stale")
+    }
+
+    /// The error without paths of this machine.
+    pub(crate) fn summary(&self) -> &str {
+        match self {
+            Self::Unreachable { .. } => "the edge does not answer",
+            Self::Refused { message, .. } => message,
+            Self::Unreadable(_) => "the edge's answer cannot be read",
+        }
+    }
+}
+
+impl Cause for SocketError {
+    fn is_same_cause(&self, earlier: &Self) -> bool {
+        match (self, earlier) {
+            (Self::Refused { kind, .. }, Self::Refused { kind: earlier, .. }) => kind == earlier,
+            _ => std::mem::discriminant(self) == std::mem::discriminant(earlier),
+        }
+    }
 }
 
 pub struct Answer {
@@ -52,12 +92,22 @@ impl EdgeSocket {
 
     /// Returns none if the resource still has the tag `known` after `wait`.
     pub async fn get_if_changed(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<Answer>, SocketError> {
-        let answer = timeout(&*self.clock, wait + ANSWER_WITHIN, self.exchange(path, known)).await;
+        let request = known.into_iter().fold(Request::get(path), |request, known| request.header(IF_NONE_MATCH, known));
+        let (status, answer) = self.send(path, request, Bytes::new(), wait).await?;
+        Ok((status != StatusCode::NOT_MODIFIED).then_some(answer))
+    }
+
+    pub(crate) async fn post_json(&self, path: &str, json: Vec<u8>) -> Result<(), SocketError> {
+        self.send(path, Request::post(path).header(CONTENT_TYPE, "application/json"), json.into(), Duration::ZERO).await.map(drop)
+    }
+
+    async fn send(&self, path: &str, request: Builder, body: Bytes, wait: Duration) -> Result<(StatusCode, Answer), SocketError> {
+        let answer = timeout(&*self.clock, wait + ANSWER_WITHIN, self.exchange(request, body)).await;
         let (status, answer) = answer.unwrap_or_else(|| Err("no answer in time".into())).map_err(|source| self.unreachable(source))?;
-        match status {
-            StatusCode::OK => Ok(Some(answer)),
-            StatusCode::NOT_MODIFIED => Ok(None),
-            _ => Err(SocketError::Refused { path: path.to_owned(), message: read_error_message(status, &answer.body) }),
+        if status.is_success() || status == StatusCode::NOT_MODIFIED {
+            Ok((status, answer))
+        } else {
+            Err(read_refusal(path, status, &answer.body))
         }
     }
 
@@ -65,15 +115,11 @@ impl EdgeSocket {
         SocketError::Unreachable { socket: self.path.to_path_buf(), source }
     }
 
-    async fn exchange(&self, path: &str, known: Option<&str>) -> Result<(StatusCode, Answer), BoxError> {
+    async fn exchange(&self, request: Builder, body: Bytes) -> Result<(StatusCode, Answer), BoxError> {
         let stream = UnixStream::connect(&*self.path).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
         let driving = tokio::spawn(connection);
-        let mut request = Request::get(path).header(HOST, "edge");
-        if let Some(known) = known {
-            request = request.header(IF_NONE_MATCH, known);
-        }
-        let response = sender.send_request(request.body(Empty::<Bytes>::new())?).await?;
+        let response = sender.send_request(request.header(HOST, "edge").body(Full::new(body))?).await?;
         let etag = response.headers().get(ETAG).and_then(|tag| tag.to_str().ok()).map(str::to_owned);
         let (status, body) = (response.status(), response.into_body().collect().await?.to_bytes());
         driving.abort();
@@ -81,9 +127,9 @@ impl EdgeSocket {
     }
 }
 
-/// Reads the message in an error of the edge.
-fn read_error_message(status: StatusCode, body: &[u8]) -> String {
-    let json = serde_json::from_slice::<serde_json::Value>(body).ok();
-    let message = json.as_ref().and_then(|json| json.pointer("/error/message")?.as_str()).map(str::to_owned);
-    message.unwrap_or_else(|| format!("it answered {status}"))
+fn read_refusal(path: &str, status: StatusCode, body: &[u8]) -> SocketError {
+    let json = serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default();
+    let field = |name: &str| json["error"][name].as_str().map(str::to_owned);
+    let message = field("message").unwrap_or_else(|| format!("it answered {status}"));
+    SocketError::Refused { path: path.to_owned(), status, kind: field("kind").unwrap_or_default(), message }
 }

@@ -1,50 +1,48 @@
-//! Sums up the health of all accounts' workers for `/readyz`.
+//! Sums up the state of all workers for `/readyz`.
+//!
+//! One bad worker must not take the machine out of a load balancer, because it is just as bad on every other machine. So the check fails
+//! only if no worker answers at all.
 
-use std::collections::BTreeMap;
-
-use parking_lot::Mutex;
 use runtime::health::Check;
 
-/// The state of an account's workers. Anyone can read the reasons.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum AccountHealth {
-    Running,
-    /// Requests are answered, but a person should look.
-    Degraded(String),
-    Down(String),
+use crate::account::Standing;
+
+/// Anyone can read these names.
+#[derive(Default)]
+pub(crate) struct Health<'a> {
+    pub(crate) is_any_answering: bool,
+    pub(crate) failing: Vec<&'a str>,
+    pub(crate) behind: Vec<&'a str>,
+    pub(crate) silent: Vec<&'a str>,
+    pub(crate) contested: Vec<&'a str>,
 }
 
-/// The states of all accounts, of which `/readyz` gets a summary.
-pub(crate) struct HealthSummary {
-    check: Check,
-    accounts: Mutex<BTreeMap<String, AccountHealth>>,
-}
-
-impl HealthSummary {
-    pub(crate) fn new(check: Check) -> Self {
-        Self { check, accounts: Mutex::default() }
+impl<'a> Health<'a> {
+    /// `busy` has an entry for each process of the worker that listens.
+    pub(crate) fn add(&mut self, worker: &Standing<'a>, busy: impl Iterator<Item = bool>) {
+        let busy: Vec<bool> = busy.collect();
+        let is_restarting = busy.is_empty() && worker.lead.is_some();
+        self.is_any_answering |= busy.contains(&false);
+        self.failing.extend(worker.has_fault.then_some(worker.name));
+        self.behind.extend(worker.is_behind.then_some(worker.name));
+        self.silent.extend((is_restarting || busy.contains(&true)).then_some(worker.name));
     }
 
-    pub(crate) fn set(&self, account: &str, health: AccountHealth) {
-        self.accounts.lock().insert(account.to_owned(), health);
-        self.update_check();
-    }
-
-    /// Updates the check. Before the first call nobody knows which accounts there are, and the check is not ready.
-    pub(crate) fn update_check(&self) {
-        let accounts = self.accounts.lock();
-        let (mut missing, mut down) = (Vec::new(), Vec::new());
-        for health in accounts.values() {
-            match health {
-                AccountHealth::Running => {}
-                AccountHealth::Degraded(reason) => missing.push(reason.as_str()),
-                AccountHealth::Down(reason) => down.push(reason.as_str()),
-            }
-        }
-        match (down.is_empty(), missing.is_empty()) {
-            (false, _) => self.check.not_ready(down.join("; ")),
-            (true, false) => self.check.ready_with_limits(missing.join("; ")),
-            (true, true) => self.check.ready(),
+    pub(crate) fn update(&self, check: &Check) {
+        let lists = [
+            ("these workers have a version that does not start", &self.failing),
+            ("these workers do not start with their new bindings, and keep the old ones", &self.behind),
+            ("these workers are busy or restarting", &self.silent),
+            ("several accounts claim these hosts, so give each its own with [[account]]", &self.contested),
+        ];
+        let troubles = lists.iter().filter(|(_, names)| !names.is_empty()).map(|(what, names)| format!("{what}: {}", names.join(", ")));
+        let troubles = troubles.collect::<Vec<_>>().join("; ");
+        if troubles.is_empty() {
+            check.ready();
+        } else if self.is_any_answering || (self.failing.is_empty() && self.silent.is_empty()) {
+            check.ready_with_limits(troubles);
+        } else {
+            check.not_ready(format!("no worker answers; {troubles}"));
         }
     }
 }
@@ -56,18 +54,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn workers_are_ready_when_each_account_has_them_running() {
+    fn workers_are_ready_unless_none_of_them_answers() {
         let readiness = Readiness::new();
-        let summary = HealthSummary::new(readiness.check("workers"));
-        assert!(!readiness.is_ready(), "nobody knows yet which accounts there are");
-        summary.update_check();
-        assert!(readiness.is_ready(), "there are none");
-        summary.set("a", AccountHealth::Down("workerd is missing".to_owned()));
-        summary.set("b", AccountHealth::Degraded("shop does not start".to_owned()));
+        let (check, mut health) = (readiness.check("workers"), Health::default());
+        let worker = |name, has_fault| Standing { name, shares: &[], lead: None, is_starting: false, has_fault, is_behind: false };
+        health.add(&worker("new", false), [].into_iter());
+        health.update(&check);
+        assert!(readiness.is_ready(), "the first deploy does not make the machine unready");
+        health.add(&worker("bad", true), [].into_iter());
+        health.add(&worker("spin", false), [true].into_iter());
+        health.update(&check);
         assert!(!readiness.is_ready());
-        assert_eq!(readiness.report(), "[-] workers not ready: workerd is missing\n");
-        summary.set("a", AccountHealth::Running);
-        assert!(readiness.is_ready());
-        assert_eq!(readiness.report(), "[!] workers ready, but shop does not start\n");
+        health.add(&worker("shop", false), [false].into_iter());
+        health.update(&check);
+        let troubles = "these workers have a version that does not start: bad; these workers are busy or restarting: spin";
+        assert_eq!(readiness.report(), format!("[!] workers ready, but {troubles}\n"));
     }
 }

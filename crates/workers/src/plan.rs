@@ -8,7 +8,7 @@ pub struct Plan {
     pub accounts: Vec<AccountPlan>,
 }
 
-/// The workers of an account. They share a process, so that they can call each other.
+/// The workers of an account. They can call each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccountPlan {
     pub id: String,
@@ -138,10 +138,34 @@ impl Report {
 }
 
 impl WorkerPlan {
-    /// The version that answers most requests.
-    pub fn main_version(&self) -> Option<&VersionPlan> {
-        let most = self.shares.iter().max_by_key(|share| share.basis_points)?;
-        self.versions.iter().find(|version| version.id == most.version)
+    pub(crate) fn version(&self, id: &str) -> Option<&VersionPlan> {
+        self.versions.iter().find(|version| version.id == id)
+    }
+
+    pub(crate) fn is_deployed(&self, id: &str) -> bool {
+        self.shares.iter().any(|share| share.version == id)
+    }
+}
+
+impl VersionPlan {
+    /// The workers that its service bindings name.
+    pub(crate) fn called_workers(&self) -> impl Iterator<Item = &str> {
+        self.bindings.iter().filter_map(|binding| match binding {
+            BindingPlan::Worker { worker, .. } => Some(worker.as_str()),
+            _ => None,
+        })
+    }
+
+    /// The name of each own secret, and whether it is withdrawn.
+    pub(crate) fn own_secrets(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.bindings.iter().filter_map(|binding| match binding {
+            BindingPlan::OwnSecret { name, withdrawn, .. } => Some((name.as_str(), *withdrawn)),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn withdrawn_secret(&self) -> Option<&str> {
+        self.own_secrets().find_map(|(name, withdrawn)| withdrawn.then_some(name))
     }
 }
 

@@ -8,50 +8,50 @@ use std::{
     time::Duration,
 };
 
-use futures::StreamExt;
 use rustix::fs::{MemfdFlags, memfd_create};
 use seams::{Clock, timeout};
 use tempfile::TempDir;
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
-use tokio_util::codec::{FramedRead, LinesCodec};
 
-use crate::logs::{LogLine, Logs};
+use crate::logs::{LogLine, Logs, Pipe};
 
+/// The sockets in the folder of a process. One leads to its main version, and the other to a service of ours.
+pub(crate) const WORKER_SOCKET: &str = "worker";
+pub(crate) const PROBE_SOCKET: &str = "probe";
+const SOCKETS: usize = 2;
 /// A start takes a tenth of a second, and longer on a busy machine and for each version.
 const START_WITHIN: Duration = Duration::from_secs(10);
 const START_WITHIN_EACH: Duration = Duration::from_millis(50);
-/// Open requests get this long to finish.
-const DRAIN: Duration = Duration::from_secs(30);
-/// Longer lines of a log are left out.
-const LINE_BYTES_MAX: usize = 1 << 20;
+/// A failed start is explained by at most this many of `workerd`'s messages.
+const MESSAGES_MAX: usize = 5;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StartError {
     #[error("cannot start {}: {source}; name it in workerd.program; the npm package @cloudflare/workerd-linux-64 has it as bin/workerd", program.display())]
     Spawn { program: PathBuf, source: io::Error },
+    #[error("cannot prepare the sockets and the configuration of workerd: {0}")]
+    Prepare(io::Error),
     /// `workerd` exited during its start, with this message.
-    #[error("workerd exited: {0}")]
+    #[error("{0}")]
     Ended(String),
     #[error("it did not listen within {0:?}: does a script run forever when it starts?")]
     Late(Duration),
 }
 
-/// A `workerd` that listens.
+/// A `workerd` that listens. It is killed on drop.
 pub(crate) struct Process {
     child: Child,
     /// The folder of its sockets, which is removed on drop.
-    _folder: TempDir,
+    folder: TempDir,
 }
 
-type Lines<T> = FramedRead<T, LinesCodec>;
-
 impl Process {
-    /// Starts `workerd`, and waits until it listens on this many sockets in `folder`.
+    /// Starts `workerd` with a configuration that has this many versions, and waits until it listens in `folder`.
     pub(crate) async fn start(
         program: &Path,
-        config: &str,
+        config: File,
         folder: TempDir,
-        sockets: usize,
+        versions: usize,
         logs: Logs,
         clock: &dyn Clock,
     ) -> Result<Self, StartError> {
@@ -60,25 +60,29 @@ impl Process {
             // The configuration holds secrets, so it is a file in memory. With `--control-fd` workerd tells where it listens.
             .args(["serve", "/proc/self/fd/0", "--control-fd", "1"])
             .env_clear()
-            .stdin(Stdio::from(create_memory_file(config).map_err(failed)?))
+            .stdin(config)
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // Keep signals of the terminal away from it, because we stop it gracefully ourselves.
+            // Keep signals of the terminal away from it, because it must outlive the open requests.
             .process_group(0)
             .kill_on_drop(true)
             .spawn()
             .map_err(failed)?;
         let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else { return Err(StartError::Late(Duration::ZERO)) };
-        let codec = || LinesCodec::new_with_max_length(LINE_BYTES_MAX);
-        let (mut out, mut err) = (FramedRead::new(out, codec()), FramedRead::new(err, codec()));
-        let within = START_WITHIN + START_WITHIN_EACH * u32::try_from(sockets).unwrap_or(u32::MAX);
-        timeout(clock, within, wait_until_listening(&mut out, &mut err, sockets, &logs)).await.ok_or(StartError::Late(within))??;
+        let (mut out, mut err) = (Pipe::new(out), Pipe::new(err));
+        let within = START_WITHIN + START_WITHIN_EACH * u32::try_from(versions).unwrap_or(u32::MAX);
+        let listening = wait_until_listening(&mut child, &mut out, &mut err, &logs);
+        timeout(clock, within, listening).await.ok_or(StartError::Late(within))??;
         tokio::spawn(async move {
             // Both end with the process.
             let (out, err) = (logs.follow(out), logs.follow(err));
             futures::join!(out, err);
         });
-        Ok(Self { child, _folder: folder })
+        Ok(Self { child, folder })
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
     }
 
     /// Completes when it has ended by itself.
@@ -88,17 +92,14 @@ impl Process {
             Err(error) => error.to_string(),
         }
     }
+}
 
-    /// Lets open requests finish, and kills the process if that takes too long.
-    pub(crate) async fn stop(mut self, clock: &dyn Clock) {
-        if let Some(pid) = self.child.id().and_then(|pid| rustix::process::Pid::from_raw(pid.cast_signed())) {
-            // It may have ended by itself.
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        }
-        if timeout(clock, DRAIN, self.child.wait()).await.is_none() {
-            drop(self.child.start_kill());
-        }
-    }
+/// Returns the day of `workerd`'s release, such as `2026-04-26`. It knows all compatibility dates up to that day.
+pub(crate) async fn read_release_date(program: &Path, clock: &dyn Clock) -> Option<String> {
+    let mut command = Command::new(find_program(program).ok()?);
+    let output = timeout(clock, START_WITHIN, command.arg("--version").env_clear().kill_on_drop(true).output()).await?.ok()?;
+    let is_date = |word: &&str| word.split('-').map(str::len).eq([4, 2, 2]);
+    String::from_utf8_lossy(&output.stdout).split_whitespace().find(is_date).map(str::to_owned)
 }
 
 /// Finds a program as a shell does.
@@ -124,42 +125,39 @@ fn guarded_command(program: &Path) -> Command {
     command
 }
 
-/// Waits until `workerd` listens on this many sockets. If it exits first, its last error says why.
+/// Waits until `workerd` listens at all sockets. If it exits first, its messages say why.
 async fn wait_until_listening(
-    out: &mut Lines<ChildStdout>,
-    err: &mut Lines<ChildStderr>,
-    sockets: usize,
+    child: &mut Child,
+    out: &mut Pipe<ChildStdout>,
+    err: &mut Pipe<ChildStderr>,
     logs: &Logs,
 ) -> Result<(), StartError> {
-    let (mut listening, mut reason) = (0, None);
-    while listening < sockets {
-        tokio::select! {
-            line = out.next() => match line {
-                Some(Ok(line)) => match logs.read(&line) {
-                    LogLine::Listens => listening += 1,
-                    line => logs.write(line),
-                },
-                Some(Err(_)) => {}
-                None => break,
-            },
-            Some(Ok(line)) = err.next() => match logs.read(&line) {
-                LogLine::Runtime { message, .. } => reason = Some(message),
-                line => logs.write(line),
-            },
+    let (mut listening, mut messages) = (0, Vec::new());
+    while listening < SOCKETS {
+        let line = tokio::select! {
+            Some(line) = out.next(logs) => line,
+            Some(line) = err.next(logs) => line,
+            else => break,
+        };
+        match line {
+            LogLine::Listens => listening += 1,
+            LogLine::Runtime { message } if messages.len() < MESSAGES_MAX => messages.push(message),
+            LogLine::Runtime { .. } => {}
+            line => logs.write(line),
         }
     }
-    if listening == sockets {
+    if listening == SOCKETS {
+        messages.into_iter().for_each(|message| logs.write(LogLine::Runtime { message }));
         return Ok(());
     }
-    while let Some(Ok(line)) = err.next().await {
-        if let LogLine::Runtime { message, .. } = logs.read(&line) {
-            reason = Some(message);
-        }
+    if messages.is_empty() {
+        let how = child.wait().await.map_or_else(|error| error.to_string(), |status| status.to_string());
+        messages.push(format!("workerd exited without a message ({how})"));
     }
-    Err(StartError::Ended(reason.unwrap_or_else(|| "it gave no reason".to_owned())))
+    Err(StartError::Ended(messages.join("; ")))
 }
 
-fn create_memory_file(text: &str) -> io::Result<File> {
+pub(crate) fn create_memory_file(text: &str) -> io::Result<File> {
     let mut file = File::from(memfd_create("workerd", MemfdFlags::CLOEXEC)?);
     file.write_all(text.as_bytes())?;
     file.rewind()?;

@@ -1,30 +1,30 @@
-//! Follows the edge's plan, and runs what it names.
+//! Puts the parts together, follows the edge's plan, and tells the edge what runs.
 
-use std::{collections::HashMap, io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
+use futures::FutureExt;
+use hyper::StatusCode;
 use runtime::{
     config::WorkersConfig,
+    follow::{Follower, Notice},
     health::{self, Check, Readiness},
     telemetry::Metrics,
 };
-use seams::Clock;
+use seams::{Clock, timeout};
 use tempfile::TempDir;
 use tokio::{net::TcpListener, sync::watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
-use types::ParseRouteError;
 
 use crate::{
-    account::{self, Shared},
-    edge_socket::EdgeSocket,
-    front::{self, Front},
-    health::{AccountHealth, HealthSummary},
-    plan::{AccountPlan, Plan},
+    edge_socket::{EdgeSocket, SocketError},
+    front::Front,
+    plan::{Plan, Report},
+    start::Starter,
+    supervisor::{Outlets, supervise},
 };
 
 /// The edge answers at the latest after this time, also without a change.
 const WAIT: Duration = Duration::from_secs(20);
-/// The pause between two attempts while the edge is away.
-const RETRY: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
@@ -39,8 +39,6 @@ pub enum RunError {
     /// There is no place for the sockets of `workerd`.
     #[error("cannot make a folder for sockets in {}", folder.display())]
     Folder { folder: PathBuf, source: io::Error },
-    #[error("route.pattern: {0}")]
-    Route(#[from] ParseRouteError),
 }
 
 /// A handle to the front and to the processes behind it.
@@ -56,8 +54,6 @@ pub struct Running {
 
 /// Begins to run the workers that the edge names.
 pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics) -> Result<Running, RunError> {
-    let routes = config.route.iter().map(|route| Ok((route.pattern.parse()?, route.worker.clone())));
-    let front = Arc::new(Front::new(routes.collect::<Result<_, ParseRouteError>>()?));
     // systemd gives a unit a folder in memory.
     let place = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
     let folder = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&place);
@@ -66,11 +62,19 @@ pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics)
     let (health, health_address) = listen("listen.health", config.listen.health).await?;
     let (tasks, cancel, readiness) = (TaskTracker::new(), CancellationToken::new(), Readiness::new());
     tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
-    tasks.spawn(front::serve(http, front.clone(), clock.clone(), cancel.clone()));
     let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
-    let (followed, summary) = (readiness.check("edge"), Arc::new(HealthSummary::new(readiness.check("workers"))));
-    let shared = Shared { config: Arc::new(config), edge, front, summary, clock, folder: folder.path().to_owned() };
-    tasks.spawn(follow(shared, followed, tasks.clone(), cancel.clone()));
+    let ((plan, plans), (table, tables), (report, reports)) =
+        (watch::channel(None), watch::channel(None), watch::channel(Report::default()));
+    // The processes are needed until the front has answered its last request.
+    let drained = CancellationToken::new();
+    let serving = Arc::new(Front::new(tables, config.limits.clone(), clock.clone())).serve(http, cancel.clone());
+    let guard = drained.clone().drop_guard();
+    tasks.spawn(serving.map(|()| drop(guard)));
+    let following = follow_plans(edge.clone(), clock.clone(), plan, readiness.check("edge"));
+    tasks.spawn(drained.clone().run_until_cancelled_owned(following));
+    tasks.spawn(drained.clone().run_until_cancelled_owned(send_reports(edge.clone(), clock.clone(), reports)));
+    let starter = Starter::new(Arc::new(config), edge, clock, folder.path().to_owned());
+    tasks.spawn(supervise(starter, plans, Outlets { table, report, check: readiness.check("workers") }, drained));
     Ok(Running { http: http_address, health: health_address, tasks, cancel, _folder: folder })
 }
 
@@ -90,60 +94,58 @@ async fn listen(key: &'static str, address: SocketAddr) -> Result<(TcpListener, 
     Ok((listener, bound))
 }
 
-/// Hands each account its plan, whenever the edge has another one.
-async fn follow(shared: Shared, edge: Check, tasks: TaskTracker, cancel: CancellationToken) {
-    let mut accounts: HashMap<String, watch::Sender<AccountPlan>> = HashMap::new();
-    let mut known: Option<String> = None;
-    let path = format!("/v1/workers?wait={}s", WAIT.as_secs());
-    while let Some(answer) = cancel.run_until_cancelled(shared.edge.get_if_changed(&path, known.as_deref(), WAIT)).await {
-        match answer {
-            Ok(answer) => {
-                edge.ready();
-                let Some(answer) = answer else { continue };
-                match serde_json::from_slice(&answer.body) {
-                    Ok(plan) => {
-                        known = answer.etag;
-                        hand_out(plan, &mut accounts, &shared, &tasks, &cancel);
-                    }
-                    Err(error) => {
-                        tracing::error!(%error, "the edge's plan cannot be read: run the same version of the edge and this program");
-                        cancel.run_until_cancelled(shared.clock.sleep(RETRY)).await;
-                    }
-                }
-            }
-            Err(error) => {
-                tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "cannot get the plan from the edge; workers keep running, will try again"
-                );
-                edge.ready_with_limits("the edge does not answer: workers keep running, but cannot read secrets");
-                cancel.run_until_cancelled(shared.clock.sleep(RETRY)).await;
-            }
+/// Passes each new plan on. While the edge is away, the last plan holds. If the edge is revoked or too stale, there is none.
+async fn follow_plans(edge: EdgeSocket, clock: Arc<dyn Clock>, plans: watch::Sender<Option<Plan>>, check: Check) {
+    let mut follower = Follower::new(clock, Duration::ZERO);
+    let mut known = None;
+    loop {
+        // The first read after a failure must not wait for a change. So each read takes the tag, and only a success puts one back.
+        let read = read_plan(&edge, known.take());
+        let Some((tag, plan)) = follower.try_next(read, |notice| tell(&notice, &plans, &check)).await else { continue };
+        known = tag;
+        check.ready();
+        if plan.is_some() {
+            plans.send_replace(plan);
         }
     }
 }
 
-fn hand_out(
-    plan: Plan,
-    accounts: &mut HashMap<String, watch::Sender<AccountPlan>>,
-    shared: &Shared,
-    tasks: &TaskTracker,
-    cancel: &CancellationToken,
-) {
-    for (id, plans) in accounts.iter().filter(|(id, _)| plan.accounts.iter().all(|account| account.id != **id)) {
-        plans.send_replace(AccountPlan { id: id.clone(), workers: Vec::new() });
+/// Returns the plan's tag, and the plan if its tag is not `known`.
+async fn read_plan(edge: &EdgeSocket, known: Option<String>) -> Result<(Option<String>, Option<Plan>), SocketError> {
+    match edge.get_if_changed(&format!("/v1/workers?wait={}s", WAIT.as_secs()), known.as_deref(), WAIT).await? {
+        Some(answer) => Ok((answer.etag, Some(serde_json::from_slice(&answer.body)?))),
+        None => Ok((known, None)),
     }
-    for account in plan.accounts {
-        match accounts.get(&account.id) {
-            Some(plans) => drop(plans.send_replace(account)),
-            None => {
-                let id = account.id.clone();
-                shared.summary.set(&id, AccountHealth::Down("starting".to_owned()));
-                let (plans, receiver) = watch::channel(account);
-                tasks.spawn(account::run(shared.clone(), receiver, cancel.clone()));
-                accounts.insert(id, plans);
-            }
+}
+
+fn tell(notice: &Notice<'_, SocketError>, plans: &watch::Sender<Option<Plan>>, check: &Check) {
+    let Notice::Lost(lost) = notice else { return tracing::info!("the edge gives the plan again") };
+    let error = *lost as &dyn std::error::Error;
+    if lost.is_edge_barred() {
+        tracing::error!(error, "stopping all workers, because they hold secrets that this edge may no longer give out");
+        plans.send_replace(None);
+    } else {
+        tracing::warn!(error, "cannot get the plan from the edge; what runs keeps running, will try again");
+    }
+    if plans.borrow().is_some() {
+        check.ready_with_limits(format!("{}: workers keep running, but may be unable to read secrets", lost.summary()));
+    } else {
+        check.not_ready(lost.summary());
+    }
+}
+
+/// Sends the report after each change, and every [`Report::EVERY`].
+async fn send_reports(edge: EdgeSocket, clock: Arc<dyn Clock>, mut reports: watch::Receiver<Report>) {
+    let mut is_refused = false;
+    while !matches!(timeout(&*clock, Report::EVERY, reports.changed()).await, Some(Err(_))) {
+        let json = serde_json::to_vec(&*reports.borrow_and_update()).unwrap_or_default();
+        match edge.post_json("/v1/workers/report", json).await {
+            Ok(()) if std::mem::take(&mut is_refused) => tracing::info!("the edge takes reports again"),
+            Ok(()) => {}
+            // An older edge takes no reports, and `follow_plans` tells of an edge that is away or barred.
+            Err(SocketError::Refused { status: StatusCode::NOT_FOUND, .. } | SocketError::Unreachable { .. }) => {}
+            Err(error) if error.is_edge_barred() || std::mem::replace(&mut is_refused, true) => {}
+            Err(error) => tracing::warn!(%error, "cannot tell the edge which versions run; will try again"),
         }
     }
-    shared.summary.update_check();
 }

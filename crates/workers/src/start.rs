@@ -1,185 +1,158 @@
-//! Starts a process with the versions that a plan names.
-//!
-//! No version keeps the others from running: one that ends with an error, hangs or lacks a part is left out, and the rest starts without it.
+//! Starts a program: fetches the modules and secrets of its main version from the edge, and hands everything to a new `workerd`.
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    time::Duration,
+    collections::{BTreeMap, HashSet},
+    path::PathBuf,
+    sync::Arc,
 };
 
-use runtime::OsEntropy;
-use seams::Entropy;
+use runtime::{OsEntropy, config::WorkersConfig};
+use seams::{Clock, Entropy};
+use tokio::sync::Semaphore;
 use zeroize::Zeroizing;
 
 use crate::{
-    account::Shared,
+    account::{Fault, FaultKind},
     edge_socket::{EdgeSocket, SocketError},
-    front::Target,
     logs::Logs,
-    plan::{AccountPlan, BindingPlan, VersionPlan},
-    process::{Process, StartError},
-    workerd_config::{Contents, Parts, Service, list_services, render_config, socket_path},
+    plan::{BindingPlan, VersionPlan},
+    process::{self, Process, StartError},
+    program::{Contents, Program},
+    workerd_config::{Parts, render_config},
 };
 
-/// Nothing can be started now.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum PrepareError {
-    #[error(transparent)]
-    Edge(#[from] SocketError),
-    #[error(transparent)]
-    Start(#[from] StartError),
-    #[error("cannot make a folder for the sockets: {0}")]
-    Folder(std::io::Error),
+/// This many processes start at once. With more, a machine with many workers would take so long for each that it seems to hang.
+const STARTS_AT_ONCE: usize = 8;
+const REASON_CHARS_MAX: usize = 500;
+/// A reason shows no part of a secret that has this many bytes. V8 quotes ten characters of a text that it cannot parse.
+const PART_BYTES: usize = 6;
+
+pub(crate) struct Starter {
+    pub(crate) config: Arc<WorkersConfig>,
+    pub(crate) clock: Arc<dyn Clock>,
+    edge: EdgeSocket,
+    /// Each process gets a folder for its sockets in here.
+    folder: PathBuf,
+    turns: Semaphore,
 }
 
-/// The reason that keeps a version from running.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// It ends with an error, and always will.
-    Permanent,
-    /// It hangs, or lacks a part: the same version may run later.
-    Temporary,
-}
-
-/// Versions that do not run, by service.
-pub(crate) type Faults = HashMap<String, Fault>;
-
-/// A process with what it runs.
-pub(crate) struct Started {
-    /// None where no version runs.
-    pub(crate) process: Option<Process>,
-    pub(crate) programs: Programs,
-    /// The versions that run, by service.
-    pub(crate) targets: HashMap<String, Target>,
-    /// The moment of the start, by the monotonic clock.
-    pub(crate) since: Duration,
-}
-
-/// Facts from earlier starts.
-#[derive(Clone, Default)]
-pub(crate) struct History {
-    /// The services that run now.
-    pub(crate) running: BTreeSet<String>,
-    pub(crate) faults: Faults,
-}
-
-/// The part of a plan that a process is started with.
-#[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Programs(AccountPlan);
-
-impl Programs {
-    pub(crate) fn from_plan(plan: &AccountPlan) -> Self {
-        let mut plan = plan.clone();
-        let called: BTreeSet<String> = plan
-            .workers
-            .iter()
-            .flat_map(|worker| &worker.versions)
-            .flat_map(|version| &version.bindings)
-            .filter_map(|binding| match binding {
-                BindingPlan::Worker { worker, .. } => Some(worker.clone()),
-                _ => None,
-            })
-            .collect();
-        for worker in &mut plan.workers {
-            worker.routes.clear();
-            worker.versions.sort_by(|one, other| one.id.cmp(&other.id));
-            // Other workers call the version that answers most requests.
-            let main = worker.main_version().map(|version| version.id.clone());
-            worker.shares.retain(|share| called.contains(&worker.name) && Some(&share.version) == main.as_ref());
-            worker.shares.iter_mut().for_each(|share| share.basis_points = 0);
-        }
-        Self(plan)
+impl Starter {
+    pub(crate) fn new(config: Arc<WorkersConfig>, edge: EdgeSocket, clock: Arc<dyn Clock>, folder: PathBuf) -> Self {
+        Self { config, clock, edge, folder, turns: Semaphore::new(STARTS_AT_ONCE) }
     }
-}
 
-async fn fetch_contents(contents: &mut Contents, edge: &EdgeSocket, version: &VersionPlan) -> Result<(), SocketError> {
-    for module in &version.modules {
-        if !contents.modules.contains_key(&module.hash) {
-            contents.modules.insert(module.hash.clone(), edge.get(&format!("/v1/workers/modules/{}", module.hash)).await?);
-        }
-    }
-    for binding in &version.bindings {
-        if let BindingPlan::OwnSecret { path, .. } = binding {
-            contents.secrets.insert(path.clone(), Zeroizing::new(edge.get(path).await?.to_vec()));
-        }
-    }
-    Ok(())
-}
-
-/// Starts a process with all versions of the plan that can run, and says why the others do not.
-pub(crate) async fn start(shared: &Shared, plan: &AccountPlan, history: &History) -> Result<(Started, Faults), PrepareError> {
-    let services = list_services(plan);
-    let mut faults = history.faults.clone();
-    faults.retain(|name, _| services.iter().any(|service| service.name == *name));
-    let mut contents = Contents::default();
-    for service in &services {
-        if faults.contains_key(&service.name) {
-            continue;
-        }
-        // A version that serves requests now must keep serving, so a process without it must not take over.
-        let is_needed =
-            history.running.contains(&service.name) && service.worker.shares.iter().any(|share| share.version == service.version.id);
-        match fetch_contents(&mut contents, &shared.edge, service.version).await {
-            Err(SocketError::Refused { message, .. }) if !is_needed => leave_out(&mut faults, &service.name, &message, Fault::Temporary),
-            fetched => fetched?,
-        }
-    }
-    loop {
-        let chosen: BTreeSet<String> =
-            services.iter().map(|service| &service.name).filter(|name| !faults.contains_key(*name)).cloned().collect();
-        let error = match start_chosen(shared, plan, &contents, &chosen).await {
-            Err(PrepareError::Start(error @ (StartError::Ended(_) | StartError::Late(_)))) => error,
-            started => return Ok((started?, faults)),
+    pub(crate) async fn start(&self, program: &Arc<Program>) -> Result<Process, Fault> {
+        let main = program.main_member();
+        let mut contents = match main.contents.get() {
+            Some(contents) => contents.clone(),
+            None => Arc::new(self.fetch_contents(&main.plan).await?),
         };
-        if let StartError::Ended(message) = &error
-            && let Some(name) = chosen.iter().find(|name| message.contains(name.as_str()))
+        let _turn = self.turns.acquire().await;
+        let mut started = self.start_process(program, &contents).await;
+        // A new project has the date of its day, which an installed `workerd` often does not know yet. `wrangler dev` falls back, too.
+        if matches!(started, Err(StartError::Ended(_)))
+            && let Some(known) = process::read_release_date(&self.config.workerd.program, &*self.clock).await
+            && known < contents.compatibility_date
         {
-            leave_out(&mut faults, name, message, Fault::Permanent);
-            continue;
-        }
-        // The error names no version. Those that run already are fine, so try each of the others alone.
-        let known_faults = faults.len();
-        for name in chosen.difference(&history.running) {
-            if let Err(error) = start_chosen(shared, plan, &contents, &BTreeSet::from([name.clone()])).await {
-                leave_out(&mut faults, name, &error.to_string(), Fault::Temporary);
+            Arc::make_mut(&mut contents).compatibility_date.clone_from(&known);
+            started = self.start_process(program, &contents).await;
+            if started.is_ok() {
+                tracing::warn!(
+                    worker = program.main.worker,
+                    version = program.main.version,
+                    "workerd does not know the compatibility date {}, so this version runs with {known}; install a newer workerd",
+                    main.plan.compatibility_date
+                );
             }
         }
-        if faults.len() == known_faults {
-            return Err(error.into());
+        let process = started.map_err(|error| Fault { kind: FaultKind::Other, reason: word_reason(&error, program, &contents) })?;
+        main.contents.get_or_init(|| contents);
+        Ok(process)
+    }
+
+    async fn fetch_contents(&self, version: &VersionPlan) -> Result<Contents, Fault> {
+        let fault = |part: String, error: SocketError, lasting| Fault {
+            kind: if error.may_pass() { FaultKind::Passing } else { lasting },
+            reason: format!("{part} cannot be read: {}", error.summary()),
+        };
+        let mut contents = Contents { compatibility_date: version.compatibility_date.clone(), ..Contents::default() };
+        for module in &version.modules {
+            let content = self.edge.get(&format!("/v1/workers/modules/{}", module.hash)).await;
+            let content = content.map_err(|error| fault(format!("its module {}", module.name), error, FaultKind::Other))?;
+            contents.modules.insert(module.hash.clone(), content);
+        }
+        for binding in &version.bindings {
+            if let BindingPlan::OwnSecret { name, path, .. } = binding {
+                let value = self.edge.get(path).await.map_err(|error| fault(format!("its secret {name}"), error, FaultKind::Secret))?;
+                contents.secrets.insert(name.clone(), Zeroizing::new(value.to_vec()));
+            }
+        }
+        Ok(contents)
+    }
+
+    async fn start_process(&self, program: &Arc<Program>, of_main: &Arc<Contents>) -> Result<Process, StartError> {
+        let folder = tempfile::Builder::new().prefix("w").tempdir_in(&self.folder).map_err(StartError::Prepare)?;
+        let mark = types::to_hex(&OsEntropy.id());
+        let logs = Logs { mark: mark.clone(), worker: program.main.worker.clone(), network: self.config.workerd.network.join(",") };
+        let members = program.members.iter();
+        let contents: BTreeMap<_, _> =
+            members.map(|(service, member)| (service.clone(), member.contents.get().unwrap_or(of_main).clone())).collect();
+        let parts = Parts { config: self.config.clone(), program: program.clone(), contents, folder: folder.path().to_owned(), mark };
+        // Modules can have many megabytes, and requests must not wait for them.
+        let file = tokio::task::spawn_blocking(move || process::create_memory_file(&render_config(&parts))).await;
+        let file = file.map_err(std::io::Error::from).flatten().map_err(StartError::Prepare)?;
+        Process::start(&self.config.workerd.program, file, folder, program.members.len(), logs, &*self.clock).await
+    }
+}
+
+/// Turns an error into a line for users. A script's exception can quote its secrets, so these are hidden.
+fn word_reason(error: &StartError, program: &Program, of_main: &Contents) -> String {
+    let named = program.members.keys().fold(error.to_string(), |text, service| text.replace(&service.to_string(), &service.worker));
+    let short: String = named.chars().take(4 * REASON_CHARS_MAX).collect();
+    let called = program.members.values().filter_map(|member| member.contents.get().map(Arc::as_ref));
+    let secrets = called.chain([of_main]).flat_map(|contents| contents.secrets.values());
+    let hidden = hide_values(&short, secrets.map(|value| value.as_slice()));
+    let words: Vec<&str> = hidden.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty()).collect();
+    words.join(" ").chars().take(REASON_CHARS_MAX).collect()
+}
+
+/// Replaces the values, and parts of them, by `***`. A very short value is replaced only where it stands as a word.
+fn hide_values<'a>(text: &str, values: impl Iterator<Item = &'a [u8]>) -> String {
+    let bytes = text.as_bytes();
+    let in_text: HashSet<&[u8]> = bytes.windows(PART_BYTES).collect();
+    let is_in_word = |at: Option<usize>| at.and_then(|at| bytes.get(at)).is_some_and(u8::is_ascii_alphanumeric);
+    let mut is_secret = vec![false; bytes.len()];
+    for value in values.filter(|value| !value.is_empty()) {
+        let length = value.len().min(PART_BYTES);
+        let is_short = length < PART_BYTES;
+        let parts: HashSet<&[u8]> = value.windows(length).filter(|part| is_short || in_text.contains(part)).collect();
+        for (at, _) in bytes.windows(length).enumerate().filter(|(_, window)| parts.contains(window)) {
+            if !is_short || !(is_in_word(at.checked_sub(1)) || is_in_word(Some(at + length))) {
+                is_secret[at..at + length].fill(true);
+            }
         }
     }
-}
-
-/// Tells if a version that was left out would run now.
-pub(crate) async fn would_run(shared: &Shared, plan: &AccountPlan, name: &str) -> bool {
-    let Some(service) = list_services(plan).into_iter().find(|service| service.name == name) else { return false };
-    let mut contents = Contents::default();
-    fetch_contents(&mut contents, &shared.edge, service.version).await.is_ok()
-        && start_chosen(shared, plan, &contents, &BTreeSet::from([service.name])).await.is_ok()
-}
-
-fn leave_out(faults: &mut Faults, service: &str, reason: &str, fault: Fault) {
-    let (worker, version) = service.split_once('.').unwrap_or((service, ""));
-    tracing::error!(worker, version, reason, "this version does not start; the previous one, if any, keeps running");
-    faults.insert(service.to_owned(), fault);
-}
-
-async fn start_chosen(
-    shared: &Shared,
-    plan: &AccountPlan,
-    contents: &Contents,
-    chosen: &BTreeSet<String>,
-) -> Result<Started, PrepareError> {
-    let (programs, since) = (Programs::from_plan(plan), shared.clock.monotonic());
-    if chosen.is_empty() {
-        return Ok(Started { process: None, programs, targets: HashMap::new(), since });
+    let mut shown = String::new();
+    for (at, c) in text.char_indices() {
+        if !is_secret[at] {
+            shown.push(c);
+        } else if !shown.ends_with("***") {
+            shown.push_str("***");
+        }
     }
-    let folder = tempfile::Builder::new().prefix("w").tempdir_in(&shared.folder).map_err(PrepareError::Folder)?;
-    let mark = types::to_hex(&OsEntropy.id());
-    let text = render_config(plan, &Parts { config: &shared.config, folder: folder.path(), contents, chosen, mark: &mark });
-    let targets = list_services(plan).into_iter().filter(|service| chosen.contains(&service.name));
-    let targets =
-        targets.map(|Service { name, version, .. }| (name, Target::new(&version.id, socket_path(folder.path(), &version.id)))).collect();
-    let process = Process::start(&shared.config.workerd.program, &text, folder, chosen.len(), Logs { mark }, &*shared.clock).await?;
-    Ok(Started { process: Some(process), programs, targets, since })
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reason_shows_neither_a_value_nor_a_part_of_one() {
+        let values: [&[u8]; 3] = [b"postgres://app:hunter2@db", b"id", b""];
+        let hide = |text| hide_values(text, values.into_iter());
+        assert_eq!(hide("Invalid URL: postgres://app:hunter2@db."), "Invalid URL: ***.");
+        assert_eq!(hide(r#""postgres:/"... is not valid JSON"#), r#""***"... is not valid JSON"#);
+        assert_eq!(hide("id is invalid"), "*** is invalid");
+    }
 }

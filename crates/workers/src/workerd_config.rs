@@ -1,109 +1,76 @@
 //! The configuration of `workerd`, in the text form of Cap'n Proto.
 //!
-//! Each version is a service of its own, named `WORKER.VERSION`, with a socket of its own. Beside it stands a small worker that reads its secrets
-//! from the edge: the version's own code gets an object with `get`, and reaches neither the path nor the socket behind it.
+//! Each member of a [`Program`] is a service named `WORKER.VERSION`. Beside it stands a small worker that reads its secrets from the edge: the
+//! version's own code gets an object with `get`, and reaches neither the path nor the socket behind it.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap},
     fmt::{self, Write},
-    path::Path,
+    path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use bytes::Bytes;
 use runtime::config::WorkersConfig;
 use zeroize::Zeroizing;
 
-use crate::plan::{AccountPlan, BindingPlan, VersionPlan, WorkerPlan};
+use crate::{
+    front::CF_HEADER,
+    plan::BindingPlan,
+    process::{PROBE_SOCKET, WORKER_SOCKET},
+    program::{Contents, Member, Program, Service},
+};
 
 const EDGE_SECRETS: &str = include_str!("edge_secrets.js");
-const LOG_TAIL: &str = include_str!("log_tail.js");
+const HELPERS: &str = include_str!("helpers.js");
 /// The compatibility date of our own helper workers. Every supported `workerd` knows it.
 const OWN_DATE: &str = "2025-01-01";
-/// Stands in for a worker that is bound and not deployed, or does not start.
-const ABSENT: &str =
-    r#"export default { fetch() { return new Response("this worker is not deployed here, or does not start\n", { status: 503 }); } };"#;
 
-/// The modules and secrets of versions.
-#[derive(Default)]
-pub(crate) struct Contents {
-    /// The content of each module, by its hash.
-    pub(crate) modules: HashMap<String, Bytes>,
-    /// The workers' own secrets, by path.
-    pub(crate) secrets: HashMap<String, Zeroizing<Vec<u8>>>,
-}
-
-/// A configuration is made of these and the plan.
-pub(crate) struct Parts<'a> {
-    pub(crate) config: &'a WorkersConfig,
+/// A configuration is made of these.
+pub(crate) struct Parts {
+    pub(crate) config: Arc<WorkersConfig>,
+    pub(crate) program: Arc<Program>,
+    /// This has an entry for each member of the program.
+    pub(crate) contents: BTreeMap<Service, Arc<Contents>>,
     /// The folder of the sockets.
-    pub(crate) folder: &'a Path,
-    pub(crate) contents: &'a Contents,
-    /// The services that are started.
-    pub(crate) chosen: &'a BTreeSet<String>,
+    pub(crate) folder: PathBuf,
     /// The prefix of the lines that our log worker writes.
-    pub(crate) mark: &'a str,
+    pub(crate) mark: String,
 }
 
-/// A version with the name of its service.
-pub(crate) struct Service<'a> {
-    pub(crate) name: String,
-    pub(crate) worker: &'a WorkerPlan,
-    pub(crate) version: &'a VersionPlan,
-}
-
-pub(crate) fn list_services(plan: &AccountPlan) -> Vec<Service<'_>> {
-    let versions = plan.workers.iter().flat_map(|worker| worker.versions.iter().map(move |version| (worker, version)));
-    versions.map(|(worker, version)| Service { name: service_name(worker, version), worker, version }).collect()
-}
-
-pub(crate) fn service_name(worker: &WorkerPlan, version: &VersionPlan) -> String {
-    format!("{}.{}", worker.name, version.id)
-}
-
-/// The configuration for an account.
-pub(crate) fn render_config(plan: &AccountPlan, parts: &Parts<'_>) -> Zeroizing<String> {
+pub(crate) fn render_config(parts: &Parts) -> Zeroizing<String> {
     // Allocate all at once, because a string that grows leaves copies of secrets behind.
-    let modules: usize = parts.contents.modules.values().map(Bytes::len).sum();
-    let versions: usize = plan.workers.iter().map(|worker| worker.versions.len()).sum();
-    let mut text = Zeroizing::new(String::with_capacity(4 * modules + 96 * 1024 * versions + 64 * 1024));
+    let size = |contents: &Arc<Contents>| {
+        let bytes = contents.modules.values().map(Bytes::len).chain(contents.secrets.values().map(|value| value.len()));
+        4 * bytes.sum::<usize>() + 96 * 1024
+    };
+    let mut text = Zeroizing::new(String::with_capacity(parts.contents.values().map(size).sum()));
     // Writing to a String cannot fail.
-    let _ = write_account(&mut text, plan, parts);
+    let _ = write_program(&mut text, parts);
     text
 }
 
-fn write_account(out: &mut String, plan: &AccountPlan, parts: &Parts<'_>) -> fmt::Result {
-    let mut started = list_services(plan);
-    started.retain(|service| parts.chosen.contains(&service.name));
+fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
     out.push_str("using Workerd = import \"/workerd/workerd.capnp\";\n\nconst config :Workerd.Config = (\n  logging = (structuredLogging = true),\n  services = [\n");
-    write_outside(out, parts.config)?;
+    write_outside(out, &parts.config)?;
     writeln!(
         out,
-        "    (name = \"log\", worker = (modules = [(name = \"log.js\", esModule = {})], compatibilityDate = {}, bindings = [(name = \"MARK\", text = {})])),",
-        Text(LOG_TAIL),
+        "    (name = \"helpers\", worker = (modules = [(name = \"helpers.js\", esModule = {})], compatibilityDate = {}, bindings = [(name = \"MARK\", text = {})])),",
+        Text(HELPERS),
         Text(OWN_DATE),
-        Text(parts.mark)
+        Text(&parts.mark)
     )?;
-    writeln!(
-        out,
-        "    (name = \"absent\", worker = (modules = [(name = \"absent.js\", esModule = {})], compatibilityDate = {})),",
-        Text(ABSENT),
-        Text(OWN_DATE)
-    )?;
-    for service in &started {
-        write_version(out, plan, service, parts)?;
+    for (service, member) in &parts.program.members {
+        write_version(out, service, member, &parts.contents[service])?;
     }
     out.push_str("  ],\n  sockets = [\n");
-    for Service { name: service, version, .. } in started {
-        let address = format!("unix:{}", socket_path(parts.folder, &version.id).display());
-        let http = "http = (forwardedProtoHeader = \"X-Forwarded-Proto\")";
-        writeln!(out, "    (name = {0}, address = {1}, {http}, service = {0}),", Text(&service), Text(&address))?;
+    for (socket, service) in [(WORKER_SOCKET, parts.program.main.to_string()), (PROBE_SOCKET, "helpers".to_owned())] {
+        let address = format!("unix:{}", parts.folder.join(socket).display());
+        let http = format!("http = (forwardedProtoHeader = \"X-Forwarded-Proto\", cfBlobHeader = {})", Text(CF_HEADER));
+        writeln!(out, "    (name = {}, address = {}, {http}, service = {}),", Text(socket), Text(&address), Text(&service))?;
     }
     out.push_str("  ],\n);\n");
     Ok(())
-}
-
-pub(crate) fn socket_path(folder: &Path, version: &str) -> std::path::PathBuf {
-    folder.join(version)
 }
 
 /// The services outside of `workerd`: the edge, and what `fetch` reaches.
@@ -116,7 +83,10 @@ fn write_outside(out: &mut String, config: &WorkersConfig) -> fmt::Result {
         None => {
             let allow: Vec<String> = config.workerd.network.iter().map(|network| Text(network).to_string()).collect();
             let tls = "tlsOptions = (trustBrowserCas = true)";
-            writeln!(out, "    (name = \"internet\", network = (allow = [{}], {tls})),", allow.join(", "))
+            // For `workerd`, "private" includes this machine, where the health ports and other unguarded services listen.
+            let has = |name: &str| config.workerd.network.iter().any(|network| network == name);
+            let deny = if has("private") && !has("local") && !has("127.0.0.0/8") { "\"local\"" } else { "" };
+            writeln!(out, "    (name = \"internet\", network = (allow = [{}], deny = [{deny}], {tls})),", allow.join(", "))
         }
     }
 }
@@ -125,8 +95,8 @@ fn write_edge_service(out: &mut String, socket: &Path) -> fmt::Result {
     writeln!(out, "    (name = \"edge\", external = (address = {}, http = ())),", Text(format!("unix:{}", socket.display())))
 }
 
-fn write_version(out: &mut String, plan: &AccountPlan, service: &Service<'_>, parts: &Parts<'_>) -> fmt::Result {
-    let Service { name: service, worker, version } = service;
+fn write_version(out: &mut String, service: &Service, member: &Member, contents: &Contents) -> fmt::Result {
+    let version = &member.plan;
     let secrets = format!("{service}.secrets");
     let paths: HashMap<String, &str> = version
         .bindings
@@ -136,18 +106,21 @@ fn write_version(out: &mut String, plan: &AccountPlan, service: &Service<'_>, pa
             _ => None,
         })
         .collect();
-    write_secrets_service(out, &secrets, &serde_json::to_string(&paths).unwrap_or_default())?;
-    writeln!(out, "    (name = {}, worker = (", Text(&service))?;
-    writeln!(out, "      compatibilityDate = {},", Text(&version.compatibility_date))?;
+    if !paths.is_empty() {
+        write_secrets_service(out, &secrets, &serde_json::to_string(&paths).unwrap_or_default())?;
+    }
+    writeln!(out, "    (name = {}, worker = (", Text(service.to_string()))?;
+    writeln!(out, "      compatibilityDate = {},", Text(&contents.compatibility_date))?;
     let flags: Vec<String> = version.compatibility_flags.iter().map(|flag| Text(flag).to_string()).collect();
     writeln!(out, "      compatibilityFlags = [{}],", flags.join(", "))?;
-    let props = serde_json::json!({ "worker": worker.name, "version": version.id }).to_string();
-    writeln!(out, "      tails = [(name = \"log\", props = (json = {}))],", Text(&props))?;
+    let props = serde_json::json!({ "worker": service.worker, "version": version.id }).to_string();
+    writeln!(out, "      tails = [(name = \"helpers\", entrypoint = \"log\", props = (json = {}))],", Text(&props))?;
+    out.push_str("      cacheApiOutbound = (name = \"helpers\", entrypoint = \"cache\"),\n");
     out.push_str("      modules = [\n");
     // The first one answers requests.
     let (main, others): (Vec<_>, Vec<_>) = version.modules.iter().partition(|module| module.name == version.main_module);
     for module in main.into_iter().chain(others) {
-        let bytes = parts.contents.modules.get(&module.hash).map(Bytes::as_ref).unwrap_or_default();
+        let bytes = contents.modules.get(&module.hash).map(Bytes::as_ref).unwrap_or_default();
         // Imports are written `./NAME`, and found under NAME.
         let name = module.name.trim_start_matches("./");
         let field = match module.kind.as_str() {
@@ -160,7 +133,7 @@ fn write_version(out: &mut String, plan: &AccountPlan, service: &Service<'_>, pa
     }
     out.push_str("      ],\n      bindings = [\n");
     for binding in &version.bindings {
-        write_binding(out, plan, &secrets, binding, parts)?;
+        write_binding(out, binding, &secrets, member, contents)?;
     }
     out.push_str("      ],\n    )),\n");
     Ok(())
@@ -178,28 +151,25 @@ fn write_secrets_service(out: &mut String, name: &str, paths: &str) -> fmt::Resu
     )
 }
 
-fn write_binding(out: &mut String, plan: &AccountPlan, secrets: &str, binding: &BindingPlan, parts: &Parts<'_>) -> fmt::Result {
+fn write_binding(out: &mut String, binding: &BindingPlan, secrets: &str, member: &Member, contents: &Contents) -> fmt::Result {
     match binding {
         BindingPlan::Secret { name, store_id, secret_name, .. } => {
             let props = serde_json::json!({ "store_id": store_id, "secret_name": secret_name }).to_string();
             write_secret_binding(out, name, secrets, &props)
         }
-        BindingPlan::OwnSecret { name, path, .. } => {
-            let value = parts.contents.secrets.get(path).map(|value| value.as_slice()).unwrap_or_default();
+        BindingPlan::OwnSecret { name, .. } => {
+            let value = contents.secrets.get(name).map(|value| value.as_slice()).unwrap_or_default();
             writeln!(out, "        (name = {}, text = {}),", Text(name), Text(value))
         }
         BindingPlan::Text { name, text } => writeln!(out, "        (name = {}, text = {}),", Text(name), Text(text)),
         BindingPlan::Json { name, json } => writeln!(out, "        (name = {}, json = {}),", Text(name), Text(json)),
-        BindingPlan::Worker { name, worker, entrypoint, .. } => {
-            let other = plan.workers.iter().find(|other| other.name == *worker);
-            let running = other.and_then(|other| Some(service_name(other, other.main_version()?)));
-            match (running.filter(|service| parts.chosen.contains(service)), entrypoint) {
-                (Some(service), Some(class)) => {
-                    writeln!(out, "        (name = {}, service = (name = {}, entrypoint = {})),", Text(name), Text(&service), Text(class))
-                }
-                (Some(service), None) => writeln!(out, "        (name = {}, service = {}),", Text(name), Text(&service)),
-                (None, _) => writeln!(out, "        (name = {}, service = \"absent\"),", Text(name)),
-            }
+        BindingPlan::Worker { name, worker, entrypoint, props } => {
+            let Some(called) = member.calls.get(worker) else {
+                return writeln!(out, "        (name = {}, service = \"helpers\"),", Text(name));
+            };
+            let entrypoint = entrypoint.as_ref().map(|class| format!(", entrypoint = {}", Text(class))).unwrap_or_default();
+            let props = props.as_ref().map(|json| format!(", props = (json = {})", Text(json))).unwrap_or_default();
+            writeln!(out, "        (name = {}, service = (name = {}{entrypoint}{props})),", Text(name), Text(called.to_string()))
         }
     }
 }
@@ -265,7 +235,8 @@ struct Data<'a>(&'a [u8]);
 
 impl fmt::Display for Data<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("0x\"")?;
+        // `0x""` is no literal, but a text may stand for data.
+        f.write_str(if self.0.is_empty() { "\"" } else { "0x\"" })?;
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
         f.write_char('"')
     }
@@ -279,5 +250,6 @@ mod tests {
     fn text_that_would_end_a_string_or_break_a_line_is_escaped() {
         assert_eq!(Text("a\"b\\c\nd\u{e9}\0").to_string(), r#""a\"b\\c\x0ad\xc3\xa9\x00""#);
         assert_eq!(Data(&[0, 255]).to_string(), r#"0x"00ff""#);
+        assert_eq!(Data(&[]).to_string(), r#""""#);
     }
 }

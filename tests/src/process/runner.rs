@@ -23,35 +23,42 @@ pub struct Runner {
 impl Runner {
     /// Starts the process, and waits until all deployed workers run. Its configuration has the lines in `more` in the table `[workerd]`.
     pub async fn start(fleet: &Fleet, edge: &str, workerd: &Path, more: &str) -> Self {
+        let name = format!("workers-{edge}");
+        Self::start_at(&fleet.socket(edge), fleet.folder(), &fleet.logs().join(format!("{name}.log")), &name, workerd, more).await
+    }
+
+    /// Like [`start`](Self::start), beside whatever answers at `socket`. Its files lie in `folder`.
+    pub async fn start_at(socket: &Path, folder: &Path, log: &Path, name: &str, workerd: &Path, more: &str) -> Self {
         let mut ports = Ports::default();
         let (http, health) = (ports.claim(), ports.claim());
-        let name = format!("workers-{edge}");
-        let file = fleet.folder().join(format!("{name}.toml"));
+        let file = folder.join(format!("{name}.toml"));
         let text = format!(
             "[edge]\nsocket = {:?}\n[listen]\nhttp = \"{http}\"\nhealth = \"{health}\"\n[workerd]\nprogram = {:?}\n{more}",
-            fleet.socket(edge).display().to_string(),
+            socket.display().to_string(),
             workerd.display().to_string()
         );
         fs::write(&file, text).expect("the configuration can be written");
-        let log = fleet.logs().join(format!("{name}.log"));
-        // The process keeps its sockets in the fleet's folder, so that nothing is left behind when it is killed.
-        let (file, place) = (file.display().to_string(), fleet.folder().display().to_string());
+        // The process keeps its sockets in the test's folder, so that nothing is left behind when it is killed.
+        let (file, place) = (file.display().to_string(), folder.display().to_string());
         let environment = [("RUNTIME_DIRECTORY", place.as_str())];
-        let mut server = Server::start(&name, &["worker", "run", "--config", &file], &environment, &log, Some(health));
+        let mut server = Server::start(name, &["worker", "run", "--config", &file], &environment, log, Some(health));
         server.becomes_ready().await;
         Self { server, http, _ports: ports }
     }
 
     /// Ends each `workerd` with `kill -9`.
     pub fn kill_workerds(&self) {
-        let pid = self.server.pid();
-        // The kernel lists children by the thread that has started them.
-        for thread in fs::read_dir(format!("/proc/{pid}/task")).expect("it runs") {
-            let children = fs::read_to_string(thread.expect("a thread").path().join("children")).unwrap_or_default();
-            for child in children.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?)) {
-                kill_process(child, Signal::KILL).expect("the process can be signalled");
-            }
+        for child in self.list_workerds() {
+            // One that was replaced may have ended meanwhile.
+            let _ = kill_process(child, Signal::KILL);
         }
+    }
+
+    pub fn list_workerds(&self) -> Vec<Pid> {
+        // The kernel lists children by the thread that has started them.
+        let threads = fs::read_dir(format!("/proc/{}/task", self.server.pid())).expect("it runs").flatten();
+        let children: String = threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+        children.split_whitespace().filter_map(|child| Pid::from_raw(child.parse().ok()?)).collect()
     }
 
     /// Returns the status and body of `/readyz`.
@@ -61,6 +68,12 @@ impl Runner {
 
     pub fn log(&self) -> String {
         self.server.log()
+    }
+
+    /// Waits until the log has this text.
+    pub async fn until_logs(&self, text: &str) {
+        until(&format!("{text:?} in the log"), async || if self.log().contains(text) { Ok(()) } else { Err("it is not there".into()) })
+            .await;
     }
 
     /// Opens a connection for requests to this host.

@@ -9,6 +9,7 @@ mod load;
 mod matrix;
 mod openapi;
 mod recipes;
+mod runner;
 mod runtime;
 mod sdks;
 mod seeds;

@@ -62,6 +62,22 @@ fn sample_workers_equals_the_defaults_and_holds_every_key() {
 }
 
 #[test]
+fn workers_with_an_unknown_network_host_or_route_are_refused() {
+    let network = |text: &str| parsed::<WorkersConfig>(&format!("[workerd]\nnetwork = [\"public\", \"{text}\"]\n"));
+    for right in ["private", "local", "10.0.0.0/8", "fd00::/64"] {
+        network(right).unwrap();
+    }
+    for wrong in ["publik", "10.0.0.1", "10.0.0.0/33", "example.com/8"] {
+        assert!(network(wrong).unwrap_err().contains("workerd.network"), "{wrong}");
+    }
+    for hosts in [r#""example.com/*""#, r#""a.example", "A.example.""#] {
+        let text = format!("[[account]]\nid = \"{}\"\nhosts = [{hosts}]\n", "0".repeat(32));
+        assert!(parsed::<WorkersConfig>(&text).unwrap_err().contains("account.hosts"), "{hosts}");
+    }
+    assert!(parsed::<WorkersConfig>("[[route]]\npattern = \"a.*.com\"\nworker = \"a\"\n").unwrap_err().contains("route.pattern"));
+}
+
+#[test]
 fn config_rendered_parses_to_the_same() {
     let mut edge: EdgeConfig = parsed(&uncommented(EDGE)).unwrap();
     edge.limits.index_bytes_max = ByteSize::from_bytes(3 << 29);

@@ -1,13 +1,15 @@
 //! The configuration of `cinnabar worker run`.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
+use types::{AccountId, HostPattern, RoutePattern};
 
-use super::{Checks, Fault, HostPort, LogConfig};
+use super::{Checks, Fault, HostPort, LogConfig, check_range, check_range_ms, units::duration};
 
 /// `workers.toml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +21,9 @@ pub struct WorkersConfig {
     pub listen: WorkersListen,
     /// The program that runs scripts.
     pub workerd: Workerd,
+    pub limits: WorkersLimits,
+    /// The hosts of each account, on a machine that runs the workers of several.
+    pub account: Vec<AccountHosts>,
     /// Requests that go to a worker, whatever its own routes say.
     pub route: Vec<WorkerRoute>,
     pub log: LogConfig,
@@ -47,11 +52,36 @@ pub struct WorkersListen {
 pub struct Workerd {
     /// The program; looked for in `PATH` if it has no slash.
     pub program: PathBuf,
-    /// `fetch` in a script reaches these: `public`, `private`, `local`, `network`, or networks such as `10.0.0.0/8`.
+    /// `fetch` in a script reaches these: `public`, `private` (without this machine), `local`, `network`, or networks such as `10.0.0.0/8`.
     pub network: Vec<String>,
     /// A proxy through which `fetch` goes instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<HostPort>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct WorkersLimits {
+    /// Further callers wait until a connection ends.
+    pub connections_max: u32,
+    /// A worker must begin its answer within this time.
+    #[serde(with = "duration")]
+    pub answer_timeout: Duration,
+    /// A process that answers nothing for this long is restarted.
+    #[serde(with = "duration")]
+    pub busy_max: Duration,
+    /// When a worker gets a new process because a worker that it calls has changed, its open connections have this long to end.
+    #[serde(with = "duration")]
+    pub drain_max: Duration,
+}
+
+/// One `[[account]]`. Only this account answers at these hosts, and it answers at no others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AccountHosts {
+    pub id: String,
+    /// Such as `example.com` and `*.example.com`.
+    pub hosts: Vec<String>,
 }
 
 /// One `[[route]]`.
@@ -61,12 +91,16 @@ pub struct WorkerRoute {
     /// Such as `shop.example.com/*`.
     pub pattern: String,
     pub worker: String,
+    /// The worker's account. It is needed only if several have a worker of this name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
 }
 
 /// `wrangler dev` has the same port.
 const HTTP_PORT: u16 = 8787;
 /// The ports of the servers are near this one.
 const HEALTH_PORT: u16 = 7601;
+const WEEK_MS: u128 = 7 * 24 * 3_600_000;
 
 impl Default for WorkersEdge {
     fn default() -> Self {
@@ -87,6 +121,48 @@ impl Default for Workerd {
     }
 }
 
+impl Default for WorkersLimits {
+    fn default() -> Self {
+        Self {
+            // Each takes two of the 65,536 file descriptors that the systemd unit allows.
+            connections_max: 16_384,
+            // Long polls and slow uploads take minutes.
+            answer_timeout: Duration::from_secs(600),
+            // Most callers have given up by then.
+            busy_max: Duration::from_secs(15),
+            drain_max: Duration::from_secs(3600),
+        }
+    }
+}
+
+/// Tells if `workerd` takes this as a network.
+fn is_network(text: &str) -> bool {
+    match text.split_once('/').map(|(address, bits)| (address.parse::<IpAddr>(), bits.parse::<u8>())) {
+        Some((Ok(address), Ok(bits))) => bits <= if address.is_ipv4() { 32 } else { 128 },
+        Some(_) => false,
+        None => ["public", "private", "local", "network", "unix", "unix-abstract"].contains(&text),
+    }
+}
+
+impl WorkersConfig {
+    fn check_accounts(&self) -> Result<(), Fault> {
+        let of_routes = self.route.iter().filter_map(|route| Some(("route.account", route.account.as_ref()?)));
+        for (key, id) in self.account.iter().map(|account| ("account.id", &account.id)).chain(of_routes) {
+            id.parse::<AccountId>().map_err(|error| (key, format!("{error}; `cinnabar account list` shows the ids")))?;
+        }
+        let mut seen = Vec::new();
+        for host in self.account.iter().flat_map(|account| &account.hosts) {
+            let wrong = || ("account.hosts", format!("{host:?} is not a host: write for example \"example.com\" or \"*.example.com\""));
+            let pattern = HostPattern::parse(host).ok_or_else(wrong)?;
+            if seen.contains(&pattern) {
+                return Err(("account.hosts", format!("has {host:?} twice; give it to one account")));
+            }
+            seen.push(pattern);
+        }
+        Ok(())
+    }
+}
+
 impl Checks for WorkersConfig {
     fn resolved(mut self) -> Self {
         // workerd may be started in another folder.
@@ -103,6 +179,18 @@ impl Checks for WorkersConfig {
         if let Some(route) = self.route.iter().find(|route| route.worker.is_empty()) {
             return Err(("route.worker", format!("is empty for {}; name a worker", route.pattern)));
         }
+        for route in &self.route {
+            route.pattern.parse::<RoutePattern>().map_err(|error| ("route.pattern", error.to_string()))?;
+        }
+        if let Some(wrong) = self.workerd.network.iter().find(|network| !is_network(network)) {
+            let known = r#""public", "private", "local", or a network such as "10.0.0.0/8""#;
+            return Err(("workerd.network", format!("{wrong:?} is not a network: write {known}")));
+        }
+        self.check_accounts()?;
+        check_range("limits.connections_max", self.limits.connections_max, 1, 1_000_000)?;
+        check_range_ms("limits.answer_timeout", self.limits.answer_timeout, 1_000, WEEK_MS)?;
+        check_range_ms("limits.busy_max", self.limits.busy_max, 1_000, WEEK_MS)?;
+        check_range_ms("limits.drain_max", self.limits.drain_max, 0, WEEK_MS)?;
         self.log.check()
     }
 }

@@ -1,0 +1,173 @@
+//! The life of one process, as a task of its own: it starts, answers, is watched for crashes and hangs, and ends after its last request.
+
+use std::{sync::Arc, time::Duration};
+
+use seams::{Clock, timeout};
+use tokio::sync::{mpsc, watch};
+use tokio_util::task::TaskTracker;
+
+use crate::{
+    account::Fault,
+    front::{Target, Traffic},
+    process::Process,
+    program::Program,
+    start::Starter,
+};
+
+const PROBE_EVERY: Duration = Duration::from_secs(2);
+/// A process counts as busy when it has answered nothing for this long.
+const BUSY_AFTER: Duration = Duration::from_secs(1);
+/// After its last request, a process gets this long for the work that scripts have passed to `ctx.waitUntil`.
+const LINGER: Duration = Duration::from_secs(5);
+
+pub(crate) enum Event {
+    Listens(Target),
+    /// The process has stopped answering, or answers again.
+    Busy(bool),
+    /// The start failed. This is a last event.
+    Failed(Fault),
+    /// The process is gone. This is a last event.
+    Ended,
+}
+
+/// A handle to the task. Dropping it kills the process.
+pub(crate) struct Instance {
+    /// Each of its events has this number.
+    pub(crate) id: u64,
+    pub(crate) program: Arc<Program>,
+    /// The process is killed at this time of the monotonic clock.
+    deadline: watch::Sender<Option<Duration>>,
+}
+
+/// Starts instances, which all send their events to one channel.
+pub(crate) struct Launcher {
+    pub(crate) starter: Arc<Starter>,
+    pub(crate) events: mpsc::Sender<(u64, Event)>,
+    pub(crate) tasks: TaskTracker,
+    pub(crate) launched: u64,
+}
+
+impl Launcher {
+    /// Starts the program after a pause. The process ends by itself when nobody holds its [`Target`] any more.
+    pub(crate) fn launch(&mut self, program: Arc<Program>, pause: Duration) -> Instance {
+        self.launched += 1;
+        let (deadline, deadlines) = watch::channel(None);
+        let life = Life { id: self.launched, program: program.clone(), starter: self.starter.clone(), events: self.events.clone() };
+        self.tasks.spawn(async move {
+            let last = tokio::select! {
+                last = Box::pin(life.run(pause)) => last,
+                () = wait_for_deadline(deadlines, &*life.starter.clock) => Event::Ended,
+            };
+            life.send(last).await;
+        });
+        Instance { id: self.launched, program, deadline }
+    }
+}
+
+impl Instance {
+    /// Kills the process at this time, unless an earlier one was set.
+    pub(crate) fn end_by(&self, time: Duration) {
+        self.deadline.send_if_modified(|deadline| {
+            let is_earlier = deadline.is_none_or(|deadline| time < deadline);
+            if is_earlier {
+                *deadline = Some(time);
+            }
+            is_earlier
+        });
+    }
+}
+
+/// Completes at the deadline, or when the handle is dropped.
+async fn wait_for_deadline(mut deadlines: watch::Receiver<Option<Duration>>, clock: &dyn Clock) {
+    loop {
+        let deadline = *deadlines.borrow_and_update();
+        let changed = match deadline {
+            Some(deadline) => timeout(clock, deadline.saturating_sub(clock.monotonic()), deadlines.changed()).await,
+            None => Some(deadlines.changed().await),
+        };
+        if !matches!(changed, Some(Ok(()))) {
+            return;
+        }
+    }
+}
+
+struct Life {
+    id: u64,
+    program: Arc<Program>,
+    starter: Arc<Starter>,
+    events: mpsc::Sender<(u64, Event)>,
+}
+
+impl Life {
+    /// Returns the last event.
+    async fn run(&self, pause: Duration) -> Event {
+        self.starter.clock.sleep(pause).await;
+        match self.starter.start(&self.program).await {
+            Ok(process) => {
+                self.watch(process).await;
+                Event::Ended
+            }
+            Err(fault) => Event::Failed(fault),
+        }
+    }
+
+    async fn watch(&self, mut process: Process) {
+        let (worker, version) = (&self.program.main.worker, &self.program.main.version);
+        let (target, traffic) = Target::connect(version, process.folder());
+        self.send(Event::Listens(target)).await;
+        let drained = async {
+            traffic.wait_until_unused().await;
+            self.starter.clock.sleep(LINGER).await;
+        };
+        tokio::select! {
+            () = drained => {}
+            how = process.wait_for_exit() => {
+                metrics::counter!("cinnabar_workers_crashes_total").increment(1);
+                tracing::error!(worker, version, how, "workerd exited unexpectedly; restarting it");
+            }
+            () = self.wait_for_hang(&traffic) => {
+                metrics::counter!("cinnabar_workers_hangs_total").increment(1);
+                let limit = self.starter.config.limits.busy_max;
+                tracing::error!(worker, version, "this worker has answered nothing for {limit:?} (limits.busy_max); restarting it");
+            }
+        }
+    }
+
+    /// Completes when the process has answered neither a probe nor a caller for `limits.busy_max`.
+    async fn wait_for_hang(&self, traffic: &Traffic) {
+        let clock = &*self.starter.clock;
+        loop {
+            clock.sleep(PROBE_EVERY).await;
+            let mut probe = std::pin::pin!(traffic.probe());
+            // Count rounds, not time: a machine that was suspended must not look like a hang.
+            let (mut answers, mut silent, mut is_busy) = (traffic.count_answers(), Duration::ZERO, false);
+            while timeout(clock, BUSY_AFTER, &mut probe).await.is_none() {
+                // Under load the probe waits behind callers. That is no hang as long as they get answers.
+                let before = std::mem::replace(&mut answers, traffic.count_answers());
+                silent = if answers == before { silent + BUSY_AFTER } else { Duration::ZERO };
+                if silent >= self.starter.config.limits.busy_max {
+                    return;
+                }
+                if !is_busy && !silent.is_zero() {
+                    is_busy = true;
+                    let main = &self.program.main;
+                    tracing::warn!(
+                        worker = main.worker,
+                        version = main.version,
+                        "this worker, or one that it calls, is busy and answers nothing"
+                    );
+                    self.send(Event::Busy(true)).await;
+                }
+            }
+            if is_busy {
+                tracing::info!(worker = self.program.main.worker, version = self.program.main.version, "this worker answers again");
+                self.send(Event::Busy(false)).await;
+            }
+        }
+    }
+
+    async fn send(&self, event: Event) {
+        // The supervisor is gone only during a shutdown.
+        drop(self.events.send((self.id, event)).await);
+    }
+}

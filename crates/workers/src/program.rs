@@ -1,0 +1,117 @@
+//! A program is everything that one process runs: one version of a worker, and a copy of each worker that it calls.
+//!
+//! `workerd` connects service bindings only within a process. So if `web` calls `api`, and `api` calls `auth`, there are three programs:
+//!
+//! ```text
+//! auth.1          api.7 -> auth.1          web.3 -> api.7 -> auth.1
+//! ```
+//!
+//! The copies and their bindings are taken from programs that have started. So if a program does not start, the fault is in its main
+//! version or in that version's bindings, and nobody has to search for it.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    fmt,
+    sync::{Arc, OnceLock},
+};
+
+use bytes::Bytes;
+use zeroize::Zeroizing;
+
+use crate::plan::VersionPlan;
+
+/// A version of a worker. `workerd` knows it as `WORKER.VERSION`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Service {
+    pub(crate) worker: String,
+    pub(crate) version: String,
+}
+
+/// The parts of a version that the plan only names.
+#[derive(Clone, Default)]
+pub(crate) struct Contents {
+    /// The content of each module, by its hash.
+    pub(crate) modules: HashMap<String, Bytes>,
+    /// The worker's own secrets, by their names in `env`.
+    pub(crate) secrets: HashMap<String, Zeroizing<Vec<u8>>>,
+    /// This is earlier than the plan's date if `workerd` does not know that one.
+    pub(crate) compatibility_date: String,
+}
+
+#[derive(Clone)]
+pub(crate) struct Member {
+    pub(crate) plan: Arc<VersionPlan>,
+    /// The versions behind its service bindings, by worker. A worker that does not run is missing here.
+    pub(crate) calls: BTreeMap<String, Service>,
+    /// The first start that succeeds sets this. Later starts need neither the edge nor a plan that still names the version.
+    pub(crate) contents: Arc<OnceLock<Arc<Contents>>>,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Program {
+    /// The front's requests go to this member.
+    pub(crate) main: Service,
+    pub(crate) members: BTreeMap<Service, Member>,
+}
+
+impl Service {
+    pub(crate) fn new(worker: &str, version: &str) -> Self {
+        Self { worker: worker.to_owned(), version: version.to_owned() }
+    }
+}
+
+impl fmt::Display for Service {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.worker, self.version)
+    }
+}
+
+/// The contents follow from the plan, so they are not compared.
+impl PartialEq for Member {
+    fn eq(&self, other: &Self) -> bool {
+        self.plan == other.plan && self.calls == other.calls
+    }
+}
+
+impl Eq for Member {}
+
+impl Program {
+    /// Adds to `member` all versions that it reaches, except those that `must_end`.
+    ///
+    /// Each comes from the program that `find_program` returns for it, or else from the program of its caller.
+    pub(crate) fn link<'a>(
+        main: &Service,
+        member: Member,
+        find_program: impl Fn(&Service) -> Option<&'a Self>,
+        must_end: impl Fn(&Service, &VersionPlan) -> bool,
+    ) -> Self {
+        let mut waiting: Vec<(Service, Option<&Self>)> = member.calls.values().map(|called| (called.clone(), None)).collect();
+        let mut members = BTreeMap::from([(main.clone(), member)]);
+        while let Some((service, of_caller)) = waiting.pop() {
+            let source = find_program(&service).or(of_caller);
+            let found = source.and_then(|program| program.members.get(&service));
+            if let Some(member) = found.filter(|member| !members.contains_key(&service) && !must_end(&service, &member.plan)) {
+                waiting.extend(member.calls.values().map(|called| (called.clone(), source)));
+                members.insert(service, member.clone());
+            }
+        }
+        let present: Vec<Service> = members.keys().cloned().collect();
+        for member in members.values_mut() {
+            member.calls.retain(|_, called| present.contains(called));
+        }
+        Self { main: main.clone(), members }
+    }
+
+    /// Returns this program without the called versions that `must_end`.
+    pub(crate) fn without(&self, must_end: impl Fn(&Service, &VersionPlan) -> bool) -> Self {
+        Self::link(&self.main, self.main_member().clone(), |_| Some(self), must_end)
+    }
+
+    pub(crate) fn main_member(&self) -> &Member {
+        &self.members[&self.main]
+    }
+
+    pub(crate) fn has_member(&self, fits: impl Fn(&Service, &VersionPlan) -> bool) -> bool {
+        self.members.iter().any(|(service, member)| fits(service, &member.plan))
+    }
+}

@@ -1,0 +1,250 @@
+//! `cinnabar worker run` keeps what works: through bad versions, bursts of deploys, crashes and hangs. It runs real `workerd`.
+
+mod stage;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tests::{
+    clients::workerd,
+    process::{Fleet, Runner, until},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+use wire::v1;
+
+use self::stage::{Stage, own_secret, version, worker};
+use super::ground::Ground;
+
+const OVERRIDES: &str = "Cloudflare-Workers-Version-Overrides";
+const FORWARD: &str = "return env.API.fetch(request)";
+
+fn saying(id: &str, text: &str) -> Value {
+    version(id, &format!("return new Response('{text}')"), &[])
+}
+
+/// Binds the worker `api` as `API`.
+fn call_api(entrypoint: Option<&str>) -> Value {
+    json!({ "type": "worker", "name": "API", "worker": "api", "entrypoint": entrypoint, "props": r#"{"role":"reader"}"# })
+}
+
+async fn assert_says(runner: &Runner, worker: &str, text: &str) {
+    assert_eq!(runner.get(&format!("{worker}.localhost"), "/").await, (200, text.to_owned()), "{worker}");
+}
+
+/// Reads until this text has come.
+async fn read_until(stream: &mut TcpStream, text: &str) {
+    let mut read = Vec::new();
+    while !read.ends_with(text.as_bytes()) {
+        read.push(stream.read_u8().await.unwrap_or_else(|error| panic!("{error} after {:?}", String::from_utf8_lossy(&read))));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_version_that_started_answers_callers_and_bindings_until_a_better_one_listens() {
+    let stage = Stage::new("").await;
+    let (good, web) = (saying("1", "good"), worker("web", &[&version("1", FORWARD, &[call_api(None)])]));
+    stage.deploy(&[&worker("api", &[&good]), &web]);
+    stage.until_reported(&["api.1 running", "web.1 running"]).await;
+
+    // The plan drops the good version. One bad version has a wrong entrypoint, and one throws its secret.
+    let throws =
+        version("3", "} }; import { env } from 'cloudflare:workers'; throw Error(env.KEY); { {", &[own_secret(Some("hunter2"), false)]);
+    let typo = version("2", FORWARD, &[call_api(Some("Typo"))]);
+    let lacking = worker("pay", &[&version("2", "", &[own_secret(None, false)]), &saying("1", "without its key")]);
+    stage.deploy(&[&worker("api", &[&throws, &version("2", "broken (", &[])]), &lacking, &worker("web", &[&typo])]);
+    let reasons = stage.until_reported(&["api.1 running", "api.3 failed", "pay.2 failed", "web.1 running", "web.2 failed"]).await;
+    assert!(reasons.contains("Error: ***") && reasons.contains("its secret KEY") && reasons.contains("Typo"), "{reasons}");
+    assert!(!stage.runner.log().contains("hunter2"));
+    assert_eq!(stage.runner.get("pay.localhost", "/").await.0, 503);
+    assert_says(&stage.runner, "web", "good").await;
+    stage.runner.kill_workerds();
+    for name in ["api.localhost", "web.localhost"] {
+        stage.runner.until_says(name, "/", "good").await;
+    }
+
+    // This version has a date that no `workerd` knows. It runs all the same.
+    let mut better = version("4", "return Response.json(ctx.props)", &[]);
+    better["compatibility_date"] = "2999-01-01".into();
+    stage.deploy(&[&worker("api", &[&better, &good]), &web]);
+    stage.until_reported(&["api.4 running", "web.1 running"]).await;
+    stage.runner.until_logs("does not know the compatibility date 2999-01-01").await;
+    assert_says(&stage.runner, "web", r#"{"role":"reader"}"#).await;
+
+    // A caller may choose a deployed version, even one without a share, but not a replaced one.
+    let mut api = worker("api", &[&better, &saying("0a", "next"), &good]);
+    api["shares"].as_array_mut().unwrap().push(json!({ "version": "0a", "basis_points": 0 }));
+    stage.deploy(&[&api]);
+    stage.until_reported(&["api.0a running", "api.4 running"]).await;
+    let mut visitor = stage.runner.visitor("api.localhost").await;
+    assert_eq!(visitor.ask("/", &[(OVERRIDES, "api=\"0-a\"")], "").await.version, "0a");
+    assert_eq!(visitor.ask("/", &[(OVERRIDES, "api=\"1\"")], "").await.version, "4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn own_secret_ends_with_its_deletion_and_with_the_edge() {
+    let stage = Stage::new("").await;
+    let api = |withdrawn| worker("api", &[&version("1", "return new Response(env.KEY)", &[own_secret(Some("one"), withdrawn)])]);
+    let web = worker("web", &[&version("1", FORWARD, &[call_api(None)])]);
+    stage.deploy(&[&api(false), &web]);
+    stage.runner.until_says("web.localhost", "/", "one").await;
+
+    stage.refuse("unavailable");
+    stage.runner.until_logs("cannot get the plan").await;
+    assert_says(&stage.runner, "api", "one").await;
+    for kind in ["revoked", "too_stale"] {
+        stage.refuse(kind);
+        until("each workerd to end", async || stage.runner.list_workerds().first().map_or(Ok(()), |pid| Err(format!("{pid:?}")))).await;
+        assert_eq!((stage.runner.readiness().0, stage.runner.get("api.localhost", "/").await.0), (503, 503));
+        stage.deploy(&[&api(false), &web]);
+        stage.runner.until_says("web.localhost", "/", "one").await;
+    }
+    assert_eq!(stage.runner.log().matches("stopping all workers").count(), 2);
+
+    stage.deploy(&[&api(true), &web]);
+    stage.until_reported(&["api.1 failed", "web.1 running"]).await;
+    assert_eq!(stage.runner.get("api.localhost", "/").await.0, 503);
+    until("the copy to end", async || {
+        Some(stage.runner.get("web.localhost", "/").await.0).filter(|status| *status == 503).ok_or(String::new())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_in_an_endless_loop_is_restarted_and_holds_up_no_other() {
+    let stage = Stage::new("[limits]\nbusy_max = \"2s\"\n").await;
+    let spin = version("1", "while (request.url.endsWith('/spin')) {} return new Response('rested')", &[]);
+    stage.deploy(&[&worker("calm", &[&saying("1", "calm")]), &worker("spin", &[&spin])]);
+    stage.until_reported(&["calm.1 running", "spin.1 running"]).await;
+    let (spun, ()) = tokio::join!(stage.runner.get("spin.localhost", "/spin"), async {
+        until("the hang to be seen", async || match stage.runner.readiness() {
+            (200, words) if words.contains("busy or restarting: spin") => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        assert_says(&stage.runner, "calm", "calm").await;
+    });
+    assert_eq!(spun.0, 502);
+    stage.runner.until_says("spin.localhost", "/", "rested").await;
+    assert!(stage.runner.log().lines().any(|line| line.contains("limits.busy_max") && line.contains("\"spin\"")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn websocket_outlives_the_deploy_of_a_worker_that_its_own_calls() {
+    let stage = Stage::new("").await;
+    let echo = "if (!request.headers.has('upgrade')) return env.API.fetch(request);
+        const [client, server] = Object.values(new WebSocketPair());
+        server.accept();
+        server.addEventListener('message', ({ data }) => server.send(`echo ${data}`));
+        return new Response(null, { status: 101, webSocket: client })";
+    let chat = worker("chat", &[&version("1", echo, &[call_api(None)])]);
+    stage.deploy(&[&worker("api", &[&saying("1", "one")]), &chat]);
+    stage.runner.until_says("chat.localhost", "/", "one").await;
+    let mut socket = TcpStream::connect(stage.runner.http).await.unwrap();
+    let head = "GET / HTTP/1.1\r\nHost: chat.localhost\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n";
+    socket.write_all(format!("{head}Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n").as_bytes()).await.unwrap();
+    read_until(&mut socket, "\r\n\r\n").await;
+
+    stage.deploy(&[&worker("api", &[&saying("2", "two")]), &chat]);
+    stage.runner.until_says("chat.localhost", "/", "two").await;
+    // The old process of `api` is unused and ends. That of `chat` stays beside the two new ones.
+    until("a process to end", async || Some(stage.runner.list_workerds().len()).filter(|count| *count <= 3).ok_or(String::new())).await;
+    // This is a text frame with a mask of zeros.
+    socket.write_all(b"\x81\x82\0\0\0\0hi").await.unwrap();
+    read_until(&mut socket, "echo hi").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_has_a_cache_and_a_log_and_may_answer_early_but_cannot_reach_this_machine() {
+    let stage = Stage::new("network = [\"private\"]\n").await;
+    let script = "if (request.method == 'POST') return new Response('denied', { status: 401 });
+        const url = new URL(request.url);
+        if (url.pathname == '/long') console.log('x'.repeat(3e6));
+        else console.log('at', { path: url.pathname });
+        await caches.default.put(request, new Response('kept'));
+        const fetched = await fetch(`http://127.0.0.1:${env.PORT}`).then(() => 'reached', () => 'refused');
+        return Response.json([url.pathname, await caches.default.match(request) ?? 'miss', request.cf, fetched])";
+    let own_port = json!({ "type": "text", "name": "PORT", "text": stage.runner.http.port().to_string() });
+    stage.deploy(&[&worker("all", &[&version("1", script, &[own_port])])]);
+    stage.runner.until_says("ALL.localhost.", "/a/../%62", r#"["/b","miss",{},"refused"]"#).await;
+    stage.runner.get("all.localhost", "/long").await;
+    stage.runner.until_logs("skipped a log line").await;
+    stage.runner.get("all.localhost", "/after").await;
+    stage.runner.until_logs(r#"at {\"path\":\"/after\"}"#).await;
+
+    // The whole body is sent before the answer is read, and the connection is used again.
+    let mut stream = TcpStream::connect(stage.runner.http).await.unwrap();
+    for bytes in [5 << 20, 100 << 10, 10].repeat(5) {
+        let head = format!("POST / HTTP/1.1\r\nHost: all.localhost\r\nContent-Length: {bytes}\r\n\r\n");
+        stream.write_all(&[head.into_bytes(), vec![0; bytes]].concat()).await.unwrap();
+        read_until(&mut stream, "\r\n\r\n").await;
+        let mut body = [0; 6];
+        stream.read_exact(&mut body).await.unwrap();
+        assert_eq!(&body, b"denied", "{bytes}");
+    }
+}
+
+/// Uploads and deploys a version with this body of its handler. It keeps the worker's own secrets.
+async fn deploy(fleet: &Fleet, name: &str, body: &str, binding: v1::worker_binding::Target) {
+    let client = fleet.operator().client;
+    let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: name.into() });
+    let content = format!("export default {{ async fetch(request, env) {{ {body} }} }}").into();
+    let script = v1::WorkerScript {
+        main_module: "index.js".into(),
+        modules: vec![v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content, ..Default::default() }],
+        compatibility_date: "2025-09-01".into(),
+        bindings: vec![v1::WorkerBinding { name: "API".into(), target: Some(binding) }],
+        ..Default::default()
+    };
+    let upload = v1::UploadWorkerRequest { worker: worker.clone(), script: Some(script), keep_own_secrets: true, ..Default::default() };
+    let version_id = client.upload_worker(upload).await.unwrap().version.unwrap().id;
+    let shares = vec![v1::WorkerShare { version_id, basis_points: 10_000 }];
+    client.deploy_worker(v1::DeployWorkerRequest { worker, shares, ..Default::default() }).await.unwrap();
+}
+
+/// `scripts/drill deploys_in_a_row` makes 50 changes.
+#[tokio::test(flavor = "multi_thread")]
+async fn deploys_in_a_row_under_load_fail_no_request() {
+    let rounds = tests::drill_number("CINNABAR_DRILL_DEPLOYS", 10_u32).div_ceil(2);
+    let ground = Ground::new(1).await;
+    let fleet = &ground.fleet;
+    let deploy_api = async |round: u32| {
+        let body = format!("await scheduler.wait(5); return new Response(`{round} ${{env.KEY}} ${{env.API}}`)");
+        deploy(fleet, "api", &body, v1::worker_binding::Target::Text("stored".into())).await;
+    };
+    deploy_api(0).await;
+    deploy(fleet, "web", FORWARD, v1::worker_binding::Target::Worker(v1::WorkerTarget { name: "api".into(), ..Default::default() })).await;
+    let runner = Runner::start(fleet, "edge-1", &workerd(), "").await;
+    runner.until_says("web.localhost", "/", "0 undefined stored").await;
+
+    let is_done = AtomicBool::new(false);
+    let callers = join_all(["api.localhost", "web.localhost"].repeat(4).into_iter().map(async |host| {
+        let (mut visitor, mut versions) = (runner.visitor(host).await, Vec::new());
+        while !is_done.load(Ordering::Relaxed) {
+            let answer = visitor.ask("/", &[], ["", "a body"][versions.len() % 2]).await;
+            assert_eq!(answer.status, 200, "{host}: {answer:?}");
+            versions.push(answer.body);
+        }
+        versions
+    }));
+    let changes = async {
+        let (mut rest, secrets) = (ground.rest("control-1"), format!("/client/v4/accounts/{}/workers/scripts/api/secrets", Fleet::ACCOUNT));
+        for round in 1..=rounds {
+            deploy_api(round).await;
+            rest.ask("PUT", &secrets, &json!({ "name": "KEY", "text": format!("key-{round}"), "type": "secret_text" })).await.result();
+            // Most changes come faster than a process starts. Some must get through, so that requests meet hand-overs, too.
+            if round % 3 == 0 || round == rounds {
+                runner.until_says("web.localhost", "/", &format!("{round} key-{round} stored")).await;
+            }
+        }
+        is_done.store(true, Ordering::Relaxed);
+    };
+    let mut answers = tokio::join!(callers, changes).0.concat();
+    let requests = answers.len();
+    answers.sort_unstable();
+    answers.dedup();
+    println!("{} changes, {requests} requests, answered by {} versions", 2 * rounds, answers.len());
+}
