@@ -9,7 +9,7 @@ use std::{error::Error, fs, io, path::PathBuf};
 include!("src/carriers.rs");
 
 const PROTO: &str = "../../proto";
-const FILES: [&str; 24] = [
+const FILES: [&str; 25] = [
     "cinnabar/v1/error.proto",
     "cinnabar/v1/common.proto",
     "cinnabar/v1/accounts.proto",
@@ -34,6 +34,7 @@ const FILES: [&str; 24] = [
     "cinnabar/internal/v1/peers.proto",
     "cinnabar/internal/v1/enrol.proto",
     "cinnabar/internal/v1/scripts.proto",
+    "cinnabar/internal/v1/runners.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

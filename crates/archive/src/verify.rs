@@ -233,11 +233,15 @@ fn check_record(keyspace: Keyspace, value: &[u8]) -> Result<(), FormatError> {
         Keyspace::Certified => record::CertifiedRecord::decode(value).map(drop),
         Keyspace::Readers => record::ReadersRecord::decode(value).map(drop),
         Keyspace::ReadersSince => record::ReadersSinceRecord::decode(value).map(drop),
+        Keyspace::WorkerServing => record::WorkerServingRecord::decode(value).map(drop),
+        Keyspace::WorkerUsage => record::WorkerUsageRecord::decode(value).map(drop),
         Keyspace::WorkerLimits => record::WorkerLimitsRecord::decode(value).map(drop),
         // The earliest archives have a shorter form of this record, and must still open. A restore reads it.
         Keyspace::Recovery => Ok(()),
         // The head is read when the state is loaded. The others hold only ids, counts, limits or scopes.
         Keyspace::Head
+        | Keyspace::SecretOwner
+        | Keyspace::ScriptQuota
         | Keyspace::StoreName
         | Keyspace::SecretName
         | Keyspace::StoreScopes

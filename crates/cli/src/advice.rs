@@ -72,6 +72,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
         ErrorKind::InvalidArgument if public.message.starts_with("field `wanted.secret`") => "In this command that is `--secret NAME`.",
         ErrorKind::InvalidArgument => "Add --help to the command to see what it takes.",
         ErrorKind::Precondition if public.message.ends_with("or use force") => "Add --force to do it all the same.",
+        ErrorKind::Precondition if public.subject == "secrets-changed" => "Add --force to go back to the old secrets all the same.",
         kind => kind.advice(),
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod call;
 pub(crate) mod caller;
 pub(crate) mod door;
 pub(crate) mod handed_over;
+pub(crate) mod large;
 pub(crate) mod limits;
 pub(crate) mod permissions;
 pub(crate) mod rest;

@@ -7,6 +7,7 @@ pub(crate) mod hand_over;
 pub(crate) mod live;
 pub(crate) mod majority;
 pub(crate) mod peers;
+pub(crate) mod runners;
 pub(crate) mod scripts;
 pub(crate) mod subscribers;
 pub(crate) mod watermarks;

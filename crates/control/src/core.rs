@@ -20,7 +20,7 @@ use types::{ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, UnixMillis, to
 use crate::{
     api::limits::RateLimits,
     audit::log::Audit,
-    cluster::{enrol::enrolment::Enrolment, peers::Transport, scripts::Scripts, watermarks::Standings},
+    cluster::{enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts, watermarks::Standings},
     node::{lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
 };
@@ -49,6 +49,7 @@ pub(crate) struct Core {
     /// This is set if the configuration makes the node serve lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
     pub(crate) scripts: Scripts,
+    pub(crate) runners: Runners,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) tasks: Arc<TokioSpawn>,
@@ -56,6 +57,8 @@ pub(crate) struct Core {
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) limits: RateLimits,
     pub(crate) sorted: SortCache,
+    /// Each large upload in progress holds a permit.
+    pub(crate) uploads: Arc<Semaphore>,
     /// Each archive in progress holds a permit.
     pub(crate) saves: Arc<Semaphore>,
     /// The node supports feature levels up to this one.

@@ -12,7 +12,13 @@ const STOPPED: &str = "this control node has stopped: ask another, and look at i
 
 /// Converts a refusal by `apply`.
 pub(crate) fn from_refusal(refusal: Refusal) -> PublicError {
+    let specific = |kind| PublicError::new(kind, refusal.message.clone()).with_subject(refusal.kind.name());
     let kind = match refusal.kind {
+        // These share their public kind with other refusals, so the subject tells them apart.
+        RefusalKind::BindingTaken => return specific(ErrorKind::AlreadyExists),
+        RefusalKind::NoOwnSecret => return specific(ErrorKind::NotFound),
+        RefusalKind::NothingToInherit => return specific(ErrorKind::InvalidArgument),
+        RefusalKind::NewestNotDeployed | RefusalKind::SecretsChanged => return specific(ErrorKind::Precondition),
         RefusalKind::NotFound => ErrorKind::NotFound,
         RefusalKind::AlreadyExists => ErrorKind::AlreadyExists,
         RefusalKind::Denied => ErrorKind::Denied,

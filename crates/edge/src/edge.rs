@@ -11,7 +11,7 @@ use std::{
 use doors::{Doors, LookupLimits, Offer, bind_tcp};
 use enrol::{Layout, Peers, Remote, Renewal, Trust};
 use feed::{CoreOptions, FollowerOptions};
-use futures::{TryFutureExt, future::BoxFuture};
+use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use lookup::{Lookup, ReaderTable, Serving};
 use runtime::{
     TokioSpawn, Undrained,
@@ -37,6 +37,7 @@ use crate::{
     keys::{EdgeKeys, ensure_node_key},
     reads::{self, Reporter},
     revoked::RevocationMark,
+    runners::RunnerReports,
     status::{self, Checks, StatusService, StatusSource},
     upstream::Upstream,
     workers::Workers,
@@ -151,7 +152,11 @@ impl Edge {
         let follower = following.open().await?;
         tasks.spawn("follow", Box::pin(following.run(follower, tasks.token().child_token())));
 
+        let reports = Arc::new(RunnerReports::default());
+        let sending = Arc::clone(&reports).send_all(config.control.endpoints.clone(), client_tls.clone(), Arc::clone(&clock));
+        tasks.spawn("report runners", Box::pin(tasks.token().child_token().run_until_cancelled_owned(sending).map(drop)));
         let workers = Workers {
+            reports,
             serving: Arc::clone(lookup.serving()),
             authenticator: doors::authenticator(&config.peer),
             files: script_files,

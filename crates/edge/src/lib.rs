@@ -28,6 +28,7 @@ mod keys;
 mod options;
 mod reads;
 mod revoked;
+mod runners;
 mod status;
 mod table;
 mod upstream;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `/v1/workers` | the [`Plan`](workers::Plan): all workers of the accounts whose workers the caller may read as |
 //! | `/v1/workers/modules/HASH` | the bytes of a module that this plan names |
+//! | `/v1/workers/report` (POST) | none: the [`Report`] goes on to the control plane |
 //!
 //! The plan follows from the signed state alone, so it is there after a restart without the control plane. So are the modules that were
 //! fetched before: this edge keeps them on its disk, and checks each against the hash in the state.
@@ -16,7 +17,7 @@ use axum::{
     extract::{Path, Request, State},
     http::{StatusCode, header},
     response::{IntoResponse, Response},
-    routing::get,
+    routing::{get, post},
 };
 use bytes::Bytes;
 use lookup::{Authenticator, Serving};
@@ -28,21 +29,26 @@ use state::{
 };
 use store::scripts::{ScriptFiles, hash_of_script};
 use tokio_util::sync::CancellationToken;
-use types::{AccountId, ConsumerRef, Hash, WorkerName, WorkerVersionId, uuid_of};
+use types::{AccountId, ConsumerRef, Hash, Scope, SecretId, StoreId, Version, WorkerName, WorkerVersionId, uuid_of};
 use wire::{
     ErrorKind, PublicError,
-    internal::{FetchScriptRequest, scripts_client::ScriptsClient},
+    internal::{FetchScriptRequest, RunnerReport, RunnerVersion, scripts_client::ScriptsClient},
+    v1::WorkerRunState,
 };
-use workers::{AccountPlan, BindingPlan, ModulePlan, Plan, SharePlan, VersionPlan, WorkerPlan};
+use workers::{AccountPlan, BindingPlan, ModulePlan, Plan, Report, SharePlan, VersionPlan, VersionState, WorkerPlan};
+
+use crate::runners::RunnerReports;
 
 /// The longest time that an answer may wait for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// Changes that come together are looked at together.
 const DEBOUNCE: Duration = Duration::from_millis(20);
+const REPORT_BYTES_MAX: usize = 3 << 20;
 
 /// Serves plans and modules to `cinnabar worker run`.
 pub(crate) struct Workers {
     pub(crate) serving: Arc<Serving>,
+    pub(crate) reports: Arc<RunnerReports>,
     pub(crate) authenticator: Authenticator,
     pub(crate) files: ScriptFiles,
     pub(crate) endpoints: Vec<HostPort>,
@@ -52,7 +58,11 @@ pub(crate) struct Workers {
 
 impl Workers {
     pub(crate) fn router(self: Arc<Self>) -> Router {
-        Router::new().route("/v1/workers", get(plan)).route("/v1/workers/modules/{hash}", get(module)).with_state(self)
+        Router::new()
+            .route("/v1/workers", get(plan))
+            .route("/v1/workers/modules/{hash}", get(module))
+            .route("/v1/workers/report", post(report))
+            .with_state(self)
     }
 
     /// The accounts whose workers the caller may run: those for which a `[[peer]]` lets it read as every worker.
@@ -78,6 +88,13 @@ impl Workers {
 
     fn current_plan(&self, accounts: &BTreeSet<AccountId>) -> Result<Plan, PublicError> {
         let root = self.root()?;
+        // A runner holds the values of own secrets, so it must stop when lookups do.
+        if !self.serving.fresh_enough() {
+            return Err(PublicError::new(
+                ErrorKind::TooStale,
+                "this edge has been without the control plane for longer than `edge_offline_max`",
+            ));
+        }
         let accounts = accounts.iter().map(|account| account_plan(&root.state, *account)).collect::<Result<_, _>>().map_err(damaged)?;
         Ok(Plan { accounts })
     }
@@ -198,6 +215,26 @@ async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, r
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], Body::from(content)).into_response())
 }
 
+/// Takes a runner's report. It counts only for the accounts whose workers the caller may run.
+async fn report(State(workers): State<Arc<Workers>>, request: Request) -> Result<StatusCode, Refused> {
+    let accounts: Vec<String> = workers.allowed_accounts(&request)?.iter().map(AccountId::to_string).collect();
+    let user = request.extensions().get::<Peer>().and_then(Peer::uid).unwrap_or_default();
+    let body = axum::body::to_bytes(request.into_body(), REPORT_BYTES_MAX).await.ok();
+    let report = body.and_then(|body| serde_json::from_slice::<Report>(&body).ok());
+    let report =
+        report.ok_or_else(|| PublicError::new(ErrorKind::InvalidArgument, "the body is no report of a runner, or it is too large"))?;
+    let rows = report.versions.into_iter().filter(|row| accounts.contains(&row.account)).map(|row| {
+        let (state, reason) = match row.state {
+            VersionState::Starting => (WorkerRunState::Starting, String::new()),
+            VersionState::Running => (WorkerRunState::Running, String::new()),
+            VersionState::Failed { reason } => (WorkerRunState::Failed, reason),
+        };
+        RunnerVersion { version_id: row.version, state: state.into(), reason }
+    });
+    workers.reports.add(RunnerReport { edge: 0, user, versions: rows.collect(), accounts });
+    Ok(StatusCode::NO_CONTENT)
+}
+
 fn account_plan(state: &Propagated, account: AccountId) -> Result<AccountPlan, RecordError> {
     let mut workers = Vec::new();
     for (name, record) in state.workers(account)? {
@@ -216,13 +253,20 @@ fn worker_plan(
     let Some(newest) = record.deployments.first() else { return Ok(None) };
     let bound = bound_by_hand(state, account, name)?;
     let mut versions = Vec::new();
-    for version in record.running() {
+    let serving = state.worker_serving(account, name, record)?;
+    for version in record.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version)) {
         if let Some(record) = state.worker_version(account, name, version)? {
-            versions.push(version_plan(account, name, version, &record, &bound));
+            versions.push(version_plan(state, &ConsumerRef::worker_version(account, name, version), version, &record, &bound)?);
         }
     }
     let shares = newest.shares.iter().map(|share| SharePlan { version: share.version.to_string(), basis_points: share.basis_points });
-    Ok(Some(WorkerPlan { name: name.to_string(), routes: record.routes.clone(), private: false, shares: shares.collect(), versions }))
+    Ok(Some(WorkerPlan {
+        name: name.to_string(),
+        routes: record.routes.clone(),
+        private: serving.private,
+        shares: shares.collect(),
+        versions,
+    }))
 }
 
 /// Lists what `cinnabar bind worker/NAME` has bound. Every version finds it in `env`, unless it has something else of that name.
@@ -249,27 +293,44 @@ fn secret_path(consumer: &ConsumerRef, binding: &str) -> String {
     format!("/v1/accounts/{}/consumers/{}/{}/secrets/{binding}", consumer.account, consumer.kind, consumer.name)
 }
 
+/// Returns whether a lookup of an own secret would succeed.
+fn can_read(
+    state: &Propagated,
+    consumer: &ConsumerRef,
+    name: &str,
+    (store, secret, version): (StoreId, SecretId, Version),
+) -> Result<bool, RecordError> {
+    let (Ok(name), Some(record)) = (name.parse(), state.secret(store, secret)?) else { return Ok(false) };
+    let is_allowed = state.binding(consumer, &name)?.is_some() && state.scopes_of(&record)?.contains(Scope::of_kind(consumer.kind));
+    Ok(is_allowed && record.version(version).is_some())
+}
+
 fn version_plan(
-    account: AccountId,
-    name: &WorkerName,
+    state: &Propagated,
+    consumer: &ConsumerRef,
     id: WorkerVersionId,
     record: &WorkerVersionRecord,
     bound: &[BindingPlan],
-) -> VersionPlan {
-    let (content, consumer) = (&record.content, ConsumerRef::worker_version(account, name, id));
-    let binding_plan = |binding: &state::record::WorkerBinding| {
-        let (name, path) = (binding.name.clone(), secret_path(&consumer, &binding.name));
-        match &binding.target {
+) -> Result<VersionPlan, RecordError> {
+    let (content, mut bindings) = (&record.content, Vec::new());
+    for binding in &content.bindings {
+        let (name, path) = (binding.name.clone(), secret_path(consumer, &binding.name));
+        bindings.push(match &binding.target {
             WorkerTarget::Secret { store, name: secret_name, .. } => {
                 BindingPlan::Secret { name, store_id: store.to_string(), secret_name: secret_name.to_string(), path }
             }
-            WorkerTarget::OwnSecret { version, .. } => {
-                BindingPlan::OwnSecret { name, path: format!("{path}?version={version}"), withdrawn: false }
+            WorkerTarget::OwnSecret { store, secret, version } => {
+                let withdrawn = !can_read(state, consumer, &name, (*store, *secret, *version))?;
+                BindingPlan::OwnSecret { name, path: format!("{path}?version={version}"), withdrawn }
             }
+            WorkerTarget::HiddenSecret { .. } => continue,
             WorkerTarget::Text(text) => BindingPlan::Text { name, text: text.clone() },
             WorkerTarget::Json(json) => BindingPlan::Json { name, json: json.clone() },
             WorkerTarget::Worker { name: worker, entrypoint } => {
                 BindingPlan::Worker { name, worker: worker.to_string(), entrypoint: entrypoint.clone(), props: None }
+            }
+            WorkerTarget::WorkerWithProps { name: worker, entrypoint, props } => {
+                BindingPlan::Worker { name, worker: worker.to_string(), entrypoint: entrypoint.clone(), props: Some(props.clone()) }
             }
             WorkerTarget::VersionMetadata => {
                 let tag = content.annotations.get("workers/tag").cloned().unwrap_or_default();
@@ -277,21 +338,20 @@ fn version_plan(
                 let json = serde_json::json!({ "id": uuid_of(&id.to_string()), "tag": tag, "timestamp": created }).to_string();
                 BindingPlan::Json { name, json }
             }
-        }
-    };
-    let mut bindings: Vec<BindingPlan> = content.bindings.iter().map(binding_plan).collect();
+        });
+    }
     bindings.extend(bound.iter().filter(|bound| content.bindings.iter().all(|binding| binding.name != bound.name())).cloned());
     let module = |module: &state::record::WorkerModule| ModulePlan {
         name: module.name.clone(),
         kind: module.kind.name().to_owned(),
         hash: module.hash.to_string(),
     };
-    VersionPlan {
+    Ok(VersionPlan {
         id: id.to_string(),
         main_module: content.main_module.clone(),
         modules: content.modules.iter().map(module).collect(),
         compatibility_date: content.compatibility_date.clone(),
         compatibility_flags: content.compatibility_flags.clone(),
         bindings,
-    }
+    })
 }

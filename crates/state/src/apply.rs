@@ -32,6 +32,7 @@ mod limits;
 mod members;
 mod nodes;
 mod operators;
+mod own_secrets;
 mod readers;
 mod reminders;
 mod requests;
@@ -39,6 +40,8 @@ mod secrets;
 mod stores;
 mod verdict;
 mod view;
+mod worker_deployments;
+mod worker_uploads;
 mod workers;
 
 use std::sync::Arc;
@@ -52,6 +55,7 @@ use gate::Identity;
 pub use verdict::Halt;
 use verdict::{Stop, Verdict, refuse};
 use view::View;
+use workers::WorkerRef;
 
 use crate::{
     Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Principal, Refusal, RefusalKind, Reply, ReplyBody, State,
@@ -126,6 +130,17 @@ impl State {
         }
         let view = View::new(self, self.applied, now.max(self.time));
         split_refusal(gate::identify_principal(self, principal, view.time).and_then(|identity| gate::permit_body(&view, &identity, body)))
+    }
+
+    /// Returns the [`Refusal`] that `apply` would give a command on this state, and changes nothing. Control nodes ask this before they write
+    /// files for a command.
+    pub fn rehearse_body(&self, principal: Principal, body: &CommandBody, now: UnixMillis) -> Result<Result<(), Refusal>, Halt> {
+        let mut view = View::new(self, self.applied, now.max(self.time));
+        split_refusal(gate::identify_principal(self, principal, view.time).and_then(|identity| {
+            gate::permit_body(&view, &identity, body)?;
+            call_handler(&mut view, &identity, body)?;
+            view.change_set().map(drop)
+        }))
     }
 }
 
@@ -276,16 +291,27 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {
-            workers::upload(view, identity, workers::WorkerRef { account: *account, worker }, *version, content)
+            worker_uploads::upload(view, identity, WorkerRef { account: *account, worker }, *version, content)
         }
         CommandBody::DeployWorker { account, worker, deployment } => {
-            workers::deploy(view, identity, workers::WorkerRef { account: *account, worker }, deployment)
+            worker_deployments::deploy(view, identity, WorkerRef { account: *account, worker }, deployment)
         }
-        CommandBody::DeleteWorker { account, worker } => workers::delete(view, workers::WorkerRef { account: *account, worker }),
+        CommandBody::DeleteWorker { account, worker } => workers::delete(view, WorkerRef { account: *account, worker }),
         CommandBody::EditWorker { account, worker, tags, routes } => {
-            workers::edit(view, workers::WorkerRef { account: *account, worker }, tags.as_ref(), routes.as_ref())
+            workers::edit(view, WorkerRef { account: *account, worker }, tags.as_ref(), routes.as_ref())
         }
         CommandBody::EditWorkerLimits { account, edit } => workers::edit_limits(view, *account, edit),
+        CommandBody::ChangeWorker { account, worker, upload } => {
+            worker_uploads::change(view, identity, WorkerRef { account: *account, worker }, upload)
+        }
+        CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
+            worker_deployments::deploy_keeping_secrets(view, identity, WorkerRef { account: *account, worker }, deployment)
+        }
+        CommandBody::ConfigureWorker { account, worker, edit } => workers::configure(view, WorkerRef { account: *account, worker }, edit),
+        CommandBody::RetireWorkerVersions { account, worker, retired, standing_in } => {
+            worker_deployments::retire(view, WorkerRef { account: *account, worker }, retired, standing_in)
+        }
+        CommandBody::EditScriptQuota { account, edit, bytes } => workers::edit_script_quota(view, *account, edit, *bytes),
         CommandBody::RecoverAccess { token, hash, expires } => {
             operators::recover(view, &operators::NewToken { token: *token, hash: *hash, expires: Some(*expires) })
         }

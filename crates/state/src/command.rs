@@ -14,6 +14,7 @@
 
 mod body;
 mod kind;
+mod workers;
 
 use std::fmt;
 
@@ -27,6 +28,7 @@ pub use body::{
     Rewrap, RotateAuthority, SealedInput, Stage, TokenHolder, WorkerLimitsEdit,
 };
 pub use kind::CommandKind;
+pub use workers::{BindingSource, NewBinding, WorkerCode, WorkerEdit, WorkerUpload};
 
 use crate::{
     FEATURE_LEVEL_MAX,

@@ -100,6 +100,7 @@ stored_values! {
     [u8; 32], "a token hash";
     types::StoreId, "a store's id";
     types::SecretId, "a secret's id";
+    types::WorkerName, "a worker's name";
     types::ScopeSet, "a store's scopes";
     crate::limits::Quota, "a quota";
 }

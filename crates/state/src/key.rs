@@ -92,6 +92,8 @@ keyspaces! {
     0x10 => Worker { account: AccountId, worker: WorkerName },
     /// Versions of workers.
     0x11 => WorkerVersion { account: AccountId, worker: WorkerName, version: WorkerVersionId },
+    /// How workers are reached, and their replaced versions that still run.
+    0x12 => WorkerServing { account: AccountId, worker: WorkerName },
     /// The signed statements that began each generation after the first.
     0x20 => Generation { generation: Generation },
     /// The certificate authorities that nodes trust, one record.
@@ -170,6 +172,12 @@ keyspaces! {
     0xa2 => ReadersSince,
     /// Limits of workers that differ from the default.
     0xa3 => WorkerLimits { account: AccountId },
+    /// The workers that own secrets belong to.
+    0xa4 => SecretOwner { secret: SecretId },
+    /// The bytes that workers hold.
+    0xa5 => WorkerUsage { account: AccountId, worker: WorkerName },
+    /// The most bytes of all scripts of an account, unless that is the default.
+    0xa6 => ScriptQuota { account: AccountId },
 }
 
 impl Keyspace {
@@ -406,6 +414,11 @@ impl Prefix {
     /// All workers of an account, by name.
     pub fn workers(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::Worker).put_bytes(account.as_bytes()).end())
+    }
+
+    /// The bytes that each worker of an account holds.
+    pub fn worker_usages(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::WorkerUsage).put_bytes(account.as_bytes()).end())
     }
 
     /// All versions of a worker, by id.

@@ -49,10 +49,10 @@ pub use apply::Halt;
 pub use audit::{AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget};
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
-    AuthorityShare, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster, KekStep, LimitsEdit,
-    MemberChange, MemberNote, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope,
-    Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, RotateAuthority, SealedInput, Stage,
-    TokenHolder, WorkerLimitsEdit,
+    AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster, KekStep,
+    LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet,
+    NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, RotateAuthority,
+    SealedInput, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use format::FormatError;
 pub use generation::{
@@ -83,7 +83,7 @@ use types::FeatureLevel;
 /// | 5 | scopes of stores, which secrets can follow; secrets without scopes; dropped candidates are deleted; access by recovery key |
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
-/// | 8 | [`CommandBody::SetValues`], which changes several secrets together |
+/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
 /// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.

@@ -17,7 +17,7 @@ pub const STEP_CHANGES_MAX: usize = 1000;
 /// The most secrets that one command creates, changes or deletes.
 pub const ITEMS_MAX: usize = 1000;
 /// The most versions that a secret keeps, including those that pointers name. A new version pushes out the oldest one, whose
-/// number is not used again.
+/// number is not used again. An own secret of a worker also keeps all that kept versions of the worker name.
 pub const VERSIONS_MAX: usize = 64;
 /// The most bindings of one consumer. The consumer and its bindings must be deleted in one change set.
 pub const BINDINGS_PER_CONSUMER_MAX: u32 = 1000;
@@ -68,6 +68,22 @@ pub const WORKER_BINDINGS_MAX: usize = 250;
 pub const WORKER_SHARES_MAX: usize = 2;
 /// The most deployments that are kept of one worker.
 pub const WORKER_DEPLOYMENTS_KEPT: usize = 20;
+/// A replaced version of a worker may finish its requests for this time, in log time.
+pub const WORKER_DRAIN: Duration = Duration::from_secs(30);
+/// The most replaced versions of a worker that can still read secrets.
+pub const WORKER_REPLACED_MAX: usize = 30;
+/// The most secrets that these versions are bound to, all together. A worker must be deleted in one change set.
+pub const WORKER_REPLACED_BINDINGS_MAX: usize = 1500;
+/// The most own secrets of one version of a worker.
+pub const OWN_SECRETS_MAX: usize = 128;
+/// The most own secrets that all kept versions of a worker name together.
+pub const OWN_SECRETS_KEPT_MAX: usize = 256;
+/// The most bytes of the sealed own secrets of all workers of an account, with the older values that kept versions name: 64 MiB.
+pub const OWN_SECRET_BYTES_MAX: u64 = 64 << 20;
+/// The most old values of own secrets that one upload removes.
+pub const OWN_VALUES_DROPPED_MAX: usize = 256;
+/// The default for the most bytes of all scripts of an account: 2 GiB.
+pub const SCRIPT_QUOTA_USUAL: u64 = 2 << 30;
 /// The most tags, and the most routes, of one worker.
 pub const WORKER_LABELS_MAX: usize = 100;
 /// The most join tokens of one cluster. Expired ones count while they are still listed.

@@ -25,6 +25,6 @@ pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature,
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use secrets::{AccountRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};
 pub use workers::{
-    Deployment, ModuleKind, VersionShare, WorkerBinding, WorkerContent, WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerTarget,
-    WorkerVersionRecord,
+    BindingKind, Deployment, ModuleKind, OWN_SECRETS_STORE, ReplacedVersion, VersionShare, WorkerBinding, WorkerContent,
+    WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget, WorkerUsageRecord, WorkerVersionRecord,
 };

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use types::{AccountId, DekId, NodeId, Position, SecretId, StoreId, TokenId, UnixMillis, Version};
+use types::{AccountId, DekId, NodeId, Position, SecretId, StoreId, TokenId, UnixMillis, Version, WorkerVersionId};
 
 use crate::{JobId, record::BindingTarget};
 
@@ -126,6 +126,8 @@ pub enum ReplyBody {
     WorkerEdited,
     /// The secrets with their current versions, in the order of the command. `modified` is false if no secret got a new version.
     ValuesSet { values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)>, modified: bool },
+    /// This is the newest version of the worker. It may have been that before.
+    WorkerChanged { version: WorkerVersionId, number: u32 },
 }
 
 /// How the caller can react to a refusal. Kinds are stored by their place, so new ones come last. The table of public errors maps
@@ -148,10 +150,20 @@ pub enum RefusalKind {
     /// The request id was used before, for different content.
     RequestReused,
     Level,
+    /// A worker has another binding of this name.
+    BindingTaken,
+    /// A worker has no own secret of this name.
+    NoOwnSecret,
+    /// The newest version of a worker lacks bindings that an upload inherits. The message has a line for each.
+    NothingToInherit,
+    /// A change of own secrets would also deploy a version that somebody has held back.
+    NewestNotDeployed,
+    /// A deployment would undo a change of own secrets.
+    SecretsChanged,
 }
 
 impl RefusalKind {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 16] = [
         Self::NotFound,
         Self::AlreadyExists,
         Self::Denied,
@@ -163,6 +175,11 @@ impl RefusalKind {
         Self::TooLarge,
         Self::RequestReused,
         Self::Level,
+        Self::BindingTaken,
+        Self::NoOwnSecret,
+        Self::NothingToInherit,
+        Self::NewestNotDeployed,
+        Self::SecretsChanged,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -178,6 +195,11 @@ impl RefusalKind {
             Self::TooLarge => "too-large",
             Self::RequestReused => "request-reused",
             Self::Level => "level",
+            Self::BindingTaken => "binding-taken",
+            Self::NoOwnSecret => "no-own-secret",
+            Self::NothingToInherit => "nothing-to-inherit",
+            Self::NewestNotDeployed => "newest-not-deployed",
+            Self::SecretsChanged => "secrets-changed",
         }
     }
 }

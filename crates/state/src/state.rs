@@ -9,6 +9,7 @@ mod load;
 mod operators;
 mod preview;
 mod readers;
+mod workers;
 
 use std::{ops::Deref, sync::Arc};
 

@@ -113,6 +113,12 @@ impl ConsumerRef {
     pub fn worker_version(account: AccountId, worker: &WorkerName, version: WorkerVersionId) -> Self {
         Self { account, kind: ConsumerKind::Worker, name: ConsumerName::of_worker(worker, Some(version)) }
     }
+
+    /// Returns the worker and its version, if this consumer is named like the identity of one.
+    pub fn split_worker_version(&self) -> Option<(WorkerName, WorkerVersionId)> {
+        let (worker, version) = self.name.as_str().split_once('.').filter(|_| self.kind == ConsumerKind::Worker)?;
+        Some((worker.parse().ok()?, version.parse().ok()?))
+    }
 }
 
 impl fmt::Display for ConsumerRef {

@@ -1,6 +1,6 @@
 /// Lists the messages that carry a plaintext or a token, by full name. The build script includes this file, and tests check that the list
 /// is complete.
-pub(crate) const CARRIERS: [&str; 9] = [
+pub(crate) const CARRIERS: [&str; 10] = [
     "cinnabar.v1.NewSecret",
     "cinnabar.v1.NewValue",
     "cinnabar.v1.SetValueRequest",
@@ -8,6 +8,7 @@ pub(crate) const CARRIERS: [&str; 9] = [
     "cinnabar.v1.Found",
     "cinnabar.v1.JoinTokenReply",
     "cinnabar.v1.TokenReply",
+    "cinnabar.v1.WorkerValue",
     "cinnabar.internal.v1.JoinRequest",
     "cinnabar.internal.v1.HandOverRequest",
 ];

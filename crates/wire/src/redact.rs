@@ -32,6 +32,7 @@ redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag } }
 redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms } }
 redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms } }
+redacted_debug! { v1::WorkerValue { value as Length } }
 redacted_debug! { internal::JoinRequest {
     token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length, address,
     software, role
@@ -69,6 +70,7 @@ mod tests {
         assert!(!shows(&v1::ConsumerTokenReply { token: MARK.into(), ..Default::default() }));
         assert!(!shows(&v1::JoinTokenReply { token: MARK.into(), ..Default::default() }));
         assert!(!shows(&v1::TokenReply { token: MARK.into(), ..Default::default() }));
+        assert!(!shows(&v1::worker_binding::Target::OwnValue(v1::WorkerValue { value: value() })));
         let found = v1::Found { value: value(), ..Default::default() };
         assert!(!shows(&found));
         let outcome = v1::Outcome { outcome: Some(v1::outcome::Outcome::Found(found)) };

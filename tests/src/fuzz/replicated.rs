@@ -134,6 +134,7 @@ kinds! {
     record::LimitsRecord, record::HoldingsRecord, record::DeletedRecord, record::ReminderRecord, record::DeletedStoreRecord,
     record::ReadersRecord, record::ReadersSinceRecord,
     record::WorkerRecord, record::WorkerVersionRecord, record::WorkerContent, record::WorkerLimitsRecord,
+    record::WorkerServingRecord, record::WorkerUsageRecord,
 }
 
 /// Makes up to eight inputs for each type, from the stored records that it can read. The same bytes may fit several types.

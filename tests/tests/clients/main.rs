@@ -14,5 +14,6 @@ mod runtime;
 mod sdks;
 mod seeds;
 mod socket;
+mod worker_guide;
 mod workers;
 mod wrangler;

@@ -100,3 +100,23 @@ with refused(ConflictError, 409, 1003):
 assert stores.delete(store.id, account_id=account, extra_query={"force": "true"}) is None
 with refused(NotFoundError, 404, 1001):
     secrets.list(**place)
+
+# A worker is uploaded, listed, read and deleted. The list of its versions must end.
+scripts = client.workers.scripts
+for greeting in ["hello", "again"]:
+    code = f"export default {{ fetch: () => new Response('{greeting}') }}"
+    uploaded = scripts.update(
+        "greeter",
+        account_id=account,
+        metadata={"main_module": "src/index.js", "compatibility_date": "2025-09-01"},
+        files=[("src/index.js", code.encode(), "text/javascript+module")],
+    )
+    assert uploaded.id == "greeter"
+scripts.secrets.update("greeter", account_id=account, name="KEY", text="v", type="secret_text")
+assert scripts.secrets.get("KEY", account_id=account, script_name="greeter").name == "KEY"
+assert [script.id for script in scripts.list(account_id=account)] == ["greeter"]
+assert [version.number for version in scripts.versions.list("greeter", account_id=account, per_page=2)] == [3, 2, 1]
+assert code in scripts.get("greeter", account_id=account)
+scripts.delete("greeter", account_id=account)
+with refused(NotFoundError, 404, 10007):
+    scripts.get("greeter", account_id=account)

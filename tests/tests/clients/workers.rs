@@ -157,7 +157,11 @@ async fn commands(which: Wrangler, ground: &Ground) {
         let listed: Value = serde_json::from_str(&run("", &["secret", "list", "--format", "json"]).await.stdout).unwrap();
         listed.as_array().unwrap().iter().map(|secret| text(secret, "name")).collect::<Vec<_>>()
     };
+    project(&user, &format!("{PLAIN}workers_dev = false\n"), &[("index.js", "export default { fetch: () => new Response('again') };")]);
+    run("", &["deploy"]).await;
     assert_eq!(names().await, ["B", "OWN"]);
+    let listed = ground.fleet.cli.ok(&["-a", &account, "--format", "json", "worker", "list"]).await.json();
+    assert_eq!(listed[0]["reached_by_name"], false);
     let before = versions(which, &user).await.len();
     run("later", &["versions", "secret", "put", "LATER"]).await;
     run("", &["versions", "secret", "bulk", "more.json"]).await;
@@ -190,12 +194,13 @@ async fn wrangler_of_node_20_deploys_and_changes_secrets() {
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
     project(&user, PLAIN, &[("index.js", "export default { fetch: () => new Response('hello') };"), ("more.json", r#"{"A":"1"}"#)]);
-    for arguments in [&["deploy"][..], &["secret", "bulk", "more.json"], &["versions", "secret", "delete", "A"]] {
+    let deploy_again = ["deploy", "--var", "V:1"];
+    for arguments in [&["deploy"][..], &["secret", "bulk", "more.json"], &deploy_again, &["versions", "secret", "delete", "A"]] {
         run_wrangler(Wrangler::Old, &user, "", arguments).await;
     }
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: "shop".into() });
     let shown = ground.fleet.operator().client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await.unwrap();
     let names = |version: v1::WorkerVersion| version.script.unwrap().bindings.into_iter().map(|binding| binding.name).collect::<Vec<_>>();
     let versions: Vec<_> = shown.versions.into_iter().map(names).collect();
-    assert_eq!(versions, [vec![], vec!["A".to_owned()], vec![]]);
+    assert_eq!(versions, [&["V"][..], &["A", "V"], &["A"], &[]]);
 }

@@ -129,14 +129,14 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let reply = client.undelete_secret(request).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
-        SecretCommand::Destroy { secret, exact: version, yes, wait } => {
+        SecretCommand::Destroy { secret, exact: version, force, yes, wait } => {
             let what = match version {
                 Some(version) => format!("version {version} of {secret}"),
                 None => format!("the deleted secret {secret}"),
             };
             session.confirm(&format!("destroying {what}"), yes)?;
             let secret = Some(session.secret(&secret)?);
-            let request = v1::DestroySecretRequest { secret, version: version.unwrap_or(0), ..Default::default() };
+            let request = v1::DestroySecretRequest { secret, version: version.unwrap_or(0), force, ..Default::default() };
             let reply = client.destroy_secret(request).await?;
             session.out.say(&format!("destroyed {what}"));
             session.wait_if(wait, &client, reply.receipt).await

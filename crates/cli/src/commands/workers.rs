@@ -1,5 +1,7 @@
 //! Runs `worker list`, `versions`, `deploy` and `delete`.
 
+use std::time::{Duration, Instant};
+
 use client::Client;
 use serde::Serialize;
 use wire::v1;
@@ -7,11 +9,13 @@ use wire::v1;
 use super::Session;
 use crate::{
     Failure, WorkerCommand,
+    output::escape_invisible,
     words::{format_time, some_or_dash},
 };
 
 /// So many digits of a version's id are shown, and are enough to name it.
 const ID_DIGITS: usize = 8;
+const ASK_EVERY: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
 struct WorkerRow {
@@ -20,12 +24,37 @@ struct WorkerRow {
     deployed: String,
     by: String,
     routes: Vec<String>,
+    reached_by_name: bool,
 }
 
 #[derive(Serialize)]
 struct ShareRow {
     version: String,
     percent: f64,
+    #[serde(flatten)]
+    run: RunRow,
+}
+
+/// The state of a version at the runners.
+#[derive(Serialize)]
+struct RunRow {
+    /// A version that neither has a share nor stands in for another one has no state.
+    state: Option<&'static str>,
+    reason: Option<String>,
+}
+
+impl RunRow {
+    fn new(worker: &v1::Worker, version: &str) -> Self {
+        let run = worker.runs.iter().find(|run| run.version_id == version).cloned().unwrap_or_default();
+        let state = match find_share(worker, version) {
+            None => (run.running > 0).then_some("stands in"),
+            Some(_) if run.failed > 0 => Some("does not start"),
+            Some(_) if worker.runners == 0 => Some("no runner"),
+            Some(_) if run.running < worker.runners => Some("starting"),
+            Some(_) => Some("runs"),
+        };
+        Self { state, reason: (run.failed > 0).then_some(run.reason) }
+    }
 }
 
 #[derive(Serialize)]
@@ -36,12 +65,16 @@ struct VersionRow {
     by: String,
     percent: Option<f64>,
     message: String,
+    #[serde(flatten)]
+    run: RunRow,
 }
 
 #[derive(Serialize)]
 struct LimitsRow {
     version_bytes: u64,
     versions: u32,
+    account_bytes: u64,
+    used_bytes: u64,
 }
 
 pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(), Failure> {
@@ -49,15 +82,22 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
     match command {
         WorkerCommand::List => list(session, &client).await,
         WorkerCommand::Versions { name } => list_versions(session, &client, name).await,
-        WorkerCommand::Deploy { name, versions, message, wait } => deploy(session, &client, name, &versions, message, wait).await,
+        WorkerCommand::Deploy { name, versions, message, force, wait } => {
+            let request = v1::DeployWorkerRequest { worker: Some(make_worker_ref(session, name)?), message, force, ..Default::default() };
+            deploy(session, &client, request, &versions, wait).await
+        }
         WorkerCommand::Delete { name, yes } => {
-            session.confirm(&format!("deleting the worker {name} with all its versions"), yes)?;
+            session.confirm(&format!("deleting the worker {name} with all its versions and its own secrets"), yes)?;
             let request = v1::DeleteWorkerRequest { worker: Some(make_worker_ref(session, name.clone())?), ..Default::default() };
             client.delete_worker(request).await?;
             session.out.say(&format!("deleted {name}"));
             Ok(())
         }
-        WorkerCommand::Limits { version_bytes, versions } => run_limits(session, &client, version_bytes, versions).await,
+        WorkerCommand::Limits { version_bytes, versions, account_bytes } => {
+            let request =
+                v1::EditWorkerLimitsRequest { account: session.account()?, version_bytes, versions, account_bytes, ..Default::default() };
+            run_limits(session, &client, request).await
+        }
         WorkerCommand::Run(_) | WorkerCommand::Config { .. } => Err(Failure::failed("this is not an operator command")),
     }
 }
@@ -68,31 +108,41 @@ fn make_worker_ref(session: &Session, name: String) -> Result<v1::WorkerRef, Fai
 
 async fn list(session: &Session, client: &Client) -> Result<(), Failure> {
     let reply = client.list_workers(v1::ListWorkersRequest { account: session.account()? }).await?;
-    let row = |worker: v1::Worker| {
-        let newest = worker.deployments.into_iter().next().unwrap_or_default();
-        let share = |share: v1::WorkerShare| ShareRow { version: share.version_id, percent: f64::from(share.basis_points) / 100.0 };
+    let row = |worker: &v1::Worker| {
+        let newest = worker.deployments.first().cloned().unwrap_or_default();
+        let share = |share: v1::WorkerShare| ShareRow {
+            run: RunRow::new(worker, &share.version_id),
+            version: share.version_id,
+            percent: f64::from(share.basis_points) / 100.0,
+        };
         WorkerRow {
-            name: worker.name,
+            name: worker.name.clone(),
             answers: newest.shares.into_iter().map(share).collect(),
             deployed: format_time(newest.created_ms),
             by: newest.author,
-            routes: worker.routes,
+            routes: worker.routes.clone(),
+            reached_by_name: !worker.private,
         }
     };
-    let rows: Vec<WorkerRow> = reply.workers.into_iter().map(row).collect();
-    session.out.rows(&["worker", "version", "deployed", "by", "routes"], &rows, |row| {
+    let rows: Vec<WorkerRow> = reply.workers.iter().map(row).collect();
+    session.out.rows(&["worker", "version", "state", "deployed", "by", "reached by"], &rows, |row| {
         let answers: Vec<_> = row.answers.iter().map(|share| format!("{} {}%", shorten_id(&share.version), share.percent)).collect();
-        vec![row.name.clone(), answers.join(", "), row.deployed.clone(), row.by.clone(), row.routes.join(" ")]
-    })
+        let states: Vec<_> = row.answers.iter().filter_map(|share| share.run.state).collect();
+        let ways: Vec<_> = row.reached_by_name.then_some("name").into_iter().chain(row.routes.iter().map(String::as_str)).collect();
+        let ways = if ways.is_empty() { "bindings only".to_owned() } else { ways.join(", ") };
+        vec![row.name.clone(), answers.join(", "), states.join(", "), row.deployed.clone(), row.by.clone(), ways]
+    })?;
+    reply.workers.iter().filter_map(describe_failure).for_each(|failure| session.out.say(&failure));
+    Ok(())
 }
 
 async fn list_versions(session: &Session, client: &Client, name: String) -> Result<(), Failure> {
     let worker = make_worker_ref(session, name)?;
     let shown = client.show_worker(v1::ShowWorkerRequest { worker: Some(worker.clone()) }).await?;
     let reply = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker) }).await?;
-    let shares = shown.deployments.into_iter().next().unwrap_or_default().shares;
     let row = |version: v1::WorkerVersion| VersionRow {
-        percent: shares.iter().find(|share| share.version_id == version.id).map(|share| f64::from(share.basis_points) / 100.0),
+        percent: find_share(&shown, &version.id).map(|share| f64::from(share.basis_points) / 100.0),
+        run: RunRow::new(&shown, &version.id),
         message: version.script.unwrap_or_default().annotations.remove("workers/message").unwrap_or_default(),
         version: version.id,
         number: version.number,
@@ -100,43 +150,110 @@ async fn list_versions(session: &Session, client: &Client, name: String) -> Resu
         by: version.author,
     };
     let rows: Vec<VersionRow> = reply.versions.into_iter().map(row).collect();
-    session.out.rows(&["version", "no.", "uploaded", "by", "answers", "message"], &rows, |row| {
+    session.out.rows(&["version", "no.", "uploaded", "by", "answers", "state", "message"], &rows, |row| {
         let percent = some_or_dash(row.percent.map(|percent| format!("{percent}%")));
-        vec![shorten_id(&row.version), row.number.to_string(), row.uploaded.clone(), row.by.clone(), percent, row.message.clone()]
-    })
+        let state = some_or_dash(row.run.state.map(str::to_owned));
+        vec![shorten_id(&row.version), row.number.to_string(), row.uploaded.clone(), row.by.clone(), percent, state, row.message.clone()]
+    })?;
+    describe_failure(&shown).inspect(|failure| session.out.say(failure));
+    Ok(())
 }
 
-async fn run_limits(session: &Session, client: &Client, version_bytes: Option<u64>, versions: Option<u32>) -> Result<(), Failure> {
-    let account = session.account()?;
-    let limits = if version_bytes.is_none() && versions.is_none() {
-        client.list_workers(v1::ListWorkersRequest { account }).await?.limits
+fn list_shares(worker: &v1::Worker) -> &[v1::WorkerShare] {
+    worker.deployments.first().map_or(&[], |deployment| &deployment.shares)
+}
+
+fn find_share<'a>(worker: &'a v1::Worker, version: &str) -> Option<&'a v1::WorkerShare> {
+    list_shares(worker).iter().find(|share| share.version_id == version)
+}
+
+/// Says why a deployed version does not start, and which version answers in its place.
+fn describe_failure(worker: &v1::Worker) -> Option<String> {
+    let run = worker.runs.iter().find(|run| run.failed > 0 && find_share(worker, &run.version_id).is_some())?;
+    let stand_in = worker.runs.iter().find(|other| other.running > 0 && other.version_id != run.version_id);
+    let instead =
+        stand_in.map_or_else(|| "no other version answers".to_owned(), |other| format!("{} answers", shorten_id(&other.version_id)));
+    let (version, reason) = (shorten_id(&run.version_id), run.reason.split_whitespace().collect::<Vec<_>>().join(" "));
+    let reason = escape_invisible(&reason);
+    Some(format!(
+        "{}: version {version} does not start at {} of {} runners, and {instead}. At {}: {reason}",
+        worker.name, run.failed, worker.runners, run.failed_at
+    ))
+}
+
+async fn run_limits(session: &Session, client: &Client, request: v1::EditWorkerLimitsRequest) -> Result<(), Failure> {
+    let limits = if request.version_bytes.is_none() && request.versions.is_none() && request.account_bytes.is_none() {
+        client.list_workers(v1::ListWorkersRequest { account: request.account }).await?.limits
     } else {
-        let request = v1::EditWorkerLimitsRequest { account, version_bytes, versions, ..Default::default() };
         client.edit_worker_limits(request).await?.limits
     };
-    let v1::WorkerLimits { version_bytes, versions } = limits.unwrap_or_default();
-    let row = LimitsRow { version_bytes, versions };
-    session.out.record(&row, &[("bytes of a version", version_bytes.to_string()), ("versions of a worker", versions.to_string())])
+    let v1::WorkerLimits { version_bytes, versions, account_bytes, used_bytes } = limits.unwrap_or_default();
+    let lines = [
+        ("bytes of a version", version_bytes.to_string()),
+        ("versions of a worker", versions.to_string()),
+        ("bytes of all scripts", format!("{account_bytes} ({used_bytes} used)")),
+    ];
+    session.out.record(&LimitsRow { version_bytes, versions, account_bytes, used_bytes }, &lines)
 }
 
 fn shorten_id(version: &str) -> String {
     version.chars().take(ID_DIGITS).collect()
 }
 
-async fn deploy(session: &Session, client: &Client, name: String, wanted: &[String], message: String, wait: bool) -> Result<(), Failure> {
-    let worker = make_worker_ref(session, name.clone())?;
+async fn deploy(
+    session: &Session,
+    client: &Client,
+    request: v1::DeployWorkerRequest,
+    wanted: &[String],
+    wait: bool,
+) -> Result<(), Failure> {
+    let worker = request.worker.clone().unwrap_or_default();
     let known = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: Some(worker.clone()) }).await?.versions;
     let shares = wanted.iter().map(|text| parse_share(text, &known, wanted.len())).collect::<Result<Vec<_>, _>>()?;
-    let request = v1::DeployWorkerRequest { worker: Some(worker), shares, message, ..Default::default() };
-    let reply = client.deploy_worker(request).await?;
-    let shares = reply.deployment.unwrap_or_default().shares;
     let shown: Vec<_> =
         shares.iter().map(|share| format!("{} {}%", shorten_id(&share.version_id), f64::from(share.basis_points) / 100.0)).collect();
-    session.out.say(&format!("{name} answers with {}", shown.join(", ")));
-    session.wait_if(wait, client, reply.receipt).await
+    let reply = client.deploy_worker(v1::DeployWorkerRequest { shares: shares.clone(), ..request }).await?;
+    session.out.say(&format!("deployed {}: {}", worker.name, shown.join(", ")));
+    if wait {
+        session.wait_live(client, reply.receipt).await?;
+        wait_for_runners(session, client, worker, &shares).await?;
+    }
+    Ok(())
 }
 
-/// Reads `3f2a1b09` or `3f2a1b09=10`. A version is named by its number, or by the beginning of its id.
+/// Waits until every runner runs the versions. It fails as soon as one runner cannot start one.
+#[expect(clippy::disallowed_methods, reason = "an operator's command waits in the real world")]
+async fn wait_for_runners(session: &Session, client: &Client, worker: v1::WorkerRef, shares: &[v1::WorkerShare]) -> Result<(), Failure> {
+    let (started, request) = (Instant::now(), v1::ShowWorkerRequest { worker: Some(worker) });
+    loop {
+        let shown = client.show_worker(request.clone()).await?;
+        if list_shares(&shown) != shares {
+            return Err(Failure::failed("somebody has made another deployment meanwhile: look at `cinnabar worker versions`"));
+        }
+        if let Some(failure) = describe_failure(&shown) {
+            return Err(Failure::failed(failure));
+        }
+        let count = |share: &v1::WorkerShare| shown.runs.iter().find(|run| run.version_id == share.version_id).map_or(0, |run| run.running);
+        let running = shares.iter().map(count).min().unwrap_or_default();
+        if running >= shown.runners {
+            session.out.say(&match shown.runners {
+                0 => "no runner (`cinnabar worker run`) has reported, so nobody knows yet whether it starts".to_owned(),
+                runners => format!("runs at {runners}/{runners} runners"),
+            });
+            return Ok(());
+        }
+        if started.elapsed() >= session.global.timeout {
+            let message = format!(
+                "deployed, but it ran at {running} of {} runners when the time was up: look at `cinnabar worker list`",
+                shown.runners
+            );
+            return Err(Failure::deadline(message));
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// Reads `3f2a1b09` or `3f2a1b09=10`. A version is named by its number, by the beginning of its id, or as `newest`.
 fn parse_share(text: &str, known: &[v1::WorkerVersion], count: usize) -> Result<v1::WorkerShare, Failure> {
     let (version, percent) = text.split_once('=').map_or((text, None), |(version, percent)| (version, Some(percent)));
     let basis_points = match percent.map(|percent| percent.trim_end_matches('%').parse::<f64>()) {
@@ -146,7 +263,8 @@ fn parse_share(text: &str, known: &[v1::WorkerVersion], count: usize) -> Result<
         _ => return Err(Failure::usage("with two versions, give each its share: VERSION=10 VERSION=90")),
     };
     let digits = version.replace('-', "").to_lowercase();
-    let by_number = known.iter().filter(|known| known.number.to_string() == digits);
+    let newest = known.iter().map(|known| known.number).max().filter(|_| digits == "newest");
+    let by_number = known.iter().filter(|known| known.number.to_string() == digits || Some(known.number) == newest);
     let by_id = known.iter().filter(|known| digits.len() >= 4 && known.id.starts_with(&digits));
     let mut found: Vec<&str> = by_number.chain(by_id).map(|known| known.id.as_str()).collect();
     found.dedup();
@@ -171,6 +289,7 @@ mod tests {
         assert_eq!(share("ABAB-abab", 1), Some(("ab".to_owned(), 10_000)));
         assert_eq!(share("acac=12.5%", 2), Some(("ac".to_owned(), 1_250)));
         assert_eq!(share("1234", 1), Some(("00".to_owned(), 10_000)));
+        assert_eq!(share("newest", 1), Some(("00".to_owned(), 10_000)));
         for wrong in ["a", "3", "acac=101", "acac=x"] {
             assert_eq!(share(wrong, 2), None, "{wrong}");
         }

@@ -181,6 +181,9 @@ pub enum SecretCommand {
         /// Destroy this version of a secret that is not deleted. It must not be the current one
         #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
         exact: Option<u64>,
+        /// Destroy the version even if a kept version of a worker needs it
+        #[arg(long, requires = "exact")]
+        force: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum WorkerCommand {
-    /// List the workers of the account, and which versions answer requests
+    /// List the workers of the account, which versions answer requests, and whether they start
     List,
     /// List the versions of a worker that are kept, the newest first
     Versions {
@@ -21,17 +21,20 @@ pub enum WorkerCommand {
         /// The name of the worker
         #[arg(value_name = "NAME")]
         name: String,
-        /// The version: the beginning of its id, or its number such as 12. With two versions, add the share in percent
+        /// The version: the beginning of its id, its number such as 12, or `newest`. With two versions, add the share in percent
         #[arg(value_name = "VERSION[=PERCENT]", required = true, num_args = 1..=2)]
         versions: Vec<String>,
         /// Keep this note with the deployment
         #[arg(long, default_value = "", value_name = "TEXT")]
         message: String,
-        /// Wait until the change is live at every edge
+        /// Go back to an older version even if the worker's own secrets have changed since. It brings back their old values
+        #[arg(long)]
+        force: bool,
+        /// Wait until every runner has started the version, and fail if one cannot
         #[arg(long)]
         wait: bool,
     },
-    /// Delete a worker with all its versions. Its own secrets stay in the store `worker-secrets`
+    /// Delete a worker with all its versions and its own secrets
     Delete {
         /// The name of the worker
         #[arg(value_name = "NAME")]
@@ -48,6 +51,9 @@ pub enum WorkerCommand {
         /// Keep this many versions of each worker
         #[arg(long, value_name = "N")]
         versions: Option<u32>,
+        /// Allow this many bytes for all kept scripts of the account
+        #[arg(long, value_name = "N")]
+        account_bytes: Option<u64>,
     },
     /// Run the deployed workers on this machine, beside an edge
     Run(WorkerRun),

@@ -158,7 +158,11 @@ impl Caller {
     /// Refuses a caller who lacks the right that its call needs on `target`. For a change this only saves work, because `apply` checks
     /// again. For a read it is the only check.
     pub(crate) fn require(&self, target: GrantScope) -> Result<(), PublicError> {
-        let operation = self.needed_operation()?;
+        self.require_operation(self.needed_operation()?, target)
+    }
+
+    /// Does the same for a second right, which only some requests of a call need.
+    pub(crate) fn require_operation(&self, operation: Operation, target: GrantScope) -> Result<(), PublicError> {
         self.trace_reach(target);
         if self.may(operation, target) {
             return Ok(());

@@ -17,7 +17,7 @@ use crate::{
     },
     cluster::hand_over::REMOVE,
     core::Core,
-    operations::{cluster, secrets},
+    operations::{cluster, secrets, workers},
 };
 
 /// The origin of a caller may have this many bytes. It is an address and a port, or a user and a process.
@@ -42,6 +42,7 @@ pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Res
         "secrets.set_value" => encode_outcome(run_change(core, "secrets.set_value", call, decode(message)?, secrets::set_value).await),
         "secrets.set_values" => encode_outcome(run_change(core, "secrets.set_values", call, decode(message)?, secrets::set_values).await),
         "secrets.duplicate" => encode_outcome(run_change(core, "secrets.duplicate", call, decode(message)?, secrets::duplicate).await),
+        "workers.upload" => encode_outcome(run_change(core, "workers.upload", call, decode(message)?, workers::upload).await),
         REMOVE => encode_outcome(run_read(core, REMOVE, call, decode(message)?, cluster::remove).await),
         _ => return Err(malformed()),
     };

@@ -137,9 +137,9 @@ const OTHER_CALLS: &[(&str, Need)] = &[
     ("identity.user", Need::Known),
     ("requests.find", Need::Known),
     ("tokens.verify", Need::Known),
-    // Only those who may replace a script may read it, or store a secret for it.
+    // Only those who may replace a script may read it, or send a large body.
     ("workers.content", Need::Of(CommandKind::UploadWorker.operation())),
-    ("workers.secret", Need::Of(CommandKind::UploadWorker.operation())),
+    ("workers.admit", Need::Of(CommandKind::UploadWorker.operation())),
 ];
 
 /// The routes of REST below `/client/v4`: method, path, and the call that does the same. A route needs what its call needs.
@@ -179,12 +179,15 @@ pub const ROUTES: &[(&str, &str, &str)] = &[
     ("DELETE", "/accounts/{account_id}/workers/services/{worker}", "Workers.Delete"),
     ("GET", "/accounts/{account_id}/workers/workers/{worker}", "Workers.Show"),
     ("PATCH", "/accounts/{account_id}/workers/workers/{worker}/versions/latest", "Workers.Upload"),
+    ("GET", "/accounts/{account_id}/workers/scripts", "Workers.List"),
     ("PUT", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Upload"),
+    ("DELETE", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Delete"),
     ("GET", "/accounts/{account_id}/workers/scripts/{worker}/settings", "Workers.Show"),
     ("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/settings", "Workers.Upload"),
     ("GET", "/accounts/{account_id}/workers/scripts/{worker}/script-settings", "Workers.Show"),
     ("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/script-settings", "Workers.Edit"),
     // The content of a script is for those who may replace it.
+    ("GET", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Upload"),
     ("GET", "/accounts/{account_id}/workers/scripts/{worker}/content/v2", "Workers.Upload"),
     ("GET", "/accounts/{account_id}/workers/scripts/{worker}/versions", "Workers.Versions"),
     ("POST", "/accounts/{account_id}/workers/scripts/{worker}/versions", "Workers.Upload"),
@@ -192,12 +195,16 @@ pub const ROUTES: &[(&str, &str, &str)] = &[
     ("GET", "/accounts/{account_id}/workers/scripts/{worker}/deployments", "Workers.Show"),
     ("POST", "/accounts/{account_id}/workers/scripts/{worker}/deployments", "Workers.Deploy"),
     ("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Versions"),
-    // A worker's own secrets also need `Secrets.Create` and `Secrets.SetValue`.
+    ("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Versions"),
+    // A value for a worker's own secret also needs the right of `Secrets.SetValue`.
     ("PUT", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Upload"),
     ("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Upload"),
     ("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/secrets-bulk", "Workers.Upload"),
     ("GET", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Show"),
-    ("POST", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Show"),
+    ("POST", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Edit"),
+    ("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Edit"),
+    ("GET", "/accounts/{account_id}/workers/scripts/{worker}/schedules", "Workers.Show"),
+    ("PUT", "/accounts/{account_id}/workers/scripts/{worker}/schedules", "Workers.Show"),
     ("PUT", "/accounts/{account_id}/workers/scripts/{worker}/routes", "Workers.Edit"),
     ("PUT", "/accounts/{account_id}/workers/scripts/{worker}/domains/records", "Workers.Edit"),
     ("GET", "/zones/{account_id}/workers/routes", "Workers.List"),

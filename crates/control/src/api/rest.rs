@@ -6,7 +6,8 @@
 //!
 //! **Invariants**
 //! 1. Every answer carries the request's id. Except for the OpenAPI description, it is an envelope whose `success` agrees with the status.
-//! 2. A path without a route gets 404 with code 7003. A node never answers 404 because it cannot know something.
+//! 2. A path without a route gets 404 with code 7003, unless it belongs to a part of Cloudflare's platform that is refused by name. A
+//!    node never answers 404 because it cannot know something.
 //! 3. No rule lives here: `operations` and `apply` decide what is allowed.
 //!
 //! **Failure**: the size of a request and the time to send it are limited. What exceeds a limit is refused before it is parsed.
@@ -22,6 +23,7 @@ pub(crate) mod forms;
 mod headers;
 mod identity;
 mod instant;
+mod missing;
 mod objects;
 mod openapi;
 mod query;
@@ -162,13 +164,14 @@ async fn no_route(State(core): State<Arc<Core>>, request: Request) -> Response {
     if request.headers().get(http::header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
         return tonic::Status::unimplemented("").into_http::<axum::body::Body>();
     }
-    let refusal = Failure::no_route(request.uri().path());
+    let path = request.uri().path();
+    let refusal = missing::refuse_path(path).unwrap_or_else(|| Failure::no_route(path));
     body::discard(&core, request.into_body()).await;
     refusal.into_response()
 }
 
 async fn no_method(State(core): State<Arc<Core>>, request: Request) -> Response {
-    let refusal = Failure::no_method(request.method());
+    let refusal = missing::refuse_path(request.uri().path()).unwrap_or_else(|| Failure::no_method(request.method()));
     body::discard(&core, request.into_body()).await;
     refusal.into_response()
 }

@@ -24,10 +24,11 @@ use crate::{
 
 /// A message that asks for a change. It may carry an id, by which a retry is recognised.
 pub(crate) trait Change: Message {
-    /// This is true if such a message carries a secret's value.
-    const HOLDS_VALUE: bool;
+    /// Returns whether the message carries a secret's value.
+    fn holds_value(&self) -> bool;
 
-    const TAKES_KEYS: bool;
+    /// Returns whether a node that lacks the cluster's keys hands the message to one that has them.
+    fn takes_keys(&self) -> bool;
 
     fn request_id(&mut self) -> &mut String;
 }
@@ -35,8 +36,13 @@ pub(crate) trait Change: Message {
 macro_rules! changes {
     ($holds_value:literal $takes_keys:literal: $($message:ident)*) => {
         $(impl Change for wire::v1::$message {
-            const HOLDS_VALUE: bool = $holds_value;
-            const TAKES_KEYS: bool = $takes_keys;
+            fn holds_value(&self) -> bool {
+                $holds_value
+            }
+
+            fn takes_keys(&self) -> bool {
+                $takes_keys
+            }
 
             fn request_id(&mut self) -> &mut String {
                 &mut self.request_id
@@ -53,7 +59,23 @@ changes! { false false:
     RollConsumerTokenRequest RevokeConsumerTokenRequest BindRequest UnbindRequest CreateJoinTokenRequest RevokeJoinTokenRequest
     RevokeNodeRequest CreateTokenRequest RevokeTokenRequest RotateAuthorityRequest FinishAuthorityRequest
     UndeleteStoreRequest UndeleteSecretRequest DestroySecretRequest RollTokenRequest CreateMemberRequest GrantRoleRequest RevokeRoleRequest DeleteMemberRequest
-    UploadWorkerRequest DeployWorkerRequest EditWorkerRequest DeleteWorkerRequest EditWorkerLimitsRequest
+    DeployWorkerRequest EditWorkerRequest DeleteWorkerRequest EditWorkerLimitsRequest
+}
+
+impl Change for wire::v1::UploadWorkerRequest {
+    fn holds_value(&self) -> bool {
+        let mut bindings = self.script.iter().flat_map(|script| &script.bindings);
+        bindings.any(|binding| matches!(binding.target, Some(wire::v1::worker_binding::Target::OwnValue(_))))
+    }
+
+    fn takes_keys(&self) -> bool {
+        // A larger upload cannot be handed over. Its sender is told to use another node.
+        self.holds_value() && self.encoded_len() <= wire::REQUEST_BYTES_MAX
+    }
+
+    fn request_id(&mut self) -> &mut String {
+        &mut self.request_id
+    }
 }
 
 /// Runs a read, whatever protocol it came by. It ends when the caller hangs up, or when its time is over.
@@ -100,13 +122,14 @@ where
         let busy = "this node is busy with too many changes at once: try again in a moment";
         let place = take_place(&core.changes, busy, Duration::from_millis(50))?;
         // A call that was handed over is not handed on, so that it cannot go in circles.
-        let work: BoxFuture<'static, Result<R, PublicError>> = if M::TAKES_KEYS && !call.handed_over && keys::lacks_active_epoch(core) {
-            // Send the id along, so that the other node recognises a retry as this one would.
-            *message.request_id() = id;
-            Box::pin(hand_over(core.clone(), call, operation, message))
-        } else {
-            Box::pin(run(core.clone(), call, message))
-        };
+        let work: BoxFuture<'static, Result<R, PublicError>> =
+            if message.takes_keys() && !call.handed_over && keys::lacks_active_epoch(core) {
+                // Send the id along, so that the other node recognises a retry as this one would.
+                *message.request_id() = id;
+                Box::pin(hand_over(core.clone(), call, operation, message))
+            } else {
+                Box::pin(run(core.clone(), call, message))
+            };
         run_detached(core, operation, work.inspect(|_| drop(place)).boxed()).await
     }
     .await;
@@ -119,7 +142,7 @@ fn encode_request<M: Change>(id: RequestId, operation: &str, message: &M) -> Ide
     content.push(0);
     // The buffer has room for the message. So this cannot fail, and no copy of a value is left behind.
     let _ = message.encode(&mut *content);
-    IdempotentRequest { id, content, holds_value: M::HOLDS_VALUE }
+    IdempotentRequest { id, content, holds_value: message.holds_value() }
 }
 
 /// Runs `work` in a tracked task and waits for its result. The work goes on if the caller hangs up.

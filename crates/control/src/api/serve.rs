@@ -17,7 +17,10 @@ use tonic_health::{
 };
 use wire::{
     FEED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
-    internal::{enrol_server::EnrolServer, feed_server::FeedServer, reads_server::ReadsServer, scripts_server::ScriptsServer},
+    internal::{
+        enrol_server::EnrolServer, feed_server::FeedServer, reads_server::ReadsServer, runners_server::RunnersServer,
+        scripts_server::ScriptsServer,
+    },
     v1,
 };
 
@@ -80,14 +83,16 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health
         .add_service(v1::nodes_server::NodesServer::new(services()))
         .add_service(v1::members_server::MembersServer::new(services()))
         .add_service(v1::tokens_server::TokensServer::new(services()))
-        .add_service(v1::workers_server::WorkersServer::new(services()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX))
         .add_service(v1::status_server::StatusServer::new(services()))
         // The schema is no secret, but strangers get no answers.
         .add_service(tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(wire::DESCRIPTORS).build_v1()?);
+    let workers =
+        routes().add_service(v1::workers_server::WorkersServer::new(services()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX));
+    let workers = workers.into_axum_router().layer(axum::middleware::from_fn_with_state(core.clone(), super::large::limit_grpc));
     let scripts = ScriptsServer::new(services())
         .max_decoding_message_size(scripts::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(scripts::MESSAGE_BYTES_MAX);
-    let for_nodes = routes().add_service(ReadsServer::new(services())).add_service(scripts);
+    let for_nodes = routes().add_service(ReadsServer::new(services())).add_service(RunnersServer::new(services())).add_service(scripts);
     let feed =
         FeedServer::new(services()).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX).max_encoding_message_size(FEED_MESSAGE_BYTES_MAX);
     let for_all = routes()
@@ -101,6 +106,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health
     let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());
     Ok(rest::router(core)
         .merge(guard(Access::Callers, for_callers))
+        .merge(guard_routes(core, Access::Callers, workers))
         .merge(guard(Access::Nodes, for_nodes))
         .merge(guard(Access::AllOnceUp, routes().add_service(feed)))
         .merge(guard(Access::All, for_all)))

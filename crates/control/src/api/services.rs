@@ -6,6 +6,7 @@
 mod enrol;
 mod feed;
 mod reads;
+mod runners;
 mod scripts;
 
 use std::sync::Arc;

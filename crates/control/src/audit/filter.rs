@@ -130,6 +130,18 @@ fn non_empty(text: String) -> Option<String> {
     Some(text).filter(|text| !text.is_empty())
 }
 
+/// Returns an action together with the commands that do its work at higher feature levels, so that a search for it goes on finding them.
+fn with_successors(action: CommandKind) -> Vec<CommandKind> {
+    let successors: &[CommandKind] = match action {
+        CommandKind::SetValue => &[CommandKind::SetValues],
+        CommandKind::UploadWorker => &[CommandKind::ChangeWorker],
+        CommandKind::DeployWorker => &[CommandKind::ChangeWorker, CommandKind::DeployKeepingSecrets],
+        CommandKind::EditWorker => &[CommandKind::ConfigureWorker],
+        _ => &[],
+    };
+    [&[action], successors].concat()
+}
+
 impl UnresolvedFilter {
     pub(crate) fn read(sent: v1::AuditFilter) -> Result<Self, FieldError> {
         let time = |ms: u64| (ms > 0).then(|| UnixMillis::new(ms));
@@ -142,7 +154,7 @@ impl UnresolvedFilter {
         let filter = Filter {
             since: time(sent.since_ms),
             before: time(sent.before_ms),
-            actions: sent.actions.iter().map(action).collect::<Result<_, _>>()?,
+            actions: sent.actions.iter().map(action).collect::<Result<Vec<_>, _>>()?.into_iter().flat_map(with_successors).collect(),
             principal: non_empty(sent.principal),
             token: non_empty(sent.token_id).map(|id| wire::parse::id("filter.token_id", &id)).transpose()?,
             outcome: non_empty(sent.outcome).map(|text| Outcome::parse(&text)).transpose()?,

@@ -36,6 +36,7 @@ use crate::{
             enrolment::{Enrolment, open_root},
         },
         peers::{RaftService, Registry, Transport},
+        runners,
         scripts::{self, Scripts},
         watermarks::{self, Exchange, PeersService, Standings},
     },
@@ -186,12 +187,14 @@ impl Control {
             standings: Arc::new(Standings::default()),
             lookups,
             scripts: Scripts::new(script_files),
+            runners: runners::Runners::default(),
             limits: limits::RateLimits::new(&config.rates, &clock),
             clock,
             entropy,
             tasks: tasks.clone(),
             changes: Arc::new(Semaphore::new(config.limits.proposals_queued_max)),
             sorted: SortCache::default(),
+            uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
             level_max,
             request_timeout: config.connections.request_timeout,
@@ -202,6 +205,7 @@ impl Control {
         if let Some(serves) = &core.lookups {
             lookups::open(&core, serves, doors, &config, tls.clone(), &readiness).await;
         }
+        core.spawn("follow runners", runners::follow_reports(core.clone()));
         core.spawn("keep scripts", scripts::follow_state(core.clone()));
         let exchange = Exchange::new(&core, tls.clone());
         let listening = watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());

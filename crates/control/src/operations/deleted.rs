@@ -82,8 +82,13 @@ pub(crate) async fn destroy(core: Arc<Core>, call: Call, message: v1::DestroySec
     let plan = |state: &State, caller: &Caller| {
         let (store, secret) = match version {
             None => resolve::deleted(state, caller, &target)?,
-            Some(_) => {
+            Some(version) => {
                 let found = resolve::secret(state, caller, &target)?;
+                if !message.force && state.values_needed_by_worker(found.store.account, found.id).map_err(damaged)?.contains(&version) {
+                    let message =
+                        format!("a kept version of its worker cannot run without version {version} of this secret; keep it, or use force");
+                    return Err(PublicError::new(wire::ErrorKind::Precondition, message));
+                }
                 (found.store, found.id)
             }
         };

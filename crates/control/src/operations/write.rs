@@ -79,8 +79,17 @@ pub(crate) async fn commit_command(
 
 /// Refuses a command that `apply` would refuse for lack of rights. So a caller without rights adds nothing to the log.
 pub(crate) fn authorize_command(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
-    let judged = state.authorize_body(caller.principal(), body, core.now()).map_err(|halt| {
-        tracing::error!(%halt, "cannot check the permissions for a command");
+    convert_judgement(state.authorize_body(caller.principal(), body, core.now()))
+}
+
+/// Refuses a command that `apply` would refuse on this state, for whatever reason. Call this before work that is expensive to undo.
+pub(crate) fn rehearse_command(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
+    convert_judgement(state.rehearse_body(caller.principal(), body, core.now()))
+}
+
+fn convert_judgement(judged: Result<Result<(), state::Refusal>, state::Halt>) -> Result<(), PublicError> {
+    let judged = judged.map_err(|halt| {
+        tracing::error!(%halt, "cannot check a command");
         PublicError::new(ErrorKind::Internal, "this node's state is damaged; its log says more")
     })?;
     judged.map_err(error::from_refusal)

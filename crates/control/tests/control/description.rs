@@ -113,7 +113,7 @@ fn workers(script: &str, upload: String, version: &str) -> Vec<(&'static str, St
     let of = |rest: &str| format!("{script}{rest}");
     vec![
         ("PUT", of(""), upload.clone().into()),
-        ("POST", of("/versions"), upload.into()),
+        ("POST", of("/versions"), upload.clone().into()),
         ("GET", of("/versions"), nothing.clone()),
         ("GET", of("/versions/{version}"), nothing.clone()),
         ("GET", of("/settings"), nothing.clone()),
@@ -121,14 +121,19 @@ fn workers(script: &str, upload: String, version: &str) -> Vec<(&'static str, St
         ("GET", of("/script-settings"), nothing.clone()),
         ("PATCH", of("/script-settings"), json!({ "tags": ["one"] })),
         ("GET", of("/deployments"), nothing.clone()),
-        ("PUT", of("/secrets"), json!({ "name": "OWN", "text": "v" })),
+        ("POST", of("/deployments"), json!({ "versions": [{ "version_id": version, "percentage": 100 }] })),
+        ("PUT", of("/secrets"), json!({ "name": "API_KEY", "text": "v" })),
         ("PATCH", of("/secrets-bulk"), own.clone()),
         ("GET", of("/secrets"), nothing.clone()),
+        ("GET", of("/secrets/{name}"), nothing.clone()),
         ("DELETE", of("/secrets/{name}"), nothing.clone()),
         ("PATCH", format!("{WORKERS}/workers/{{worker}}/versions/latest"), own),
-        ("POST", of("/deployments"), json!({ "versions": [{ "version_id": version, "percentage": 100 }] })),
         ("GET", of("/subdomain"), nothing.clone()),
         ("POST", of("/subdomain"), nothing.clone()),
+        ("DELETE", of("/subdomain"), nothing.clone()),
+        ("GET", of("/schedules"), nothing.clone()),
+        ("PUT", of("/schedules"), json!([])),
+        ("GET", format!("{WORKERS}/scripts"), nothing.clone()),
         ("PUT", of("/routes"), json!([{ "pattern": "example.com/*" }])),
         ("POST", of("/domains/changeset"), nothing.clone()),
         ("PUT", of("/domains/records"), json!({ "origins": [{ "hostname": "example.com" }] })),
@@ -141,6 +146,8 @@ fn workers(script: &str, upload: String, version: &str) -> Vec<(&'static str, St
         ("GET", "/zones".to_owned(), nothing.clone()),
         ("GET", "/zones/{account_id}/workers/routes".to_owned(), nothing.clone()),
         ("GET", format!("{WORKERS}/services/{{worker}}"), nothing.clone()),
+        ("DELETE", of(""), nothing.clone()),
+        ("PUT", of(""), upload.into()),
         ("DELETE", format!("{WORKERS}/services/{{worker}}"), nothing),
     ]
 }
@@ -276,8 +283,8 @@ async fn every_operation_answers_as_it_is_described() {
             done.insert((method.to_owned(), path.to_owned()));
         }
     }
-    // These two have no JSON answer: a script comes as multipart data, and the log of a worker does not end.
-    let others = [("GET", format!("{script}/content/v2")), ("POST", format!("{script}/tails"))];
+    // These have no JSON answer: a script comes as multipart data, and the log of a worker does not end.
+    let others = [("GET", script.clone()), ("GET", format!("{script}/content/v2")), ("POST", format!("{script}/tails"))];
     done.extend(others.map(|(method, path)| (method.to_owned(), path)));
     assert_eq!(done, api.operations(), "each is done once at least");
 

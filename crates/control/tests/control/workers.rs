@@ -1,22 +1,30 @@
-//! Deploys that are sent again, and the files of scripts at control nodes. `tests/tests/clients` deploys with the real wrangler.
+//! Deploys over REST: at the same time, sent again, refused, and below level 8. Also the files of scripts at control nodes.
+//! `tests/tests/clients` deploys with the real wrangler.
 
+use control::{Control, ControlOptions};
 use hyper::Method;
-use serde_json::json;
+use serde_json::{Value, json};
+use types::FeatureLevel;
+use wire::{ErrorKind, v1};
 
 use crate::{
-    harness::{Cluster, Ground, until, with_store},
+    harness::{ACCOUNT, Cluster, Ground, metrics, refused, until, with_store},
     http::{Answer, Rest},
 };
 
 /// Uploads a script and deploys it, in one request with this `Idempotency-Key`.
 async fn deploy(rest: &Rest, worker: &str, key: &str, script: &str) -> Answer {
     let metadata = json!({"main_module": "index.js", "compatibility_date": "2025-09-01"});
+    send_upload(rest, worker, &metadata, script, &[("idempotency-key", key)]).await
+}
+
+async fn send_upload(rest: &Rest, worker: &str, metadata: &Value, script: &str, headers: &[(&str, &str)]) -> Answer {
     let body = format!(
         "--part\r\nContent-Disposition: form-data; name=\"metadata\"\r\n\r\n{metadata}\r\n\
          --part\r\nContent-Disposition: form-data; name=\"index.js\"; filename=\"index.js\"\r\n\
          Content-Type: application/javascript+module\r\n\r\n{script}\r\n--part--\r\n"
     );
-    rest.send(Method::PUT, worker, &[("content-type", "multipart/form-data; boundary=part"), ("idempotency-key", key)], &body).await
+    rest.send(Method::PUT, worker, &[&[("content-type", "multipart/form-data; boundary=part")], headers].concat(), &body).await
 }
 
 #[tokio::test]
@@ -56,4 +64,131 @@ async fn script_that_a_node_lacks_is_fetched_also_while_nothing_is_written() {
         std::fs::remove_file(&file).unwrap();
         assert_eq!(until("the script to come back", async || std::fs::read_to_string(&file).ok()).await, script);
     }
+}
+
+/// Uploads a script with this metadata, and deploys it.
+async fn upload(rest: &Rest, worker: &str, mut metadata: Value, script: &str) -> Answer {
+    (metadata["main_module"], metadata["compatibility_date"]) = ("index.js".into(), "2025-09-01".into());
+    send_upload(rest, worker, &metadata, script, &[]).await
+}
+
+async fn put_secret(rest: &Rest, worker: &str, name: &str, text: &str) -> Answer {
+    rest.send(Method::PUT, &format!("{worker}/secrets"), &[], &json!({"name": name, "text": text}).to_string()).await
+}
+
+async fn list_secrets(rest: &Rest, worker: &str) -> Vec<String> {
+    let listed = rest.get(&format!("{worker}/secrets")).await;
+    listed.result().as_array().unwrap().iter().map(|secret| secret["name"].as_str().unwrap().to_owned()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
+    let cluster = Cluster::new(3).await;
+    let nodes = cluster.three().await;
+    let worker = format!("/accounts/{}/workers/scripts/web", with_store(&cluster.client(&[1, 2, 3])).await.account_id);
+    let rests: Vec<_> = nodes.iter().map(|node| Rest::operator(cluster.ground(1), node)).collect();
+    upload(&rests[0], &worker, json!({}), "export default {}").await.result();
+
+    // The first secrets also race for the store and the data key, and each name is set twice.
+    let names = ["A", "B", "C", "D", "E", "F"];
+    let puts = names.iter().chain(names.iter().rev()).zip(rests.iter().cycle()).map(|(name, rest)| put_secret(rest, &worker, name, "v"));
+    for answer in futures::future::join_all(puts).await {
+        answer.result();
+    }
+    assert_eq!(list_secrets(&rests[1], &worker).await, names);
+    let versions = rests[2].get(&format!("{worker}/versions")).await.result()["items"].clone();
+    let deployments = rests[2].get(&format!("{worker}/deployments")).await.result()["deployments"].clone();
+    assert_eq!(deployments[0]["versions"][0]["version_id"], versions[0]["id"]);
+
+    put_secret(&rests[0], &worker, "A", "v").await.result();
+    assert_eq!(rests[0].get(&format!("{worker}/versions")).await.result()["items"], versions, "the same value adds no version");
+    let page = rests[0].get(&format!("{worker}/versions?page=2&per_page=1")).await;
+    assert_eq!(page.result()["items"], json!([versions[1]]));
+    assert_eq!(rests[0].get(&format!("{worker}/versions?page=2")).await.result()["items"], json!([]));
+}
+
+#[tokio::test]
+async fn refusals_have_the_codes_that_wrangler_knows_and_write_nothing() {
+    let ground = Ground::new();
+    let node = ground.start().await;
+    let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
+    let (rest, worker) = (Rest::operator(&ground, &node), format!("{account}/workers/scripts/web"));
+    let text = json!({"name": "MODE", "type": "plain_text", "text": "on"});
+    upload(&rest, &worker, json!({"bindings": [text]}), "first").await.result();
+    let first = rest.get(&format!("{worker}/versions")).await.result()["items"][0]["id"].clone();
+    put_secret(&rest, &worker, "KEY", "leaked").await.result();
+    put_secret(&rest, &worker, "KEY", "fresh").await.result();
+
+    assert_eq!(put_secret(&rest, &worker, "MODE", "v").await.error().1, 10053);
+    assert_eq!(rest.delete(&format!("{worker}/secrets/MODE")).await.error().1, 10056);
+    let inherited = ["X", "Y"].map(|name| json!({"name": name, "type": "inherit"}));
+    let errors = upload(&rest, &worker, json!({"bindings": inherited}), "refused").await.body["errors"].clone();
+    assert!(errors[1]["code"] == 10057 && errors[1]["message"].as_str().unwrap().starts_with("inherit binding 'Y' is invalid"), "{errors}");
+    let own = json!({"name": "NEW", "type": "secret_text", "text": "v"});
+    for (other, words) in [
+        (json!({"name": "KV", "type": "kv_namespace"}), "cinnabar worker config"),
+        (json!({"name": "S", "type": "service", "service": "api", "environment": "staging"}), "`environment`"),
+        (json!({"name": "S", "type": "secrets_store_secret", "store_id": "none", "secret_name": "X"}), "the binding S"),
+    ] {
+        let refused = upload(&rest, &worker, json!({"bindings": [own, other]}), "refused").await;
+        assert!(refused.error().2.contains(words), "{refused:?}");
+    }
+    let limits = v1::EditWorkerLimitsRequest { account: ACCOUNT.into(), version_bytes: Some(5), ..Default::default() };
+    node.operator().edit_worker_limits(limits).await.unwrap();
+    assert_eq!(upload(&rest, &worker, json!({"bindings": [own]}), "too long").await.error().0, 413);
+    assert_eq!(upload(&rest, &worker, json!({"unknown": "x".repeat(1 << 20)}), "short").await.error().0, 413);
+    assert_eq!(std::fs::read_dir(ground.data().join("scripts")).unwrap().count(), 1);
+    assert_eq!(rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets")).await.result().as_array().unwrap().len(), 1);
+
+    let (deployments, back) = (format!("{worker}/deployments"), json!({"versions": [{"version_id": first, "percentage": 100}]}));
+    let changed = rest.post(&deployments, &back).await;
+    assert!(changed.error().1 == 10220 && changed.error().2.ends_with("The following secrets have changed: KEY"), "{changed:?}");
+    rest.post(&format!("{deployments}?force=true"), &back).await.result();
+    assert_eq!(put_secret(&rest, &worker, "KEY", "v").await.error().1, 10215);
+
+    let secret = Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: "web--KEY".into() });
+    let destroy = v1::DestroySecretRequest { secret, version: 1, ..Default::default() };
+    refused(node.operator().destroy_secret(destroy.clone()).await, ErrorKind::Precondition);
+    node.operator().destroy_secret(v1::DestroySecretRequest { force: true, ..destroy }).await.unwrap();
+
+    let route = rest.send(Method::PUT, &format!("{worker}/routes"), &[], r#"[{"pattern": "a.*.com/x*y"}]"#).await;
+    assert!(route.error().2.contains("not a route pattern"), "{route:?}");
+    for (path, feature) in [("d1/database", "D1"), ("storage/kv/namespaces", "KV"), ("workers/scripts/web/assets-upload-session", "assets")]
+    {
+        assert!(rest.post(&format!("{account}/{path}"), &json!({})).await.error().2.contains(feature), "{path}");
+    }
+    let crons = rest.send(Method::PUT, &format!("{worker}/schedules"), &[], r#"[{"cron": "* * * * *"}]"#).await;
+    assert!(crons.error().2.contains("code is deployed and live"), "{crons:?}");
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() {
+    let ground = Ground::new();
+    let held = ControlOptions { level_max: Some(FeatureLevel::new(7)), ..ControlOptions::new(ground.config(), metrics()) };
+    let node = ground.node(Control::start(held).await.unwrap());
+    node.ready().await;
+    let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
+    let (rest, worker) = (Rest::operator(&ground, &node), format!("{account}/workers/scripts/web"));
+    let count_secrets = async |rest: &Rest| rest.get(&format!("{account}/secrets_store/quota")).await.result()["secrets"]["usage"].clone();
+    for script in ["one", "two", "one"] {
+        upload(&rest, &worker, json!({}), script).await.result();
+    }
+    put_secret(&rest, &worker, "$KEY", "v").await.result();
+    upload(&rest, &worker, json!({}), "three").await.result();
+    assert_eq!((list_secrets(&rest, &worker).await, count_secrets(&rest).await), (vec!["$KEY".to_owned()], 1.into()));
+    let (subdomain, off) = (format!("{worker}/subdomain"), json!({"enabled": false}));
+    assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], true, "the answer tells the truth");
+    node.stop().await;
+
+    let node = ground.start().await;
+    let rest = Rest::operator(&ground, &node);
+    node.operator().raise_level(v1::RaiseLevelRequest::default()).await.unwrap();
+    upload(&rest, &worker, json!({}), "four").await.result();
+    assert_eq!((list_secrets(&rest, &worker).await, count_secrets(&rest).await), (vec!["$KEY".to_owned()], 0.into()));
+    assert_eq!(rest.get(&subdomain).await.result()["enabled"], true);
+    assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], false);
+    rest.delete(&worker).await.result();
+    assert_eq!(rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets")).await.result(), &json!([]));
+    node.stop().await;
 }

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     JobId, Prefix, RefusalKind, ReplyBody, TypedKey,
-    limits::{ITEMS_MAX, STEP_CHANGES_MAX},
+    limits::{ITEMS_MAX, STEP_CHANGES_MAX, WORKER_DRAIN},
     record::{BoundTo, JobKind, JobRecord, SecretRecord, StoreRecord, UsageRecord},
 };
 
@@ -26,7 +26,7 @@ pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: Store
         let message = format!("the store {} is not empty; delete its secrets first, or use force", record.name);
         return refuse(RefusalKind::Precondition, message);
     }
-    if !force && let Some(users) = describe_bindings(view, BoundTo::Store(store)) {
+    if !force && let Some(users) = describe_bindings(view, BoundTo::Store(store))? {
         let message = format!("the store {} is bound by {users}; unbind it first, or use force", record.name);
         return refuse(RefusalKind::Precondition, message);
     }
@@ -53,7 +53,7 @@ pub(super) fn delete_secrets(
     for &secret in secrets {
         let at = SecretRef { account, store, secret };
         let record = find_secret(view, at)?;
-        if !force && let Some(users) = describe_bindings(view, BoundTo::Secret(secret)) {
+        if !force && let Some(users) = describe_bindings(view, BoundTo::Secret(secret))? {
             return refuse(RefusalKind::Precondition, format!("{} is bound by {users}; unbind it first, or use force", record.name));
         }
         release_secret(view, at, &record, Some(&mut trash))?;
@@ -63,17 +63,39 @@ pub(super) fn delete_secrets(
     Ok(ReplyBody::SecretsDeleted { job })
 }
 
-/// Describes what is bound to `target`, for the caller who wants to delete it. The first few are named, and the others counted.
-fn describe_bindings(view: &View<'_>, target: BoundTo) -> Option<String> {
+/// Destroys own secrets of one worker, and keeps no copies. A job removes all their values, because the command may be large already.
+pub(super) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, SecretRecord)>) -> Result<(), Halt> {
+    let Some(&(SecretRef { account, store, .. }, _)) = secrets.first() else { return Ok(()) };
+    let kind = JobKind::ClearSecrets { store, secrets: secrets.iter().map(|(at, _)| at.secret).collect() };
+    for (at, record) in secrets {
+        release_secret(view, at, &record, None)?;
+        view.put(TypedKey::Secret { store, secret: at.secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
+    }
+    let job = JobId::new(view.index);
+    view.put(TypedKey::Job { job }, &JobRecord { account, kind });
+    Ok(())
+}
+
+/// Describes what is bound to `target`, for the caller who wants to delete it. The first few are named, and the others counted. A replaced
+/// version of a worker counts only while it may answer requests.
+fn describe_bindings(view: &View<'_>, target: BoundTo) -> Result<Option<String>, Halt> {
     const NAMED_MAX: usize = 3;
-    let bound = view.state.bound_by(target);
+    let mut bound = Vec::new();
+    for (consumer, name) in view.state.bound_by(target) {
+        let remark = match view.state.replaced_version(&consumer)? {
+            None => String::new(),
+            Some(replaced) if replaced.is_drained(view.time) => continue,
+            Some(replaced) if replaced.stands_in => " (it answers because its successor does not start)".to_owned(),
+            Some(_) => format!(" (replaced: it lets go within {} s)", WORKER_DRAIN.as_secs()),
+        };
+        bound.push(format!("{consumer} as {name}{remark}"));
+    }
     let (named, others) = bound.split_at(bound.len().min(NAMED_MAX));
-    let named: Vec<String> = named.iter().map(|(consumer, name)| format!("{consumer} as {name}")).collect();
-    match (named.is_empty(), others.len()) {
+    Ok(match (named.is_empty(), others.len()) {
         (true, _) => None,
         (false, 0) => Some(named.join(", ")),
         (false, others) => Some(format!("{} and {others} more", named.join(", "))),
-    }
+    })
 }
 
 /// Runs the first step at once, and leaves a job if more is to be done.
@@ -152,10 +174,11 @@ fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: O
     let key = TypedKey::Secret { store, secret };
     let Some(record) = view.read::<SecretRecord>(key.clone())? else { return Ok(true) };
     let changes = record.versions.len() + 2;
-    if changes > *left {
+    // An own secret of a worker can have a few more values than a step has changes. It then gets a step of its own.
+    if changes > *left && *left < STEP_CHANGES_MAX {
         return Ok(false);
     }
-    *left -= changes;
+    *left = left.saturating_sub(changes);
     if !record.deleting {
         release_secret(view, SecretRef { account: record.account, store, secret }, &record, trash)?;
     }
@@ -168,7 +191,13 @@ fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: O
 
 /// Frees the name of a secret and its place in the quota, and removes its reminder and its readers. `trash` keeps a copy.
 fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, trash: Option<&mut Trash>) -> Result<(), Halt> {
-    view.update(TypedKey::Usage { account: record.account }, |usage: &mut UsageRecord| usage.secrets = usage.secrets.saturating_sub(1))?;
+    let (owner, usage) = (TypedKey::SecretOwner { secret: at.secret }, TypedKey::Usage { account: record.account });
+    // An own secret of a worker has no place in the quota.
+    if view.has(owner.clone()) {
+        view.delete(owner);
+    } else {
+        view.update(usage, |usage: &mut UsageRecord| usage.secrets = usage.secrets.saturating_sub(1))?;
+    }
     view.delete(TypedKey::SecretName { store: at.store, name: record.name.clone() });
     let reminder = reminders::take(view, at)?;
     readers::forget(view, at);

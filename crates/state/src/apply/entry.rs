@@ -16,15 +16,18 @@ const TEXT_BYTES_MAX: usize = 128;
 /// The level since which entries list rights.
 const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
 
-/// Builds the entry and moves the head of the audit chain. There is no entry for a tick or a report of reads that succeeds,
-/// because these change nothing that people manage.
+/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads or the retirement of a
+/// worker's versions that succeeds, because these change nothing that people manage.
 pub(super) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
     command: &Command,
     result: &Result<Reply, Refusal>,
 ) -> Result<Option<AuditEntry>, Halt> {
-    if matches!((&command.body, result), (CommandBody::Tick | CommandBody::NoteReads { .. }, Ok(_))) {
+    if matches!(
+        (&command.body, result),
+        (CommandBody::Tick | CommandBody::NoteReads { .. } | CommandBody::RetireWorkerVersions { .. }, Ok(_))
+    ) {
         return Ok(None);
     }
     let head: AuditHeadRecord = view.read(TypedKey::AuditHead)?.unwrap_or_default();
@@ -77,6 +80,9 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
 fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
     if let ReplyBody::ValuesSet { modified, .. } = reply.body {
         return modified;
+    }
+    if let CommandBody::ChangeWorker { upload, .. } = body {
+        return upload.written_secrets().next().is_some();
     }
     matches!(
         body,
@@ -181,6 +187,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::SetQuota { account, .. }
         | CommandBody::EditQuota { account, .. }
         | CommandBody::EditWorkerLimits { account, .. }
+        | CommandBody::EditScriptQuota { account, .. }
         | CommandBody::MintDek { account, .. } => AuditTarget { account: Some(*account), ..none },
         CommandBody::CreateStore { account, store, .. }
         | CommandBody::DeleteStore { account, store, .. }
@@ -230,7 +237,17 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::Unbind { consumer, name } => {
             AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), binding: Some(name.clone()), ..none }
         }
+        CommandBody::ChangeWorker { account, worker, upload } => AuditTarget {
+            account: Some(*account),
+            store: upload.written_secrets().next().map(|(store, _)| store),
+            secrets: upload.written_secrets().map(|(_, secret)| secret).collect(),
+            consumer: Some(ConsumerRef::worker(*account, worker)),
+            ..none
+        },
         CommandBody::UploadWorker { account, worker, .. }
+        | CommandBody::DeployKeepingSecrets { account, worker, .. }
+        | CommandBody::ConfigureWorker { account, worker, .. }
+        | CommandBody::RetireWorkerVersions { account, worker, .. }
         | CommandBody::DeployWorker { account, worker, .. }
         | CommandBody::DeleteWorker { account, worker }
         | CommandBody::EditWorker { account, worker, .. } => {

@@ -6,7 +6,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Stop, Verdict, View, operators, refuse, workers};
+use super::{Stop, Verdict, View, operators, refuse};
 use crate::{
     Command, CommandBody, CommandKind, GrantScope, Operation, Operator, Principal, RecordError, Refusal, RefusalKind, State, TokenHolder,
     record::RequestOwner,
@@ -134,9 +134,22 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Operation, Gr
     // A worker can read the secrets that it is bound to. So deploying it also needs the right to bind in each of their stores.
     let bind_in = |account: AccountId| move |store| (CommandKind::Bind.operation(), GrantScope::Store(account, store));
     Ok(match body {
-        CommandBody::UploadWorker { account, content, .. } => own.chain(workers::bound_stores(content).map(bind_in(*account))).collect(),
-        CommandBody::DeployWorker { account, worker, deployment } => {
-            let stores = workers::list_deployed_stores(view, workers::WorkerRef { account: *account, worker }, deployment)?;
+        CommandBody::UploadWorker { account, content, .. } => own.chain(content.bound_stores().map(bind_in(*account))).collect(),
+        CommandBody::ChangeWorker { account, worker, upload } => {
+            // If the version cannot be built, the handler refuses the command.
+            let newest = view.state.newest_worker_version(*account, worker)?;
+            let content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content));
+            let stores = content.iter().flat_map(|content| content.bound_stores());
+            // Setting an own secret needs the same right as setting any other.
+            let writes = upload.written_secrets().map(|(store, _)| (CommandKind::SetValue.operation(), GrantScope::Store(*account, store)));
+            own.chain(writes).chain(stores.map(bind_in(*account))).collect()
+        }
+        CommandBody::DeployWorker { account, worker, deployment } | CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
+            let mut stores = Vec::new();
+            for share in &deployment.shares {
+                let version = view.state.worker_version(*account, worker, share.version)?;
+                stores.extend(version.iter().flat_map(|version| version.content.bound_stores()));
+            }
             own.chain(stores.into_iter().map(bind_in(*account))).collect()
         }
         _ => own.collect(),
@@ -168,6 +181,9 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         | CommandBody::MintDek { account, .. }
         | CommandBody::UploadWorker { account, .. }
         | CommandBody::DeployWorker { account, .. }
+        | CommandBody::ChangeWorker { account, .. }
+        | CommandBody::DeployKeepingSecrets { account, .. }
+        | CommandBody::ConfigureWorker { account, .. }
         | CommandBody::DeleteWorker { account, .. }
         | CommandBody::EditWorker { account, .. } => GrantScope::Account(*account),
         CommandBody::CreateConsumer { consumer }

@@ -305,6 +305,9 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
     if to == readers::LEVEL {
         readers::begin_recording(view);
     }
+    if to == super::workers::LEVEL {
+        super::worker_uploads::migrate_workers(view)?;
+    }
     Ok(ReplyBody::LevelRaised)
 }
 

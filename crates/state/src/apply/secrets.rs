@@ -97,7 +97,7 @@ pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize
 }
 
 /// Creates a secret with its first version.
-fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSecret) -> Verdict<Version> {
+pub(super) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSecret) -> Verdict<Version> {
     let at = SecretRef { account, store, secret: item.id };
     check_scopes(view, item.scopes)?;
     let by_name = TypedKey::SecretName { store, name: item.name.clone() };
@@ -262,7 +262,7 @@ pub(super) fn set_value(
             record.candidate = Some(version);
         }
     }
-    prune_versions(view, at, &mut record);
+    prune_versions(view, at, &mut record)?;
     view.put(at.key(), &record);
     reminders::update_due_time(view, at, &record)?;
     Ok(version)
@@ -288,14 +288,20 @@ fn set_current(record: &mut SecretRecord, version: Version) {
     record.current = version;
 }
 
-/// While there are too many versions, drops the oldest one that no pointer names.
-fn prune_versions(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) {
-    while record.versions.len() > VERSIONS_MAX {
-        let pointed = [Some(record.current), record.previous, record.candidate];
-        let Some(oldest) = record.versions.iter().position(|entry| !pointed.contains(&Some(entry.version))) else { return };
+/// While there are too many versions, drops the oldest one that no pointer and no version of a worker names.
+fn prune_versions(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
+    if record.versions.len() <= VERSIONS_MAX {
+        return Ok(());
+    }
+    let mut needed = view.state.values_needed_by_worker(at.account, at.secret)?;
+    needed.extend([Some(record.current), record.previous, record.candidate].into_iter().flatten());
+    while record.versions.len() > VERSIONS_MAX
+        && let Some(oldest) = record.versions.iter().position(|entry| !needed.contains(&entry.version))
+    {
         let dropped = record.versions.remove(oldest);
         view.delete(TypedKey::Value { secret: at.secret, value: dropped.value_id });
     }
+    Ok(())
 }
 
 pub(super) fn duplicate(

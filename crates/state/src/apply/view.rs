@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use types::{
-    AccountId, FeatureLevel, LogIndex, NodeId, Position, ScopeSet, StoreId, UnixMillis,
+    AccountId, FeatureLevel, LogIndex, NodeId, Position, ScopeSet, SecretId, StoreId, UnixMillis,
     mutation::{self, Mutation},
 };
 
@@ -110,6 +110,12 @@ impl<'a> View<'a> {
             Some(record) if record.account == account && !record.deleting => Ok(record),
             _ => refuse(RefusalKind::NotFound, format!("no store {store}")),
         }
+    }
+
+    /// Finds a secret, unless it or its store is being deleted.
+    pub(super) fn live_secret(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, Halt> {
+        let has_store = self.read::<StoreRecord>(TypedKey::Store { store })?.is_some_and(|record| !record.deleting);
+        Ok(self.read::<SecretRecord>(TypedKey::Secret { store, secret })?.filter(|record| has_store && !record.deleting))
     }
 
     /// Finds a node, even if it was revoked.

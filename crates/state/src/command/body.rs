@@ -9,6 +9,7 @@ use types::{
     TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
+use super::{WorkerEdit, WorkerUpload};
 use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
     limits::Quota,
@@ -557,6 +558,16 @@ pub enum CommandBody {
     EditWorkerLimits { account: AccountId, edit: WorkerLimitsEdit },
     /// Gives secrets new values and creates others, all in one change set or not at all. Since feature level 8.
     SetValues { account: AccountId, store: StoreId, values: Vec<NewValue>, create: Vec<NewSecret>, new_dek: Option<NewDek> },
+    /// Adds a version of a worker that builds on its newest one. It may set own secrets, and deploy the version.
+    ChangeWorker { account: AccountId, worker: WorkerName, upload: Box<WorkerUpload> },
+    /// Does the same as `DeployWorker`, but is refused if it would undo a change of own secrets.
+    DeployKeepingSecrets { account: AccountId, worker: WorkerName, deployment: NewDeployment },
+    /// Changes how a worker is labelled and reached.
+    ConfigureWorker { account: AccountId, worker: WorkerName, edit: WorkerEdit },
+    /// Takes the identity from replaced versions of a worker, and notes which others still answer at some runner.
+    RetireWorkerVersions { account: AccountId, worker: WorkerName, retired: Vec<WorkerVersionId>, standing_in: Vec<WorkerVersionId> },
+    /// Does the same as `EditWorkerLimits`, and sets the most bytes of all scripts of the account.
+    EditScriptQuota { account: AccountId, edit: WorkerLimitsEdit, bytes: u64 },
 }
 
 impl fmt::Debug for CommandBody {

@@ -107,6 +107,11 @@ kinds! {
     EditWorker = 69, "edit-worker", level 7, needs DeployWorkers;
     EditWorkerLimits = 70, "edit-worker-limits", level 7, needs SetQuota;
     SetValues = 71, "set-values", level 8, needs ManageSecrets;
+    ChangeWorker = 72, "change-worker", level 8, needs DeployWorkers;
+    DeployKeepingSecrets = 73, "deploy-worker-keeping-secrets", level 8, needs DeployWorkers;
+    ConfigureWorker = 74, "configure-worker", level 8, needs DeployWorkers;
+    RetireWorkerVersions = 75, "retire-worker-versions", level 8, needs Housekeep;
+    EditScriptQuota = 76, "edit-script-quota", level 8, needs SetQuota;
 }
 
 impl CommandKind {
@@ -184,6 +189,11 @@ impl CommandBody {
             Self::EditWorker { .. } => CommandKind::EditWorker,
             Self::EditWorkerLimits { .. } => CommandKind::EditWorkerLimits,
             Self::SetValues { .. } => CommandKind::SetValues,
+            Self::ChangeWorker { .. } => CommandKind::ChangeWorker,
+            Self::DeployKeepingSecrets { .. } => CommandKind::DeployKeepingSecrets,
+            Self::ConfigureWorker { .. } => CommandKind::ConfigureWorker,
+            Self::RetireWorkerVersions { .. } => CommandKind::RetireWorkerVersions,
+            Self::EditScriptQuota { .. } => CommandKind::EditScriptQuota,
         }
     }
 }

@@ -144,10 +144,15 @@ impl TypedKey {
             Self::Generation { generation } => key.u32(generation.get()),
             Self::Node { node } | Self::Certified { node } => key.u64(node.get()),
             Self::KekEpoch { domain, epoch } | Self::EpochUses { domain, epoch } => key.name(domain.as_str()).name(None).u32(epoch.get()),
-            Self::Account { account } | Self::Quota { account } | Self::Usage { account } | Self::WorkerLimits { account } => {
-                key.put_bytes(account.as_bytes())
+            Self::Account { account }
+            | Self::Quota { account }
+            | Self::Usage { account }
+            | Self::WorkerLimits { account }
+            | Self::ScriptQuota { account } => key.put_bytes(account.as_bytes()),
+            Self::SecretOwner { secret } => key.put_bytes(secret.as_bytes()),
+            Self::Worker { account, worker } | Self::WorkerServing { account, worker } | Self::WorkerUsage { account, worker } => {
+                key.put_bytes(account.as_bytes()).name(worker.as_str())
             }
-            Self::Worker { account, worker } => key.put_bytes(account.as_bytes()).name(worker.as_str()),
             Self::WorkerVersion { account, worker, version } => {
                 key.put_bytes(account.as_bytes()).name(worker.as_str()).name(None).put_bytes(version.as_bytes())
             }
@@ -331,6 +336,10 @@ pub(super) fn decode(bytes: &[u8]) -> Result<TypedKey, KeyError> {
             worker: r.name("worker name")?,
             version: WorkerVersionId::from_bytes(r.take_bytes("version")?),
         },
+        Keyspace::WorkerServing => TypedKey::WorkerServing { account: r.account()?, worker: r.last_name("worker name")? },
+        Keyspace::WorkerUsage => TypedKey::WorkerUsage { account: r.account()?, worker: r.last_name("worker name")? },
+        Keyspace::SecretOwner => TypedKey::SecretOwner { secret: r.secret()? },
+        Keyspace::ScriptQuota => TypedKey::ScriptQuota { account: r.account()? },
         Keyspace::WorkerLimits => TypedKey::WorkerLimits { account: r.account()? },
         Keyspace::Generation => TypedKey::Generation { generation: Generation::new(r.u32("generation")?) },
         Keyspace::Trust => TypedKey::Trust,

@@ -12,7 +12,7 @@ use crate::{
     record::{
         AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, GenerationRecord, KekEpochRecord, KekState,
         NodeRecord, RecoveryRecord, SecretRecord, SettingsRecord, SignerSetRecord, StoreRecord, TrustRecord, ValueRecord, WorkerRecord,
-        WorkerVersionRecord,
+        WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -70,6 +70,17 @@ impl Propagated {
     /// The target of a consumer's binding.
     pub fn binding(&self, consumer: &ConsumerRef, name: &BindingName) -> Result<Option<BindingRecord>, RecordError> {
         self.read_key(&TypedKey::binding(consumer, name))
+    }
+
+    /// Returns how the worker with this record is reached, and which of its replaced versions may still answer.
+    pub fn worker_serving(
+        &self,
+        account: AccountId,
+        worker: &WorkerName,
+        record: &WorkerRecord,
+    ) -> Result<WorkerServingRecord, RecordError> {
+        let stored = self.read_key(&TypedKey::WorkerServing { account, worker: worker.clone() }.encode())?;
+        Ok(stored.unwrap_or_else(|| record.implied_serving()))
     }
 
     readers! {

@@ -3,12 +3,19 @@
 //! The scripts themselves are not in the state, because the state is held in memory and a record has at most 96 KiB. A version names its
 //! modules by hash and size. Control nodes keep the files, and each edge fetches those that it runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use types::{DeploymentId, Hash, PrincipalName, SecretId, SecretName, StoreId, UnixMillis, Version, WorkerName, WorkerVersionId};
 
-use crate::{format::stored, limits::WORKER_VERSION_BYTES_MAX};
+use crate::{
+    Refusal, RefusalKind,
+    format::stored,
+    limits::{WORKER_DRAIN, WORKER_VERSION_BYTES_MAX},
+};
+
+/// The name of the store that holds the own secrets of all workers of an account.
+pub const OWN_SECRETS_STORE: &str = "worker-secrets";
 
 /// A worker, stored under its account and name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +32,43 @@ pub struct WorkerRecord {
     pub deployments: Vec<Deployment>,
 }
 stored!(WorkerRecord, "a worker record");
+
+/// How a worker is reached, and which replaced versions may still answer. Since feature level 8; a worker without this record has
+/// [`WorkerRecord::implied_serving`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerServingRecord {
+    /// If this is set, only routes and service bindings reach the worker, and its name does not.
+    pub private: bool,
+    /// The last replaced comes first.
+    pub replaced: Vec<ReplacedVersion>,
+}
+stored!(WorkerServingRecord, "a record of how a worker serves");
+
+/// A version that has lost its share, and can still read its secrets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplacedVersion {
+    pub version: WorkerVersionId,
+    /// When it lost its share, in log time.
+    pub since: UnixMillis,
+    /// A runner has reported that this version answers, because its successor does not start.
+    pub stands_in: bool,
+}
+
+impl ReplacedVersion {
+    /// Returns whether it has answered its last request, as far as anybody knows.
+    pub fn is_drained(&self, now: UnixMillis) -> bool {
+        !self.stands_in && self.since.plus(WORKER_DRAIN) <= now
+    }
+}
+
+/// The bytes that the kept versions of a worker hold. Control only, since feature level 8.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerUsageRecord {
+    pub script_bytes: u64,
+    /// The sealed values of its own secrets.
+    pub secret_bytes: u64,
+}
+stored!(WorkerUsageRecord, "a record of what a worker holds");
 
 /// A decision about which versions answer requests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,6 +202,47 @@ pub enum WorkerTarget {
     },
     /// An object that tells the script its own version.
     VersionMetadata,
+    /// Another worker, which finds `props` in its `ctx.props`. Since feature level 8.
+    WorkerWithProps {
+        name: WorkerName,
+        entrypoint: Option<String>,
+        /// A value, written as JSON.
+        props: String,
+    },
+    /// An own secret whose name another binding has taken. The script cannot read it, and gets it back when that binding goes. Since
+    /// feature level 8.
+    HiddenSecret {
+        store: StoreId,
+        secret: SecretId,
+        version: Version,
+    },
+}
+
+/// The kinds of bindings that an upload can keep. They are stored by number, so new ones are only added at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BindingKind {
+    Secret,
+    OwnSecret,
+    Text,
+    Json,
+    Worker,
+    VersionMetadata,
+}
+
+impl BindingKind {
+    pub const ALL: [Self; 6] = [Self::Secret, Self::OwnSecret, Self::Text, Self::Json, Self::Worker, Self::VersionMetadata];
+
+    /// The type of such a binding in Cloudflare's API.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Secret => "secrets_store_secret",
+            Self::OwnSecret => "secret_text",
+            Self::Text => "plain_text",
+            Self::Json => "json",
+            Self::Worker => "service",
+            Self::VersionMetadata => "version_metadata",
+        }
+    }
 }
 
 /// The limits of an account for workers, if they differ from the default. Control only.
@@ -182,27 +267,74 @@ impl WorkerTarget {
     pub const fn secret(&self) -> Option<(StoreId, SecretId)> {
         match self {
             Self::Secret { store, secret, .. } | Self::OwnSecret { store, secret, .. } => Some((*store, *secret)),
-            Self::Text(_) | Self::Json(_) | Self::Worker { .. } | Self::VersionMetadata => None,
+            _ => None,
+        }
+    }
+
+    /// The value of an own secret, hidden or not.
+    pub const fn own_value(&self) -> Option<(StoreId, SecretId, Version)> {
+        match self {
+            Self::OwnSecret { store, secret, version } | Self::HiddenSecret { store, secret, version } => Some((*store, *secret, *version)),
+            _ => None,
+        }
+    }
+
+    pub const fn is_hidden(&self) -> bool {
+        matches!(self, Self::HiddenSecret { .. })
+    }
+
+    pub const fn kind(&self) -> BindingKind {
+        match self {
+            Self::Secret { .. } => BindingKind::Secret,
+            Self::OwnSecret { .. } | Self::HiddenSecret { .. } => BindingKind::OwnSecret,
+            Self::Text(_) => BindingKind::Text,
+            Self::Json(_) => BindingKind::Json,
+            Self::Worker { .. } | Self::WorkerWithProps { .. } => BindingKind::Worker,
+            Self::VersionMetadata => BindingKind::VersionMetadata,
         }
     }
 }
 
-impl WorkerRecord {
-    /// The versions that have an identity and can read their secrets. They belong to the newest deployment, or to the one before it,
-    /// because its last requests may still be under way.
-    pub fn running(&self) -> Vec<WorkerVersionId> {
-        let mut running: Vec<_> = self
-            .deployments
-            .iter()
-            .take(RUNNING_DEPLOYMENTS)
-            .flat_map(|deployment| &deployment.shares)
-            .map(|share| share.version)
-            .collect();
-        running.sort_unstable();
-        running.dedup();
-        running
+impl WorkerContent {
+    /// The own secrets by their names in `env`, with their values.
+    pub fn own_values(&self) -> impl Iterator<Item = (&str, (StoreId, SecretId, Version))> {
+        self.bindings.iter().filter_map(|binding| Some((binding.name.as_str(), binding.target.own_value()?)))
+    }
+
+    /// The stores whose secrets it binds. Deploying it needs the right to bind there. A worker's own secrets need no such right.
+    pub(crate) fn bound_stores(&self) -> impl Iterator<Item = StoreId> + '_ {
+        self.bindings.iter().filter_map(|binding| match binding.target {
+            WorkerTarget::Secret { store, .. } => Some(store),
+            _ => None,
+        })
     }
 }
 
-/// The number of newest deployments whose versions have an identity.
-const RUNNING_DEPLOYMENTS: usize = 2;
+impl WorkerRecord {
+    /// The versions of the newest deployment.
+    pub fn deployed(&self) -> impl Iterator<Item = WorkerVersionId> + '_ {
+        self.deployments.iter().take(1).flat_map(|deployment| &deployment.shares).map(|share| share.version)
+    }
+
+    /// The versions that have an identity and can read their secrets, sorted by id.
+    pub(crate) fn running(&self, serving: &WorkerServingRecord) -> BTreeSet<WorkerVersionId> {
+        self.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version)).collect()
+    }
+
+    /// Returns what holds below feature level 8: the worker is reached by its name, and the deployment before the newest still runs.
+    pub(crate) fn implied_serving(&self) -> WorkerServingRecord {
+        let [newest, before, ..] = &self.deployments[..] else { return WorkerServingRecord::default() };
+        let replaced = before.shares.iter().filter(|share| self.deployed().all(|version| version != share.version));
+        let replaced = replaced.map(|share| ReplacedVersion { version: share.version, since: newest.created, stands_in: false });
+        WorkerServingRecord { private: false, replaced: replaced.collect() }
+    }
+
+    /// Refuses to deploy a change of bindings if that would deploy other changes, too. A worker that was never deployed passes.
+    pub fn check_deployed_alone(&self, newest: WorkerVersionId) -> Result<(), Refusal> {
+        if self.deployed().all(|version| version == newest) {
+            return Ok(());
+        }
+        let message = "the newest version of this worker does not serve all traffic, and a new secret would deploy it: use `wrangler versions secret put`";
+        Err(Refusal::new(RefusalKind::NewestNotDeployed, message))
+    }
+}

@@ -221,6 +221,25 @@ impl Propagated {
         found.collect()
     }
 
+    /// The version of a worker that was uploaded last.
+    pub fn newest_worker_version(
+        &self,
+        account: AccountId,
+        worker: &WorkerName,
+    ) -> Result<Option<(WorkerVersionId, WorkerVersionRecord)>, RecordError> {
+        Ok(self.worker_versions(account, worker)?.into_iter().max_by_key(|(_, record)| record.number))
+    }
+
+    /// Lists the accounts that have workers.
+    pub fn accounts_with_workers(&self) -> BTreeSet<AccountId> {
+        let all = Prefix::keyspace(Keyspace::Worker);
+        let found = self.scan(&all).filter_map(|(key, _)| match key.decode() {
+            Ok(TypedKey::Worker { account, .. }) => Some(account),
+            _ => None,
+        });
+        found.collect()
+    }
+
     /// Lists the scripts that versions of workers name, of all accounts.
     pub fn worker_scripts(&self) -> Result<BTreeSet<Hash>, RecordError> {
         let mut named = BTreeSet::new();

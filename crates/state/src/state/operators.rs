@@ -8,7 +8,7 @@ use crate::{
     format::{self, Stored as _},
     limits::Limits,
     propagated::decode_content as decode,
-    record::{HoldingsRecord, LimitsRecord, MemberRecord, OperatorTokenRecord, TokenTermsRecord, WorkerLimitsRecord},
+    record::{HoldingsRecord, LimitsRecord, MemberRecord, OperatorTokenRecord, TokenTermsRecord},
 };
 
 /// An operator's token, even if it has expired, with the rights that it has by the roles as they are now.
@@ -156,11 +156,6 @@ impl State {
     /// The limits that were set for an account. With `None`, the defaults that were set for all accounts.
     pub fn limits_set(&self, account: Option<AccountId>) -> Result<LimitsRecord, RecordError> {
         Ok(self.read_control(TypedKey::Limits { account })?.unwrap_or_default())
-    }
-
-    /// Returns what an account may upload.
-    pub fn worker_limits(&self, account: AccountId) -> Result<WorkerLimitsRecord, RecordError> {
-        Ok(self.read_control(TypedKey::WorkerLimits { account })?.unwrap_or_default())
     }
 
     /// How much an account holds, for these limits.

@@ -135,6 +135,10 @@ prop_compose! {
             Keyspace::WorkerVersion => {
                 TypedKey::WorkerVersion { account, worker: "shop".parse().unwrap(), version: WorkerVersionId::from_bytes(two) }
             }
+            Keyspace::WorkerServing => TypedKey::WorkerServing { account, worker: "shop".parse().unwrap() },
+            Keyspace::WorkerUsage => TypedKey::WorkerUsage { account, worker: "shop".parse().unwrap() },
+            Keyspace::SecretOwner => TypedKey::SecretOwner { secret },
+            Keyspace::ScriptQuota => TypedKey::ScriptQuota { account },
             Keyspace::WorkerLimits => TypedKey::WorkerLimits { account },
         }
     }

@@ -9,22 +9,21 @@ mod arguments;
 mod entries;
 mod looks;
 mod values;
+mod workers;
 
 use std::{collections::BTreeMap, error::Error, fmt::Write as _};
 
 use goldenscript::{Command as Line, Runner};
 use state::{
-    Applied, ChangePhase, CommandBody, FormatError, JobId, KekStep, LimitsEdit, MemberChange, MemberNote, NewDeployment, NewEpoch,
-    NewJoinToken, NewSignerSet, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, Stage, WorkerLimitsEdit,
+    Applied, ChangePhase, CommandBody, FormatError, JobId, KekStep, LimitsEdit, MemberChange, MemberNote, NewEpoch, NewJoinToken,
+    NewSignerSet, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, Stage,
     limits::Quota,
-    record::{BoundTo, MemberKey, SetSignature, VersionShare, WrappedDek},
+    record::{BoundTo, MemberKey, SetSignature, WrappedDek},
 };
-use types::{AccountId, Comment, ConsumerKind, DeploymentId, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, ValueId, Version};
+use types::{AccountId, Comment, ConsumerKind, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, ValueId, Version};
 
 use self::{
-    arguments::{
-        Args, create_token_with, duration, enrol, grant, grants, member, role, rotate_authority, signer_set, upload_worker, worker_version,
-    },
+    arguments::{Args, create_token_with, duration, enrol, grant, grants, member, role, rotate_authority, signer_set},
     entries::shown_entry,
 };
 use super::world::{
@@ -75,6 +74,7 @@ scripts! {
     store_scopes;
     readers;
     workers;
+    worker_changes;
 }
 
 struct Script {
@@ -413,26 +413,7 @@ impl Script {
                 let name = args.next()?;
                 CommandBody::RecoverAccess { token: token(&name), hash: hash(&name), expires: args.time("expires", now)?.ok_or("no end")? }
             }
-            "upload-worker" => upload_worker(args)?,
-            "deploy-worker" => {
-                let (account, worker, id) = (args.account()?, args.parse()?, DeploymentId::from_bytes(id(&args.next()?)));
-                let share = |text: &String| -> Result<VersionShare, Failure> {
-                    let (version, basis_points) = text.split_once(':').ok_or("a share is VERSION:BASIS_POINTS")?;
-                    Ok(VersionShare { version: worker_version(version), basis_points: basis_points.parse()? })
-                };
-                let shares = args.rest().iter().map(share).collect::<Result<_, _>>()?;
-                CommandBody::DeployWorker { account, worker, deployment: NewDeployment { id, message: String::new(), shares } }
-            }
-            "delete-worker" => CommandBody::DeleteWorker { account: args.account()?, worker: args.parse()? },
-            "edit-worker" => {
-                let (account, worker) = (args.account()?, args.parse()?);
-                let mut list = |key: &str| args.key(key).map(|text| text.split(',').map(str::to_owned).collect::<Vec<_>>());
-                CommandBody::EditWorker { account, worker, tags: list("tags"), routes: list("routes") }
-            }
-            "limit-workers" => {
-                let (account, versions) = (args.account()?, args.number("versions")?.map(|n| n as u32));
-                CommandBody::EditWorkerLimits { account, edit: WorkerLimitsEdit { version_bytes: args.number("bytes")?, versions } }
-            }
+            name if name.contains("-worker") => self.worker_body(name, args)?,
             "raise-level" => CommandBody::RaiseFeatureLevel { to: types::FeatureLevel::new(args.parse()?) },
             "tick" => CommandBody::Tick,
             "step" => CommandBody::Step { job: JobId::new(LogIndex::new(args.parse()?)) },

@@ -155,7 +155,14 @@ fn workers() -> Vec<Route> {
             |_| json!({ "secrets": { "OWN": { "text": "v" } } }),
         )),
         route("PUT", "/accounts/{account_id}/workers/scripts/{worker}", script),
+        read("/accounts/{account_id}/workers/scripts"),
+        read("/accounts/{account_id}/workers/scripts/{worker}"),
+        Route { fresh: Fresh::Worker, ..route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}", nothing) },
         read("/accounts/{account_id}/workers/scripts/{worker}/content/v2"),
+        Route { fresh: Fresh::Binding, ..read("/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}") },
+        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", nothing),
+        read("/accounts/{account_id}/workers/scripts/{worker}/schedules"),
+        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/schedules", |_| json!([])),
         read("/accounts/{account_id}/workers/scripts/{worker}/settings"),
         secret(route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/settings", |_| {
             parts(&[("settings", "application/json", r#"{"bindings":[{"name":"OWN","text":"v"}]}"#)])

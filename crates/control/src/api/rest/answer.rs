@@ -92,6 +92,19 @@ impl<T> Answer<T> {
     }
 }
 
+impl<T> Answer<T> {
+    /// Shows a short list that is in memory: all of it, or the page that `query` names. `show` puts the entries into the result.
+    pub(super) fn from_list<E>(query: &Query, all: Vec<E>, show: impl FnOnce(Vec<E>) -> T) -> Self {
+        let total_count = all.len() as u64;
+        let per_page = if query.get("per_page").is_some() { query.per_page } else { total_count.max(query.per_page) };
+        let skip = usize::try_from((query.page - 1).saturating_mul(per_page)).unwrap_or(usize::MAX);
+        let items: Vec<E> = all.into_iter().skip(skip).take(per_page as usize).collect();
+        let info =
+            ResultInfo { page: query.page, per_page, count: items.len() as u64, total_count, total_pages: total_count.div_ceil(per_page) };
+        Self { info: Some(info), ..Self::new(show(items)) }
+    }
+}
+
 impl<T> Answer<Vec<T>> {
     /// Shows the page of a list that `query` asked for.
     pub(super) fn from_page<E>(query: &Query, CountedPage { items, total }: CountedPage<E>, show: impl Fn(E) -> T) -> Self {
@@ -129,6 +142,10 @@ impl Failure {
         Self { error, said, status }
     }
 
+    pub(super) fn kind(&self) -> wire::ErrorKind {
+        self.error.kind
+    }
+
     /// A route has this path, but not for this method.
     pub(super) fn no_method(method: &Method) -> Self {
         let message = format!("{method} is not supported on this path: docs/rest.md lists the methods");
@@ -164,7 +181,7 @@ impl From<wire::parse::FieldError> for Failure {
 impl IntoResponse for Failure {
     fn into_response(self) -> Response<Body> {
         let retry_after = codes::retry_after(&self.error, self.status.as_u16());
-        let envelope = Envelope { success: false, errors: vec![self.said], messages: Vec::new(), result: (), result_info: None };
+        let envelope = Envelope { success: false, errors: self.said.into_list(), messages: Vec::new(), result: (), result_info: None };
         let mut response = respond(self.status, &envelope);
         let headers = response.headers_mut();
         if let Some(seconds) = retry_after {

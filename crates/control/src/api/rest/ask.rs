@@ -3,7 +3,7 @@
 use crate::{
     api::{
         call::Call,
-        door,
+        door, large,
         run::{Change, run_change, run_read},
     },
     cluster::scripts,
@@ -11,17 +11,25 @@ use crate::{
     operations::{
         lists::Window,
         retries::{self, CountedRequest, Effect},
+        workers,
     },
 };
 use std::{future::Future, sync::Arc};
 
-use axum::extract::{FromRequest, FromRequestParts, RawPathParams, Request};
+use axum::{
+    body::{Body, HttpBody},
+    extract::{FromRequest, FromRequestParts, RawPathParams, Request},
+};
 use prost::Message;
 use runtime::listen::Peer;
+use tokio::sync::OwnedSemaphorePermit;
 use wire::{ErrorKind, PublicError, REQUEST_BYTES_MAX, v1};
 use zeroize::Zeroizing;
 
 use super::{answer::Failure, body, headers::RetryHeaders, query::Query};
+
+/// An upload of up to this size does not wait for a turn.
+const SMALL_UPLOAD_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct Ask {
     pub(super) core: Arc<Core>,
@@ -49,7 +57,6 @@ impl Ask {
     {
         if let Some(id) = self.retry.id {
             *message.request_id() = id.to_string();
-            self.retry.advance_id();
         }
         let call = self.call.clone();
         run_change(&self.core, operation, call, message, run).await.map_err(|mut error| {
@@ -132,6 +139,41 @@ impl FromRequest<Arc<Core>> for Ask {
     type Rejection = Failure;
 
     async fn from_request(request: Request, core: &Arc<Core>) -> Result<Self, Failure> {
+        let (mut ask, sent) = Self::read_head(request, core).await?;
+        ask.read_body(sent, REQUEST_BYTES_MAX).await?;
+        Ok(ask)
+    }
+}
+
+/// The upload of a script. Its body may be large, so it is read only when the sender is known to be allowed to deploy.
+pub(super) struct LargeAsk {
+    pub(super) ask: Ask,
+    _turn: Option<OwnedSemaphorePermit>,
+}
+
+impl FromRequest<Arc<Core>> for LargeAsk {
+    type Rejection = Failure;
+
+    async fn from_request(request: Request, core: &Arc<Core>) -> Result<Self, Failure> {
+        let (mut ask, sent) = Ask::read_head(request, core).await?;
+        let is_small = sent.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_UPLOAD_BYTES_MAX);
+        let admit = async {
+            ask.read("workers.admit", ask.param("account_id"), workers::check_deployer).await?;
+            Ok(if is_small { None } else { Some(large::wait_for_turn(core).await?) })
+        };
+        match admit.await {
+            Ok(turn) => ask.read_body(sent, scripts::MESSAGE_BYTES_MAX).await.map(|()| Self { ask, _turn: turn }),
+            Err(refusal) => {
+                body::discard_large(core, sent).await;
+                Err(refusal)
+            }
+        }
+    }
+}
+
+impl Ask {
+    /// Identifies the sender, and returns the body unread.
+    async fn read_head(request: Request, core: &Arc<Core>) -> Result<(Self, Body), Failure> {
         let (mut parts, sent) = request.into_parts();
         let call = parts.extensions.get::<Call>().cloned().ok_or_else(|| Failure::no_route(parts.uri.path()))?;
         let label = call.origin.request.clone();
@@ -148,9 +190,11 @@ impl FromRequest<Arc<Core>> for Ask {
         let query = Query::from_text(parts.uri.query().unwrap_or_default()).map_err(labelled)?;
         let retry = RetryHeaders::from_headers(&parts.headers).map_err(labelled)?;
         let content_type = parts.headers.get("content-type").and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_owned();
-        // Only uploads of scripts come in parts.
-        let most = if content_type.starts_with("multipart/") { scripts::MESSAGE_BYTES_MAX } else { REQUEST_BYTES_MAX };
-        let body = body::read(core, sent, most).await.map_err(labelled)?;
-        Ok(Self { core: core.clone(), call, query, body, retry, params, content_type })
+        Ok((Self { core: core.clone(), call, query, body: Zeroizing::default(), retry, params, content_type }, sent))
+    }
+
+    async fn read_body(&mut self, sent: Body, most: usize) -> Result<(), Failure> {
+        self.body = body::read(&self.core, sent, most).await.map_err(|error| error.with_request_id(self.call.origin.request.clone()))?;
+        Ok(())
     }
 }

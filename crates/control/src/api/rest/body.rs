@@ -48,6 +48,11 @@ pub(super) async fn discard(core: &Core, mut body: Body) {
     timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, PASSED_MAX)).await;
 }
 
+/// Discards the body of an upload that is refused. Its sender is known.
+pub(super) async fn discard_large(core: &Core, mut body: Body) {
+    timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, DROPPED_MAX)).await;
+}
+
 /// Reads on without keeping anything. Many clients report a broken connection if the answer comes while they still send.
 async fn drop_rest(body: &mut Body, most: usize) {
     let mut left = most;

@@ -2,6 +2,7 @@
 //! stands beside them.
 
 use serde::Serialize;
+use state::RefusalKind;
 use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError};
 
@@ -32,6 +33,14 @@ impl Said {
     pub(super) fn new(code: u32, message: String, detail: &str) -> Self {
         let error_chain = if message == detail { Vec::new() } else { vec![Detail { code, message: detail.to_owned() }] };
         Self { code, message, error_chain }
+    }
+
+    /// Returns the errors of an answer. That is one, except that each binding which cannot be inherited gets its own.
+    pub(super) fn into_list(self) -> Vec<Self> {
+        if self.code != NOTHING_TO_INHERIT {
+            return vec![self];
+        }
+        self.message.lines().map(|line| Self::new(self.code, line.to_owned(), line)).collect()
     }
 }
 
@@ -81,20 +90,34 @@ pub(super) fn no_method() -> RestCode {
     RestCode::new(405, 10405, "Method not allowed")
 }
 
+/// Wrangler has advice of its own for these refusals. Each row has the status and the code.
+const WORKER_CODES: [(RefusalKind, u16, u32); 5] = [
+    (RefusalKind::BindingTaken, 400, 10053),
+    (RefusalKind::NoOwnSecret, 404, 10056),
+    (RefusalKind::NothingToInherit, 400, NOTHING_TO_INHERIT),
+    (RefusalKind::NewestNotDeployed, 400, 10215),
+    (RefusalKind::SecretsChanged, 400, 10220),
+];
+const NOTHING_TO_INHERIT: u32 = 10057;
+
 /// Looks up how an error of `operation` is reported.
 pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     use ErrorKind as K;
     let field = error.subject.rsplit('.').next().unwrap_or_default();
     let of_store = operation == "stores.create";
     let of_bind = operation == "bindings.bind";
+    let of_workers = operation.starts_with("workers.");
     let of_secrets = matches!(operation, "secrets.create" | "secrets.duplicate");
     let may_be_hidden = error.kind == K::NotFound && error.message.ends_with(OR_HIDDEN);
     let empty = error.message.ends_with("is empty") || error.message.ends_with("is missing");
     match (error.kind, field) {
+        (_, reason) if of_workers && let Some((_, status, code)) = WORKER_CODES.into_iter().find(|(kind, ..)| kind.name() == reason) => {
+            RestCode::new(status, code, error.message.clone())
+        }
         // Wrangler knows these two codes. It prints the message of the second one as it is.
         (K::NotFound, "worker") => RestCode::new(404, 10007, error.message.clone()),
         (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed | K::InvalidArgument | K::QuotaExceeded | K::Unsupported, _)
-            if operation.starts_with("workers.") && field != "account" =>
+            if of_workers && field != "account" =>
         {
             RestCode::new(400, 10021, error.message.clone())
         }

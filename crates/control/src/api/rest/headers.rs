@@ -29,11 +29,6 @@ impl RetryHeaders {
         let count = headers.get("x-stainless-retry-count").and_then(|count| count.to_str().ok()?.parse().ok());
         Ok(Self { id: id.transpose()?, count })
     }
-
-    /// Moves on to the id for the next change of the same request. An id stands for one command, and a repetition gets the same ids again.
-    pub(super) fn advance_id(&mut self) {
-        self.id = self.id.map(|id| derive_id(&[b"next", id.as_bytes()]));
-    }
 }
 
 /// Derives an id from `parts`. Each part is hashed with its length, so that the same bytes, divided differently, give another id.

@@ -3,6 +3,7 @@
 //! They follow what wrangler 4 sends and reads. Each of them calls an operation of `operations::workers`; what Cinnabar does not have is answered as
 //! empty, or refused with a text that wrangler prints.
 
+mod bindings;
 mod parts;
 mod secrets;
 mod triggers;
@@ -20,6 +21,7 @@ use utoipa::{
 use utoipa_axum::{router::OpenApiRouter, routes};
 use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
+use self::bindings::render_bindings;
 use super::{
     answer::{Answer, Envelope, Failure, Nothing},
     ask::Ask,
@@ -45,7 +47,8 @@ pub(super) fn build_routes() -> OpenApiRouter<Arc<Core>> {
         .routes(routes!(show_service, delete))
         .routes(routes!(triggers::show_worker))
         .routes(routes!(secrets::patch_latest))
-        .routes(routes!(upload::upload))
+        .routes(routes!(list_scripts))
+        .routes(routes!(upload::download, upload::upload, delete_by_name))
         .routes(routes!(upload::content))
         .routes(routes!(settings, secrets::edit_bindings))
         .routes(routes!(script_settings, edit_settings))
@@ -53,9 +56,10 @@ pub(super) fn build_routes() -> OpenApiRouter<Arc<Core>> {
         .routes(routes!(show_version))
         .routes(routes!(list_deployments, deploy))
         .routes(routes!(secrets::list_secrets, secrets::put_secret))
-        .routes(routes!(secrets::delete_secret))
+        .routes(routes!(secrets::show_secret, secrets::delete_secret))
         .routes(routes!(secrets::change_secrets))
-        .routes(routes!(triggers::show_subdomain, triggers::enable_subdomain))
+        .routes(routes!(triggers::show_subdomain, triggers::enable_subdomain, triggers::disable_subdomain))
+        .routes(routes!(triggers::list_schedules, triggers::set_schedules))
         .routes(routes!(triggers::account_subdomain))
         .routes(routes!(triggers::routes))
         .routes(routes!(triggers::domains))
@@ -75,6 +79,11 @@ fn answer(value: Value) -> Answer<Free> {
     Answer::new(Free(value))
 }
 
+/// Answers with the page of a list that the query names. `wrap` puts the entries into the result.
+fn answer_list(ask: &Ask, all: impl IntoIterator<Item = Value>, wrap: impl FnOnce(Vec<Value>) -> Value) -> Answer<Free> {
+    Answer::from_list(&ask.query, all.into_iter().collect(), |items| Free(wrap(items)))
+}
+
 fn worker_in_path(ask: &Ask) -> v1::WorkerRef {
     v1::WorkerRef { account: ask.param("account_id"), name: ask.param("worker") }
 }
@@ -83,9 +92,37 @@ async fn read_worker(ask: &Ask) -> Result<v1::Worker, Failure> {
     ask.read("workers.show", v1::ShowWorkerRequest { worker: Some(worker_in_path(ask)) }, workers::show).await
 }
 
+async fn read_newest_script(ask: &Ask) -> Result<v1::WorkerScript, Failure> {
+    Ok(read_versions(ask).await?.into_iter().next().and_then(|version| version.script).unwrap_or_default())
+}
+
 async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
     let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(ask)) };
     Ok(ask.read("workers.versions", wanted, workers::versions).await?.versions)
+}
+
+/// Lists the workers of an account.
+#[utoipa::path(
+    get, path = "/accounts/{account_id}/workers/scripts", tag = "workers",
+    responses((status = 200, body = Envelope<Free>)),
+)]
+async fn list_scripts(ask: Ask) -> JsonResult {
+    let wanted = v1::ListWorkersRequest { account: ask.param("account_id") };
+    let workers = ask.read("workers.list", wanted, workers::list).await?.workers;
+    let render = |worker: v1::Worker| {
+        let modified_ms = worker.deployments.first().map_or(worker.created_ms, |deployment| deployment.created_ms);
+        let routes = worker.routes.iter().map(|route| json!({ "id": route, "pattern": route, "script": worker.name }));
+        json!({
+            "id": worker.name,
+            "tag": worker.name,
+            "tags": worker.tags,
+            "created_on": time(worker.created_ms),
+            "modified_on": time(modified_ms),
+            "has_modules": true,
+            "routes": routes.collect::<Vec<_>>(),
+        })
+    };
+    Ok(answer_list(&ask, workers.into_iter().map(render), Value::from))
 }
 
 /// Shows whether a worker exists, as wrangler asks before each deploy.
@@ -99,7 +136,7 @@ async fn show_service(ask: Ask) -> JsonResult {
     Ok(answer(json!({ "default_environment": { "environment": "production", "script": script } })))
 }
 
-/// Deletes a worker with all its versions.
+/// Deletes a worker with all its versions and its own secrets.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/workers/services/{worker}", tag = "workers",
     responses((status = 200, body = Envelope<Nothing>)),
@@ -110,14 +147,22 @@ async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }
 
+/// Deletes a worker with all its versions and its own secrets. Cloudflare's libraries use this path, and wrangler the other one.
+#[utoipa::path(
+    delete, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
+    responses((status = 200, body = Envelope<Nothing>)),
+)]
+async fn delete_by_name(ask: Ask) -> Result<Answer<Nothing>, Failure> {
+    delete(ask).await
+}
+
 /// Shows the bindings of the newest version.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/settings", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn settings(ask: Ask) -> JsonResult {
-    let (worker, versions) = (read_worker(&ask).await?, read_versions(&ask).await?);
-    let script = versions.into_iter().next().and_then(|version| version.script).unwrap_or_default();
+    let (worker, script) = (read_worker(&ask).await?, read_newest_script(&ask).await?);
     Ok(answer(json!({
         "bindings": render_bindings(&script),
         "compatibility_date": script.compatibility_date,
@@ -163,7 +208,7 @@ async fn edit_settings(mut ask: Ask) -> JsonResult {
 )]
 async fn list_versions(ask: Ask) -> JsonResult {
     let versions = read_versions(&ask).await?;
-    Ok(answer(json!({ "items": versions.iter().map(render_version).collect::<Vec<_>>() })))
+    Ok(answer_list(&ask, versions.iter().map(render_version), |items| json!({ "items": items })))
 }
 
 /// Shows a version.
@@ -206,28 +251,6 @@ fn render_version(version: &v1::WorkerVersion) -> Value {
     })
 }
 
-/// Lists the bindings in `env`, as wrangler shows them. This never includes values of secrets.
-fn render_bindings(script: &v1::WorkerScript) -> Vec<Value> {
-    use v1::worker_binding::Target;
-    let shown = |binding: &v1::WorkerBinding| {
-        let name = &binding.name;
-        match &binding.target {
-            Some(Target::Secret(secret)) => {
-                json!({ "name": name, "type": "secrets_store_secret", "store_id": secret.store, "secret_name": secret.secret })
-            }
-            Some(Target::OwnSecret(_)) => json!({ "name": name, "type": "secret_text" }),
-            Some(Target::Text(text)) => json!({ "name": name, "type": "plain_text", "text": text }),
-            Some(Target::Json(text)) => {
-                json!({ "name": name, "type": "json", "json": serde_json::from_str::<Value>(text).unwrap_or_default() })
-            }
-            Some(Target::Worker(other)) => json!({ "name": name, "type": "service", "service": other.name, "environment": "production" }),
-            Some(Target::VersionMetadata(_)) => json!({ "name": name, "type": "version_metadata" }),
-            Some(Target::Inherited(_)) | None => json!({ "name": name, "type": "inherit" }),
-        }
-    };
-    script.bindings.iter().map(shown).collect()
-}
-
 /// Lists the deployments of a worker, the newest first. It says which versions answer requests.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/deployments", tag = "workers",
@@ -235,7 +258,7 @@ fn render_bindings(script: &v1::WorkerScript) -> Vec<Value> {
 )]
 async fn list_deployments(ask: Ask) -> JsonResult {
     let worker = read_worker(&ask).await?;
-    Ok(answer(json!({ "deployments": worker.deployments.iter().map(render_deployment).collect::<Vec<_>>() })))
+    Ok(answer_list(&ask, worker.deployments.iter().map(render_deployment), |items| json!({ "deployments": items })))
 }
 
 fn render_deployment(deployment: &v1::WorkerDeployment) -> Value {
@@ -276,6 +299,7 @@ pub(super) struct NewShare {
 /// Decides which versions answer requests from now on.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/deployments", tag = "workers",
+    params(("force" = Option<bool>, Query, description = "Deploy an older version even if own secrets have changed since")),
     request_body = NewDeployment,
     responses((status = 200, body = Envelope<Free>)),
 )]
@@ -292,26 +316,15 @@ async fn deploy(mut ask: Ask) -> JsonResult {
     };
     let shares = versions.into_iter().map(share).collect::<Result<Vec<_>, FieldError>>()?;
     let message = annotations.get("workers/message").cloned().flatten().unwrap_or_default();
-    let deployed = deploy_shares(&mut ask, shares, message).await?;
+    let (worker, force) = (Some(worker_in_path(&ask)), ask.query.flag("force")?);
+    let message = v1::DeployWorkerRequest { worker, shares, message, force, ..Default::default() };
+    let deployed = ask.change("workers.deploy", message, workers::deploy).await?;
     Ok(answer(render_deployment(&deployed.deployment.unwrap_or_default())).with_receipt(deployed.receipt))
 }
 
-async fn upload_version(ask: &mut Ask, message: v1::UploadWorkerRequest) -> Result<v1::WorkerVersion, Failure> {
+/// Uploads a version, and returns it with the receipt.
+async fn upload_version(ask: &mut Ask, message: v1::UploadWorkerRequest) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
+    let message = v1::UploadWorkerRequest { worker: Some(worker_in_path(ask)), ..message };
     let reply = ask.change("workers.upload", message, workers::upload).await?;
-    match reply.version {
-        Some(uploaded) => Ok(uploaded),
-        // The upload was answered before, under the same request id.
-        None => Ok(read_versions(ask).await?.into_iter().next().unwrap_or_default()),
-    }
-}
-
-async fn deploy_shares(ask: &mut Ask, shares: Vec<v1::WorkerShare>, message: String) -> Result<v1::DeployWorkerReply, Failure> {
-    let message = v1::DeployWorkerRequest { worker: Some(worker_in_path(ask)), shares, message, ..Default::default() };
-    ask.change("workers.deploy", message, workers::deploy).await
-}
-
-/// Lets one version answer all requests.
-async fn deploy_alone(ask: &mut Ask, version: &v1::WorkerVersion) -> Result<v1::DeployWorkerReply, Failure> {
-    let share = v1::WorkerShare { version_id: version.id.clone(), basis_points: 10_000 };
-    deploy_shares(ask, vec![share], String::new()).await
+    Ok((reply.version.unwrap_or_default(), reply.receipt))
 }

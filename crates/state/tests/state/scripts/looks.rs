@@ -63,6 +63,7 @@ impl Script {
                     }
                 }
             }
+            "serving" => self.show_serving(args)?,
             "worker" => {
                 let (account, worker) = (args.account()?, args.parse()?);
                 let Some(record) = state.worker(account, &worker)? else { return Ok(Some("none".into())) };

@@ -5,6 +5,9 @@ use bytes::Bytes;
 use futures::stream;
 use http::{HeaderName, HeaderValue, Response, header};
 use multer::Multipart;
+use serde::de::DeserializeOwned;
+use state::limits::WORKER_MODULES_MAX;
+use wire::{ErrorKind, PublicError};
 
 use crate::api::rest::{answer::Failure, ask::Ask, body};
 
@@ -13,31 +16,49 @@ const BOUNDARY: &str = "cinnabar-5f1d0e7bb5c44a2f9c8e2f1f6f0a7d35";
 /// Names the part of an answer that is the main module.
 const ENTRYPOINT: HeaderName = HeaderName::from_static("cf-entrypoint");
 
+/// Each module may come with a source map.
+const PARTS_MAX: usize = 2 * WORKER_MODULES_MAX;
+/// Parsed JSON takes up to forty times its size in memory, so the part with the settings has a limit of its own.
+const HEAD_BYTES_MAX: usize = 1 << 20;
+
 pub(super) struct Part {
     pub(super) name: String,
+    /// The name of its file. It may be empty.
+    pub(super) file_name: String,
     pub(super) content_type: String,
     pub(super) content: Bytes,
 }
 
-/// Reads the parts of a request.
-pub(super) async fn read(ask: &Ask) -> Result<Vec<Part>, Failure> {
+/// Reads the parts of a request, and takes its body for that. Returns the part that has the name `head` as JSON, and the others.
+pub(super) async fn read<T: DeserializeOwned>(ask: &mut Ask, head: &str) -> Result<(T, Vec<Part>), Failure> {
     let broken = |error: multer::Error| Failure::from(body::malformed(error));
+    let too_large = |message: String| Failure::from(PublicError::new(ErrorKind::TooLarge, message));
     let boundary = multer::parse_boundary(&ask.content_type).map_err(broken)?;
-    let content = Bytes::copy_from_slice(&ask.body);
+    let content = Bytes::from_owner(std::mem::take(&mut ask.body));
     let mut fields = Multipart::new(stream::once(std::future::ready(Ok::<_, std::convert::Infallible>(content))), boundary);
-    let mut parts = Vec::new();
+    let (mut parsed, mut parts) = (None, Vec::new());
     while let Some(field) = fields.next_field().await.map_err(broken)? {
+        if field.index() > PARTS_MAX {
+            return Err(too_large(format!("the script has too many modules; at most {WORKER_MODULES_MAX} are allowed")));
+        }
         let content_type = field.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default().to_owned();
-        let name = field.name().unwrap_or_default().to_owned();
-        parts.push(Part { name, content_type, content: field.bytes().await.map_err(broken)? });
+        let [name, file_name] = [field.name(), field.file_name()].map(|name| name.unwrap_or_default().to_owned());
+        let content = field.bytes().await.map_err(broken)?;
+        if name != head {
+            parts.push(Part { name, file_name, content_type, content });
+        } else if content.len() > HEAD_BYTES_MAX {
+            return Err(too_large(format!("the part `{head}` has {} bytes; at most {HEAD_BYTES_MAX} are allowed", content.len())));
+        } else {
+            parsed = Some(body::json(&content)?);
+        }
     }
-    Ok(parts)
+    Ok((parsed.ok_or_else(|| body::malformed(format_args!("the part `{head}` is missing")))?, parts))
 }
 
 /// Answers with parts, one of which is the main module.
 pub(super) fn answer(main: &str, parts: &[Part]) -> Response<Body> {
     let mut body = Vec::new();
-    for Part { name, content_type, content } in parts {
+    for Part { name, content_type, content, .. } in parts {
         // Escape the name as browsers do.
         let name = name.replace('"', "%22").replace('\r', "%0D").replace('\n', "%0A");
         body.extend_from_slice(

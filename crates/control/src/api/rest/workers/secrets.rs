@@ -3,22 +3,27 @@
 //! Each of them is a secret in the store `worker-secrets`, sealed like any other. A version of the worker names a version of the value, so going back
 //! to an older version of the worker brings back its secrets, too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
+use state::{RefusalKind, record::BindingKind};
 use types::uuid_of;
 use utoipa::ToSchema;
-use wire::v1::{self, worker_binding::Target};
+use wire::{
+    ErrorKind, PublicError,
+    v1::{self, worker_binding::Target},
+};
 
-use super::{JsonResult, answer, deploy_alone, parts, read_versions, read_worker, render_bindings, upload_version, worker_in_path};
-use crate::{
-    api::rest::{
-        answer::{Envelope, Failure},
-        ask::Ask,
-        body,
-    },
-    operations::workers,
+use super::{
+    JsonResult, answer, answer_list,
+    bindings::{Binding, render_bindings, render_own_secret},
+    parts, read_newest_script, upload_version,
+};
+use crate::api::rest::{
+    answer::{Envelope, Failure},
+    ask::Ask,
+    body,
 };
 
 /// A secret of a worker.
@@ -28,7 +33,6 @@ pub(super) struct OwnSecret {
     #[serde(default)]
     name: String,
     /// The value.
-    #[serde(default)]
     #[schema(format = Password)]
     text: String,
 }
@@ -48,15 +52,7 @@ pub(super) struct Changes {
 /// The part `settings` of an edit.
 #[derive(Deserialize)]
 struct Settings {
-    bindings: Vec<KnownBinding>,
-}
-
-/// A binding that stays, or a secret with its new value.
-#[derive(Deserialize)]
-struct KnownBinding {
-    name: String,
-    #[serde(default)]
-    text: Option<String>,
+    bindings: Vec<Binding>,
 }
 
 /// Lists the names of a worker's own secrets.
@@ -65,9 +61,29 @@ struct KnownBinding {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn list_secrets(ask: Ask) -> JsonResult {
-    let newest = read_versions(&ask).await?.into_iter().next().and_then(|version| version.script).unwrap_or_default();
-    let own = render_bindings(&newest).into_iter().filter(|binding| binding["type"] == "secret_text");
-    Ok(answer(own.collect::<Vec<_>>().into()))
+    Ok(answer_list(&ask, read_secret_names(&ask).await?.iter().map(|name| render_own_secret(name)), Value::from))
+}
+
+/// Shows the name and the type of an own secret.
+#[utoipa::path(
+    get, path = "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", tag = "workers",
+    params(("name" = String, Path, description = "The name of the secret in `env`")),
+    responses((status = 200, body = Envelope<super::Free>)),
+)]
+pub(super) async fn show_secret(ask: Ask) -> JsonResult {
+    let name = ask.param("name");
+    if read_secret_names(&ask).await?.contains(&name) {
+        return Ok(answer(render_own_secret(&name)));
+    }
+    let error = PublicError::new(ErrorKind::NotFound, "the worker has no secret of its own with this name");
+    Err(Failure::for_operation("workers.versions", error.with_subject(RefusalKind::NoOwnSecret.name())))
+}
+
+/// Returns the names of the newest version's own secrets, including those that another binding hides.
+async fn read_secret_names(ask: &Ask) -> Result<BTreeSet<String>, Failure> {
+    let script = read_newest_script(ask).await?;
+    let own = script.bindings.into_iter().filter(|binding| matches!(binding.target, Some(Target::OwnSecret(_))));
+    Ok(own.map(|binding| binding.name).chain(script.hidden_own_secrets).collect())
 }
 
 /// Sets a secret, and deploys a version of the worker that has it.
@@ -78,10 +94,10 @@ pub(super) async fn list_secrets(ask: Ask) -> JsonResult {
 )]
 pub(super) async fn put_secret(mut ask: Ask) -> JsonResult {
     let secret: OwnSecret = body::json(&ask.body)?;
-    let shown = json!({ "name": secret.name, "type": "secret_text" });
+    let shown = render_own_secret(&secret.name);
     let changes = Changes { secrets: [(secret.name.clone(), Some(secret))].into(), annotations: BTreeMap::new() };
-    change_and_deploy(&mut ask, changes).await?;
-    Ok(answer(shown))
+    let (_, receipt) = apply_changes(&mut ask, changes, true).await?;
+    Ok(answer(shown).with_receipt(receipt))
 }
 
 /// Removes a secret, and deploys a version of the worker without it.
@@ -92,8 +108,8 @@ pub(super) async fn put_secret(mut ask: Ask) -> JsonResult {
 )]
 pub(super) async fn delete_secret(mut ask: Ask) -> JsonResult {
     let changes = Changes { secrets: [(ask.param("name"), None)].into(), annotations: BTreeMap::new() };
-    change_and_deploy(&mut ask, changes).await?;
-    Ok(answer(serde_json::Value::Null))
+    let (_, receipt) = apply_changes(&mut ask, changes, true).await?;
+    Ok(answer(Value::Null).with_receipt(receipt))
 }
 
 /// Sets and removes several secrets, and deploys a version of the worker with these changes.
@@ -104,8 +120,8 @@ pub(super) async fn delete_secret(mut ask: Ask) -> JsonResult {
 )]
 pub(super) async fn change_secrets(mut ask: Ask) -> JsonResult {
     let changes = body::json(&ask.body)?;
-    change_and_deploy(&mut ask, changes).await?;
-    Ok(answer(json!({})))
+    let (_, receipt) = apply_changes(&mut ask, changes, true).await?;
+    Ok(answer(json!({})).with_receipt(receipt))
 }
 
 /// Adds a version with other secrets. It answers no requests before it is deployed.
@@ -116,65 +132,45 @@ pub(super) async fn change_secrets(mut ask: Ask) -> JsonResult {
 )]
 pub(super) async fn patch_latest(mut ask: Ask) -> JsonResult {
     let changes = body::json(&ask.body)?;
-    let changed = upload_changed_secrets(&mut ask, changes).await?;
+    let (changed, _) = apply_changes(&mut ask, changes, false).await?;
     Ok(answer(json!({ "id": uuid_of(&changed.id), "number": changed.number })))
 }
 
-/// Replaces the own secrets of a worker, and deploys a version with the new ones.
-/// Wrangler 4.86 sends a secret with its value, or without one if it stays.
+/// Replaces the bindings of a worker, and deploys a version with the new ones.
+/// A binding with only a name and a type stays as it is. Own secrets stay even if they are left out.
 #[utoipa::path(
     patch, path = "/accounts/{account_id}/workers/scripts/{worker}/settings", tag = "workers",
     request_body(content_type = "multipart/form-data", description = "The part `settings` is JSON with the list `bindings`"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn edit_bindings(mut ask: Ask) -> JsonResult {
-    let parts = parts::read(&ask).await?;
-    let settings = parts.iter().find(|part| part.name == "settings");
-    let Settings { bindings: wanted } = body::json(settings.map(|part| &part.content[..]).unwrap_or_default())?;
-    let newest = read_versions(&ask).await?.into_iter().next().and_then(|version| version.script).unwrap_or_default();
-    let gone = newest.bindings.iter().filter(|known| wanted.iter().all(|binding| binding.name != known.name));
-    let gone = gone.map(|known| (known.name.clone(), None)).collect::<Vec<_>>();
-    let set =
-        wanted.into_iter().filter_map(|binding| Some((binding.name.clone(), Some(OwnSecret { name: binding.name, text: binding.text? }))));
-    let changes = Changes { secrets: set.chain(gone).collect(), annotations: BTreeMap::new() };
-    change_and_deploy(&mut ask, changes).await?;
-    Ok(answer(json!({})))
+    let (Settings { bindings }, _) = parts::read(&mut ask, "settings").await?;
+    let account = ask.param("account_id");
+    let wanted = bindings.into_iter().filter_map(|binding| binding.into_edit(&account));
+    let script = Some(v1::WorkerScript { bindings: wanted.collect::<Result<_, _>>()?, ..Default::default() });
+    // The client has read its list a moment ago. A secret that somebody has set since is not in it, and must not get lost.
+    let keep_bindings = vec![BindingKind::OwnSecret.name().to_owned()];
+    let message = v1::UploadWorkerRequest { script, patch: true, keep_bindings, deploy: true, ..Default::default() };
+    let (version, receipt) = upload_version(&mut ask, message).await?;
+    Ok(answer(json!({ "bindings": render_bindings(&version.script.unwrap_or_default()) })).with_receipt(receipt))
 }
 
-async fn change_and_deploy(ask: &mut Ask, changes: Changes) -> Result<(), Failure> {
-    let (worker, versions) = (read_worker(ask).await?, read_versions(ask).await?);
-    workers::check_newest_deployed(&worker, &versions).map_err(|error| Failure::for_operation("workers.secret", error))?;
-    let changed = upload_changed_secrets(ask, changes).await?;
-    deploy_alone(ask, &changed).await.map(drop)
-}
-
-/// Adds a version of the worker with other secrets.
-async fn upload_changed_secrets(ask: &mut Ask, Changes { secrets, annotations }: Changes) -> Result<v1::WorkerVersion, Failure> {
-    let (mut bindings, mut removed_bindings) = (Vec::new(), Vec::new());
+/// Adds a version of the worker with other secrets, and may deploy it.
+async fn apply_changes(
+    ask: &mut Ask,
+    Changes { secrets, annotations }: Changes,
+    deploy: bool,
+) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
+    let (mut bindings, mut removed_own_secrets) = (Vec::new(), Vec::new());
     for (name, secret) in secrets {
         match secret {
-            Some(secret) => {
-                let version = store_value(ask, &name, secret.text).await?;
-                bindings.push(v1::WorkerBinding { name, target: Some(Target::OwnSecret(version)) });
+            Some(OwnSecret { text, .. }) => {
+                bindings.push(v1::WorkerBinding { name, target: Some(Target::OwnValue(v1::WorkerValue { value: text.into_bytes() })) });
             }
-            None => removed_bindings.push(name),
+            None => removed_own_secrets.push(name),
         }
     }
     let annotations = annotations.into_iter().filter_map(|(name, note)| Some((name, note?))).collect();
-    let script = v1::WorkerScript { annotations, bindings, ..Default::default() };
-    let message = v1::UploadWorkerRequest {
-        worker: Some(worker_in_path(ask)),
-        script: Some(script),
-        patch: true,
-        removed_bindings,
-        ..Default::default()
-    };
-    upload_version(ask, message).await
-}
-
-/// Stores the value of a worker's own secret, and returns its version.
-pub(super) async fn store_value(ask: &Ask, binding: &str, text: String) -> Result<u64, Failure> {
-    workers::set_own_secret(&ask.core, &ask.call, worker_in_path(ask), binding, text)
-        .await
-        .map_err(|error| Failure::for_operation("workers.secret", error))
+    let script = Some(v1::WorkerScript { annotations, bindings, ..Default::default() });
+    upload_version(ask, v1::UploadWorkerRequest { script, patch: true, removed_own_secrets, deploy, ..Default::default() }).await
 }

@@ -2,17 +2,19 @@
 //!
 //! Cinnabar has no zones: whoever runs an edge sends the requests there. So every domain belongs to one zone, which is the account itself.
 
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::{Value, json};
+use state::WorkerEdit;
 use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError, v1};
 
-use super::{JsonResult, answer, read_worker, worker_in_path};
+use super::{JsonResult, answer, answer_list, read_worker, worker_in_path};
 use crate::{
     api::rest::{
         answer::{Envelope, Failure},
         ask::Ask,
         body,
+        missing::{WAY_OUT, unsupported},
     },
     operations::{accounts, workers},
 };
@@ -55,35 +57,94 @@ pub(super) async fn account_subdomain(ask: Ask) -> JsonResult {
     answer_if_account_visible(&ask, json!({ "subdomain": SUBDOMAIN })).await
 }
 
-/// Shows where a worker is reached. Each edge answers for it under every host that begins with its name.
+/// Shows whether a worker is reached by its name: under every host that begins with it.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/workers/{worker}", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn show_worker(ask: Ask) -> JsonResult {
     let worker = read_worker(&ask).await?;
-    Ok(answer(json!({ "id": worker.name, "name": worker.name, "subdomain": { "enabled": true, "previews_enabled": false } })))
+    Ok(answer(json!({ "id": worker.name, "name": worker.name, "subdomain": render_subdomain(&worker) })))
 }
 
-/// Shows whether a worker is reached by its name, which is always so.
+fn render_subdomain(worker: &v1::Worker) -> Value {
+    json!({ "enabled": !worker.private, "previews_enabled": false })
+}
+
+/// Shows whether a worker is reached by its name.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn show_subdomain(ask: Ask) -> JsonResult {
-    read_worker(&ask).await?;
-    Ok(answer(json!({ "enabled": true, "previews_enabled": false })))
+    Ok(answer(render_subdomain(&read_worker(&ask).await?)))
 }
 
-/// Takes note that a worker is to be reached by its name, which is always so.
+/// The setting `workers_dev`.
+#[derive(Default, Deserialize, ToSchema)]
+pub(super) struct Subdomain {
+    /// If this is false, only routes and service bindings reach the worker. The default is true.
+    enabled: Option<bool>,
+}
+
+/// Decides whether a worker is reached by its name.
 #[utoipa::path(
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
+    request_body = Subdomain,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn enable_subdomain(ask: Ask) -> JsonResult {
+pub(super) async fn enable_subdomain(mut ask: Ask) -> JsonResult {
+    let Subdomain { enabled } = body::json_if_any(&ask.body)?;
+    set_private(&mut ask, enabled == Some(false)).await
+}
+
+/// Lets only routes and service bindings reach a worker.
+#[utoipa::path(
+    delete, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
+    responses((status = 200, body = Envelope<super::Free>)),
+)]
+pub(super) async fn disable_subdomain(mut ask: Ask) -> JsonResult {
+    set_private(&mut ask, true).await
+}
+
+async fn set_private(ask: &mut Ask, private: bool) -> JsonResult {
+    let worker = match edit_worker(ask, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
+        // Wrangler sends this before the routes of every worker that has any. Those deploys must go on working until the level is raised.
+        Err(failure) if failure.kind() == ErrorKind::Level => {
+            tracing::warn!(
+                worker = ask.param("worker"),
+                "this worker is still reached by its name: `workers_dev = false` needs feature level 8"
+            );
+            read_worker(ask).await?
+        }
+        edited => edited?,
+    };
+    Ok(answer(render_subdomain(&worker)))
+}
+
+/// Lists the cron triggers of a worker. There are none.
+#[utoipa::path(
+    get, path = "/accounts/{account_id}/workers/scripts/{worker}/schedules", tag = "workers",
+    responses((status = 200, body = Envelope<super::Free>)),
+)]
+pub(super) async fn list_schedules(ask: Ask) -> JsonResult {
     read_worker(&ask).await?;
-    let wanted: Value = body::json_if_any(&ask.body)?;
-    Ok(answer(json!({ "enabled": wanted.get("enabled").cloned().unwrap_or(true.into()), "previews_enabled": false })))
+    Ok(answer(json!({ "schedules": [] })))
+}
+
+/// Refuses cron triggers. An empty list is accepted.
+#[utoipa::path(
+    put, path = "/accounts/{account_id}/workers/scripts/{worker}/schedules", tag = "workers",
+    responses((status = 200, body = Envelope<super::Free>)),
+)]
+pub(super) async fn set_schedules(ask: Ask) -> JsonResult {
+    read_worker(&ask).await?;
+    if body::list::<IgnoredAny>(&ask.body)?.is_empty() {
+        return Ok(answer(json!({ "schedules": [] })));
+    }
+    Err(unsupported(format!(
+        "Cinnabar does not support cron triggers. The worker's code is deployed and live, but its schedule is not. Take `triggers.crons` out of the configuration and call the worker from a timer of your own, or {WAY_OUT}"
+    )))
 }
 
 /// Sets the routes of a worker. Its domains stay.
@@ -95,12 +156,11 @@ pub(super) async fn enable_subdomain(ask: Ask) -> JsonResult {
 pub(super) async fn routes(mut ask: Ask) -> JsonResult {
     let wanted: Vec<Route> = body::list(&ask.body)?;
     // A pattern without a slash is a domain to us.
-    let pattern = |route: Route| if without_scheme(&route.pattern).contains('/') { route.pattern } else { format!("{}/", route.pattern) };
-    let wanted = wanted.into_iter().map(pattern).collect();
-    let routes = replace_routes(&mut ask, wanted, |known| without_scheme(known).contains('/')).await?;
-    let worker = ask.param("worker");
-    let shown = routes.iter().filter(|route| without_scheme(route).contains('/'));
-    Ok(answer(shown.map(|route| json!({ "id": route, "pattern": route, "script": worker })).collect::<Vec<_>>().into()))
+    let pattern = |route: Route| if WorkerEdit::is_domain(&route.pattern) { format!("{}/", route.pattern) } else { route.pattern };
+    let path_routes = Some(v1::WorkerLabels { labels: wanted.into_iter().map(pattern).collect() });
+    let worker = edit_worker(&mut ask, v1::EditWorkerRequest { path_routes, ..Default::default() }).await?;
+    let shown = worker.routes.iter().filter(|route| !WorkerEdit::is_domain(route));
+    Ok(answer(shown.map(|route| json!({ "id": route, "pattern": route, "script": worker.name })).collect::<Vec<_>>().into()))
 }
 
 /// Says what a change of domains would do: it takes nothing from anybody.
@@ -120,22 +180,14 @@ pub(super) async fn domains(ask: Ask) -> JsonResult {
 )]
 pub(super) async fn domain_records(mut ask: Ask) -> JsonResult {
     let Domains { origins } = body::json(&ask.body)?;
-    let wanted = origins.into_iter().map(|domain| domain.hostname).collect();
-    replace_routes(&mut ask, wanted, |known| !without_scheme(known).contains('/')).await?;
+    let wanted = Some(v1::WorkerLabels { labels: origins.into_iter().map(|domain| domain.hostname).collect() });
+    edit_worker(&mut ask, v1::EditWorkerRequest { domains: wanted, ..Default::default() }).await?;
     Ok(answer(Value::Null))
 }
 
-fn without_scheme(pattern: &str) -> &str {
-    pattern.split_once("://").map_or(pattern, |(_, rest)| rest)
-}
-
-/// Replaces the routes that `replaced` names.
-async fn replace_routes(ask: &mut Ask, mut labels: Vec<String>, replaced: impl Fn(&String) -> bool) -> Result<Vec<String>, Failure> {
-    let known = read_worker(ask).await?.routes;
-    labels.extend(known.into_iter().filter(|route| !replaced(route)));
-    let message =
-        v1::EditWorkerRequest { worker: Some(worker_in_path(ask)), routes: Some(v1::WorkerLabels { labels }), ..Default::default() };
-    Ok(ask.change("workers.edit", message, workers::edit).await?.worker.unwrap_or_default().routes)
+async fn edit_worker(ask: &mut Ask, message: v1::EditWorkerRequest) -> Result<v1::Worker, Failure> {
+    let message = v1::EditWorkerRequest { worker: Some(worker_in_path(ask)), ..message };
+    Ok(ask.change("workers.edit", message, workers::edit).await?.worker.unwrap_or_default())
 }
 
 /// Finds the zone of a domain: the account, whatever the domain is.
@@ -146,7 +198,7 @@ async fn replace_routes(ask: &mut Ask, mut labels: Vec<String>, replaced: impl F
 )]
 pub(super) async fn zones(ask: Ask) -> JsonResult {
     let (name, account) = (ask.query.get("name").unwrap_or_default(), ask.query.get("account.id").unwrap_or_default());
-    Ok(answer(json!([{ "id": account, "name": name, "status": "active", "account": { "id": account } }])))
+    Ok(answer_list(&ask, [json!({ "id": account, "name": name, "status": "active", "account": { "id": account } })], Value::from))
 }
 
 /// Lists the routes of all workers of an account.
@@ -159,7 +211,7 @@ pub(super) async fn zone_routes(ask: Ask) -> JsonResult {
     let wanted = v1::ListWorkersRequest { account: ask.param("account_id") };
     let workers = ask.read("workers.list", wanted, workers::list).await?.workers;
     let all = workers.iter().flat_map(|worker| worker.routes.iter().map(move |route| (route, &worker.name)));
-    Ok(answer(all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })).collect::<Vec<_>>().into()))
+    Ok(answer_list(&ask, all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })), Value::from))
 }
 
 /// Lists who refers to a worker. Cinnabar does not keep that.

@@ -6,61 +6,52 @@ use axum::body::Body;
 use http::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use wire::{
-    ErrorKind, PublicError,
-    v1::{self, worker_binding::Target},
-};
+use wire::v1;
 
 use super::{
-    JsonResult, answer, deploy_alone,
+    JsonResult, answer,
+    bindings::Binding,
     parts::{self, Part},
-    render_version,
-    secrets::store_value,
-    upload_version, worker_in_path,
+    render_version, upload_version, worker_in_path,
 };
 use crate::{
     api::rest::{
         answer::{Envelope, Failure},
-        ask::Ask,
-        body,
+        ask::{Ask, LargeAsk},
+        missing::{is_requested, refuse_feature, unsupported},
+        objects::time,
     },
     operations::workers,
 };
 
-/// Cinnabar does not have these. A script that asks for one is refused, because it would fail later.
-const MISSING: [&str; 5] = ["assets", "migrations", "containers", "tail_consumers", "streaming_tail_consumers"];
-
-/// The part `metadata`. Other fields have no meaning at a Cinnabar edge.
-#[derive(Deserialize)]
+/// The part `metadata`. Other fields have no meaning at a Cinnabar edge, and are skipped.
+#[derive(Default, Deserialize)]
+#[serde(default)]
 struct Metadata {
     main_module: Option<String>,
-    #[serde(default)]
-    bindings: Vec<Binding>,
-    #[serde(default)]
-    compatibility_date: String,
-    #[serde(default)]
-    compatibility_flags: Vec<String>,
-    #[serde(default)]
-    keep_bindings: Vec<String>,
-    #[serde(default)]
-    annotations: BTreeMap<String, Option<String>>,
-    #[serde(flatten)]
-    others: BTreeMap<String, Value>,
+    bindings: Option<Vec<Binding>>,
+    compatibility_date: Option<String>,
+    compatibility_flags: Option<Vec<String>>,
+    keep_bindings: Option<Vec<String>>,
+    annotations: Option<BTreeMap<String, Option<String>>>,
+    assets: Value,
+    migrations: Value,
+    containers: Value,
+    tail_consumers: Value,
+    streaming_tail_consumers: Value,
 }
 
-/// A binding, whatever its type.
-#[derive(Deserialize)]
-struct Binding {
-    name: String,
-    #[serde(rename = "type")]
-    kind: String,
-    #[serde(flatten)]
-    fields: BTreeMap<String, Value>,
-}
-
-impl Binding {
-    fn text(&self, field: &str) -> String {
-        self.fields.get(field).and_then(Value::as_str).unwrap_or_default().to_owned()
+impl Metadata {
+    /// Refuses a script that asks for something that Cinnabar lacks, because it would fail later.
+    fn check_features(&self) -> Result<(), Failure> {
+        let features = [
+            (&self.assets, "static assets (`assets`)"),
+            (&self.migrations, "Durable Objects (`migrations`)"),
+            (&self.containers, "Containers (`containers`)"),
+            (&self.tail_consumers, "tail workers (`tail_consumers`)"),
+            (&self.streaming_tail_consumers, "tail workers (`streaming_tail_consumers`)"),
+        ];
+        features.into_iter().find(|(value, _)| is_requested(value)).map_or(Ok(()), |(_, feature)| Err(refuse_feature(feature)))
     }
 }
 
@@ -70,11 +61,20 @@ impl Binding {
     request_body(content_type = "multipart/form-data", description = "The part `metadata` is JSON; each other part is a module"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn upload(mut ask: Ask) -> JsonResult {
-    let uploaded = add_version(&mut ask).await?;
-    let deployed = deploy_alone(&mut ask, &uploaded).await?;
-    let shown = json!({ "id": worker_in_path(&ask).name, "etag": uploaded.id, "tag": uploaded.id, "deployment_id": uploaded.id });
-    Ok(answer(shown).with_receipt(deployed.receipt))
+pub(super) async fn upload(mut large: LargeAsk) -> JsonResult {
+    let (uploaded, receipt) = add_version(&mut large.ask, true).await?;
+    let script = uploaded.script.unwrap_or_default();
+    let shown = json!({
+        "id": large.ask.param("worker"),
+        "etag": uploaded.id,
+        "tag": uploaded.id,
+        "deployment_id": uploaded.id,
+        "modified_on": time(uploaded.created_ms),
+        "compatibility_date": script.compatibility_date,
+        "compatibility_flags": script.compatibility_flags,
+        "has_modules": true,
+    });
+    Ok(answer(shown).with_receipt(receipt))
 }
 
 /// Uploads a version that answers no requests before it is deployed.
@@ -83,87 +83,54 @@ pub(super) async fn upload(mut ask: Ask) -> JsonResult {
     request_body(content_type = "multipart/form-data", description = "The part `metadata` is JSON; each other part is a module"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn create_version(mut ask: Ask) -> JsonResult {
-    let uploaded = add_version(&mut ask).await?;
-    Ok(answer(render_version(&uploaded)))
+pub(super) async fn create_version(mut large: LargeAsk) -> JsonResult {
+    let (uploaded, receipt) = add_version(&mut large.ask, false).await?;
+    Ok(answer(render_version(&uploaded)).with_receipt(receipt))
 }
 
-fn unsupported(message: String) -> Failure {
-    Failure::for_operation("workers.upload", PublicError::new(ErrorKind::Unsupported, message))
-}
-
-async fn add_version(ask: &mut Ask) -> Result<v1::WorkerVersion, Failure> {
-    let (metadata, modules) = read_parts(ask).await?;
-    if let Some(missing) = MISSING.into_iter().find(|name| metadata.others.get(*name).is_some_and(is_requested)) {
-        return Err(unsupported(format!(
-            "Cinnabar does not support `{missing}`: take it out of the configuration, or deploy this worker elsewhere"
-        )));
-    }
+async fn add_version(ask: &mut Ask, deploy: bool) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
+    let (metadata, parts): (Metadata, _) = parts::read(ask, "metadata").await?;
+    metadata.check_features()?;
     let Some(main_module) = metadata.main_module else {
         let message = "this script uses the old syntax with `addEventListener`: export a default object with `fetch` instead";
         return Err(unsupported(message.to_owned()));
     };
-    let mut bindings = Vec::new();
-    for binding in metadata.bindings {
-        let target = match binding.kind.as_str() {
-            "plain_text" => Target::Text(binding.text("text")),
-            "json" => Target::Json(binding.fields.get("json").map(Value::to_string).unwrap_or_default()),
-            "secrets_store_secret" => {
-                let (store, secret) = (binding.text("store_id"), binding.text("secret_name"));
-                Target::Secret(v1::SecretRef { account: ask.param("account_id"), store, secret })
-            }
-            "secret_text" => Target::OwnSecret(store_value(ask, &binding.name, binding.text("text")).await?),
-            "service" => Target::Worker(v1::WorkerTarget { name: binding.text("service"), entrypoint: binding.text("entrypoint") }),
-            "version_metadata" => Target::VersionMetadata(true),
-            "inherit" => Target::Inherited(true),
-            other => {
-                return Err(unsupported(format!("the binding {} has type {other}, which Cinnabar does not support", binding.name)));
-            }
-        };
-        bindings.push(v1::WorkerBinding { name: binding.name, target: Some(target) });
-    }
+    let (account, keep_bindings) = (ask.param("account_id"), metadata.keep_bindings.unwrap_or_default());
     let script = v1::WorkerScript {
-        annotations: metadata.annotations.into_iter().filter_map(|(name, note)| Some((name, note?))).collect(),
+        annotations: metadata.annotations.into_iter().flatten().filter_map(|(name, note)| Some((name, note?))).collect(),
+        modules: read_modules(parts, &main_module)?,
         main_module,
-        modules,
-        compatibility_date: metadata.compatibility_date,
-        compatibility_flags: metadata.compatibility_flags,
-        bindings,
+        compatibility_date: metadata.compatibility_date.unwrap_or_default(),
+        compatibility_flags: metadata.compatibility_flags.unwrap_or_default(),
+        bindings: metadata.bindings.into_iter().flatten().map(|binding| binding.into_message(&account)).collect::<Result<_, _>>()?,
+        ..Default::default()
     };
-    let keep_own_secrets = metadata.keep_bindings.iter().any(|kind| kind == "secret_text");
-    let message =
-        v1::UploadWorkerRequest { worker: Some(worker_in_path(ask)), script: Some(script), keep_own_secrets, ..Default::default() };
-    upload_version(ask, message).await
+    // An upload keeps the own secrets, whether it asks for that or not. The one exception is `wrangler versions secret delete` of 4.86: it
+    // lists the secrets that stay, and asks to keep the other type of secrets only.
+    let asks_for = |kind: &str| keep_bindings.iter().any(|kept| kept == kind);
+    let keep_own_secrets = deploy || asks_for("secret_text") || !asks_for("secret_key");
+    upload_version(ask, v1::UploadWorkerRequest { script: Some(script), keep_own_secrets, keep_bindings, deploy, ..Default::default() })
+        .await
 }
 
-/// Says if a field of the metadata asks for anything.
-fn is_requested(value: &Value) -> bool {
-    match value {
-        Value::Null | Value::Bool(false) => false,
-        Value::Array(list) => !list.is_empty(),
-        Value::Object(fields) => !fields.is_empty(),
-        _ => true,
-    }
+/// Names and types the modules. Cloudflare's libraries send all of them in fields named `files`, so the name of the file counts. If a field
+/// is named after the main module, the client names modules by their fields: curl, for one, cuts the folders off a file's name.
+fn read_modules(parts: Vec<Part>, main_module: &str) -> Result<Vec<v1::WorkerModule>, Failure> {
+    let by_field = parts.iter().any(|part| part.name == main_module);
+    let read = |Part { name, file_name, content_type, content }| {
+        let name = if by_field || file_name.is_empty() { name } else { file_name };
+        Ok(v1::WorkerModule { kind: module_kind(&name, &content_type)?.to_owned(), name, content, ..Default::default() })
+    };
+    // Nobody reads source maps here.
+    parts.into_iter().filter(|part| part.content_type != "application/source-map").map(read).collect()
 }
 
-async fn read_parts(ask: &Ask) -> Result<(Metadata, Vec<v1::WorkerModule>), Failure> {
-    let (mut metadata, mut modules) = (None, Vec::new());
-    for Part { name, content_type, content } in parts::read(ask).await? {
-        // Nobody reads source maps here.
-        if name == "metadata" {
-            metadata = Some(body::json(&content)?);
-        } else if content_type != "application/source-map" {
-            modules.push(v1::WorkerModule { kind: module_kind(&name, &content_type)?.to_owned(), name, content, ..Default::default() });
-        }
-    }
-    let metadata = metadata.ok_or_else(|| body::malformed("the part `metadata` is missing"))?;
-    Ok((metadata, modules))
-}
-
-/// The kinds of modules, and the content types in which wrangler sends them.
-const MODULES: [(&str, &str); 6] = [
+/// The kinds of modules, and the content types in which clients send them. Answers have the first type of each kind.
+const MODULES: [(&str, &str); 8] = [
     ("esm", "application/javascript+module"),
     ("commonjs", "application/javascript"),
+    ("esm", "text/javascript+module"),
+    ("commonjs", "text/javascript"),
     ("wasm", "application/wasm"),
     ("json", "application/json"),
     ("text", "text/plain"),
@@ -188,7 +155,16 @@ pub(super) async fn content(ask: Ask) -> Result<Response<Body>, Failure> {
     let part = |module: v1::WorkerModule| {
         let content_type =
             MODULES.into_iter().find(|(kind, _)| *kind == module.kind).map(|(_, known)| known.to_owned()).unwrap_or_default();
-        Part { name: module.name, content_type, content: module.content }
+        Part { name: module.name, file_name: String::new(), content_type, content: module.content }
     };
     Ok(parts::answer(&script.main_module, &script.modules.into_iter().map(part).collect::<Vec<_>>()))
+}
+
+/// Returns the modules of the newest version. Cloudflare's libraries read a worker here.
+#[utoipa::path(
+    get, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
+    responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the header `cf-entrypoint` names the main one")),
+)]
+pub(super) async fn download(ask: Ask) -> Result<Response<Body>, Failure> {
+    content(ask).await
 }

@@ -1,0 +1,54 @@
+//! Refuses what Cloudflare's platform has and Cinnabar lacks. Each refusal names the feature and the way out.
+
+use serde_json::Value;
+use wire::{ErrorKind, PublicError};
+
+use super::answer::Failure;
+
+/// Wrangler asks for these features below `/accounts/ID/`. A `*` stands for the name of a worker.
+const PATHS: [(&str, &str); 13] = [
+    ("storage/kv", "Workers KV"),
+    ("d1", "D1"),
+    ("r2", "R2"),
+    ("queues", "Queues"),
+    ("vectorize", "Vectorize"),
+    ("hyperdrive", "Hyperdrive"),
+    ("workflows", "Workflows"),
+    ("containers", "Containers"),
+    ("ai", "Workers AI"),
+    ("workers/dispatch", "dispatch namespaces"),
+    ("workers/durable_objects", "Durable Objects"),
+    ("workers/assets", "static assets"),
+    ("workers/scripts/*/assets-upload-session", "static assets"),
+];
+
+pub(super) const WAY_OUT: &str = "run this worker with a workerd of your own, which `cinnabar worker config` connects to your secrets";
+
+pub(super) fn unsupported(message: String) -> Failure {
+    Failure::for_operation("workers.upload", PublicError::new(ErrorKind::Unsupported, message))
+}
+
+pub(super) fn refuse_feature(feature: &str) -> Failure {
+    unsupported(format!("Cinnabar does not support {feature}. Take that out of the configuration, or {WAY_OUT}"))
+}
+
+/// Returns the refusal for a path that belongs to a missing feature.
+pub(super) fn refuse_path(path: &str) -> Option<Failure> {
+    let below_account = path.split_once("/accounts/")?.1.split('/').skip(1);
+    let begins_with = |start: &str| {
+        let mut parts = below_account.clone();
+        start.split('/').all(|wanted| parts.next().is_some_and(|part| wanted == "*" || part == wanted))
+    };
+    PATHS.into_iter().find(|(start, _)| begins_with(start)).map(|(_, feature)| refuse_feature(feature))
+}
+
+/// Returns whether a field asks for anything. Clients send many fields empty.
+pub(super) fn is_requested(value: &Value) -> bool {
+    match value {
+        Value::Null | Value::Bool(false) => false,
+        Value::String(text) => !text.is_empty(),
+        Value::Array(list) => !list.is_empty(),
+        Value::Object(fields) => !fields.is_empty(),
+        Value::Bool(true) | Value::Number(_) => true,
+    }
+}

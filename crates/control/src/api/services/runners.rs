@@ -1,0 +1,20 @@
+//! `Runners`: edges report which versions of workers run on their machines.
+
+use state::record::NodeRole;
+use tonic::{Request, Response, Status, async_trait};
+use wire::internal::{RunnerReport, RunnerReported, runners_server::Runners};
+
+use super::Services;
+use crate::{api::door::CallingNode, cluster::runners};
+
+#[async_trait]
+impl Runners for Services {
+    async fn report(&self, request: Request<RunnerReport>) -> Result<Response<RunnerReported>, Status> {
+        let (sender, report) = (CallingNode::from_request(&request)?, request.into_inner());
+        // Only a control node may speak for an edge, and what it passes on goes no further.
+        Ok(Response::new(match sender.role {
+            NodeRole::Control => runners::keep_report(&self.0, &report)?,
+            _ => runners::take_from_edge(&self.0, sender.id, report).await?,
+        }))
+    }
+}

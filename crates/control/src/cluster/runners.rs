@@ -1,0 +1,238 @@
+//! Keeps what runners of workers have reported: which versions run, and which do not start.
+//!
+//! A runner (`cinnabar worker run`) reports to its edge every few seconds. The edge sends that to one control node, which passes it on to the
+//! others. Reports stay in memory only. Users see them beside a worker's versions, and the leader retires the replaced versions that no
+//! runner needs.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use seams::timeout;
+use state::{
+    CommandBody, CommandKind, State,
+    limits::WORKER_DRAIN,
+    record::{ReplacedVersion, WorkerRecord},
+};
+use types::{AccountId, NodeId, UnixMillis, WorkerName, WorkerVersionId};
+use wire::{
+    PublicError,
+    internal::{RunnerReport, RunnerReported, RunnerVersion, runners_client::RunnersClient},
+    parse::FieldError,
+    v1::{self, WorkerRunState},
+};
+
+use crate::{core::Core, error::damaged};
+
+/// A runner that was silent for this long is forgotten.
+const FORGOTTEN_AFTER: Duration = Duration::from_secs(16);
+/// Another control node must take a report within this time. If it does not, it gets the next one.
+const PASSED_WITHIN: Duration = Duration::from_secs(1);
+const RETIRE_EVERY: Duration = Duration::from_secs(2);
+const RUNNERS_PER_EDGE_MAX: usize = 16;
+const VERSIONS_MAX: usize = 20_000;
+const REASON_BYTES_MAX: usize = 1000;
+
+/// The last report of each runner, by its edge and its user.
+#[derive(Default)]
+pub(crate) struct Runners(Mutex<BTreeMap<(NodeId, u32), Arc<Report>>>);
+
+struct Report {
+    edge: NodeId,
+    /// The time of its arrival, by the monotonic clock.
+    received: Duration,
+    accounts: Vec<AccountId>,
+    /// The ids of versions are unique among all workers.
+    versions: BTreeMap<WorkerVersionId, (WorkerRunState, String)>,
+}
+
+/// The current reports of the runners of one account.
+pub(crate) struct AccountRunners(Vec<Arc<Report>>);
+
+impl Runners {
+    fn insert(&self, user: u32, report: Report) {
+        let mut all = self.0.lock();
+        let (key, of_edge) = ((report.edge, user), (report.edge, 0)..=(report.edge, u32::MAX));
+        if all.contains_key(&key) || all.range(of_edge).count() < RUNNERS_PER_EDGE_MAX {
+            all.insert(key, Arc::new(report));
+        }
+    }
+
+    pub(crate) fn of_account(&self, account: AccountId) -> AccountRunners {
+        AccountRunners(self.0.lock().values().filter(|report| report.accounts.contains(&account)).cloned().collect())
+    }
+}
+
+impl AccountRunners {
+    pub(crate) fn count(&self) -> u32 {
+        self.0.len() as u32
+    }
+
+    /// Counts the runners at which a version runs or fails. Returns `None` if no runner has mentioned it.
+    pub(crate) fn summarize(&self, state: &State, version: WorkerVersionId) -> Option<v1::WorkerRun> {
+        let mut summary = None;
+        for (edge, (run_state, reason)) in self.0.iter().filter_map(|report| Some((report.edge, report.versions.get(&version)?))) {
+            let run = summary.get_or_insert_with(|| v1::WorkerRun { version_id: version.to_string(), ..Default::default() });
+            match run_state {
+                WorkerRunState::Running => run.running += 1,
+                WorkerRunState::Failed if run.failed > 0 => run.failed += 1,
+                WorkerRunState::Failed => {
+                    let name = state.node(edge).ok().flatten().map_or_else(|| edge.to_string(), |node| node.name.to_string());
+                    (run.failed, run.failed_at, run.reason) = (1, name, reason.clone());
+                }
+                WorkerRunState::Starting | WorkerRunState::Unspecified => {}
+            }
+        }
+        summary
+    }
+}
+
+impl Report {
+    fn runs(&self, version: WorkerVersionId) -> bool {
+        self.versions.get(&version).is_some_and(|(state, _)| *state == WorkerRunState::Running)
+    }
+}
+
+/// Takes a report from an edge, and passes it on to the other control nodes.
+pub(crate) async fn take_from_edge(core: &Core, edge: NodeId, report: RunnerReport) -> Result<RunnerReported, PublicError> {
+    let report = RunnerReport { edge: edge.get(), ..report };
+    keep_report(core, &report)?;
+    let members = core.consensus.membership();
+    let others = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != core.node);
+    let pass_on = async |(node, address): (NodeId, String)| {
+        let Ok(channel) = core.transport.channel(node, &address) else { return };
+        if !matches!(timeout(&*core.clock, PASSED_WITHIN, RunnersClient::new(channel).report(report.clone())).await, Some(Ok(_))) {
+            tracing::debug!(%node, "a control node did not take the report of a runner; it gets the next one");
+        }
+    };
+    futures::future::join_all(others.map(pass_on).collect::<Vec<_>>()).await;
+    Ok(RunnerReported {})
+}
+
+pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerReported, PublicError> {
+    if report.versions.len().max(report.accounts.len()) > VERSIONS_MAX {
+        return Err(FieldError::too_large("versions", format_args!("has more than {VERSIONS_MAX} entries")).into());
+    }
+    let parse_version = |row: &RunnerVersion| {
+        let reason = row.reason[..row.reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
+        Ok((row.version_id.parse().map_err(|error| FieldError::new("versions", error))?, (row.state(), reason)))
+    };
+    let parse_account = |id: &String| id.parse().map_err(|error| FieldError::new("accounts", error));
+    let parsed = Report {
+        edge: NodeId::new(report.edge),
+        received: core.clock.monotonic(),
+        accounts: report.accounts.iter().map(parse_account).collect::<Result<_, _>>()?,
+        versions: report.versions.iter().map(parse_version).collect::<Result<_, FieldError>>()?,
+    };
+    core.runners.insert(report.user, parsed);
+    Ok(RunnerReported {})
+}
+
+/// Forgets silent runners, and retires replaced versions while this node leads. It runs until the node stops.
+pub(crate) async fn follow_reports(core: Arc<Core>) {
+    let (started, mut is_failing) = (core.clock.monotonic(), false);
+    while core.pause(RETIRE_EVERY).await {
+        let now = core.clock.monotonic();
+        core.runners.0.lock().retain(|_, report| now.saturating_sub(report.received) < FORGOTTEN_AFTER);
+        // A node that has just started has not heard all runners yet.
+        if !core.is_leader() || now.saturating_sub(started) < FORGOTTEN_AFTER {
+            continue;
+        }
+        let result = retire_versions(&core).await;
+        match (&result, is_failing) {
+            (Err(error), false) => tracing::warn!(reason = error.message, "cannot retire replaced versions of workers; will try again"),
+            (Ok(()), true) => tracing::info!("replaced versions of workers are retired again"),
+            _ => {}
+        }
+        is_failing = result.is_err();
+    }
+}
+
+async fn retire_versions(core: &Core) -> Result<(), PublicError> {
+    for body in plan_retirements(core).map_err(damaged)? {
+        core.propose_own(body).await?;
+    }
+    Ok(())
+}
+
+fn plan_retirements(core: &Core) -> Result<Vec<CommandBody>, state::RecordError> {
+    let (state, mut commands) = (core.consensus.local_state(), Vec::new());
+    if state.feature_level()? < CommandKind::RetireWorkerVersions.level() {
+        return Ok(commands);
+    }
+    for account in state.accounts_with_workers() {
+        let runners = core.runners.of_account(account);
+        for (worker, record) in state.workers(account)? {
+            let replaced = state.worker_serving(account, &worker, &record)?.replaced;
+            commands.extend(plan_retirement((account, worker), &record, &replaced, &runners, core.clock.wall()));
+        }
+    }
+    Ok(commands)
+}
+
+/// Returns the command for one worker, if anything should change.
+fn plan_retirement(
+    (account, worker): (AccountId, WorkerName),
+    record: &WorkerRecord,
+    replaced: &[ReplacedVersion],
+    AccountRunners(reports): &AccountRunners,
+    now: UnixMillis,
+) -> Option<CommandBody> {
+    let successor_starts = reports.iter().any(|report| record.deployed().all(|version| report.runs(version)));
+    let (mut retired, mut standing_in, mut has_news) = (Vec::new(), Vec::new(), false);
+    for (place, old) in replaced.iter().enumerate() {
+        // After every deploy, the old version answers for a moment. That is not worth a command.
+        let is_late = old.since.plus(WORKER_DRAIN / 2) <= now;
+        let stands_in = if reports.is_empty() { old.stands_in } else { is_late && reports.iter().any(|report| report.runs(old.version)) };
+        // Until a successor is known to start, a runner that comes up may need the last version, or the last one known to be good.
+        let is_spare = !successor_starts && (place == 0 || place + 1 == replaced.len());
+        if stands_in {
+            standing_in.push(old.version);
+        } else if !is_spare && old.since.plus(WORKER_DRAIN) <= now {
+            retired.push(old.version);
+        }
+        has_news |= stands_in != old.stands_in;
+    }
+    (has_news || !retired.is_empty()).then_some(CommandBody::RetireWorkerVersions { account, worker, retired, standing_in })
+}
+
+#[cfg(test)]
+mod tests {
+    use state::record::{Deployment, VersionShare};
+    use types::DeploymentId;
+
+    use super::*;
+
+    fn version(number: u8) -> WorkerVersionId {
+        WorkerVersionId::from_bytes([number; 16])
+    }
+
+    /// Version 4 has replaced 3, 2 and 1 at time 0. Each runner runs one version. Returns the retired versions and those that stand in.
+    fn plan(runners: &[u8], seconds: u64) -> Option<(Vec<u8>, Vec<u8>)> {
+        let (since, shares) = (UnixMillis::new(0), vec![VersionShare { version: version(4), basis_points: 10_000 }]);
+        let (id, author) = (DeploymentId::from_bytes([0; 16]), "ci".parse().unwrap());
+        let deployments = vec![Deployment { id, created: since, author, message: String::new(), shares }];
+        let record = WorkerRecord { created: since, newest: 4, tags: Vec::new(), routes: Vec::new(), deployments };
+        let replaced = [3, 2, 1].map(|number| ReplacedVersion { version: version(number), since, stands_in: false });
+        let report = |number: &u8| {
+            let versions = [(version(*number), (WorkerRunState::Running, String::new()))].into();
+            Arc::new(Report { edge: NodeId::new(1), received: Duration::ZERO, accounts: Vec::new(), versions })
+        };
+        let (worker, runners) =
+            ((AccountId::from_bytes([0; 16]), "shop".parse().unwrap()), AccountRunners(runners.iter().map(report).collect()));
+        let numbers = |versions: Vec<WorkerVersionId>| versions.iter().map(|version| version.as_bytes()[0]).collect();
+        match plan_retirement(worker, &record, &replaced, &runners, UnixMillis::new(seconds * 1000))? {
+            CommandBody::RetireWorkerVersions { retired, standing_in, .. } => Some((numbers(retired), numbers(standing_in))),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn replaced_version_is_retired_after_the_drain_unless_a_runner_needs_it_or_may_need_it() {
+        assert_eq!(plan(&[4], 29), None);
+        assert_eq!(plan(&[4], 30), Some((vec![3, 2, 1], vec![])));
+        assert_eq!(plan(&[4, 2], 1), None);
+        assert_eq!(plan(&[4, 2], 15), Some((vec![], vec![2])));
+        assert_eq!(plan(&[4, 2], 30), Some((vec![3, 1], vec![2])));
+        assert_eq!(plan(&[], 30), Some((vec![2], vec![])), "without a runner, the last and the oldest stay");
+    }
+}

@@ -1,0 +1,110 @@
+//! Uploads while the cluster is still at feature level 7. That level has no command for a whole change, so this node takes the steps one by
+//! one: it stores each value, adds the version, and deploys it. Two changes of one worker at the same time can undo each other.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use state::{
+    CommandBody, ReplyBody, State,
+    record::{OWN_SECRETS_STORE, WorkerTarget},
+};
+use types::{RequestId, Version};
+use wire::{
+    ErrorKind, PublicError,
+    v1::{self, worker_binding::Target},
+};
+
+use super::{
+    needs_level_8,
+    upload::{Upload, Wanted, name_own_secret, show_uploaded},
+};
+use crate::{
+    api::{call::Call, caller::Caller, run::run_change},
+    core::Core,
+    error::{damaged, from_refusal, unexpected},
+    operations::{resolve, secrets, stores, write},
+};
+
+pub(super) async fn upload(
+    core: &Arc<Core>,
+    call: &Call,
+    mut upload: Upload,
+    contents: Vec<Bytes>,
+) -> Result<v1::UploadWorkerReply, PublicError> {
+    let account = core.find(call, |state, caller| resolve::account(state, caller, upload.target.account.as_ref())).await?;
+    let worker = v1::WorkerRef { account: account.to_string(), name: upload.target.name.to_string() };
+    if core.first_answer(call).await?.is_none() {
+        core.find(call, |state, caller| write::rehearse_command(core, state, caller, &plan_version(core, state, caller, &upload)?)).await?;
+        core.replicate_scripts(contents).await?;
+        for (binding, wanted) in &mut upload.bindings {
+            let Wanted::Value(value) = wanted else { continue };
+            let name = name_own_secret(&upload.target.name, binding)?.to_string();
+            let version = store_value(core, call, &worker, (binding, name), value).await?;
+            *wanted = Wanted::Other(Some(Target::OwnSecret(version)));
+        }
+    }
+    let (_, reply) = write::commit_command(core, call, |state, caller| plan_version(core, state, caller, &upload)).await?;
+    let ReplyBody::WorkerUploaded { number } = reply.body else { return Err(unexpected()) };
+    let (version, mut receipt) = (show_uploaded(core, call, &upload.target, number).await?, Some(reply.position.into()));
+    if let Some(version) = version.as_ref().filter(|_| upload.deploys()) {
+        // A request id stands for one command, so the second command gets one that follows from it.
+        let request_id = call.sent.as_ref().map(|sent| RequestId::from_bytes(sent.id.as_bytes().map(|byte| !byte)).to_string());
+        let shares = vec![v1::WorkerShare { version_id: version.id.clone(), basis_points: 10_000 }];
+        let message =
+            v1::DeployWorkerRequest { worker: Some(worker), shares, request_id: request_id.unwrap_or_default(), ..Default::default() };
+        receipt = run_change(core, "workers.deploy", call.clone(), message, super::deploy).await?.receipt;
+    }
+    Ok(v1::UploadWorkerReply { version, receipt })
+}
+
+/// Builds the version on the newest one of this state. It lacks the own secrets whose values are not stored yet.
+fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) -> Result<CommandBody, PublicError> {
+    let ((account, planned), worker) = (upload.plan(core, state, caller)?, upload.target.name.clone());
+    let newest = state.newest_worker_version(account, &worker).map_err(damaged)?;
+    let mut content = planned.build_on(newest.as_ref().map(|(_, newest)| &newest.content)).map_err(from_refusal)?;
+    if let (Some((newest, _)), Some(record)) = (&newest, state.worker(account, &worker).map_err(damaged)?)
+        && planned.code.is_none()
+        && planned.deploy.is_some()
+    {
+        record.check_deployed_alone(*newest).map_err(from_refusal)?;
+    }
+    if content.bindings.iter().any(|binding| matches!(binding.target, WorkerTarget::WorkerWithProps { .. })) {
+        return Err(needs_level_8("a service binding with props"));
+    }
+    let is_unstored = |target: &WorkerTarget| target.own_value().is_some_and(|(_, _, version)| version == Version::new(0));
+    content.bindings.retain(|binding| !binding.target.is_hidden() && !is_unstored(&binding.target));
+    let version = newest.filter(|(_, newest)| newest.content == content).map_or(planned.version, |(version, _)| version);
+    Ok(CommandBody::UploadWorker { account, worker, version, content: Box::new(content) })
+}
+
+/// Stores the value of an own secret, and returns its version. The secret and its store are created if they are missing. Each step is
+/// counted, limited and audited as a call of its own.
+async fn store_value(
+    core: &Arc<Core>,
+    call: &Call,
+    worker: &v1::WorkerRef,
+    (binding, name): (&str, String),
+    value: &[u8],
+) -> Result<u64, PublicError> {
+    let (account, store) = (worker.account.clone(), OWN_SECRETS_STORE.to_owned());
+    let secret = v1::SecretRef { account: account.clone(), store: store.clone(), secret: name.clone() };
+    let message = v1::SetValueRequest { secret: Some(secret), value: value.to_vec(), ..Default::default() };
+    let missing = match run_change(core, "secrets.set_value", call.clone(), message, secrets::set_value).await {
+        Ok(reply) => return Ok(reply.version),
+        Err(error) if error.kind == ErrorKind::NotFound => error,
+        Err(error) => return Err(error),
+    };
+    if missing.subject == "store" {
+        let message = v1::CreateStoreRequest { account: account.clone(), name: store.clone(), ..Default::default() };
+        match run_change(core, "stores.create", call.clone(), message, stores::create).await {
+            // Somebody else may have created it a moment ago.
+            Err(error) if error.kind != ErrorKind::AlreadyExists => return Err(error),
+            _ => {}
+        }
+    }
+    let comment = format!("{binding} of the worker {}", worker.name);
+    let new = v1::NewSecret { name, value: value.to_vec(), scopes: vec!["workers".to_owned()], comment };
+    let message = v1::CreateSecretsRequest { store: Some(v1::StoreRef { account, store }), secrets: vec![new], ..Default::default() };
+    run_change(core, "secrets.create", call.clone(), message, secrets::create).await?;
+    Ok(1)
+}

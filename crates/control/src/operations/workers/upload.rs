@@ -1,0 +1,291 @@
+//! Uploads a version of a worker. This node looks up names and seals the values of own secrets. `apply` then builds the version on the
+//! newest one and deploys it, all in one command.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use sha2::{Digest, Sha256};
+use state::{
+    BindingSource, CommandBody, CommandKind, GrantScope, NewBinding, ReplyBody, State, WorkerCode, WorkerUpload,
+    limits::{WORKER_BINDINGS_MAX, WORKER_VERSION_BYTES_MAX},
+    record::{BindingKind, ModuleKind, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerModule, WorkerTarget},
+};
+use store::scripts::hash_of_script;
+use types::{AccountId, BindingName, DeploymentId, SecretId, SecretName, StoreId, StoreName, Version, WorkerName, WorkerVersionId, to_hex};
+use wire::{
+    ErrorKind, PublicError,
+    parse::{self, FieldError, SecretTarget, required},
+    v1::{self, worker_binding::Target},
+};
+use zeroize::Zeroizing;
+
+use super::{NamedWorker, level7, not_found, parse_worker, show::show_version};
+use crate::{
+    api::{call::Call, caller::Caller},
+    core::Core,
+    error::{damaged, unexpected},
+    keys::{self, SealingKey},
+    operations::{
+        resolve::{self, parse_required},
+        value_ids, write,
+    },
+};
+
+/// A parsed request. Its values are wiped when it is dropped.
+pub(super) struct Upload {
+    pub(super) target: NamedWorker,
+    pub(super) bindings: Vec<(String, Wanted)>,
+    /// The command, still without its bindings.
+    outline: WorkerUpload,
+}
+
+pub(super) enum Wanted {
+    Value(Zeroizing<Vec<u8>>),
+    Other(Option<Target>),
+}
+
+/// Adds a version, and deploys it if the request asks for that.
+pub(crate) async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -> Result<v1::UploadWorkerReply, PublicError> {
+    let (upload, contents) = parse_upload(&core, message)?;
+    let (_, state) = core.identify_on_newest(&call).await?;
+    let is_one_command = state.feature_level().map_err(damaged)? >= CommandKind::ChangeWorker.level();
+    drop(state);
+    if !is_one_command {
+        return level7::upload(&core, &call, upload, contents).await;
+    }
+    let plan = |state: &State, caller: &Caller| {
+        let (account, planned) = upload.plan(&core, state, caller)?;
+        Ok(CommandBody::ChangeWorker { account, worker: upload.target.name.clone(), upload: Box::new(planned) })
+    };
+    if !contents.is_empty() && core.first_answer(&call).await?.is_none() {
+        // No file is written for an upload that will be refused.
+        core.find(&call, |state, caller| write::rehearse_command(&core, state, caller, &plan(state, caller)?)).await?;
+        core.replicate_scripts(contents).await?;
+    }
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let ReplyBody::WorkerChanged { number, .. } = reply.body else { return Err(unexpected()) };
+    Ok(v1::UploadWorkerReply { version: show_uploaded(&core, &call, &upload.target, number).await?, receipt: Some(reply.position.into()) })
+}
+
+/// Shows the version that an upload has made. It may be gone if the request is a late repetition.
+pub(super) async fn show_uploaded(
+    core: &Core,
+    call: &Call,
+    target: &NamedWorker,
+    number: u32,
+) -> Result<Option<v1::WorkerVersion>, PublicError> {
+    let show = |state: &State, caller: &Caller| {
+        let versions = state.worker_versions(resolve::account(state, caller, target.account.as_ref())?, &target.name).map_err(damaged)?;
+        Ok(versions.iter().find(|(_, record)| record.number == number).map(|(id, record)| show_version(*id, record)))
+    };
+    core.find(call, show).await
+}
+
+fn parse_upload(core: &Core, message: v1::UploadWorkerRequest) -> Result<(Upload, Vec<Bytes>), PublicError> {
+    let (target, script) = (parse_worker(message.worker)?, required("script", message.script)?);
+    if script.bindings.len().max(message.removed_bindings.len()).max(message.removed_own_secrets.len()) > WORKER_BINDINGS_MAX {
+        return Err(FieldError::too_large("script.bindings", format_args!("has more than {WORKER_BINDINGS_MAX} entries")).into());
+    }
+    let (modules, contents) = read_modules(script.modules)?;
+    let code = WorkerCode {
+        main_module: script.main_module,
+        modules,
+        compatibility_date: script.compatibility_date,
+        compatibility_flags: script.compatibility_flags,
+    };
+    let is_kept = |kind: &BindingKind| {
+        message.patch && message.keep_bindings.is_empty()
+            || message.keep_own_secrets && *kind == BindingKind::OwnSecret
+            || message.keep_bindings.iter().any(|name| name == kind.name())
+    };
+    let outline = WorkerUpload {
+        version: generate_version_id(core),
+        code: (!message.patch).then_some(code),
+        annotations: BTreeMap::from_iter(script.annotations),
+        bindings: Vec::new(),
+        keep: BindingKind::ALL.into_iter().filter(is_kept).collect(),
+        removed: if message.patch { message.removed_bindings } else { Vec::new() },
+        removed_secrets: message.removed_own_secrets,
+        deploy: message.deploy.then(|| DeploymentId::from_bytes(core.entropy.id())),
+        new_dek: None,
+    };
+    let parse_binding = |binding: v1::WorkerBinding| match binding.target {
+        Some(Target::OwnValue(own)) => (binding.name, Wanted::Value(Zeroizing::new(own.value))),
+        other => (binding.name, Wanted::Other(other)),
+    };
+    let bindings = script.bindings.into_iter().map(parse_binding).collect();
+    Ok((Upload { target, bindings, outline }, if message.patch { Vec::new() } else { contents }))
+}
+
+fn generate_version_id(core: &Core) -> WorkerVersionId {
+    let mut id = core.entropy.id();
+    // Clients show the id as a UUID, and some check that it is one.
+    id[6] = id[6] & 0x0f | 0x40;
+    id[8] = id[8] & 0x3f | 0x80;
+    WorkerVersionId::from_bytes(id)
+}
+
+fn read_modules(modules: Vec<v1::WorkerModule>) -> Result<(Vec<WorkerModule>, Vec<Bytes>), PublicError> {
+    let bytes: u64 = modules.iter().map(|module| module.content.len() as u64).sum();
+    if bytes > WORKER_VERSION_BYTES_MAX {
+        return Err(
+            FieldError::too_large("script", format_args!("has {bytes} bytes; at most {WORKER_VERSION_BYTES_MAX} are allowed")).into()
+        );
+    }
+    let read = |(place, module): (usize, v1::WorkerModule)| -> Result<(WorkerModule, Bytes), FieldError> {
+        let kind = ModuleKind::ALL.into_iter().find(|kind| kind.name() == module.kind);
+        let known = || ModuleKind::ALL.map(ModuleKind::name).join(", ");
+        let kind =
+            kind.ok_or_else(|| FieldError::new(format!("script.modules[{place}].kind"), format_args!("must be one of {}", known())))?;
+        let shown = WorkerModule { name: module.name, kind, hash: hash_of_script(&module.content), bytes: module.content.len() as u64 };
+        Ok((shown, module.content))
+    };
+    Ok(modules.into_iter().enumerate().map(read).collect::<Result<_, _>>()?)
+}
+
+impl Upload {
+    pub(super) fn deploys(&self) -> bool {
+        self.outline.deploy.is_some()
+    }
+
+    /// Looks up the names in this state, and seals the values.
+    pub(super) fn plan(&self, core: &Core, state: &State, caller: &Caller) -> Result<(AccountId, WorkerUpload), PublicError> {
+        let (account, worker) = (resolve::account(state, caller, self.target.account.as_ref())?, &self.target.name);
+        caller.require(GrantScope::Account(account))?;
+        let newest = state.newest_worker_version(account, worker).map_err(damaged)?.map(|(_, newest)| newest.content);
+        if newest.is_none() && self.outline.code.is_none() {
+            return Err(not_found(worker));
+        }
+        let values = self.bindings.iter().filter(|(_, wanted)| matches!(wanted, Wanted::Value(_))).count();
+        let store_name: StoreName = parse::name("store", OWN_SECRETS_STORE.to_owned())?;
+        let store = state.store_id(account, &store_name).map_err(damaged)?.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
+        if values > 0 {
+            caller.require_operation(CommandKind::SetValue.operation(), GrantScope::Store(account, store))?;
+        }
+        let key = (values > 0).then(|| SealingKey::choose(core, state, account, values)).transpose()?;
+        let planner = Planner { core, state, caller, worker, store, newest };
+        let mut planned = self.outline.clone();
+        for (name, wanted) in &self.bindings {
+            let source = match (wanted, &key) {
+                (Wanted::Value(value), Some(key)) => planner.seal_value(key, name, value),
+                (Wanted::Value(_), None) => Err(unexpected()),
+                (Wanted::Other(target), _) => planner.resolve_target(name, target.clone()),
+            };
+            let about =
+                |error: PublicError| PublicError { message: format!("the binding {}: {}", name.escape_debug(), error.message), ..error };
+            planned.bindings.push(NewBinding { name: name.clone(), source: source.map_err(about)? });
+        }
+        planned.new_dek = key.and_then(|key| key.new_dek);
+        Ok((account, planned))
+    }
+}
+
+/// Turns the bindings of a request into those of a command.
+struct Planner<'a> {
+    core: &'a Core,
+    state: &'a State,
+    caller: &'a Caller,
+    worker: &'a WorkerName,
+    /// The store of own secrets. If it is missing, the command creates it with this id.
+    store: StoreId,
+    newest: Option<WorkerContent>,
+}
+
+fn invalid(reason: impl ToString) -> PublicError {
+    PublicError::new(ErrorKind::InvalidArgument, reason.to_string())
+}
+
+impl Planner<'_> {
+    fn seal_value(&self, key: &SealingKey, binding: &str, value: &[u8]) -> Result<BindingSource, PublicError> {
+        parse::value("value", value)?;
+        if let Some(same) = self.find_equal_value(binding, value) {
+            return Ok(BindingSource::Target(same));
+        }
+        let name = name_own_secret(self.worker, binding)?;
+        let known = self.state.secret_id(self.store, &name).map_err(damaged)?;
+        let secret = known.unwrap_or_else(|| SecretId::from_bytes(self.core.entropy.id()));
+        let value =
+            key.seal(self.core, (self.store, secret, &name), value_ids::generate(self.core, secret, self.caller.principal()), value)?;
+        Ok(BindingSource::Value { store: self.store, secret, name, value })
+    }
+
+    /// Returns the newest version's secret if it has this value already, so that a pipeline which sets it at each run adds no versions. This
+    /// tells the caller nothing new: whoever may deploy a worker can read its secrets.
+    fn find_equal_value(&self, binding: &str, value: &[u8]) -> Option<WorkerTarget> {
+        let (_, (store, secret, version)) = self.newest.as_ref()?.own_values().find(|(name, _)| *name == binding)?;
+        let record = self.state.secret(store, secret).ok()??;
+        let held = keys::open_value(self.core, self.state, secret, &record, record.version(version)?.value_id).ok()?;
+        (held.expose() == value).then_some(WorkerTarget::OwnSecret { store, secret, version })
+    }
+
+    fn resolve_target(&self, binding: &str, target: Option<Target>) -> Result<BindingSource, PublicError> {
+        Ok(BindingSource::Target(match target {
+            Some(Target::Secret(secret)) => {
+                let target: SecretTarget = parse_required("secret", Some(secret))?;
+                let found = resolve::secret(self.state, self.caller, &target)?;
+                if let Some(error) = resolve::missing_scope(self.state, &found, types::ConsumerKind::Worker)? {
+                    return Err(error);
+                }
+                WorkerTarget::Secret { store: found.store.id, secret: found.id, name: found.record.name }
+            }
+            Some(Target::OwnSecret(version)) => {
+                let (secret, record) = self.find_own_secret(binding)?;
+                WorkerTarget::OwnSecret {
+                    store: self.store,
+                    secret,
+                    version: if version == 0 { record.current } else { Version::new(version) },
+                }
+            }
+            Some(Target::Text(text)) => WorkerTarget::Text(text),
+            Some(Target::Json(json)) => WorkerTarget::Json(json),
+            Some(Target::Worker(v1::WorkerTarget { name, entrypoint, props })) => {
+                let (name, entrypoint) = (WorkerName::new(name).map_err(invalid)?, Some(entrypoint).filter(|class| !class.is_empty()));
+                match serde_json::from_str::<serde::de::IgnoredAny>(&props) {
+                    _ if props.is_empty() => WorkerTarget::Worker { name, entrypoint },
+                    Ok(_) => WorkerTarget::WorkerWithProps { name, entrypoint, props },
+                    Err(_) => return Err(invalid("its props are not JSON")),
+                }
+            }
+            Some(Target::VersionMetadata(_)) => WorkerTarget::VersionMetadata,
+            Some(Target::Inherited(_)) => return Ok(BindingSource::Inherited),
+            Some(Target::OwnValue(_)) | None => return Err(invalid("its type is missing, or unknown to this version of Cinnabar")),
+        }))
+    }
+
+    fn find_own_secret(&self, binding: &str) -> Result<(SecretId, SecretRecord), PublicError> {
+        // Below feature level 8, each `$` of a binding became a `-` in the name of its secret.
+        let older = SecretName::new(format!("{}--{}", self.worker, binding.replace('$', "-"))).ok();
+        for name in [name_own_secret(self.worker, binding)?].into_iter().chain(older) {
+            if let Some((secret, record)) = self.state.secret_by_name(self.store, &name).map_err(damaged)?
+                && self.state.secret_owner(secret).map_err(damaged)?.is_none_or(|owner| owner == *self.worker)
+            {
+                return Ok((secret, record));
+            }
+        }
+        Err(invalid("this worker has no such secret: set it with `wrangler secret put`"))
+    }
+}
+
+/// Returns the name of an own secret in its store, which is `WORKER--BINDING`. If that is no valid name, a hash after a single `-` keeps the
+/// pairs apart. A binding's name has no `-`, so the two forms never meet.
+pub(super) fn name_own_secret(worker: &WorkerName, binding: &str) -> Result<SecretName, PublicError> {
+    let plain = format!("{worker}--{}", BindingName::new(binding).map_err(invalid)?);
+    SecretName::new(plain.clone()).or_else(|_| {
+        let readable: String = plain.replace('$', "_").chars().take(230).collect();
+        SecretName::new(format!("{readable}-{}", to_hex(&Sha256::digest(&plain)[..8]))).map_err(invalid)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn different_pairs_of_worker_and_binding_have_different_secrets() {
+        let (long_one, long_two) = ("L".repeat(254) + "1", "L".repeat(254) + "2");
+        let pairs = [("a", "$X"), ("a-", "X"), ("a", "_X"), ("a", "b$$C"), ("a--b", "C"), ("a", &long_one), ("a", &long_two)];
+        let names = pairs.map(|(worker, binding)| name_own_secret(&worker.parse().unwrap(), binding).unwrap().to_string());
+        assert_eq!(std::collections::BTreeSet::from_iter(&names).len(), pairs.len(), "{names:?}");
+        assert_eq!(names[1], "a---X");
+    }
+}
