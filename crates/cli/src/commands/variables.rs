@@ -144,7 +144,9 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held:
         by_name.retain(|name, _| !chosen.variables.iter().any(|mapped| mapped.name == *name));
         for (name, candidates) in &by_name {
             let before = held.get(name.as_str()).copied();
-            match refuse_steering(name, candidates[0], &[&HARMFUL, RISKY])
+            // Somebody has chosen the name of a binding on purpose, as with `--only`.
+            let is_binding = candidates.iter().any(|one| one.secret.is_empty());
+            match refuse_steering(name, candidates[0], &[&HARMFUL, if is_binding { &[] } else { RISKY }])
                 .and_then(|()| choose_source(name, candidates, before, &mut chosen.contested))
             {
                 Ok(one) => chosen.variables.push(make_variable(name.clone(), one, before.is_some())),
@@ -191,14 +193,18 @@ fn make_variable(name: String, one: &v1::Bound, is_wanted: bool) -> Variable {
 
 /// Chooses among the secrets that have one name, or says why it cannot.
 ///
-/// No secret goes before another, because the writer of one store could then replace a value that comes from another store. But a running
-/// command keeps the secret that it has, and the same value under two paths is no conflict.
+/// A binding goes before the secrets of bound stores: only somebody with rights in those stores can make it. No store goes before another,
+/// because the writer of one could then replace a value of the other. But a running command keeps the secret that it has, and the same
+/// value under two paths is no conflict.
 fn choose_source<'a>(
     name: &str,
     candidates: &[&'a v1::Bound],
     held: Option<&Variable>,
     contested: &mut Vec<String>,
 ) -> Result<&'a v1::Bound, String> {
+    if let [binding] = candidates.iter().filter(|one| one.secret.is_empty()).collect::<Vec<_>>()[..] {
+        return Ok(binding);
+    }
     let kept = candidates.iter().find(|one| held.is_some_and(|held| held.binding == one.binding && held.secret == one.secret));
     if candidates.iter().all(|one| one.tag == candidates[0].tag) {
         return Ok(kept.unwrap_or(&candidates[0]));
@@ -311,7 +317,7 @@ mod tests {
     fn running_command_keeps_the_source_of_each_variable_and_loses_none() {
         let held = choose(&bound(&[("one", "DB")]), &[], &[], &[]).unwrap().variables;
         for only in [&[][..], &["DB".to_owned()]] {
-            let next = choose(&bound(&[("DB", ""), ("one", "DB")]), only, &[], &held).unwrap();
+            let next = choose(&bound(&[("other", "DB"), ("one", "DB")]), only, &[], &held).unwrap();
             assert!(next.contested[0].starts_with("DB stays with one/DB"), "{next:?}");
             let next = next.variables;
             assert!(next.len() == 1 && next[0].binding == "one" && next[0].is_wanted, "{next:?}");
@@ -320,17 +326,15 @@ mod tests {
     }
 
     #[test]
-    fn name_that_occurs_twice_is_left_out_unless_the_value_is_the_same() {
+    fn name_that_occurs_twice_is_left_out_unless_it_is_a_binding_or_the_value_is_the_same() {
         let mut all = bound(&[("DB", ""), ("one", "DB"), ("one", "KEY"), ("two", "KEY")]);
-        assert!(names(&all, &[], &[]).is_empty());
-        assert!(refusal(&all, "DB", &[]).contains("`--map DB=DB` or `--map DB=one/DB`"));
-        assert_eq!(names(&all, &["DB"], &["DB=DB"]), ["DB=DB"]);
-        all[1].tag = all[0].tag;
         assert_eq!(names(&all, &[], &[]), ["DB=DB"]);
         assert!(choose(&all, &[], &[], &[]).unwrap().left_out[0].contains("could be one/KEY and two/KEY"));
         assert_eq!(names(&all, &[], &["KEY=two/KEY"]), ["DB=DB", "KEY=two/KEY"]);
         assert_eq!(names(&all, &["one/KEY"], &[]), ["KEY=one/KEY"]);
         assert!(refusal(&all, "KEY", &[]).contains("--map KEY=one/KEY"));
+        all[3].tag = all[2].tag;
+        assert_eq!(names(&all, &[], &[]), ["DB=DB", "KEY=one/KEY"]);
     }
 
     #[test]
@@ -347,6 +351,7 @@ mod tests {
             ["NODE_OPTIONS=shared/NODE_OPTIONS", "PATHOLOGY=shared/PATHOLOGY"]
         );
         for risky in ["ENV", "TAR_OPTIONS", "LUA_INIT_5_4", "XDG_CONFIG_HOME", "AWS_ENDPOINT_URL_S3"] {
+            assert_eq!(names(&bound(&[(risky, "")]), &[], &[]).len(), 1, "{risky}");
             let all = bound(&[("shared", risky)]);
             assert_eq!((names(&all, &[], &[]).len(), names(&all, &[risky], &[]).len()), (0, 1), "{risky}");
         }

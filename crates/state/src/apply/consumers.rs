@@ -1,6 +1,6 @@
 //! Consumers, their tokens and their bindings.
 
-use types::{BindingName, ConsumerRef, Scope, StoreId, TokenId, UnixMillis};
+use types::{BindingName, ConsumerRef, FeatureLevel, Scope, StoreId, TokenId, UnixMillis};
 
 use super::{
     Halt, Identity, Verdict, View, gate,
@@ -13,6 +13,9 @@ use crate::{
     limits::{BINDINGS_PER_CONSUMER_MAX, CONSUMERS_PER_ACCOUNT_MAX, TOKENS_PER_CONSUMER_MAX},
     record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, UsageRecord},
 };
+
+/// The level since which a binding cannot take the place of a secret in a store that is beyond the caller's reach.
+const SHADOWS_LEVEL: FeatureLevel = FeatureLevel::new(8);
 
 pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
     let account = consumer.account;
@@ -157,6 +160,9 @@ pub(super) fn bind(
         }
         None => {}
     }
+    if view.level()? >= SHADOWS_LEVEL {
+        check_shadowing(view, identity, consumer, name)?;
+    }
     let mut usage = read_usage(view, consumer)?;
     if usage.bindings >= BINDINGS_PER_CONSUMER_MAX {
         let message = format!("{consumer} has {BINDINGS_PER_CONSUMER_MAX} bindings, the most that it can have; unbind some");
@@ -167,6 +173,22 @@ pub(super) fn bind(
     view.put(key, &BindingRecord { target: target.clone(), created: view.time });
     view.put(TypedKey::BoundBy { target: target.bound_to(), consumer: consumer.clone(), name: name.clone() }, &());
     Ok(ReplyBody::Bound { target })
+}
+
+/// Programs get the secrets of a bound store as variables, and a binding of the same name goes before them. So such a binding replaces a
+/// secret of that store, and needs the right to do that.
+fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef, name: &BindingName) -> Verdict<()> {
+    let variable = name.as_str().replace('$', "_");
+    let is_shadowed = |key| matches!(key, TypedKey::SecretName { name, .. } if name.as_str().replace('-', "_") == variable);
+    for key in view.state.keys(&Prefix::bindings(consumer)) {
+        let Some(BindingRecord { target: BindingTarget::Store { store, name: store_name }, .. }) = view.read(key)? else { continue };
+        let may_replace = gate::permit(identity, CommandKind::Unbind.operation(), GrantScope::Store(consumer.account, store)).is_ok();
+        if !may_replace && view.state.keys(&Prefix::secret_names(store)).any(is_shadowed) {
+            let message = format!("{consumer} gets {name} from the store {store_name}, where this token may not bind; choose another name");
+            return refuse(RefusalKind::Denied, message);
+        }
+    }
+    Ok(())
 }
 
 /// Finds the target and its name, and checks that the consumer may use it. For a whole store, lookups check the scopes of each secret.

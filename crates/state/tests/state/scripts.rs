@@ -50,6 +50,7 @@ scripts! {
     values_together;
     pointers;
     bindings;
+    shadowing;
     consumers_and_tokens;
     roles;
     operators;
