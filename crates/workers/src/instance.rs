@@ -15,6 +15,8 @@ use crate::{
 };
 
 const PROBE_EVERY: Duration = Duration::from_secs(2);
+/// Without new requests, only one round in so many has a probe. Otherwise a machine with many idle workers would be busy probing.
+const IDLE_ROUNDS: u32 = 10;
 /// A process counts as busy when it has answered nothing for this long.
 const BUSY_AFTER: Duration = Duration::from_secs(1);
 /// After its last request, a process gets this long for the work that scripts have passed to `ctx.waitUntil`.
@@ -136,8 +138,14 @@ impl Life {
     /// Completes when the process has answered neither a probe nor a caller for `limits.busy_max`.
     async fn wait_for_hang(&self, traffic: &Traffic) {
         let clock = &*self.starter.clock;
+        let mut requests = 0;
         loop {
-            clock.sleep(PROBE_EVERY).await;
+            for _ in 0..IDLE_ROUNDS {
+                clock.sleep(PROBE_EVERY).await;
+                if std::mem::replace(&mut requests, traffic.count_requests()) != requests {
+                    break;
+                }
+            }
             let mut probe = std::pin::pin!(traffic.probe());
             // Count rounds, not time: a machine that was suspended must not look like a hang.
             let (mut answers, mut silent, mut is_busy) = (traffic.count_answers(), Duration::ZERO, false);

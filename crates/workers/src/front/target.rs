@@ -49,15 +49,21 @@ struct Clients {
     version: HeaderValue,
     reusing: Client<Socket, Upload>,
     single_use: Client<Socket, Upload>,
-    answers: Arc<AtomicU64>,
+    counts: Arc<Counts>,
     _in_use: TaskTrackerToken,
 }
 
 /// Watches a target without holding it.
 pub(crate) struct Traffic {
     users: TaskTracker,
-    answers: Arc<AtomicU64>,
+    counts: Arc<Counts>,
     probes: Client<Socket, Empty<Bytes>>,
+}
+
+#[derive(Default)]
+struct Counts {
+    requests: AtomicU64,
+    answers: AtomicU64,
 }
 
 impl Target {
@@ -68,13 +74,13 @@ impl Target {
         reusing.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
         let mut single_use = Client::builder(TokioExecutor::new());
         single_use.pool_max_idle_per_host(0);
-        let traffic = Traffic { users: TaskTracker::new(), answers: Arc::default(), probes: single_use.build(socket(PROBE_SOCKET)) };
+        let traffic = Traffic { users: TaskTracker::new(), counts: Arc::default(), probes: single_use.build(socket(PROBE_SOCKET)) };
         let clients = Clients {
             // An id is always a valid header value.
             version: HeaderValue::from_str(version).unwrap_or(HeaderValue::from_static("unknown")),
             reusing: reusing.build(socket(WORKER_SOCKET)),
             single_use: single_use.build(socket(WORKER_SOCKET)),
-            answers: traffic.answers.clone(),
+            counts: traffic.counts.clone(),
             _in_use: traffic.users.token(),
         };
         traffic.users.close();
@@ -87,8 +93,9 @@ impl Target {
 
     pub(super) async fn send(&self, request: Request<Upload>) -> Result<Response<Incoming>, Error> {
         let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= REUSE_BYTES_MAX);
+        self.0.counts.requests.fetch_add(1, Ordering::Relaxed);
         let response = if is_small { &self.0.reusing } else { &self.0.single_use }.request(request).await?;
-        self.0.answers.fetch_add(1, Ordering::Relaxed);
+        self.0.counts.answers.fetch_add(1, Ordering::Relaxed);
         Ok(response)
     }
 }
@@ -99,8 +106,12 @@ impl Traffic {
         self.users.wait().await;
     }
 
+    pub(crate) fn count_requests(&self) -> u64 {
+        self.counts.requests.load(Ordering::Relaxed)
+    }
+
     pub(crate) fn count_answers(&self) -> u64 {
-        self.answers.load(Ordering::Relaxed)
+        self.counts.answers.load(Ordering::Relaxed)
     }
 
     /// Completes when the process's one thread is free to answer. No code of the worker runs for this.
