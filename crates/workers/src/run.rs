@@ -63,8 +63,7 @@ pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics)
     let (tasks, cancel, readiness) = (TaskTracker::new(), CancellationToken::new(), Readiness::new());
     tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
     let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
-    let ((plan, plans), (table, tables), (report, reports)) =
-        (watch::channel(None), watch::channel(None), watch::channel(Report::default()));
+    let ((plan, plans), (table, tables), (report, reports)) = (watch::channel(None), watch::channel(None), watch::channel(None));
     // The processes are needed until the front has answered its last request.
     let drained = CancellationToken::new();
     let serving = Arc::new(Front::new(tables, config.limits.clone(), clock.clone())).serve(http, cancel.clone());
@@ -135,10 +134,10 @@ fn tell(notice: &Notice<'_, SocketError>, plans: &watch::Sender<Option<Plan>>, c
 }
 
 /// Sends the report after each change, and every [`Report::EVERY`].
-async fn send_reports(edge: EdgeSocket, clock: Arc<dyn Clock>, mut reports: watch::Receiver<Report>) {
+async fn send_reports(edge: EdgeSocket, clock: Arc<dyn Clock>, mut reports: watch::Receiver<Option<Report>>) {
     let mut is_refused = false;
     while !matches!(timeout(&*clock, Report::EVERY, reports.changed()).await, Some(Err(_))) {
-        let json = serde_json::to_vec(&*reports.borrow_and_update()).unwrap_or_default();
+        let Some(Ok(json)) = reports.borrow_and_update().as_ref().map(serde_json::to_vec) else { continue };
         match edge.post_json("/v1/workers/report", json).await {
             Ok(()) if std::mem::take(&mut is_refused) => tracing::info!("the edge takes reports again"),
             Ok(()) => {}

@@ -41,7 +41,7 @@ const EVENTS_MAX: usize = 256;
 /// The results go to these.
 pub(crate) struct Outlets {
     pub(crate) table: watch::Sender<Option<Table>>,
-    pub(crate) report: watch::Sender<Report>,
+    pub(crate) report: watch::Sender<Option<Report>>,
     pub(crate) check: Check,
 }
 
@@ -206,6 +206,8 @@ impl Supervisor {
             (true, true) => health.update(&self.outlets.check),
         }
         self.outlets.table.send_replace(self.has_plan.then(|| Table { routing: self.routing.clone(), workers }));
+        // After a restart, an early report would lack the stand-ins, and the control plane would take their secrets away.
+        let report = self.is_warm.then_some(report);
         self.outlets.report.send_if_modified(|sent| std::mem::replace(sent, report) != *sent);
     }
 
