@@ -211,9 +211,10 @@ async fn deploys_in_a_row_under_load_fail_no_request() {
     let rounds = tests::drill_number("CINNABAR_DRILL_DEPLOYS", 10_u32).div_ceil(2);
     let ground = Ground::new(1).await;
     let fleet = &ground.fleet;
+    fleet.operator().try_create("STORED", b"stored").await.unwrap();
     let deploy_api = async |round: u32| {
-        let body = format!("await scheduler.wait(5); return new Response(`{round} ${{env.KEY}} ${{env.API}}`)");
-        deploy(fleet, "api", &body, v1::worker_binding::Target::Text("stored".into())).await;
+        let body = format!("await scheduler.wait(5); return new Response(`{round} ${{env.KEY}} ${{await env.API.get()}}`)");
+        deploy(fleet, "api", &body, v1::worker_binding::Target::Secret(fleet.operator().secret("STORED"))).await;
     };
     deploy_api(0).await;
     deploy(fleet, "web", FORWARD, v1::worker_binding::Target::Worker(v1::WorkerTarget { name: "api".into(), ..Default::default() })).await;
