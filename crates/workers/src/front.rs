@@ -189,7 +189,7 @@ fn choose_target(table: Option<&Table>, address: &Address, headers: &HeaderMap, 
             "no worker answers here: a worker is reached by its routes, and unless it has workers_dev = false, as http://NAME.localhost",
         ),
     })?;
-    let failed = || unavailable(&format!("the worker {} does not start: the log of `cinnabar worker run` says why", worker.name));
+    let failed = || unavailable(&format!("the worker {0} does not start: `cinnabar worker versions {0}` says why", worker.name));
     let versions = table.workers.get(worker).ok_or_else(failed)?;
     let wanted = read_override(headers, &worker.name);
     let wanted = wanted.and_then(|id| versions.deployed.iter().find(|target| *target.version() == id));
