@@ -42,6 +42,15 @@ echo $PPID $$ >ids
 wait
 "#;
 
+/// At SIGTERM, this server lets its worker finish, and notes the worker's exit code.
+const SERVER: &str = r#"
+mkfifo jobs; exec 8<>jobs
+head -n 1 <&8 >/dev/null & worker=$!
+trap 'sleep 0.5; echo last >&8; wait $worker; echo "worker $?" >>log; rm jobs; exit' TERM
+echo "$KEY" >>log
+wait
+"#;
+
 /// A cluster with the secret KEY, and a folder in which a command runs.
 struct Bench {
     cluster: Cluster,
@@ -133,6 +142,18 @@ async fn supervisor_ends_every_process_of_the_command_at_a_restart_and_at_its_ow
         assert_eq!(bench.until_exit().await, [None, Some(137), Some(137)][victim]);
         until("the tree to end", async || bench.is_tree_gone().then_some(()).ok_or_else(|| format!("victim {victim}"))).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_may_let_its_workers_finish_also_below_a_script() {
+    let mut bench = Bench::start().await;
+    fs::write(bench.folder.path().join("server.sh"), SERVER).unwrap();
+    let front = bench.run(&format!("exec {}", bench.supervise("sh -c 'sh server.sh; true'")));
+    bench.until_logged("one").await;
+    bench.cluster.operator().set("KEY", b"two").await;
+    bench.until_logged("one worker 0 two").await;
+    kill_process(front, Signal::TERM).unwrap();
+    assert_eq!((bench.until_exit().await, bench.read("log").as_str()), (Some(143), "one worker 0 two worker 0"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,8 +3,8 @@
 //! This process is a subreaper: an orphan below it becomes its child, whatever session or group the orphan has made. So the tree is exactly
 //! the descendants that `/proc` shows, and it is empty when there is no child left to wait for.
 //!
-//! To end the tree, each process gets SIGTERM once, and SIGKILL after [`END_WITHIN`]. A process that is started after the SIGTERM may be
-//! cleaning up for its parent, so it gets its own only if it becomes an orphan.
+//! The tree ends from the top, because a server must be able to let its workers finish their jobs. The child gets SIGTERM first. Any other
+//! process gets it when its parent has ended, or after [`PARENTS_GRACE`]. None gets it twice. SIGKILL follows after [`END_WITHIN`].
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -24,8 +24,10 @@ use tokio::{
 
 use crate::Output;
 
-/// Processes get this long to end after SIGTERM.
+/// The tree gets this long to end after the first SIGTERM.
 pub(super) const END_WITHIN: Duration = Duration::from_secs(30);
+/// Parents get this long to end their own children. A script with a trap never does: it waits for its program before it runs the trap.
+const PARENTS_GRACE: Duration = Duration::from_secs(20);
 /// While the tree ends, look for new orphans this often. The kernel does not announce them.
 const SWEEP_EVERY: Duration = Duration::from_millis(200);
 
@@ -44,6 +46,8 @@ struct Run {
     /// These processes have had their SIGTERM.
     terminated: HashSet<Pid>,
     next_sweep: Option<Instant>,
+    /// At this moment, processes get SIGTERM even if their parents still run.
+    grace_end: Option<Instant>,
     deadline: Option<Instant>,
     is_killing: bool,
 }
@@ -80,17 +84,18 @@ impl ProcessTree {
     pub(super) fn spread_termination(&mut self, reached_group: bool) {
         if reached_group {
             // systemd has signalled the other groups, too. So their processes get a signal from here only if they become orphans.
-            let members = list_descendants(|_| true).into_iter().map(|one| one.id).filter(|id| is_in_own_group(*id));
+            let members = list_descendants().into_iter().map(|one| one.id).filter(|id| is_in_own_group(*id));
             self.run.terminated.extend(members);
         } else {
-            self.terminate(list_descendants(|_| true));
+            self.run.grace_end.get_or_insert(Instant::now() + PARENTS_GRACE);
+            self.terminate();
         }
         self.run.next_sweep = Some(Instant::now() + SWEEP_EVERY);
     }
 
     /// Begins to end all processes.
     pub(super) fn end_all(&mut self) {
-        self.terminate(list_descendants(|_| true));
+        self.terminate();
         self.set_deadline();
     }
 
@@ -107,6 +112,7 @@ impl ProcessTree {
     }
 
     fn set_deadline(&mut self) {
+        self.run.grace_end.get_or_insert(Instant::now() + PARENTS_GRACE);
         self.run.deadline.get_or_insert(Instant::now() + END_WITHIN);
         self.run.next_sweep = Some(Instant::now() + SWEEP_EVERY);
     }
@@ -130,13 +136,13 @@ impl ProcessTree {
     fn sweep(&mut self) -> bool {
         self.run.next_sweep = Some(Instant::now() + SWEEP_EVERY);
         if self.run.deadline.is_none_or(|deadline| Instant::now() < deadline) {
-            self.terminate(list_descendants(|child| !self.run.terminated.contains(&child)));
+            self.terminate();
             return false;
         }
         if !std::mem::replace(&mut self.run.is_killing, true) {
             self.out.warn(&format!("the command's processes did not end within {} s, so they are being killed", END_WITHIN.as_secs()));
         }
-        let living = list_descendants(|_| true).into_iter().filter(|one| one.state != 'Z' || one.has_threads).map(|one| one.id);
+        let living = list_descendants().into_iter().filter(|one| one.state != 'Z' || one.has_threads).map(|one| one.id);
         let killed = living.chain(self.run.child).filter(|id| process::kill_process(*id, Signal::KILL).is_ok()).count();
         if killed > 0 || self.run.child.is_some() {
             return false;
@@ -147,9 +153,14 @@ impl ProcessTree {
         true
     }
 
-    fn terminate(&mut self, processes: Vec<Process>) {
+    /// Sends SIGTERM to the processes whose turn has come, and continues those that are stopped.
+    fn terminate(&mut self) {
+        // This holds only once, because a process that starts later may be cleaning up for its parent.
+        let is_grace_over = self.run.grace_end.take_if(|end| *end <= Instant::now()).is_some();
+        let processes = list_descendants();
+        let due = processes.iter().filter(|one| one.is_child || is_grace_over);
         // `/proc` may hide processes, but the child is known without it.
-        for id in self.run.child.into_iter().chain(processes.iter().map(|one| one.id)) {
+        for id in self.run.child.into_iter().chain(due.map(|one| one.id)) {
             if self.run.terminated.insert(id) {
                 let _ = process::kill_process(id, Signal::TERM);
             }
@@ -170,13 +181,15 @@ struct Process {
     id: Pid,
     /// The name of its folder in `/proc`. It differs from the id if `/proc` was mounted in an outer namespace.
     folder: String,
+    /// This process started it, or has adopted it.
+    is_child: bool,
     state: char,
     /// A process looks like a zombie once its first thread has ended, although the others run on.
     has_threads: bool,
 }
 
-/// Lists the children of this process that `is_chosen` accepts, and their descendants. Parents come before their children.
-fn list_descendants(is_chosen: impl Fn(Pid) -> bool) -> Vec<Process> {
+/// Lists the descendants of this process. Parents come before their children.
+fn list_descendants() -> Vec<Process> {
     let Ok(own) = Status::read("self") else { return Vec::new() };
     let depth = own.list_ids().count().saturating_sub(1);
     let mut by_parent: BTreeMap<String, Vec<Process>> = BTreeMap::new();
@@ -185,11 +198,11 @@ fn list_descendants(is_chosen: impl Fn(Pid) -> bool) -> Vec<Process> {
         // A process may end at any moment.
         let Ok(status) = Status::read(&folder) else { continue };
         let Some(id) = status.list_ids().nth(depth).and_then(|id| Pid::from_raw(id.parse().ok()?)) else { continue };
-        let process = Process { id, folder, state: status.state(), has_threads: status.field("Threads") != "1" };
+        let is_child = status.field("PPid") == own.field("Tgid");
+        let process = Process { id, folder, is_child, state: status.state(), has_threads: status.field("Threads") != "1" };
         by_parent.entry(status.field("PPid").to_owned()).or_default().push(process);
     }
     let mut found = by_parent.remove(own.field("Tgid")).unwrap_or_default();
-    found.retain(|child| is_chosen(child.id));
     let mut next = 0;
     while let Some(parent) = found.get(next) {
         found.extend(by_parent.remove(&parent.folder).unwrap_or_default());
