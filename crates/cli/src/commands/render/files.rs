@@ -12,7 +12,7 @@ use std::{
 
 use disk::{FileAccess, PendingFile, RealDisk};
 use nix::unistd::{Group, User};
-use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use rustix::fs::{XattrFlags, lgetxattr, lremovexattr, lsetxattr};
 use zeroize::Zeroizing;
 
 use super::plan::Target;
@@ -20,8 +20,9 @@ use crate::Failure;
 
 /// The mode of a new file, unless the plan names one.
 const USUAL_MODE: u32 = 0o400;
-/// These extended attributes decide who may read a file, beside its mode and owners.
-const ACCESS_ATTRIBUTES: [&str; 2] = ["system.posix_acl_access", "security.selinux"];
+// These extended attributes decide who may read a file, beside its mode and owners.
+const ACCESS_LIST: &str = "system.posix_acl_access";
+const SELINUX_LABEL: &str = "security.selinux";
 /// Linux allows no longer attribute.
 const ATTRIBUTE_BYTES_MAX: usize = 1 << 16;
 
@@ -81,8 +82,9 @@ pub(super) struct Replaced<'a> {
 pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], folder: &Path) -> Result<Option<Prepared<'a>>, Failure> {
     let path = &target.path;
     let old = read_old_file(path)?;
-    let inherited = old.as_ref().map(|old| old.access).filter(|old| !may_be_planted(path, *old));
-    let access = choose_access(target, inherited)?;
+    let (owner, group) = find_owners(target)?;
+    let inherited = old.as_ref().map(|old| old.access).filter(|old| !may_be_planted(path, *old, owner));
+    let access = choose_access(target, (owner, group), inherited);
     let is_new_content = old.as_ref().and_then(|old| old.content.as_ref()).is_none_or(|held| held.as_slice() != content);
     if !is_new_content && inherited.is_some_and(|old| old.to_file_access() == access) {
         return Ok(None);
@@ -155,17 +157,18 @@ fn read_old_file(path: &Path) -> Result<Option<OldFile>, Failure> {
     Ok(Some(OldFile { content: fs::read(path).ok().map(Zeroizing::new), access: Access::from(&found) }))
 }
 
-/// In a folder such as `/tmp`, any user could make the file first, and would then own the secret.
-fn may_be_planted(path: &Path, old: Access) -> bool {
-    let is_open_to_all = fs::metadata(path.with_file_name(".")).is_ok_and(|folder| folder.mode() & 0o002 != 0);
-    is_open_to_all && old.owner != 0 && old.owner != rustix::process::geteuid().as_raw()
+/// In a folder such as `/tmp`, any user could make the file first, and would then own the secret. And a user from whom the plan takes the
+/// file must not get back in through the group or the access list that they gave it.
+fn may_be_planted(path: &Path, old: Access, named_owner: Option<u32>) -> bool {
+    // The folder is sticky, or all users may write to it.
+    let is_shared = fs::metadata(path.with_file_name(".")).is_ok_and(|folder| folder.mode() & 0o1002 != 0);
+    (is_shared || named_owner.is_some_and(|named| named != old.owner)) && old.owner != 0 && old.owner != rustix::process::geteuid().as_raw()
 }
 
-fn choose_access(target: &Target, old: Option<Access>) -> Result<FileAccess, Failure> {
-    let (owner, group) = find_owners(target)?;
+fn choose_access(target: &Target, (owner, group): (Option<u32>, Option<u32>), old: Option<Access>) -> FileAccess {
     // A file that a package has installed is often readable by all. Only the plan may allow that for a secret.
     let mode = target.mode.map(|mode| mode.bits()).or(old.map(|old| old.mode & 0o770)).unwrap_or(USUAL_MODE);
-    Ok(FileAccess { mode, owner: owner.or(old.map(|old| old.owner)), group: group.or(old.map(|old| old.group)) })
+    FileAccess { mode, owner: owner.or(old.map(|old| old.owner)), group: group.or(old.map(|old| old.group)) }
 }
 
 /// Returns the ids of the owner and the group that the plan names.
@@ -190,6 +193,9 @@ fn write_beside(path: &Path, content: &[u8], access: FileAccess, inherits: bool)
     let beside = name_hidden(path, &std::process::id().to_string());
     let mut file = PendingFile::create_as(&RealDisk, path, beside.clone()).map_err(explain)?;
     file.write(content).map_err(explain)?;
+    if inherits {
+        copy_access_attributes(path, &beside).map_err(explain)?;
+    }
     file.set_access(access).map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied => Failure::failed(format!(
             "this user may not give {} its owner and group: run as root, or name this user's own in `owner` and `group`",
@@ -197,29 +203,42 @@ fn write_beside(path: &Path, content: &[u8], access: FileAccess, inherits: bool)
         )),
         _ => explain(error),
     })?;
-    // An access list brings the old mode with it.
-    if inherits && copy_access_attributes(path, &beside).map_err(explain)? {
-        file.set_access(access).map_err(explain)?;
-    }
     Ok(file)
 }
 
-/// Returns whether there was anything to copy.
-fn copy_access_attributes(from: &Path, to: &Path) -> io::Result<bool> {
-    let read = |path: &Path, name: &str| {
-        let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
-        let length = lgetxattr(path, name, &mut value[..]).ok()?;
-        value.truncate(length);
-        Some(value)
-    };
-    let mut has_copied = false;
-    for name in ACCESS_ATTRIBUTES {
-        if let Some(value) = read(from, name).filter(|value| read(to, name).as_ref() != Some(value)) {
-            lsetxattr(to, name, &value, XattrFlags::empty())?;
-            has_copied = true;
+/// Gives `to` the label and the access list of `from`. The list lets nobody in until the mode is set.
+fn copy_access_attributes(from: &Path, to: &Path) -> io::Result<()> {
+    if let Some(label) = read_attribute(from, SELINUX_LABEL).filter(|label| read_attribute(to, SELINUX_LABEL).as_ref() != Some(label)) {
+        lsetxattr(to, SELINUX_LABEL, &label, XattrFlags::empty())?;
+    }
+    match read_attribute(from, ACCESS_LIST) {
+        Some(list) => lsetxattr(to, ACCESS_LIST, &close_access_list(list), XattrFlags::empty())?,
+        // A new file gets the default list of its folder, which may name users who could not read the old file.
+        None if read_attribute(to, ACCESS_LIST).is_some() => lremovexattr(to, ACCESS_LIST)?,
+        None => {}
+    }
+    Ok(())
+}
+
+fn read_attribute(path: &Path, name: &str) -> Option<Vec<u8>> {
+    let mut value = vec![0; ATTRIBUTE_BYTES_MAX];
+    let length = lgetxattr(path, name, &mut value[..]).ok()?;
+    value.truncate(length);
+    Some(value)
+}
+
+/// Clears the mask and the rights of other users. They are part of the mode, so the list would bring back the old mode for a moment.
+///
+/// The list has a header of 4 bytes. Each entry has a tag (2 bytes), rights (2) and an id (4), in little-endian order.
+fn close_access_list(mut list: Vec<u8>) -> Vec<u8> {
+    const MASK: u8 = 0x10;
+    const OTHERS: u8 = 0x20;
+    for entry in list.get_mut(4..).unwrap_or_default().chunks_mut(8) {
+        if let [MASK | OTHERS, 0, rights, ..] = entry {
+            *rights = 0;
         }
     }
-    Ok(has_copied)
+    list
 }
 
 fn explain_write(path: &Path, error: &io::Error) -> Failure {
@@ -267,6 +286,42 @@ mod tests {
         fs::set_permissions(path.parent().unwrap(), fs::Permissions::from_mode(0o1777)).unwrap();
         assert_eq!(write(&target, "two", folder).unwrap().is_some(), is_root, "a stranger's file in an open folder is taken from them");
         assert_eq!(access().owner, rustix::process::geteuid().as_raw());
+    }
+
+    /// Makes an access list that lets the user 35 read.
+    fn make_access_list(others: u16) -> Vec<u8> {
+        let entries = [(1_u16, 6_u16, u32::MAX), (2, 4, 35), (4, 4, u32::MAX), (0x10, 4, u32::MAX), (0x20, others, u32::MAX)];
+        let encode = |(tag, rights, id): (u16, u16, u32)| [&tag.to_le_bytes()[..], &rights.to_le_bytes(), &id.to_le_bytes()].concat();
+        [vec![2, 0, 0, 0], entries.map(encode).concat()].concat()
+    }
+
+    #[test]
+    fn new_value_keeps_the_access_list_and_never_opens_the_file_further() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, target) = (folder.path(), make_target(folder.path(), "key", "mode = '0640'"));
+        let (path, beside) = (&target.path, folder.join("beside"));
+        write(&target, "one", folder).unwrap();
+        lsetxattr(folder, "system.posix_acl_default", &make_access_list(0), XattrFlags::empty()).unwrap();
+        write(&target, "two", folder).unwrap();
+        assert_eq!(read_attribute(path, ACCESS_LIST), None);
+
+        lsetxattr(path, ACCESS_LIST, &make_access_list(4), XattrFlags::empty()).unwrap();
+        fs::write(&beside, "").unwrap();
+        copy_access_attributes(path, &beside).unwrap();
+        assert_eq!(Access::read(&beside).unwrap().mode, 0o600);
+        write(&target, "three", folder).unwrap();
+        assert_eq!(read_attribute(path, ACCESS_LIST), Some(make_access_list(0)));
+    }
+
+    #[test]
+    fn strangers_file_passes_nothing_on_if_the_plan_names_another_owner_or_the_folder_is_sticky() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, stranger) = (folder.path().join("key"), rustix::process::geteuid().as_raw() + 1);
+        let is_planted = |owner, named| may_be_planted(&path, Access { owner, group: 34, mode: 0o640 }, named);
+        assert!(is_planted(stranger, Some(0)));
+        assert!(!is_planted(stranger, None) && !is_planted(stranger, Some(stranger)) && !is_planted(0, Some(stranger)));
+        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o1770)).unwrap();
+        assert!(is_planted(stranger, None));
     }
 
     #[test]
