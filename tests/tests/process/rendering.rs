@@ -187,6 +187,22 @@ async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succ
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn command_that_is_running_is_not_run_again_by_a_second_render() {
+    let machine = Machine::start(&[("A", "a")]).await;
+    machine.plan("[[file]]\npath = 'a'\nsecret = 'A'\non_change = ['sh', 'HERE/reload', 'HERE']");
+    machine.write(
+        "reload",
+        "cd $1; if test -e runs; then printf again >>runs; exit; fi; printf run >runs; until test -e done; do sleep 0.1; done",
+    );
+    let mut first = machine.render("log", &[]);
+    machine.until_has("runs", "run").await;
+    assert!(machine.render("second", &[]).ended().await.success());
+    machine.write("done", "");
+    assert!(first.ended().await.success());
+    assert_eq!(machine.read("runs"), "run");
+}
+
 /// The pair rotates without a pause, until the command has seen `CINNABAR_DRILL_ROTATIONS` new pairs.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_and_key_that_rotate_together_never_reach_their_command_as_a_wrong_pair() {

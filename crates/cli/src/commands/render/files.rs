@@ -4,7 +4,7 @@
 
 use std::{
     ffi::OsString,
-    fs::{self, Metadata},
+    fs::{self, File, Metadata, TryLockError},
     io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
@@ -12,7 +12,7 @@ use std::{
 
 use disk::{FileAccess, PendingFile, RealDisk};
 use nix::unistd::{Group, User};
-use rustix::fs::{XattrFlags, lgetxattr, lremovexattr, lsetxattr};
+use rustix::fs::{Mode, OFlags, XattrFlags, lgetxattr, lremovexattr, lsetxattr};
 use zeroize::Zeroizing;
 
 use super::plan::Target;
@@ -137,6 +137,22 @@ impl Replaced<'_> {
 /// Names the empty file that exists while the command of `target` is due.
 pub(super) fn name_mark(target: &Target) -> PathBuf {
     name_hidden(&target.path, "due")
+}
+
+/// Locks the mark while its command runs. The command may start `render` again, as a unit's `ExecStartPre=` does, and that one must not
+/// run the command once more.
+pub(super) fn lock_mark(target: &Target) -> Option<File> {
+    open_mark(target).filter(|mark| mark.try_lock_shared().is_ok())
+}
+
+/// Tells if the command of `target` is due, and no process is running it.
+pub(super) fn is_mark_left_over(target: &Target) -> bool {
+    name_mark(target).exists() && !open_mark(target).is_some_and(|mark| matches!(mark.try_lock(), Err(TryLockError::WouldBlock)))
+}
+
+fn open_mark(target: &Target) -> Option<File> {
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    rustix::fs::open(name_mark(target), flags, Mode::empty()).ok().map(File::from)
 }
 
 /// Names a file beside `path`. It is hidden, because services include whole folders with `*`.
