@@ -6,18 +6,15 @@ use runtime::tls::{PeerCertificate, PeerIdentity};
 
 use super::{Seen, Target};
 
-pub(super) const TARGETS: &[Target] = &[
-    Target::new("spiffe_name", &["runtime/src/tls/identity.rs", "types/src/consumer.rs"], names, name).with_words(&[
-        "spiffe://",
-        "/node/",
-        "/account/",
-        "/",
-        "%2f",
-    ]),
-    Target::new("certificate", &["runtime/src/tls/identity.rs"], || vec![material().certificate.clone()], certificate).up_to(4096, 1 << 20),
-    Target::new("certificate_request", &["enrol/src/keys.rs"], || vec![material().request.clone()], request).up_to(4096, 1 << 20),
-    Target::new("joining_files", &["enrol/src/peers.rs", "enrol/src/founding.rs"], || material().files.clone(), file),
-];
+pub(super) const TARGETS: &[Target] =
+    &[
+        Target::new("spiffe_name", &["runtime/src/tls/identity.rs", "types/src/consumer.rs", "types/src/route.rs"], names, name)
+            .with_words(&["spiffe://", "/node/", "/account/", "/", "%2f"]),
+        Target::new("certificate", &["runtime/src/tls/identity.rs"], || vec![material().certificate.clone()], certificate)
+            .up_to(4096, 1 << 20),
+        Target::new("certificate_request", &["enrol/src/keys.rs"], || vec![material().request.clone()], request).up_to(4096, 1 << 20),
+        Target::new("joining_files", &["enrol/src/peers.rs", "enrol/src/founding.rs"], || material().files.clone(), file),
+    ];
 
 struct Material {
     certificate: Vec<u8>,
@@ -37,6 +34,10 @@ fn names() -> Vec<Vec<u8>> {
 
 fn name(bytes: &[u8]) -> Seen {
     let text = String::from_utf8_lossy(bytes);
+    // Routes look like these names, so the same inputs serve their parser.
+    if let Ok(route) = text.parse::<types::RoutePattern>() {
+        route.matches(&text, &text);
+    }
     let account = types::AccountId::from_bytes([1; 16]);
     if let Ok(consumer) = types::ConsumerRef::parse(account, &text) {
         assert_eq!(types::ConsumerRef::parse(account, &format!("{}/{}", consumer.kind, consumer.name)), Ok(consumer));

@@ -107,7 +107,7 @@ messages! {
     Hello => |message| said(parse::HelloTarget::try_from(&message)),
     SubscribeDown, ReadsReport, ReadsReported, JoinRequest, JoinReply, RenewRequest, RenewReply, RecoverRequest, RecoverReply,
     WatermarksRequest, WatermarksReply, RaftRequest, RaftReply,
-    HandOverRequest, HandOverReply, SeenRequest, SeenReply, FetchScriptRequest, ScriptFile, ScriptKept,
+    HandOverRequest, HandOverReply, SeenRequest, SeenReply, FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,
 }
 
 /// Lists the messages that are fuzzed, such as `v1.GetRequest`. A test finds the messages of calls that are missing here.

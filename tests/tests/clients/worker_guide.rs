@@ -54,7 +54,7 @@ async fn migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy
         deploy(&[("API_KEY", "api_key"), ("NEXT", "api_key_v2")], FROM_STORE).await;
         runner.until_says(HOST, "/", "second").await;
         deploy(&[("API_KEY", "api_key_v2")], FROM_STORE).await;
-        let waited = cli.ok(&["worker", "deploy", "shop", "newest", "--wait"]).await;
+        let waited = cli.ok(&["worker", "wait", "shop"]).await;
         assert!(waited.stderr.contains("runs at 1/1 runners"), "{}", waited.stderr);
         until("the replaced versions to be retired", async || {
             let listed = cli.ok(&["consumer", "list"]).await.stdout;
@@ -64,7 +64,7 @@ async fn migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy
         run("", &["secrets-store", "secret", "delete", &store, "--secret-id", &first, "--remote"]).await;
 
         deploy(&[("API_KEY", "api_key_v2")], &format!("throw new Error('out of order'); {FROM_STORE}")).await;
-        let failed = cli.expect(1, &["worker", "deploy", "shop", "newest", "--wait"]).await;
+        let failed = cli.expect(1, &["worker", "wait", "shop"]).await;
         assert!(failed.stderr.contains("out of order"), "{}", failed.stderr);
         let versions = cli.ok(&["--format", "json", "worker", "versions", "shop"]).await.json();
         assert_eq!((&versions[0]["state"], &versions[1]["state"]), (&"does not start".into(), &"stands in".into()), "{versions}");

@@ -193,7 +193,7 @@ fn make_variable(name: String, one: &v1::Bound, is_wanted: bool) -> Variable {
 
 /// Chooses among the secrets that have one name, or says why it cannot.
 ///
-/// A binding goes before the secrets of bound stores: only somebody with rights in those stores can make it. No store goes before another,
+/// A binding goes before the secrets of bound stores: hiding a secret that exists there takes rights in its store. No store goes before another,
 /// because the writer of one could then replace a value of the other. But a running command keeps the secret that it has, and the same
 /// value under two paths is no conflict.
 fn choose_source<'a>(

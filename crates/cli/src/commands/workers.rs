@@ -1,4 +1,4 @@
-//! Runs `worker list`, `versions`, `deploy` and `delete`.
+//! Runs `worker list`, `versions`, `deploy`, `wait`, `unroute`, `delete` and `limits`.
 
 use std::time::{Duration, Instant};
 
@@ -86,9 +86,23 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
             let request = v1::DeployWorkerRequest { worker: Some(make_worker_ref(session, name)?), message, force, ..Default::default() };
             deploy(session, &client, request, &versions, wait).await
         }
-        WorkerCommand::Delete { name, yes } => {
+        WorkerCommand::Wait { name } => {
+            let worker = make_worker_ref(session, name)?;
+            let shown = client.show_worker(v1::ShowWorkerRequest { worker: Some(worker.clone()) }).await?;
+            if list_shares(&shown).is_empty() {
+                return Err(Failure::failed("this worker was never deployed"));
+            }
+            wait_for_runners(session, &client, worker, list_shares(&shown)).await
+        }
+        WorkerCommand::Unroute { name } => {
+            let (worker, routes) = (Some(make_worker_ref(session, name.clone())?), Some(v1::WorkerLabels::default()));
+            client.edit_worker(v1::EditWorkerRequest { worker, routes, ..Default::default() }).await?;
+            session.out.say(&format!("{name} has no routes and no domains"));
+            Ok(())
+        }
+        WorkerCommand::Delete { name, force, yes } => {
             session.confirm(&format!("deleting the worker {name} with all its versions and its own secrets"), yes)?;
-            let request = v1::DeleteWorkerRequest { worker: Some(make_worker_ref(session, name.clone())?), ..Default::default() };
+            let request = v1::DeleteWorkerRequest { worker: Some(make_worker_ref(session, name.clone())?), force, ..Default::default() };
             client.delete_worker(request).await?;
             session.out.say(&format!("deleted {name}"));
             Ok(())
@@ -171,8 +185,10 @@ fn find_share<'a>(worker: &'a v1::Worker, version: &str) -> Option<&'a v1::Worke
 fn describe_failure(worker: &v1::Worker) -> Option<String> {
     let run = worker.runs.iter().find(|run| run.failed > 0 && find_share(worker, &run.version_id).is_some())?;
     let stand_in = worker.runs.iter().find(|other| other.running > 0 && other.version_id != run.version_id);
-    let instead =
-        stand_in.map_or_else(|| "no other version answers".to_owned(), |other| format!("{} answers", shorten_id(&other.version_id)));
+    let instead = stand_in.map_or_else(
+        || "no other version answers".to_owned(),
+        |other| format!("{} answers with the secrets that it had", shorten_id(&other.version_id)),
+    );
     let (version, reason) = (shorten_id(&run.version_id), run.reason.split_whitespace().collect::<Vec<_>>().join(" "));
     let reason = escape_invisible(&reason);
     Some(format!(
@@ -253,7 +269,7 @@ async fn wait_for_runners(session: &Session, client: &Client, worker: v1::Worker
     }
 }
 
-/// Reads `3f2a1b09` or `3f2a1b09=10`. A version is named by its number, by the beginning of its id, or as `newest`.
+/// Reads `3f2a1b09` or `3f2a1b09=10`. A version is named by its number, or by the beginning of its id.
 fn parse_share(text: &str, known: &[v1::WorkerVersion], count: usize) -> Result<v1::WorkerShare, Failure> {
     let (version, percent) = text.split_once('=').map_or((text, None), |(version, percent)| (version, Some(percent)));
     let basis_points = match percent.map(|percent| percent.trim_end_matches('%').parse::<f64>()) {
@@ -263,8 +279,7 @@ fn parse_share(text: &str, known: &[v1::WorkerVersion], count: usize) -> Result<
         _ => return Err(Failure::usage("with two versions, give each its share: VERSION=10 VERSION=90")),
     };
     let digits = version.replace('-', "").to_lowercase();
-    let newest = known.iter().map(|known| known.number).max().filter(|_| digits == "newest");
-    let by_number = known.iter().filter(|known| known.number.to_string() == digits || Some(known.number) == newest);
+    let by_number = known.iter().filter(|known| known.number.to_string() == digits);
     let by_id = known.iter().filter(|known| digits.len() >= 4 && known.id.starts_with(&digits));
     let mut found: Vec<&str> = by_number.chain(by_id).map(|known| known.id.as_str()).collect();
     found.dedup();
@@ -289,7 +304,6 @@ mod tests {
         assert_eq!(share("ABAB-abab", 1), Some(("ab".to_owned(), 10_000)));
         assert_eq!(share("acac=12.5%", 2), Some(("ac".to_owned(), 1_250)));
         assert_eq!(share("1234", 1), Some(("00".to_owned(), 10_000)));
-        assert_eq!(share("newest", 1), Some(("00".to_owned(), 10_000)));
         for wrong in ["a", "3", "acac=101", "acac=x"] {
             assert_eq!(share(wrong, 2), None, "{wrong}");
         }

@@ -21,7 +21,7 @@ pub enum WorkerCommand {
         /// The name of the worker
         #[arg(value_name = "NAME")]
         name: String,
-        /// The version: the beginning of its id, its number such as 12, or `newest`. With two versions, add the share in percent
+        /// The version: the beginning of its id, its number such as 12. With two versions, add the share in percent
         #[arg(value_name = "VERSION[=PERCENT]", required = true, num_args = 1..=2)]
         versions: Vec<String>,
         /// Keep this note with the deployment
@@ -34,11 +34,26 @@ pub enum WorkerCommand {
         #[arg(long)]
         wait: bool,
     },
+    /// Wait until every runner has started what is deployed now, and fail if one cannot. Use it after `wrangler deploy`
+    Wait {
+        /// The name of the worker
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Take all routes and domains from a worker. wrangler cannot remove the last one
+    Unroute {
+        /// The name of the worker
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
     /// Delete a worker with all its versions and its own secrets
     Delete {
         /// The name of the worker
         #[arg(value_name = "NAME")]
         name: String,
+        /// Delete it even if other workers call it
+        #[arg(long)]
+        force: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,

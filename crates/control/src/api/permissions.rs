@@ -207,12 +207,12 @@ pub const ROUTES: &[(&str, &str, &str)] = &[
     ("PUT", "/accounts/{account_id}/workers/scripts/{worker}/schedules", "Workers.Show"),
     ("PUT", "/accounts/{account_id}/workers/scripts/{worker}/routes", "Workers.Edit"),
     ("PUT", "/accounts/{account_id}/workers/scripts/{worker}/domains/records", "Workers.Edit"),
+    ("GET", "/accounts/{account_id}/workers/scripts/{worker}/references", "Workers.Show"),
     ("GET", "/zones/{account_id}/workers/routes", "Workers.List"),
     ("GET", "/zones", "Status.WhoAmI"),
     // These answer the same for each account.
     ("GET", "/accounts/{account_id}/workers/subdomain", "Accounts.Show"),
     ("POST", "/accounts/{account_id}/workers/scripts/{worker}/domains/changeset", "Accounts.Show"),
-    ("GET", "/accounts/{account_id}/workers/scripts/{worker}/references", "Accounts.Show"),
     ("POST", "/accounts/{account_id}/workers/scripts/{worker}/tails", "Accounts.Show"),
     ("GET", "/accounts/{account_id}/workers/tails/by-consumer/{worker}", "Accounts.Show"),
     ("GET", "/accounts/{account_id}/workers/durable_objects/namespaces", "Accounts.Show"),

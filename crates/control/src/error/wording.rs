@@ -87,6 +87,10 @@ const WORDINGS: &[(&str, &str)] = &[
         "{OPEN_EPOCHS_MAX} key epochs are open, the most that nodes can hold. An unlocked leader removes old ones: try again in a minute",
     ),
     // Workers.
+    (
+        "the route {taken} belongs to the worker {other}; take it out of that one's configuration first",
+        "the route {taken} belongs to the worker {other}; deploy that one without it first. If it is its last route, use `cinnabar worker unroute`",
+    ),
     ("the shares of the versions do not make 100 %", "the shares of the versions do not add up to 100 %"),
     ("a version stands in the deployment twice", "the deployment names a version twice"),
 ];

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use state::{
     CommandBody, CommandKind, GrantScope, NewDeployment, State, WorkerEdit, WorkerLimitsEdit,
-    record::{VersionShare, WorkerRecord, WorkerVersionRecord},
+    record::{VersionShare, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
 use types::{AccountId, DeploymentId, RoutePattern, WorkerName, WorkerVersionId};
 use wire::{
@@ -169,11 +169,30 @@ fn check_routes(field: &str, routes: Option<&Vec<String>>, domains: Option<bool>
     Ok(())
 }
 
+/// Lists the other workers whose deployed versions have a service binding to this one.
+fn list_callers(state: &State, account: AccountId, callee: &WorkerName) -> Result<Vec<String>, PublicError> {
+    let calls = |target: &WorkerTarget| matches!(target, WorkerTarget::Worker { name, .. } | WorkerTarget::WorkerWithProps { name, .. } if name == callee);
+    let mut callers = Vec::new();
+    for (worker, record) in state.workers(account).map_err(damaged)?.into_iter().filter(|(worker, _)| worker != callee) {
+        let deployed = record.deployed().map(|version| state.worker_version(account, &worker, version));
+        let deployed = deployed.collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+        if deployed.iter().flatten().flat_map(|version| &version.content.bindings).any(|binding| calls(&binding.target)) {
+            callers.push(worker.to_string());
+        }
+    }
+    Ok(callers)
+}
+
 /// Deletes a worker with all its versions and its own secrets.
 pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteWorkerRequest) -> Result<v1::DeleteWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let plan = |state: &State, caller: &Caller| {
         let (account, _) = find_worker(state, caller, &target)?;
+        let callers = if message.force { Vec::new() } else { list_callers(state, account, &target.name)? };
+        if !callers.is_empty() {
+            let message = format!("{} is called by {}; remove those service bindings first, or use force", target.name, callers.join(", "));
+            return Err(PublicError::new(ErrorKind::Precondition, message));
+        }
         Ok(CommandBody::DeleteWorker { account, worker: target.name.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
@@ -219,7 +238,8 @@ pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerReq
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, record) = find_worker(state, caller, &target)?;
-    show_worker(state, &core.runners.of_account(account), (account, &target.name), &record)
+    let shown = show_worker(state, &core.runners.of_account(account), (account, &target.name), &record)?;
+    Ok(v1::Worker { callers: list_callers(state, account, &target.name)?, ..shown })
 }
 
 pub(crate) async fn versions(
@@ -231,7 +251,8 @@ pub(crate) async fn versions(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, _) = find_worker(state, caller, &target)?;
     let versions = list_versions(state, account, &target.name)?;
-    Ok(v1::ListWorkerVersionsReply { versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
+    let newest_id = state.newest_worker_version(account, &target.name).map_err(damaged)?.map(|(id, _)| id.to_string()).unwrap_or_default();
+    Ok(v1::ListWorkerVersionsReply { newest_id, versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
 }
 
 /// Returns the script of a version with its modules' content. An empty id stands for the newest version.

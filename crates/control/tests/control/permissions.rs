@@ -35,7 +35,7 @@ fn page() -> String {
          within the reach of each token. Anything beyond a caller's reach is reported as not found.\n\n\
          Only Deployers and Super Administrators bind secrets, because whoever binds can read values with a program of their own. This\n\
          follows Cloudflare's API documents, although its launch announcement suggests that a Secrets Store Admin binds too.\n\n\
-         A Deployer of a single store may add its secrets to every consumer of the account, under names that are free. To replace or remove\n\
+         A Deployer of a single store may add its secrets to every consumer of the account, under names that are free: from feature level 8, a name that a bound store supplies is not. To replace or remove\n\
          a binding, a caller needs the store that it points to.\n\n\
          A token with the permission Read can only look. One with Edit can also change things.\n\n## Operations\n\n| operation | permission |",
     );

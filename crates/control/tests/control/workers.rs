@@ -159,6 +159,12 @@ async fn refusals_have_the_codes_that_wrangler_knows_and_write_nothing() {
     }
     let crons = rest.send(Method::PUT, &format!("{worker}/schedules"), &[], r#"[{"cron": "* * * * *"}]"#).await;
     assert!(crons.error().2.contains("code is deployed and live"), "{crons:?}");
+
+    let binding = json!({"name": "WEB", "type": "service", "service": "web"});
+    upload(&rest, &format!("{account}/workers/scripts/front"), json!({"bindings": [binding]}), "f").await.result();
+    assert_eq!(rest.get(&format!("{worker}/references")).await.result()["services"]["incoming"][0]["service"], "front");
+    assert!(rest.delete(&worker).await.error().2.contains("is called by front"));
+    rest.delete(&format!("{worker}?force=true")).await.result();
     node.stop().await;
 }
 

@@ -181,10 +181,10 @@ fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef,
     let variable = name.as_str().replace('$', "_");
     let is_shadowed = |key| matches!(key, TypedKey::SecretName { name, .. } if name.as_str().replace('-', "_") == variable);
     for key in view.state.keys(&Prefix::bindings(consumer)) {
-        let Some(BindingRecord { target: BindingTarget::Store { store, name: store_name }, .. }) = view.read(key)? else { continue };
+        let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
         let may_replace = gate::permit(identity, CommandKind::Unbind.operation(), GrantScope::Store(consumer.account, store)).is_ok();
         if !may_replace && view.state.keys(&Prefix::secret_names(store)).any(is_shadowed) {
-            let message = format!("{consumer} gets {name} from the store {store_name}, where this token may not bind; choose another name");
+            let message = format!("{consumer} gets {name} from a store in which this token may not bind; choose another name");
             return refuse(RefusalKind::Denied, message);
         }
     }

@@ -5,7 +5,7 @@
 //!
 //! **Invariants**
 //! 1. A value that a kept version names is never pruned.
-//! 2. A secret that somebody else has bound outlives its worker. It is an ordinary secret from then on.
+//! 2. A secret that is bound like one of any store, by anybody, is never removed here. It is an ordinary secret from then on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -118,7 +118,10 @@ pub(super) fn remove_unused(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versi
         let is_owned = read_owner(view, secret)?.as_ref() == Some(at.worker);
         let Some(record) = view.live_secret(store, secret)?.filter(|_| is_owned) else { continue };
         let place = SecretRef { account: at.account, store, secret };
-        match (named.get(&(store, secret)), is_bound_by_others(view, at, secret)) {
+        let is_bound_as_stored = |target: &WorkerTarget| matches!(target, WorkerTarget::Secret { secret: bound, .. } if *bound == secret);
+        let is_shared = is_bound_by_others(view, at, secret)
+            || kept.iter().flat_map(|(_, version)| &version.content.bindings).any(|binding| is_bound_as_stored(&binding.target));
+        match (named.get(&(store, secret)), is_shared) {
             (Some(_), true) => {}
             (Some(versions), false) => drop_values(view, place, record, versions, &mut values_left),
             (None, true) => {

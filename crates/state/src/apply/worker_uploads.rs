@@ -146,7 +146,7 @@ pub(super) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> V
             (WorkerTarget::OwnSecret { version, .. }, record)
                 if record.as_ref().is_none_or(|record| record.version(*version).is_none()) =>
             {
-                "its value was deleted; set it again with `wrangler secret put` (several at once: `secret bulk`), or delete it".to_owned()
+                "its value was deleted; set it again with `wrangler secret put` or delete it; change several at once with `wrangler secret bulk`".to_owned()
             }
             _ => continue,
         };
@@ -196,7 +196,7 @@ fn measure_usage(view: &View<'_>, kept: &Versions) -> Result<WorkerUsageRecord, 
     let modules: BTreeSet<_> =
         kept.iter().flat_map(|(_, version)| &version.content.modules).map(|module| (module.hash, module.bytes)).collect();
     let script_bytes = modules.into_iter().map(|(_, bytes)| bytes).sum();
-    Ok(WorkerUsageRecord { script_bytes, secret_bytes: own_secrets::measure_values(view, kept)? })
+    Ok(WorkerUsageRecord { script_bytes, secret_bytes: own_secrets::measure_values(view, kept)?, returned_to: None })
 }
 
 /// Brings the workers of older levels up to level 8: they get their own secrets, and their bytes are counted. No limit refuses anything
@@ -208,7 +208,8 @@ pub(super) fn migrate_workers(view: &mut View<'_>) -> Result<(), Halt> {
         for (_, version) in &kept {
             own_secrets::adopt(view, at, &version.content)?;
         }
-        let usage = measure_usage(view, &kept)?;
+        let returned_to = view.state.worker(account, &worker)?.and_then(|record| record.find_returned_version(&kept));
+        let usage = WorkerUsageRecord { returned_to, ..measure_usage(view, &kept)? };
         view.put(at.usage_key(), &usage);
     }
     Ok(())

@@ -67,6 +67,8 @@ pub struct WorkerUsageRecord {
     pub script_bytes: u64,
     /// The sealed values of its own secrets.
     pub secret_bytes: u64,
+    /// [`WorkerRecord::find_returned_version`] when the level was raised. It counts as the newest version until the next one is added.
+    pub returned_to: Option<WorkerVersionId>,
 }
 stored!(WorkerUsageRecord, "a record of what a worker holds");
 
@@ -329,12 +331,20 @@ impl WorkerRecord {
         WorkerServingRecord { private: false, replaced: replaced.collect() }
     }
 
+    /// Below feature level 8, an upload with known content deployed the old version and left its number. So a version that was deployed
+    /// alone after the last number was given out is the newest in truth. Building on the highest number would bring deleted secrets back.
+    pub fn find_returned_version(&self, versions: &[(WorkerVersionId, WorkerVersionRecord)]) -> Option<WorkerVersionId> {
+        let deployment = self.deployments.first()?;
+        let [share] = deployment.shares[..] else { return None };
+        versions.iter().all(|(_, version)| version.created < deployment.created).then_some(share.version)
+    }
+
     /// Refuses to deploy a change of bindings if that would deploy other changes, too. A worker that was never deployed passes.
     pub fn check_deployed_alone(&self, newest: WorkerVersionId) -> Result<(), Refusal> {
         if self.deployed().all(|version| version == newest) {
             return Ok(());
         }
-        let message = "the newest version of this worker does not serve all traffic, and a new secret would deploy it: use `wrangler versions secret put`";
+        let message = "the newest version of this worker does not serve all traffic, and a new secret would deploy it. `wrangler versions secret put` builds on that version, so after a rollback deploy the good code again first";
         Err(Refusal::new(RefusalKind::NewestNotDeployed, message))
     }
 }

@@ -221,15 +221,6 @@ impl Propagated {
         found.collect()
     }
 
-    /// The version of a worker that was uploaded last.
-    pub fn newest_worker_version(
-        &self,
-        account: AccountId,
-        worker: &WorkerName,
-    ) -> Result<Option<(WorkerVersionId, WorkerVersionRecord)>, RecordError> {
-        Ok(self.worker_versions(account, worker)?.into_iter().max_by_key(|(_, record)| record.number))
-    }
-
     /// Lists the accounts that have workers.
     pub fn accounts_with_workers(&self) -> BTreeSet<AccountId> {
         let all = Prefix::keyspace(Keyspace::Worker);

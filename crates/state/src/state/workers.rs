@@ -2,17 +2,32 @@
 
 use std::collections::BTreeSet;
 
-use types::{AccountId, ConsumerRef, SecretId, Version, WorkerName};
+use types::{AccountId, ConsumerRef, SecretId, Version, WorkerName, WorkerVersionId};
 
 use super::State;
 use crate::{
     CommandKind, Prefix, RecordError, TypedKey,
     limits::SCRIPT_QUOTA_USUAL,
     propagated::decode_content as decode,
-    record::{ReplacedVersion, WorkerLimitsRecord, WorkerUsageRecord},
+    record::{ReplacedVersion, WorkerLimitsRecord, WorkerUsageRecord, WorkerVersionRecord},
 };
 
 impl State {
+    /// The version of a worker that the next upload builds on: the one that was uploaded last.
+    pub fn newest_worker_version(
+        &self,
+        account: AccountId,
+        worker: &WorkerName,
+    ) -> Result<Option<(WorkerVersionId, WorkerVersionRecord)>, RecordError> {
+        let versions = self.worker_versions(account, worker)?;
+        let usage: Option<WorkerUsageRecord> = self.read_control(TypedKey::WorkerUsage { account, worker: worker.clone() })?;
+        let returned = match usage {
+            Some(usage) => usage.returned_to,
+            None => self.worker(account, worker)?.and_then(|record| record.find_returned_version(&versions)),
+        };
+        Ok(versions.into_iter().max_by_key(|(id, record)| (Some(*id) == returned, record.number)))
+    }
+
     /// Returns what an account may upload.
     pub fn worker_limits(&self, account: AccountId) -> Result<WorkerLimitsRecord, RecordError> {
         Ok(self.read_control(TypedKey::WorkerLimits { account })?.unwrap_or_default())

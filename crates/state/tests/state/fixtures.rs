@@ -5,6 +5,7 @@
 //! | `founded-at-4` | a cluster as the first release founds it, with every kind of command that its log can hold |
 //! | `level-1` to `level-4` | clusters of the first release, begun at level 1 (with `CINNABAR_LEVEL_MAX`), that rise to that level |
 //! | `level-5` to `level-8` | clusters that begin one level lower and rise to that level, with each command that is new there |
+//! | `level-8-workers` | the commands of the script `worker_changes`: workers of level 7 rise to level 8, and change there |
 //!
 //! Never write any of them anew. For a new level, add another log and its answers. [`encode`] and [`outcome`] make them from the commands
 //! of a cluster that rises to this level.
@@ -61,7 +62,8 @@ fn outcome(log: &[Command]) -> String {
 #[test]
 fn stored_logs_keep_their_answers_and_hashes() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    for name in ["founded-at-4", "level-1", "level-2", "level-3", "level-4", "level-5", "level-6", "level-7", "level-8"] {
+    for name in ["founded-at-4", "level-1", "level-2", "level-3", "level-4", "level-5", "level-6", "level-7", "level-8", "level-8-workers"]
+    {
         let stored = std::fs::read(folder.join(format!("{name}.log"))).unwrap();
         let expected = std::fs::read_to_string(folder.join(format!("{name}.txt"))).unwrap();
         let commands = decode(&stored);

@@ -93,7 +93,9 @@ async fn read_worker(ask: &Ask) -> Result<v1::Worker, Failure> {
 }
 
 async fn read_newest_script(ask: &Ask) -> Result<v1::WorkerScript, Failure> {
-    Ok(read_versions(ask).await?.into_iter().next().and_then(|version| version.script).unwrap_or_default())
+    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(ask)) };
+    let v1::ListWorkerVersionsReply { versions, newest_id } = ask.read("workers.versions", wanted, workers::versions).await?;
+    Ok(versions.into_iter().find(|version| version.id == newest_id).and_then(|version| version.script).unwrap_or_default())
 }
 
 async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
@@ -139,10 +141,11 @@ async fn show_service(ask: Ask) -> JsonResult {
 /// Deletes a worker with all its versions and its own secrets.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/workers/services/{worker}", tag = "workers",
+    params(("force" = Option<bool>, Query, description = "Delete it even if other workers call it")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    let message = v1::DeleteWorkerRequest { worker: Some(worker_in_path(&ask)), ..Default::default() };
+    let message = v1::DeleteWorkerRequest { worker: Some(worker_in_path(&ask)), force: ask.query.flag("force")?, ..Default::default() };
     let reply = ask.change("workers.delete", message, workers::delete).await?;
     Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }
@@ -150,6 +153,7 @@ async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
 /// Deletes a worker with all its versions and its own secrets. Cloudflare's libraries use this path, and wrangler the other one.
 #[utoipa::path(
     delete, path = "/accounts/{account_id}/workers/scripts/{worker}", tag = "workers",
+    params(("force" = Option<bool>, Query, description = "Delete it even if other workers call it")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 async fn delete_by_name(ask: Ask) -> Result<Answer<Nothing>, Failure> {

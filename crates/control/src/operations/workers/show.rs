@@ -37,6 +37,7 @@ pub(super) fn show_worker(
         deployments: record.deployments.iter().map(show_deployment).collect(),
         private: serving.private,
         runners: runners.count(),
+        callers: Vec::new(),
         runs: may_run.filter_map(|version| runners.summarize(state, version)).collect(),
     })
 }

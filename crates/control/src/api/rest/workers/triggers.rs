@@ -214,13 +214,15 @@ pub(super) async fn zone_routes(ask: Ask) -> JsonResult {
     Ok(answer_list(&ask, all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })), Value::from))
 }
 
-/// Lists who refers to a worker. Cinnabar does not keep that.
+/// Lists the workers that call this one. Wrangler asks before it deletes a worker that has some.
 #[utoipa::path(
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/references", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn references(ask: Ask) -> JsonResult {
-    answer_if_account_visible(&ask, json!({})).await
+    let callers = read_worker(&ask).await?.callers;
+    let incoming: Vec<_> = callers.iter().map(|caller| json!({ "service": caller, "environment": "production" })).collect();
+    Ok(answer(json!({ "services": { "incoming": incoming } })))
 }
 
 /// Lists the workers that hear the log of another one. There are none.
