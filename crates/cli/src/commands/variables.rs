@@ -166,7 +166,7 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held:
         let one = choose_source(&name, &candidates, held.get(name.as_str()).copied(), &mut chosen.contested).map_err(Failure::usage)?;
         chosen.variables.push(make_variable(name, one, true));
     }
-    // Of two variables with one name, the command gets the later one.
+    // If two variables have one name, the command gets the later one.
     let unique: BTreeMap<String, Variable> = chosen.variables.into_iter().map(|variable| (variable.name.clone(), variable)).collect();
     let gone: Vec<&str> = held.into_keys().filter(|name| !unique.contains_key(*name)).collect();
     if !gone.is_empty() {
