@@ -34,7 +34,7 @@ pub struct WorkerRecord {
 stored!(WorkerRecord, "a worker record");
 
 /// How a worker is reached, and which replaced versions may still answer. Since feature level 8; a worker without this record has
-/// [`WorkerRecord::implied_serving`].
+/// the one that its deployments imply.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerServingRecord {
     /// If this is set, only routes and service bindings reach the worker, and its name does not.
