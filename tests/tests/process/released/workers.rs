@@ -19,7 +19,7 @@ use super::Release;
 /// Checks that the edge's plan names each worker, that it can be reached, and that its script and its secrets can be read.
 ///
 /// # Errors
-/// The first difference.
+/// Describes the first thing that differs from the release.
 pub(super) fn check_workers(release: &Release, socket: &Path) -> Result<(), String> {
     if !release.has_workers() {
         return Ok(());
