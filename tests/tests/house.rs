@@ -25,22 +25,22 @@ const PLAN: &[(&str, &[&str])] = &[
     ("disk", &["seams"]),
     ("seal", &["types", "seams"]),
     ("state", &["types"]),
-    ("store", &["types", "seams"]),
+    ("storage", &["types", "seams"]),
     ("wire", &["types"]),
     ("runtime", &["types", "seams", "disk"]),
     // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
     // (`runtime`). It is a crate of its own, because both servers and `cluster init` make and keep identities in the same way.
     ("enrol", &["types", "seams", "seal", "state", "wire", "runtime"]),
-    ("feed", &["types", "seams", "state", "store", "wire"]),
-    ("lookup", &["types", "seams", "seal", "state", "store", "wire"]),
+    ("feed", &["types", "seams", "state", "storage", "wire"]),
+    ("lookup", &["types", "seams", "seal", "state", "storage", "wire"]),
     // The interfaces of every node that serves lookups: each edge, and any control node that is configured to.
     ("doors", &["types", "seams", "wire", "runtime", "lookup"]),
-    ("consensus", &["types", "seams", "state", "store", "wire"]),
-    ("archive", &["types", "seams", "seal", "state", "store", "wire", "feed"]),
+    ("consensus", &["types", "seams", "state", "storage", "wire"]),
+    ("archive", &["types", "seams", "seal", "state", "storage", "wire", "feed"]),
     // Runs workers beside an edge. The edge tells it what to run.
     ("workers", &["types", "seams", "runtime"]),
     ("control", SERVER),
-    ("edge", &["types", "seams", "seal", "state", "store", "wire", "runtime", "enrol", "feed", "lookup", "doors", "workers"]),
+    ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "enrol", "feed", "lookup", "doors", "workers"]),
     ("client", &["types", "disk", "wire"]),
     ("cli", &["types", "disk", "wire", "runtime", "client"]),
     ("cinnabar", EVERYTHING),
@@ -50,7 +50,7 @@ const PLAN: &[(&str, &[&str])] = &[
 
 /// All crates above `workers` in the plan.
 const SERVER: &[&str] =
-    &["types", "seams", "seal", "state", "store", "wire", "runtime", "enrol", "feed", "lookup", "doors", "consensus", "archive"];
+    &["types", "seams", "seal", "state", "storage", "wire", "runtime", "enrol", "feed", "lookup", "doors", "consensus", "archive"];
 
 /// All crates but the binary, the simulation and the tests.
 const EVERYTHING: &[&str] = &[
@@ -59,7 +59,7 @@ const EVERYTHING: &[&str] = &[
     "disk",
     "seal",
     "state",
-    "store",
+    "storage",
     "wire",
     "runtime",
     "enrol",

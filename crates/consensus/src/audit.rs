@@ -29,7 +29,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use seams::Disk;
 use state::AuditEntry;
-use store::LogError;
+use storage::LogError;
 use types::{Hash, LogIndex, UnixMillis};
 
 use parts::{LentPart, Parts};

@@ -2,7 +2,7 @@
 //!
 //! [`Consensus`] is the handle of one voter. A caller proposes a command with [`Consensus::propose`]. Once a majority has the entry on
 //! disk, every voter applies it, and the caller gets the reply that `state::apply` gave at the command's own index. openraft runs the Raft
-//! protocol. This crate gives it a log ([`store`]), a state machine ([`state`]) and a network ([`PeerTransport`]), and hides all of its
+//! protocol. This crate gives it a log ([`storage`]), a state machine ([`state`]) and a network ([`PeerTransport`]), and hides all of its
 //! types.
 //!
 //! A voter keeps its vote, log entries, purge mark, committed hint and snapshot files on disk, and the state in memory. The committed hint
@@ -72,4 +72,4 @@ pub use openraft::AsyncRuntime as Runtime;
 pub use options::{Applied, Bootstrap, Limits, Options, Timing};
 pub use peer::{PeerError, PeerRpc, PeerTransport, Unconnected};
 pub use seed::seed;
-pub use store::Drive;
+pub use storage::Drive;

@@ -21,7 +21,7 @@ use futures::{Stream, stream};
 use openraft::{LogState, OptionalSend, RaftLogReader, storage::RaftLogStorage};
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
-use store::{LogError, LogReader, LogWriter, Slot, completion};
+use storage::{LogError, LogReader, LogWriter, Slot, completion};
 
 use crate::{
     Runtime, format,

@@ -2,7 +2,7 @@
 
 use std::{io, marker::PhantomData};
 
-use store::Drive;
+use storage::Drive;
 
 use crate::Runtime;
 

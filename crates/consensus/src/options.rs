@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use seams::{Clock, Disk};
 use state::{ChangeSet, FEATURE_LEVEL_MAX, State};
-use store::Drive;
+use storage::Drive;
 use types::{FeatureLevel, NodeId, UnixMillis};
 
 use crate::{audit::AuditSink, peer::PeerTransport};

@@ -1,7 +1,7 @@
 //! Keeps snapshot files. Each file holds the state at one entry of the log. A voter starts from its newest file, and a leader sends its own
 //! to a voter that is far behind.
 //!
-//! A file is a snapshot of `store`. Its header carries a [`LogPlace`], and its records are those of the state. `store` writes the file
+//! A file is a snapshot of `storage`. Its header carries a [`LogPlace`], and its records are those of the state. `storage` writes the file
 //! under a temporary name, makes it durable and renames it. Only then may the log be purged ([`SnapshotMark`]). A file from the leader
 //! arrives in the folder `incoming`. There it is made durable and verified, and a new name then makes it this voter's own.
 
@@ -18,7 +18,7 @@ use bytes::{BufMut, Bytes};
 use parking_lot::Mutex;
 use seams::{Disk, DiskFile, OpenMode};
 use state::{Key, State};
-use store::{SnapshotError, SnapshotFolder, SnapshotReader};
+use storage::{SnapshotError, SnapshotFolder, SnapshotReader};
 
 use crate::{
     error::StartError,

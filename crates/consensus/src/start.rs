@@ -14,7 +14,7 @@ use openraft::{
 };
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
-use store::{Drive, LogOptions, LogWriter};
+use storage::{Drive, LogOptions, LogWriter};
 use tokio::sync::{Semaphore, SetOnce};
 use types::{NodeId, to_millis};
 

@@ -16,7 +16,7 @@ use openraft::{BasicNode, Config, Instant as _, async_runtime::watch::WatchRecei
 use parking_lot::Mutex;
 use seams::Clock;
 use serde::de::DeserializeOwned;
-use store::LogWriter;
+use storage::LogWriter;
 use tokio::sync::Semaphore;
 use types::{Backoff, LogIndex, NodeId};
 

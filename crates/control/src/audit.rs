@@ -22,7 +22,7 @@ mod table;
 use std::{sync::Arc, time::Duration};
 
 use consensus::AuditLog;
-use store::LogError;
+use storage::LogError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::{ErrorKind, PublicError};
 

@@ -22,7 +22,7 @@ use runtime::{
 use seal::KeyRing;
 use seams::Spawn;
 use state::FEATURE_LEVEL_MAX;
-use store::scripts::ScriptFiles;
+use storage::scripts::ScriptFiles;
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 use types::{ClusterId, NodeId};

@@ -8,7 +8,7 @@ use std::{
 
 use feed::OpenTable;
 use seams::{Disk, Table, TableError};
-use store::{SledOptions, SplitTable, ValueFiles, open_anew, open_or_set_aside, table::Visit};
+use storage::{SledOptions, SplitTable, ValueFiles, open_anew, open_or_set_aside, table::Visit};
 
 /// Opens the table in `data/table` and `data/values`. If the table is damaged, or the process died twice while opening it, the files move
 /// to `data/table.damaged-N` for a person to look at. An empty table takes their place.
@@ -75,7 +75,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let mut batch = TableBatch::default();
         batch.put([feed::LARGE_VALUE_KEY, 0xab, 0xcd], *b"large");
-        let mut sled = store::SledTable::open(&folder.path().join("table"), SledOptions::default()).unwrap();
+        let mut sled = storage::SledTable::open(&folder.path().join("table"), SledOptions::default()).unwrap();
         sled.write(&batch).unwrap();
         sled.flush().unwrap();
         drop(sled);

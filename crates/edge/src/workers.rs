@@ -27,7 +27,7 @@ use state::{
     limits::{PAGE_MAX, WORKER_VERSION_BYTES_MAX},
     record::{BindingTarget, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
-use store::scripts::{ScriptFiles, hash_of_script};
+use storage::scripts::{ScriptFiles, hash_of_script};
 use tokio_util::sync::CancellationToken;
 use types::{AccountId, ConsumerRef, Hash, Scope, SecretId, StoreId, Version, WorkerName, WorkerVersionId, uuid_of};
 use wire::{

@@ -21,7 +21,7 @@ use std::{path::PathBuf, sync::Arc};
 
 use seams::{Clock, Disk, Table, TableError};
 use state::Root;
-use store::{Drive, table::Visit};
+use storage::{Drive, table::Visit};
 use types::{ClusterId, FeatureLevel, Position, UnixMillis};
 use wire::internal as proto;
 

@@ -1,10 +1,10 @@
 //! The interfaces between Cinnabar's logic and the outside world: clock, randomness, tasks, disk, table and transport, as traits.
 //!
 //! Consensus, log, state and feed are written against these traits. In production they run on tokio, sockets, files and sled (`runtime`,
-//! `disk` and `store`). In tests the same code runs in one thread under a seed ([`sim`], behind the feature `sim`).
+//! `disk` and `storage`). In tests the same code runs in one thread under a seed ([`sim`], behind the feature `sim`).
 //!
 //! **Invariants**
-//! 1. Nothing in this crate touches the real world. The implementations that do are in `runtime`, `disk` and `store`.
+//! 1. Nothing in this crate touches the real world. The implementations that do are in `runtime`, `disk` and `storage`.
 //! 2. A simulated implementation depends only on its seed and on the calls made to it.
 
 mod clock;

@@ -18,7 +18,7 @@ use openraft::AsyncRuntime;
 use seal::KeyRing;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
 use state::Root;
-use store::{MemTable, table::Visit};
+use storage::{MemTable, table::Visit};
 use tokio_util::sync::CancellationToken;
 use types::NodeId;
 

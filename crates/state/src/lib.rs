@@ -20,7 +20,7 @@
 //! that this node cannot follow the log: the log needs a newer build, or a record is damaged. The node must then stop before it
 //! applies the command. A [`ChainError`] means that an edge must refuse the whole batch and ask for it again.
 //!
-//! **Left out**: Other crates handle signatures (`feed` signs and verifies [`statement`]s), keys (`seal`), disks (`store`) and
+//! **Left out**: Other crates handle signatures (`feed` signs and verifies [`statement`]s), keys (`seal`), disks (`storage`) and
 //! the log (`consensus`).
 
 mod access;

@@ -1,4 +1,4 @@
-//! Feeds the decoders of the files that `store` writes: segments and marks of the log, snapshot files, files of large values, and records
+//! Feeds the decoders of the files that `storage` writes: segments and marks of the log, snapshot files, files of large values, and records
 //! of the table.
 //!
 //! An input of `segment_log` is a whole folder. Each file has the length of its name (1 byte), its name, the length of its content (4
@@ -17,19 +17,19 @@ use std::{
 use bytes::Bytes;
 use seams::{Disk, OpenMode, sim::SimDisk};
 use sha2::{Digest, Sha256};
-use store::{Drive, LogOptions, LogWriter, Slot, SnapshotFolder, SnapshotReader, SplitTable, ValueFiles, completion};
+use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotFolder, SnapshotReader, SplitTable, ValueFiles, completion};
 
 use super::{Seen, Target, reread};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("segment_log", &["store/src/log/format.rs", "store/src/log/marks.rs", "store/src/log/recover.rs"], logs, log)
+    Target::new("segment_log", &["storage/src/log/format.rs", "storage/src/log/marks.rs", "storage/src/log/recover.rs"], logs, log)
         .repaired(repair_log)
         .up_to(40 << 10, 4 << 20),
-    Target::new("snapshot_file", &["store/src/snapshot/format.rs", "store/src/snapshot/read.rs"], snapshots, snapshot)
+    Target::new("snapshot_file", &["storage/src/snapshot/format.rs", "storage/src/snapshot/read.rs"], snapshots, snapshot)
         .repaired(repair_snapshot)
         .up_to(LENGTH_MAX, 4 << 20),
-    Target::new("value_file", &["store/src/values.rs"], values, value).repaired(repair_value),
-    Target::new("table_record", &["store/src/table/sled.rs"], table_records, table_record).repaired(repair_table_record),
+    Target::new("value_file", &["storage/src/values.rs"], values, value).repaired(repair_value),
+    Target::new("table_record", &["storage/src/table/sled.rs"], table_records, table_record).repaired(repair_table_record),
     Target::new("chain_marks", &["feed/src/marks.rs"], chain_marks, |bytes| {
         reread(bytes, feed::decode_marks, |marks| feed::encode_marks(marks).to_vec(), "marks")
     })
@@ -123,7 +123,7 @@ fn log(input: &[u8]) -> Seen {
         Err(error) => return Seen::Refused(error.to_string()),
     };
     let (bounds, _) = reader.bounds();
-    let read = |reader: &store::LogReader| reader.read(bounds.clone(), 1 << 16).map_err(|error| error.to_string());
+    let read = |reader: &storage::LogReader| reader.read(bounds.clone(), 1 << 16).map_err(|error| error.to_string());
     let (entries, slots) = (read(&reader), (reader.slot(Slot::Vote), reader.slot(Slot::Committed)));
     let cut = writer.torn_end().is_some();
     writer.close().expect("a log that opened closes");
@@ -236,7 +236,7 @@ fn repair_snapshot(input: &mut [u8]) {
 const KEY: [u8; 33] = [9; 33];
 
 fn split(disk: &SimDisk) -> SplitTable {
-    SplitTable::new(Box::new(store::MemTable::default()), ValueFiles::new(Arc::new(disk.clone()), "values", KEY[0]))
+    SplitTable::new(Box::new(storage::MemTable::default()), ValueFiles::new(Arc::new(disk.clone()), "values", KEY[0]))
 }
 
 fn value_path(disk: &SimDisk) -> std::path::PathBuf {
@@ -280,7 +280,7 @@ fn repair_value(input: &mut [u8]) {
 
 /// Makes records as sled stores them. An input has the length of the key (1 byte), the key, and the stored bytes.
 fn table_records() -> Vec<Vec<u8>> {
-    let record = |key: &[u8], value: &[u8]| [&[key.len() as u8][..], key, &store::table::encode_record(key, value)].concat();
+    let record = |key: &[u8], value: &[u8]| [&[key.len() as u8][..], key, &storage::table::encode_record(key, value)].concat();
     vec![record(b"a", b""), record(&KEY, b"a value"), record(&[0; 200], &[7; 3000])]
 }
 
@@ -291,9 +291,9 @@ fn table_record_parts(input: &[u8]) -> Option<(&[u8], &[u8])> {
 
 fn table_record(input: &[u8]) -> Seen {
     let Some((key, stored)) = table_record_parts(input) else { return Seen::Refused("no record".into()) };
-    match store::table::decode_record("get", key, stored) {
+    match storage::table::decode_record("get", key, stored) {
         Ok(value) => {
-            assert_eq!(store::table::encode_record(key, value), stored, "a record has one form");
+            assert_eq!(storage::table::encode_record(key, value), stored, "a record has one form");
             Seen::Read("record".into())
         }
         Err(error) => Seen::Refused(error.to_string()),

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use seams::{Disk, OpenMode};
 use state::AuditEntry;
-use store::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
+use storage::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
 
 use super::{AuditCut, AuditOptions, CutSignature, CutSigner};

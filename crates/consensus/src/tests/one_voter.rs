@@ -333,7 +333,7 @@ fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
     newer[1..5].copy_from_slice(&99_u32.to_be_bytes());
     simulate(2, async {
         let disk = Arc::new(rig.disk.clone());
-        let (writer, reader) = store::LogWriter::open(disk, rig.log_options("log"), Drive::Inline).unwrap();
+        let (writer, reader) = storage::LogWriter::open(disk, rig.log_options("log"), Drive::Inline).unwrap();
         let next = reader.next_index();
         let (_, last) = reader.read(next - 1..next, 1).unwrap().remove(0);
         let last = crate::format::decode_entry(next - 1, last).unwrap();

@@ -18,7 +18,7 @@ use seams::{
     sim::{SimDisk, SimEntropy},
 };
 use state::{ChangeSet, State};
-use store::LogOptions;
+use storage::LogOptions;
 use types::{Hash, NodeId, Position, UnixMillis};
 
 use crate::{

@@ -12,7 +12,7 @@ use openraft::{
 };
 use openraft_rt_tokio::TokioRuntime;
 use seams::{Disk, sim::SimDisk};
-use store::{Drive, LogOptions, LogWriter};
+use storage::{Drive, LogOptions, LogWriter};
 
 use super::rig::SEGMENT_BYTES;
 use crate::{

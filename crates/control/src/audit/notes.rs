@@ -23,7 +23,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::{CallNotes, CallRow, Command, CommandBody, CommandKind, GrantScope, NotedPrincipal, Principal, RefusalKind, RequestKey};
-use store::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
+use storage::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, RequestId};
 use wire::{ErrorKind, PublicError};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use consensus::AuditLog;
 use state::AuditEntry;
-use store::LogError;
+use storage::LogError;
 use types::UnixMillis;
 
 /// This many entries are read from the disk at a time.

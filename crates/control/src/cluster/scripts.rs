@@ -16,7 +16,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use store::scripts::{ScriptFiles, hash_of_script};
+use storage::scripts::{ScriptFiles, hash_of_script};
 use types::{Hash, NodeId};
 use wire::{
     ErrorKind, PublicError,

@@ -38,7 +38,7 @@ pub enum ControlError {
     #[error("cannot set up TLS")]
     Tls(#[from] runtime::tls::TlsError),
     #[error("cannot open the audit log")]
-    Audit(#[source] store::LogError),
+    Audit(#[source] storage::LogError),
     #[error("cannot read the list of control nodes that this node received when it joined")]
     Peers(#[from] ::enrol::EnrolError),
     #[error("cannot start consensus")]

@@ -18,7 +18,7 @@ use runtime::{
 use seal::{KeyRing, NodeKeyPair};
 use seams::Spawn;
 use state::FEATURE_LEVEL_MAX;
-use store::{Drive, scripts::ScriptFiles};
+use storage::{Drive, scripts::ScriptFiles};
 use tokio::{
     net::TcpListener,
     sync::{Semaphore, watch},

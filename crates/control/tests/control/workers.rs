@@ -58,7 +58,7 @@ async fn script_that_a_node_lacks_is_fetched_also_while_nothing_is_written() {
     let script = "export default {}";
     deploy(&Rest::operator(cluster.ground(1), &nodes[0]), &worker, "key", script).await.result();
 
-    let file = cluster.ground(1).data().join("scripts").join(store::scripts::hash_of_script(script.as_bytes()).to_string());
+    let file = cluster.ground(1).data().join("scripts").join(storage::scripts::hash_of_script(script.as_bytes()).to_string());
     // The first round could pass only because the deploy has just changed the state.
     for _ in 0..2 {
         std::fs::remove_file(&file).unwrap();

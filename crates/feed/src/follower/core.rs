@@ -24,7 +24,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::{ChangeSet, CheckpointStatement, Propagated, Root, Signed};
-use store::{Done, LogError, LogReader, LogWriter, SnapshotFolder};
+use storage::{Done, LogError, LogReader, LogWriter, SnapshotFolder};
 use types::{Hash, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::Message};
 
@@ -452,7 +452,7 @@ pub(super) fn wait_for_log<F>(operation: &'static str, start: impl FnOnce(Done) 
 where
     F: Future<Output = Result<(), Arc<LogError>>>,
 {
-    let (done, durable) = store::completion();
+    let (done, durable) = storage::completion();
     block_on(start(done)).and_then(|()| block_on(durable)).map_err(FeedError::log(operation))
 }
 

@@ -15,7 +15,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::Propagated;
-use store::{LogError, LogOptions, LogReader, LogWriter, SnapshotFolder};
+use storage::{LogError, LogOptions, LogReader, LogWriter, SnapshotFolder};
 use types::{Position, UnixMillis};
 
 use super::{

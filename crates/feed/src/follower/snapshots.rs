@@ -8,7 +8,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::{Key, Propagated};
-use store::{SnapshotError, SnapshotFolder, SnapshotReader};
+use storage::{SnapshotError, SnapshotFolder, SnapshotReader};
 use types::Position;
 use wire::internal as proto;
 

@@ -5,7 +5,7 @@
 //! key                          value
 //! 0                            head of the chain and seal, in the same batch as the last records that they cover
 //! 1, a record's key            0 and the record's bytes; or 1, the record's hash (32 bytes) and its length (4, little-endian)
-//! 2, a record's hash           the bytes of a large value: see `values.rs`; on an edge in a file ([`store::SplitTable`])
+//! 2, a record's hash           the bytes of a large value: see `values.rs`; on an edge in a file ([`storage::SplitTable`])
 //! ```
 //!
 //! A large value is written before the record that names it, and removed after it. A rewrite that takes several batches first removes the
@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use seams::{Table, TableBatch, TableError, TableRead};
 use state::{BUCKETS, ChainHead, ChangeSet, Content, Key, Propagated, StateLoader, record_hash};
-use store::{Drive, WriteBehind, WriteBehindOptions};
+use storage::{Drive, WriteBehind, WriteBehindOptions};
 use types::Hash;
 
 use super::{

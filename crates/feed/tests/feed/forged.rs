@@ -279,7 +279,7 @@ fn index_full_keeps_the_last_position_and_goes_on_once_something_was_deleted() {
     let mut edge = Edge::new(&plane.clock);
     edge.inline_bytes_max = usize::MAX;
     let room = plane.propagated().bytes() + 1000;
-    let mut core = edge.open_bounded(store::Drive::Inline, room);
+    let mut core = edge.open_bounded(storage::Drive::Inline, room);
     take(&mut core, batch(&plane.sets, Some(&plane.seal())));
     let held = plane.position();
     plane.commit(vec![put(500, vec![1; 2000])]);

@@ -107,7 +107,7 @@ fn large_values_fit_where_their_sum_does_not() {
     for by_snapshot in [false, true] {
         let mut edge = Edge::new(&plane.clock);
         edge.inline_bytes_max = state::LARGE_VALUE_BYTES;
-        let mut core = edge.open_bounded(store::Drive::Inline, 64 << 10);
+        let mut core = edge.open_bounded(storage::Drive::Inline, 64 << 10);
         if by_snapshot {
             send_snapshot(&plane, &mut core)
         } else {
@@ -131,7 +131,7 @@ fn large_value_can_be_deleted_where_there_is_neither_a_table_nor_room() {
     core.close().unwrap();
     edge.table.lose();
     // Without a table the three values are in memory, and exceed this edge's limit.
-    let mut core = edge.open_bounded(store::Drive::Inline, LARGE as u64);
+    let mut core = edge.open_bounded(storage::Drive::Inline, LARGE as u64);
     assert_eq!(core.published(), Some(plane.position()));
     let more = Arc::new(plane.next_set(vec![put(7, "small")]));
     let mut next = plane.propagated().clone();
@@ -429,7 +429,7 @@ fn large_values_behind_a_thread_are_served_at_every_moment() {
     let mut plane = Plane::new();
     let mut edge = Edge::new(&plane.clock);
     edge.inline_bytes_max = state::LARGE_VALUE_BYTES;
-    let mut core = edge.open_with(store::Drive::Thread);
+    let mut core = edge.open_with(storage::Drive::Thread);
     follow(&plane, &mut core);
     for turn in 0..50 {
         plane.commit(vec![put(turn % 5, bytes_of(turn % 5, turn, LARGE))]);

@@ -10,7 +10,7 @@ use feed::{CoreOptions, CoreParts, FollowerCore, LARGE_VALUE_KEY, NoKeys, OpenTa
 use runtime::RealDisk;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
 use state::{Content, Root};
-use store::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Visit};
+use storage::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Visit};
 
 use crate::harness::{self, CLUSTER, CONTROL, Plane, anchor, batch, next_set, put, signing_key, take};
 

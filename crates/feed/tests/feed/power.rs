@@ -14,7 +14,7 @@ use seams::{
     Disk, DiskFile, OpenMode,
     sim::{SimDisk, SimEntropy},
 };
-use store::Drive;
+use storage::Drive;
 use types::{Generation, NodeId, Position, Revision};
 use wire::internal::{GenerationBegun, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 

@@ -251,7 +251,7 @@ fn snapshot_file_of_a_newer_cinnabar_is_neither_passed_over_nor_removed() {
     bytes[32..36].copy_from_slice(&crc.to_le_bytes());
     edge.disk.open(&newest, seams::OpenMode::Write).unwrap().write_all_at(&bytes, 0).unwrap();
     edge.table.clear();
-    let error = edge.try_open(store::Drive::Inline, u64::MAX).err().unwrap();
+    let error = edge.try_open(storage::Drive::Inline, u64::MAX).err().unwrap();
     assert!(types::with_causes(&error).contains("start the newer Cinnabar"), "{error:?}");
     assert_eq!(edge.disk.read(&newest), Some(bytes));
 }
@@ -280,7 +280,7 @@ fn disk_that_fails_shows_nothing_more_and_a_new_start_goes_on() {
 fn core_on_threads_of_its_own_does_the_same() {
     let mut plane = Plane::new();
     let edge = Edge::new(&plane.clock);
-    let mut core = edge.open_with(store::Drive::Thread);
+    let mut core = edge.open_with(storage::Drive::Thread);
     take(&mut core, batch(&plane.sets, Some(&plane.seal())));
     for _ in 0..30 {
         plane.write(1);
@@ -289,7 +289,7 @@ fn core_on_threads_of_its_own_does_the_same() {
     core.begin_snapshot().unwrap().run().unwrap();
     core.cut_log().unwrap();
     core.close().unwrap();
-    let core = edge.open_with(store::Drive::Thread);
+    let core = edge.open_with(storage::Drive::Thread);
     assert_serves_all(&plane, &edge, &core);
 }
 

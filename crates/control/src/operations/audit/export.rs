@@ -97,7 +97,7 @@ fn send_all(
         tracing::error!(%error, "the audit log of this node cannot be written");
         PublicError::new(ErrorKind::Unavailable, "this node cannot write its copy of the audit log any more: use another control node")
     })?;
-    let unread = |error: Arc<store::LogError>| ExportError::Refused(unread(&error));
+    let unread = |error: Arc<storage::LogError>| ExportError::Refused(unread(&error));
     let end = state.audit_head().map_err(damaged)?.sequence + 1;
     let whole = sight.is_whole() && filter.is_whole();
     let cut_at_first = log.cut();

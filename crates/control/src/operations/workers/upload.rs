@@ -10,7 +10,7 @@ use state::{
     limits::{WORKER_BINDINGS_MAX, WORKER_VERSION_BYTES_MAX},
     record::{BindingKind, ModuleKind, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerModule, WorkerTarget},
 };
-use store::scripts::hash_of_script;
+use storage::scripts::hash_of_script;
 use types::{AccountId, BindingName, DeploymentId, SecretId, SecretName, StoreId, StoreName, Version, WorkerName, WorkerVersionId, to_hex};
 use wire::{
     ErrorKind, PublicError,

@@ -23,7 +23,7 @@ use state::{
     CommandBody, EnvelopeHolder, Grant, InitCluster, NewNode, Principal,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, SettingsRecord},
 };
-use store::Drive;
+use storage::Drive;
 use tempfile::TempDir;
 use types::{ClusterId, FeatureLevel, KekEpoch, KeyDomain, NodeId, TokenId};
 

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use seams::{Table, TableError};
 use state::{ChainHead, ChangeSet, Content, Key, Propagated, TypedKey, record_hash};
-use store::MemTable;
+use storage::MemTable;
 use types::{ChainId, Generation, Position, Revision, SecretId, UnixMillis, ValueId};
 
 use super::*;

@@ -15,7 +15,7 @@ use seams::{
     sim::{ManualClock, SimDisk},
 };
 use state::Root;
-use store::{Drive, SplitTable, ValueFiles, table::Visit};
+use storage::{Drive, SplitTable, ValueFiles, table::Visit};
 use types::Position;
 use wire::internal::SubscribeDown;
 

@@ -1,7 +1,7 @@
 //! Measures the memory that sled uses after many writes. Each test runs in a process of its own, so nothing else counts.
 
 use seams::{Table, TableBatch};
-use store::{SledOptions, SledTable};
+use storage::{SledOptions, SledTable};
 
 /// Anonymous memory of this process in MiB.
 fn resident() -> u64 {

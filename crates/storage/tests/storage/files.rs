@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use disk::RealDisk;
 use seams::{Table as _, TableBatch};
-use store::{
+use storage::{
     Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotFolder, SnapshotReader, WriteBehind, WriteBehindOptions,
     completion, open_or_set_aside,
 };
