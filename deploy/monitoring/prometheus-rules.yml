@@ -1,4 +1,4 @@
-# Alarms for Prometheus. docs/metrics.md explains each of them, and docs/troubles.md says what to do.
+# Alarms for Prometheus. docs/metrics.md explains each of them, and docs/troubleshooting.md says what to do.
 #
 # Prometheus must reach the address `listen.health` of every server. Adjust these rules before you use them:
 # - CinnabarBackupOld: set it to twice `snapshots.every`. If you make no regular backups, remove this rule and CinnabarNoBackup.
