@@ -3,10 +3,10 @@
 //! A [`Canary`] is written when its cluster begins to take writes, and searched for when the cluster ends. So every test of whole processes
 //! makes this check, without a line of its own.
 //!
-//! A [`Mark`] has all forms in which a careless line of code could leave a secret: as it is, escaped, in hex, in base64 at any alignment,
+//! A [`Needle`] has all forms in which a careless line of code could leave a secret: as it is, escaped, in hex, in base64 at any alignment,
 //! and as a list of numbers. Its beginning and its end have these forms as well, so that a part of the secret is found too.
 //!
-//! A [`Search`] looks for all marks at once: in texts, in every file of a folder, and in the memory of a process ([`Memory`]), which is
+//! A [`Search`] looks for all needles at once: in texts, in every file of a folder, and in the memory of a process ([`Memory`]), which is
 //! more than a core dump would hold.
 #![allow(clippy::expect_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
 
@@ -35,13 +35,13 @@ const AROUND_BYTES: usize = 32;
 
 /// A secret in all forms that are searched for.
 #[derive(Debug)]
-pub struct Mark {
+pub struct Needle {
     name: &'static str,
     /// The bytes of each form, with the form's name.
     forms: BTreeSet<(&'static str, Vec<u8>)>,
 }
 
-impl Mark {
+impl Needle {
     /// Makes all forms of a secret.
     ///
     /// # Panics
@@ -94,25 +94,25 @@ fn base64(digits: &[u8; 64], before: usize, part: &[u8]) -> Vec<u8> {
     whole.map(|digit| digits[usize::from((0..6).fold(0, |value, offset| value << 1 | bit(digit * 6 + offset)))]).collect()
 }
 
-/// A mark that was found.
+/// A needle that was found.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Sighting {
-    pub mark: &'static str,
+    pub needle: &'static str,
     /// The form in which it was found, such as `hex`.
     pub form: &'static str,
     /// The file, text or memory in which it was found.
     pub place: String,
 }
 
-/// One form of one mark.
+/// One form of one needle.
 #[derive(Debug)]
 struct Wanted {
-    mark: &'static str,
+    needle: &'static str,
     form: &'static str,
     bytes: Vec<u8>,
 }
 
-/// A search for all marks at once.
+/// A search for all needles at once.
 ///
 /// It looks at two neighbouring bytes, and then moves on by `stride` bytes. The stride is so short that each form contains such a pair,
 /// wherever it stands. A table says which forms have this pair, and at which offset. Only such forms are compared in full.
@@ -128,13 +128,13 @@ pub struct Search {
 }
 
 impl Search {
-    /// Prepares a search for these marks. There must be at least one.
-    pub fn new(marks: &[&Mark]) -> Self {
-        let wanted = |mark: &Mark| {
-            let name = mark.name;
-            mark.forms().map(move |(form, bytes)| Wanted { mark: name, form, bytes: bytes.to_vec() }).collect::<Vec<_>>()
+    /// Prepares a search for these needles. There must be at least one.
+    pub fn new(needles: &[&Needle]) -> Self {
+        let wanted = |needle: &Needle| {
+            let name = needle.name;
+            needle.forms().map(move |(form, bytes)| Wanted { needle: name, form, bytes: bytes.to_vec() }).collect::<Vec<_>>()
         };
-        let wanted: Vec<_> = marks.iter().flat_map(|mark| wanted(mark)).collect();
+        let wanted: Vec<_> = needles.iter().flat_map(|needle| wanted(needle)).collect();
         let shortest = wanted.iter().map(|wanted| wanted.bytes.len()).min().expect("something to look for");
         let longest = wanted.iter().map(|wanted| wanted.bytes.len()).max().expect("something to look for");
         let mut search = Self { wanted, pairs: BTreeMap::new(), known: Box::new([false; 1 << 16]), stride: shortest - 1, longest };
@@ -181,7 +181,7 @@ impl Search {
     }
 
     fn sighting(&self, number: usize, place: String) -> Sighting {
-        Sighting { mark: self.wanted[number].mark, form: self.wanted[number].form, place }
+        Sighting { needle: self.wanted[number].needle, form: self.wanted[number].form, place }
     }
 
     /// Searches everything that `source` gives. Returns the number of bytes, and the first sighting of each form together with the bytes
@@ -253,7 +253,7 @@ fn there<T>(result: io::Result<T>, path: &Path) -> Option<T> {
 
 /// Writes each sighting on a line of its own.
 pub fn places(found: &BTreeSet<Sighting>) -> String {
-    found.iter().map(|sighting| format!("\n  {} as {} in {}", sighting.mark, sighting.form, sighting.place)).collect()
+    found.iter().map(|sighting| format!("\n  {} as {} in {}", sighting.needle, sighting.form, sighting.place)).collect()
 }
 
 #[cfg(test)]
@@ -264,9 +264,9 @@ mod tests {
 
     #[test]
     fn search_finds_each_form_in_the_midst_and_across_blocks_and_nothing_else() {
-        let mark = Mark::of("value", SECRET);
-        let search = Search::new(&[&mark]);
-        for (form, bytes) in mark.forms() {
+        let needle = Needle::of("value", SECRET);
+        let search = Search::new(&[&needle]);
+        for (form, bytes) in needle.forms() {
             let text = [&b"before "[..], bytes, b" after"].concat();
             assert!(search.bytes("text", &text).iter().any(|sighting| sighting.form == form), "{form}");
             let mut blocks = vec![0; 3 * BLOCK_BYTES];
@@ -279,9 +279,9 @@ mod tests {
 
     #[test]
     fn search_finds_each_form_at_every_offset_and_across_the_chunks_of_a_stream() {
-        let mark = Mark::of("value", SECRET);
-        let search = Search::new(&[&mark]);
-        for (form, bytes) in mark.forms() {
+        let needle = Needle::of("value", SECRET);
+        let search = Search::new(&[&needle]);
+        for (form, bytes) in needle.forms() {
             for before in 0..2 * search.stride {
                 let text = [&vec![b'-'; before][..], bytes].concat();
                 assert!(search.bytes("text", &text).iter().any(|sighting| sighting.form == form), "{form} after {before} bytes");
@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn search_finds_base64_as_others_write_it_at_every_alignment() {
         // Made with coreutils: printf '%sQ7xh2Lp9Zt4Vb6NmK3yr8Wd1Jf5Gs0Cq!' '' a ab | base64 -w0
-        let search = Search::new(&[&Mark::of("value", b"Q7xh2Lp9Zt4Vb6NmK3yr8Wd1Jf5Gs0Cq")]);
+        let search = Search::new(&[&Needle::of("value", b"Q7xh2Lp9Zt4Vb6NmK3yr8Wd1Jf5Gs0Cq")]);
         for text in [
             "UTd4aDJMcDladDRWYjZObUszeXI4V2QxSmY1R3MwQ3Eh",
             "YVE3eGgyTHA5WnQ0VmI2Tm1LM3lyOFdkMUpmNUdzMENxIQ==",

@@ -41,7 +41,7 @@ pub struct Header {
     pub position: Position,
     /// The hash of the chain at this position.
     pub chain_hash: Hash,
-    /// The root hash of the propagated records.
+    /// The state root of the propagated records.
     pub state_root: Hash,
     /// The last entry of the log that the state has applied.
     pub applied: LogIndex,

@@ -72,8 +72,8 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     let path = &arguments.file;
     check_stdin_is_used_once([Some(path), arguments.recovery_key_file.as_ref(), arguments.key_file.as_ref()].into_iter().flatten())?;
     let key = match (&arguments.recovery_key_file, &arguments.key_file) {
-        (Some(file), _) => Some(Opening::Recovery(read_recovery_key(Some(file), global)?.into())),
-        (None, Some(file)) => Some(Opening::Node(node_key(file, global)?.into())),
+        (Some(file), _) => Some(OpeningKey::Recovery(read_recovery_key(Some(file), global)?.into())),
+        (None, Some(file)) => Some(OpeningKey::Node(node_key(file, global)?.into())),
         (None, None) if arguments.signers.is_some() => {
             return Err(Failure::usage("--signers needs a key that opens the archive: add --recovery-key-file or --key-file"));
         }
@@ -183,12 +183,12 @@ fn print(out: Output, report: &Report) -> Result<(), Failure> {
 }
 
 /// A key that may open an archive.
-enum Opening {
+enum OpeningKey {
     Recovery(Box<RecoveryKey>),
     Node(Box<NodeKeyPair>),
 }
 
-impl Opening {
+impl OpeningKey {
     /// Returns the public half of the recovery key's signing key, if this is the recovery key. It can prove whose archive this is.
     fn recovery(&self) -> Option<[u8; 32]> {
         match self {

@@ -32,7 +32,8 @@ pub struct AuditBegin {
     /// The export begins with the entry of this number, the first that the node
     /// has. It is 0 if there is none, or if the export begins with a point in time.
     pub held_from: u64,
-    /// No filter but a time, and no missing right, has left out an entry. Only such an export can be verified.
+    /// True if the export has every entry of its time range: no other filter applied, and the caller could see everything. Only such an
+    /// export can be verified.
     pub whole: bool,
     /// The last entry that the node has deleted for its age, or for space.
     pub cut: Option<AuditCutLine>,

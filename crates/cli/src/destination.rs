@@ -29,11 +29,11 @@ const LINKS_MAX: usize = 40;
 /// A place that may be written to. Nothing has been opened yet.
 pub struct Destination {
     path: PathBuf,
-    kind: PlaceKind,
+    kind: DestinationKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum PlaceKind {
+enum DestinationKind {
     Stdout,
     Stream,
     File,
@@ -47,13 +47,13 @@ impl Destination {
     pub fn choose(path: &Path, force: Option<bool>) -> Result<Self, Failure> {
         let refuse = |what: &str| Err(Failure::usage(format!("{} {what}", path.display())));
         let kind = match (fs::metadata(path), force) {
-            _ if path == Path::new("-") => PlaceKind::Stdout,
+            _ if path == Path::new("-") => DestinationKind::Stdout,
             (Ok(found), _) if found.is_dir() => return refuse("is a folder: name a file"),
-            (Ok(found), _) if is_stdout(&found) && (found.file_type().is_fifo() || is_descriptor(path)) => PlaceKind::Stdout,
-            (Ok(found), _) if found.file_type().is_fifo() => PlaceKind::Stream,
-            _ if is_descriptor(path) => PlaceKind::Stream,
-            (Ok(found), Some(true)) if !found.is_file() => PlaceKind::Stream,
-            (Ok(_), Some(true)) | (Err(_), _) => PlaceKind::File,
+            (Ok(found), _) if is_stdout(&found) && (found.file_type().is_fifo() || is_descriptor(path)) => DestinationKind::Stdout,
+            (Ok(found), _) if found.file_type().is_fifo() => DestinationKind::Stream,
+            _ if is_descriptor(path) => DestinationKind::Stream,
+            (Ok(found), Some(true)) if !found.is_file() => DestinationKind::Stream,
+            (Ok(_), Some(true)) | (Err(_), _) => DestinationKind::File,
             (Ok(found), Some(false)) if found.is_file() => return refuse("already exists: name another file, or replace it with --force"),
             (Ok(_), Some(false)) => return refuse("is not a plain file: name another one, or write into it with --force"),
             (Ok(_), None) => return refuse("already exists: name a new file, or - for stdout"),
@@ -62,12 +62,12 @@ impl Destination {
     }
 
     pub fn is_stdout(&self) -> bool {
-        self.kind == PlaceKind::Stdout
+        self.kind == DestinationKind::Stdout
     }
 
     /// Returns the name under which a later command can read the product, or `FILE` if only the user knows it.
     pub fn name_for_advice(&self) -> String {
-        if self.kind == PlaceKind::File { self.path.display().to_string() } else { "FILE".to_owned() }
+        if self.kind == DestinationKind::File { self.path.display().to_string() } else { "FILE".to_owned() }
     }
 
     /// Returns the output for the command's summary, which must not mix with the product.
@@ -78,10 +78,10 @@ impl Destination {
     /// Begins to write. For a named pipe, this waits until somebody reads it.
     pub fn open(&self) -> Result<OpenDestination<'_>, Failure> {
         let sink = match self.kind {
-            PlaceKind::Stdout => duplicate_stdout().map(Sink::Stream),
+            DestinationKind::Stdout => duplicate_stdout().map(Sink::Stream),
             // The shell has emptied a file behind a descriptor, unless the user wants to add to it.
-            PlaceKind::Stream => OpenOptions::new().write(true).append(self.path.is_file()).open(&self.path).map(Sink::Stream),
-            PlaceKind::File => disk::start_file(&self.path).map(Sink::File),
+            DestinationKind::Stream => OpenOptions::new().write(true).append(self.path.is_file()).open(&self.path).map(Sink::Stream),
+            DestinationKind::File => disk::start_file(&self.path).map(Sink::File),
         };
         let sink = sink.map_err(|error| Failure::failed(format!("cannot write to {self}: {error}")))?;
         Ok(OpenDestination { destination: self, sink })
@@ -89,9 +89,9 @@ impl Destination {
 
     fn explain_error(&self, error: &io::Error) -> Failure {
         match self.kind {
-            PlaceKind::Stdout => Failure::from_stdout_error(error),
-            PlaceKind::Stream => Failure::failed(format!("cannot write to {self}: {error}; what it got is incomplete")),
-            PlaceKind::File => Failure::failed(format!("cannot write {self}: {error}; no file was kept")),
+            DestinationKind::Stdout => Failure::from_stdout_error(error),
+            DestinationKind::Stream => Failure::failed(format!("cannot write to {self}: {error}; what it got is incomplete")),
+            DestinationKind::File => Failure::failed(format!("cannot write {self}: {error}; no file was kept")),
         }
     }
 }

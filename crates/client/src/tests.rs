@@ -18,10 +18,10 @@ use zeroize::Zeroizing;
 use crate::{Client, Config, ConfigError, Identity, Retries, Tls, Token};
 use server::{Authority, Script, Server};
 
-const MARK: &str = "cbo_canary-7f3a";
+const CANARY: &str = "cbo_canary-7f3a";
 
 fn token() -> Token {
-    Token::new(format!(" {MARK}\n")).unwrap()
+    Token::new(format!(" {CANARY}\n")).unwrap()
 }
 
 /// These repetitions have short pauses, so that the tests stay fast.
@@ -50,7 +50,7 @@ async fn call_carries_token_and_request_id() {
     assert_eq!(reply.store.unwrap().name, "default");
     let seen = server.script.seen();
     assert_eq!(seen.len(), 1);
-    assert_eq!(seen[0].authorization, format!("Bearer {MARK}"));
+    assert_eq!(seen[0].authorization, format!("Bearer {CANARY}"));
     assert_eq!(seen[0].correlation.len(), 32);
     assert_eq!(seen[0].correlation, seen[0].request_id, "one id names the change and its log lines");
     assert!(seen[0].has_deadline);
@@ -436,9 +436,9 @@ async fn config_that_cannot_be_used_is_refused_before_any_call() {
         let error = Client::new(Config::tls(["a:1"], Tls { ca_pem: pem.into(), ..Default::default() })).unwrap_err();
         assert!(matches!(error, ConfigError::Pem { what: "CA certificate", .. } | ConfigError::Tls(_)), "{pem}: {error}");
     }
-    let identity = Identity { certificate_pem: ca_pem.clone(), key_pem: Zeroizing::new(MARK.into()) };
+    let identity = Identity { certificate_pem: ca_pem.clone(), key_pem: Zeroizing::new(CANARY.into()) };
     let error = Client::new(Config::tls(["a:1"], Tls { identity: Some(identity), ..tls() })).unwrap_err();
-    assert!(!format!("{error} {error:?}").contains(MARK));
+    assert!(!format!("{error} {error:?}").contains(CANARY));
     for bad in ["", " ", "two words", "line\nbreak", "é"] {
         assert!(matches!(Token::new(bad.to_owned()), Err(ConfigError::Token)), "{bad:?}");
     }
@@ -447,7 +447,7 @@ async fn config_that_cannot_be_used_is_refused_before_any_call() {
 #[tokio::test]
 async fn nothing_printed_shows_a_token_or_a_key() {
     let server = Server::unix(Script::failing([PublicError::new(ErrorKind::Denied, "no").into()])).await;
-    let identity = Identity { certificate_pem: String::new(), key_pem: Zeroizing::new(MARK.into()) };
+    let identity = Identity { certificate_pem: String::new(), key_pem: Zeroizing::new(CANARY.into()) };
     let config = Config::tls(["a:1"], Tls { identity: Some(identity), ..Default::default() }).token(token());
     let client = client(&server.socket);
     let error = client.create_store(create("")).await.unwrap_err();

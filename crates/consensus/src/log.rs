@@ -6,7 +6,7 @@
 //! **Invariants**
 //! 1. A vote is durable before [`RaftLogStorage::save_vote`] returns.
 //! 2. Nothing is purged above the newest durable snapshot file. The log is also kept from the end of the file before it, so that a start
-//!    can do without either of the two files ([`SnapshotMark`]).
+//!    can do without either of the two files ([`SnapshotReach`]).
 //! 3. The committed hint costs no write of its own. It becomes durable with the next group of entries.
 
 use std::{
@@ -38,7 +38,7 @@ const APPEND_BYTES_MAX: usize = 16 << 20;
 
 /// Notes how far the durable snapshot files reach. It holds nothing in openraft's own test suite, which has no files.
 #[derive(Clone, Default)]
-pub(crate) struct SnapshotMark(Option<Arc<Mutex<Reach>>>);
+pub(crate) struct SnapshotReach(Option<Arc<Mutex<Reach>>>);
 
 #[derive(Default)]
 struct Reach {
@@ -47,8 +47,8 @@ struct Reach {
     before: Option<LogId>,
 }
 
-impl SnapshotMark {
-    /// Creates the mark for a folder in which no file was found yet.
+impl SnapshotReach {
+    /// Creates it for a folder in which no file was found yet.
     pub(crate) fn new() -> Self {
         Self(Some(Arc::default()))
     }
@@ -82,7 +82,7 @@ impl SnapshotMark {
 pub(crate) struct RaftLog<R> {
     writer: LogWriter,
     reader: LogReader,
-    snapshots: SnapshotMark,
+    snapshots: SnapshotReach,
     offload: Offload<R>,
 }
 
@@ -118,7 +118,7 @@ fn split_into_appends(records: Vec<Bytes>) -> Vec<Vec<Bytes>> {
 }
 
 impl<R: Runtime> RaftLog<R> {
-    pub(crate) fn new(writer: LogWriter, reader: LogReader, snapshots: SnapshotMark, offload: Offload<R>) -> Self {
+    pub(crate) fn new(writer: LogWriter, reader: LogReader, snapshots: SnapshotReach, offload: Offload<R>) -> Self {
         Self { writer, reader, snapshots, offload }
     }
 

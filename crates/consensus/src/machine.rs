@@ -1,8 +1,8 @@
 //! Implements openraft's state machine on [`State`].
 //!
 //! The machine applies a batch of committed entries to a working copy. Then it hands the audit entries to the audit log, shows the new
-//! state ([`Shared::shown_state`]), sends the replies to the proposers, and reports the change sets to the listener, in this order. The state lives
-//! in memory. On disk are the log and, now and then, a new snapshot file. The next start rebuilds the state from them.
+//! state ([`Shared::shown_state`]), sends the replies to the proposers, and reports the change sets to the listener, in this order. The
+//! state lives in memory. On disk are the log and, now and then, a new snapshot file. The next start rebuilds the state from them.
 //!
 //! **Invariants**
 //! 1. A reply is sent only after its state is shown, so that a caller can read its own write.
@@ -39,7 +39,7 @@ use crate::{
     offload::Offload,
     options::Applied,
     raft::{Answer, EntryResponder, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types},
-    snapshot::{LogPlace, SnapshotFile, Snapshots},
+    snapshot::{LogPosition, SnapshotFile, Snapshots},
 };
 
 /// How many entries may be applied before their changes are shown. This bounds the wait of the first one.
@@ -96,7 +96,7 @@ impl Shared {
 /// The state machine, which a task of openraft owns.
 pub(crate) struct Machine<R> {
     core: Arc<Shared>,
-    standing: LogPlace,
+    standing: LogPosition,
     state: State,
     snapshots: Arc<Snapshots>,
     offload: Offload<R>,
@@ -134,7 +134,7 @@ impl<R: Runtime> Batch<R> {
 impl<R: Runtime> Machine<R> {
     pub(crate) fn new(
         core: Arc<Shared>,
-        standing: LogPlace,
+        standing: LogPosition,
         snapshots: Arc<Snapshots>,
         offload: Offload<R>,
         entries_between_files: u64,
@@ -322,7 +322,7 @@ fn on_top(old: &State, snapshot: State) -> State {
 /// Writes a snapshot file from an immutable copy of the state, while more entries are applied.
 pub(crate) struct SnapshotBuilder<R> {
     core: Arc<Shared>,
-    standing: LogPlace,
+    standing: LogPosition,
     state: State,
     snapshots: Arc<Snapshots>,
     offload: Offload<R>,

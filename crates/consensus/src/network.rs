@@ -252,7 +252,7 @@ mod tests {
     use seams::sim::SimDisk;
 
     use super::*;
-    use crate::{Drive, log::SnapshotMark};
+    use crate::{Drive, log::SnapshotReach};
 
     /// A transport on which every peer is down. It counts the attempts.
     #[derive(Default)]
@@ -275,7 +275,7 @@ mod tests {
 
     fn peer(transport: Arc<Down>) -> Peer<SimRuntime> {
         let disk = Arc::new(SimDisk::new());
-        let snapshots = Snapshots::open(disk, Path::new("/snapshots"), "/incoming".into(), SnapshotMark::new()).unwrap();
+        let snapshots = Snapshots::open(disk, Path::new("/snapshots"), "/incoming".into(), SnapshotReach::new()).unwrap();
         Peer {
             to: NodeId::new(2),
             address: "control-2:7400".to_owned(),

@@ -13,9 +13,9 @@ use state::State;
 use types::NodeId;
 
 use crate::{
-    log::SnapshotMark,
+    log::SnapshotReach,
     raft::{Membership, StoredMembership, log_id},
-    snapshot::{LogPlace, Snapshots},
+    snapshot::{LogPosition, Snapshots},
 };
 
 /// The term of the restored state. The first election gets a later one.
@@ -34,8 +34,8 @@ pub fn seed(disk: Arc<dyn Disk>, folder: &Path, voter: NodeId, address: &str, st
     let nodes = BTreeMap::from([(voter.get(), BasicNode { addr: address.to_owned() })]);
     let membership = Membership::new(vec![BTreeSet::from([voter.get()])], nodes).map_err(|error| io::Error::other(error.to_string()))?;
     let id = log_id(TERM, state.applied_index().get());
-    let standing = LogPlace { applied: Some(id), membership: StoredMembership::new(Some(id), membership) };
-    let snapshots = Snapshots::open(disk.clone(), &folder.join("snapshots"), folder.join("incoming"), SnapshotMark::new())?;
+    let standing = LogPosition { applied: Some(id), membership: StoredMembership::new(Some(id), membership) };
+    let snapshots = Snapshots::open(disk.clone(), &folder.join("snapshots"), folder.join("incoming"), SnapshotReach::new())?;
     snapshots.write(&standing, state)?;
     disk.sync_dir(folder)
 }

@@ -1,9 +1,9 @@
 //! Keeps snapshot files. Each file holds the state at one entry of the log. A voter starts from its newest file, and a leader sends its own
 //! to a voter that is far behind.
 //!
-//! A file is a snapshot of `storage`. Its header carries a [`LogPlace`], and its records are those of the state. `storage` writes the file
-//! under a temporary name, makes it durable and renames it. Only then may the log be purged ([`SnapshotMark`]). A file from the leader
-//! arrives in the folder `incoming`. There it is made durable and verified, and a new name then makes it this voter's own.
+//! A file is a snapshot of `storage`. Its header carries a [`LogPosition`], and its records are those of the state. `storage` writes the
+//! file under a temporary name, makes it durable and renames it. Only then may the log be purged ([`SnapshotReach`]). A file from the
+//! leader arrives in the folder `incoming`. There it is made durable and verified, and a new name then makes it this voter's own.
 
 use std::{
     io,
@@ -23,31 +23,31 @@ use storage::{SnapshotError, SnapshotFolder, SnapshotReader};
 use crate::{
     error::StartError,
     format::{self, FormatError, Reader},
-    log::SnapshotMark,
+    log::SnapshotReach,
     raft::{LogId, SnapshotMeta, StoredMembership},
 };
 
-/// The place of a state in the log. The header of a snapshot file holds it.
+/// The position of a state in the log. The header of a snapshot file holds it.
 ///
 /// The bytes after the format byte are an optional log id, a stored membership (see [`format`]), and the count of records as a u64.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct LogPlace {
+pub(crate) struct LogPosition {
     /// The last applied entry of any kind.
     pub(crate) applied: Option<LogId>,
     /// The last applied membership.
     pub(crate) membership: StoredMembership,
 }
 
-/// A standing, and how many records its state has. The state itself checks that the propagated records are right, against the root in its
-/// head.
+/// A standing, and how many records its state has. The state itself checks that the propagated records are right, against the state root in
+/// its head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Label {
-    pub(crate) standing: LogPlace,
+    pub(crate) standing: LogPosition,
     pub(crate) records: u64,
 }
 
 impl Label {
-    pub(crate) fn new(standing: &LogPlace, state: &State) -> Self {
+    pub(crate) fn new(standing: &LogPosition, state: &State) -> Self {
         Self { standing: standing.clone(), records: state.record_count() as u64 }
     }
 
@@ -61,7 +61,7 @@ impl Label {
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Self, FormatError> {
         let mut reader = Reader::new("state label", bytes)?;
-        let standing = LogPlace { applied: reader.log_id_option()?, membership: reader.stored_membership()? };
+        let standing = LogPosition { applied: reader.log_id_option()?, membership: reader.stored_membership()? };
         let label = Self { standing, records: reader.u64()? };
         reader.end().map(|()| label)
     }
@@ -104,7 +104,7 @@ pub(crate) struct Snapshots {
     folder: SnapshotFolder,
     incoming: PathBuf,
     transfers: AtomicU64,
-    mark: SnapshotMark,
+    snapshot_reach: SnapshotReach,
     newest: Mutex<Option<(SnapshotMeta, SnapshotFile)>>,
     /// These files turned out to be damaged. They are removed once there is a new one, so that they do not take the place of a good one.
     damaged: Mutex<Vec<PathBuf>>,
@@ -112,7 +112,7 @@ pub(crate) struct Snapshots {
     writing: Mutex<()>,
 }
 
-fn meta_of(standing: &LogPlace) -> SnapshotMeta {
+fn meta_of(standing: &LogPosition) -> SnapshotMeta {
     SnapshotMeta { last_log_id: standing.applied, last_membership: standing.membership.clone() }
 }
 
@@ -121,13 +121,13 @@ fn failed(error: SnapshotError) -> io::Error {
 }
 
 /// Orders files by the entries that they cover. The empty state has order 0.
-fn order_of(standing: &LogPlace) -> u128 {
+fn order_of(standing: &LogPosition) -> u128 {
     standing.applied.map_or(0, |id| u128::from(id.index) + 1)
 }
 
 impl Snapshots {
     /// Opens the folder, and removes what an interrupted transfer left.
-    pub(crate) fn open(disk: Arc<dyn Disk>, folder: &Path, incoming: PathBuf, mark: SnapshotMark) -> io::Result<Self> {
+    pub(crate) fn open(disk: Arc<dyn Disk>, folder: &Path, incoming: PathBuf, snapshot_reach: SnapshotReach) -> io::Result<Self> {
         let opened = SnapshotFolder::open(disk.clone(), folder).map_err(failed)?;
         disk.create_dir_all(&incoming)?;
         for name in disk.list(&incoming)? {
@@ -138,7 +138,7 @@ impl Snapshots {
             folder: opened,
             incoming,
             transfers: AtomicU64::new(0),
-            mark,
+            snapshot_reach,
             newest: Mutex::default(),
             damaged: Mutex::default(),
             writing: Mutex::default(),
@@ -147,7 +147,7 @@ impl Snapshots {
 
     /// Loads the state from which a voter starts, before openraft replays the log on it. That is the state of the newest file, or the empty
     /// state if there is no file. `purged` is the last entry that was purged from the log.
-    pub(crate) fn load_to_go_on_from(&self, purged: Option<LogId>) -> Result<(LogPlace, State), StartError> {
+    pub(crate) fn load_to_go_on_from(&self, purged: Option<LogId>) -> Result<(LogPosition, State), StartError> {
         let loaded = self.load_newest().map_err(|error| StartError::State { detail: types::with_causes(&error) })?;
         let (standing, state) = loaded.unwrap_or_default();
         let text = |id: Option<LogId>| id.map_or_else(|| "none".to_owned(), |id| id.index.to_string());
@@ -161,7 +161,7 @@ impl Snapshots {
     }
 
     /// Loads the newest file that is not damaged.
-    pub(crate) fn load_newest(&self) -> io::Result<Option<(LogPlace, State)>> {
+    pub(crate) fn load_newest(&self) -> io::Result<Option<(LogPosition, State)>> {
         let (newest, damaged) = self.folder.read_newest(Contents::read).map_err(failed)?;
         for error in damaged {
             tracing::error!(error = %types::with_causes(&error), "a snapshot file is damaged. Trying the one before it");
@@ -177,12 +177,12 @@ impl Snapshots {
     }
 
     /// Writes the state as a file, which is durable on return. One older file is kept.
-    pub(crate) fn write(&self, standing: &LogPlace, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+    pub(crate) fn write(&self, standing: &LogPosition, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
         let _alone = self.writing.lock();
         self.write_alone(standing, state)
     }
 
-    fn write_alone(&self, standing: &LogPlace, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+    fn write_alone(&self, standing: &LogPosition, state: &State) -> io::Result<(SnapshotMeta, SnapshotFile)> {
         // A file that covers as much is as good. openraft never goes back below the newest one.
         if let Some(newest) = self.newest().filter(|(meta, _)| meta.last_log_id >= standing.applied) {
             return Ok(newest);
@@ -203,11 +203,11 @@ impl Snapshots {
         Ok(newest)
     }
 
-    fn remember(&self, standing: &LogPlace, path: &Path) -> io::Result<(SnapshotMeta, SnapshotFile)> {
+    fn remember(&self, standing: &LogPosition, path: &Path) -> io::Result<(SnapshotMeta, SnapshotFile)> {
         let newest = (meta_of(standing), self.open_file(path)?);
         *self.newest.lock() = Some(newest.clone());
         if let Some(id) = standing.applied {
-            self.mark.raise(id);
+            self.snapshot_reach.raise(id);
         }
         Ok(newest)
     }
@@ -223,7 +223,7 @@ impl Snapshots {
     }
 
     /// Loads a file that openraft hands back for installation, and makes it this voter's own. The file is durable on return.
-    pub(crate) fn install(&self, file: &SnapshotFile) -> io::Result<(LogPlace, State)> {
+    pub(crate) fn install(&self, file: &SnapshotFile) -> io::Result<(LogPosition, State)> {
         let (standing, state) = SnapshotReader::open(self.disk.as_ref(), &file.path).and_then(Contents::read).map_err(failed)?.check()?;
         let _alone = self.writing.lock();
         let is_newer = self.newest().is_none_or(|(meta, _)| meta.last_log_id < standing.applied);
@@ -327,7 +327,7 @@ impl Contents {
     }
 
     /// Builds the state from the records, if none is missing.
-    fn check(self) -> io::Result<(LogPlace, State)> {
+    fn check(self) -> io::Result<(LogPosition, State)> {
         let invalid = |detail: String| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.path.display()));
         let label = Label::decode(self.label).map_err(|error| invalid(error.to_string()))?;
         let state = label.build_state(self.records).map_err(invalid)?;

@@ -24,7 +24,7 @@ use crate::{
     engine::Engine,
     error::{StartError, StopReason},
     gather::Gather,
-    log::{RaftLog, SnapshotMark},
+    log::{RaftLog, SnapshotReach},
     machine::{Machine, Shared},
     network::{Peers, Server},
     offload::Offload,
@@ -52,7 +52,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     let Options { node, disk, folder, drive, clock, transport, applied, audit, bootstrap, timing, limits } = options;
     show_counters();
     let offload = Offload::<R>::new(drive);
-    let mark = SnapshotMark::new();
+    let snapshot_reach = SnapshotReach::new();
 
     let (log_folder, log_disk) = (folder.join("log"), disk.clone());
     let log_text = log_folder.display().to_string();
@@ -63,13 +63,13 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     if let Some(cut) = writer.torn_end() {
         tracing::warn!(file = %cut.file.display(), offset = cut.offset, bytes = cut.bytes, "removed an incomplete write from the end of the Raft log. Nothing that was acknowledged is lost");
     }
-    let log = RaftLog::new(writer.clone(), reader, mark.clone(), offload);
+    let log = RaftLog::new(writer.clone(), reader, snapshot_reach.clone(), offload);
     let purged = log.purged().map_err(log_failed)?;
 
     let (snapshot_folder, incoming) = (folder.join("snapshots"), folder.join("incoming"));
     let snapshot_text = snapshot_folder.display().to_string();
     let load = offload.run(move || {
-        Ok(match Snapshots::open(disk, &snapshot_folder, incoming, mark) {
+        Ok(match Snapshots::open(disk, &snapshot_folder, incoming, snapshot_reach) {
             Ok(snapshots) => snapshots.load_to_go_on_from(purged).map(|(standing, state)| (Arc::new(snapshots), standing, state)),
             Err(error) => Err(StartError::Snapshot { folder: snapshot_text, source: error.into() }),
         })

@@ -1,12 +1,12 @@
 //! This module starts and stops the node, and runs its background work.
 
 pub(crate) mod bring_up;
+pub(crate) mod chain_points;
 pub(crate) mod clock;
 pub(crate) mod error;
 pub(crate) mod glue;
 pub(crate) mod housekeeping;
 pub(crate) mod lookups;
-pub(crate) mod marks;
 pub(crate) mod options;
 pub(crate) mod recent;
 pub(crate) mod server;

@@ -7,7 +7,7 @@
 //! 1. Only root is answered, because any process can use such an address.
 //! 2. Every connection gets a value or a refusal before it ends, unless this process dies. With an empty answer, systemd would start the
 //!    unit with an empty credential. A refusal is longer than a credential may be, so systemd does not start the unit.
-//! 3. No connection keeps its place, because a listener whose places are all kept closes new connections without a word.
+//! 3. No connection keeps its slot, because a listener whose slots are all kept closes new connections without a word.
 
 use std::{io, sync::Arc, time::Duration};
 

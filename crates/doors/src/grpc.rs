@@ -28,7 +28,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// When the node stops, open connections have this long to end. After that they are cut.
 const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(3);
-/// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their places.
+/// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their permits.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The connection is closed if a probe has no answer after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -117,5 +117,5 @@ pub(crate) fn convert_peer(peer: &Peer) -> lookup::ProvenPeer {
         Some(PeerIdentity::Node { .. }) | None => None,
     };
     let not_after = peer.certificate().map(|certificate| certificate.not_after);
-    lookup::ProvenPeer { identity, not_after, uid: peer.uid(), has_called: peer.keeps_place() }
+    lookup::ProvenPeer { identity, not_after, uid: peer.uid(), has_called: peer.keeps_slot() }
 }

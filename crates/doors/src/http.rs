@@ -19,12 +19,12 @@ pub(crate) fn router(service: Service) -> Router {
                 return tonic::Status::unimplemented("this node does not offer this gRPC call").into_http::<Body>();
             }
             let request = request.map(drop);
-            let keep_place = || {
+            let keep_slot = || {
                 if let Some(peer) = request.extensions().get::<Peer>() {
-                    peer.keep_place_of(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
+                    peer.keep_slot_of(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
                 }
             };
-            let answer: Response<tonic::body::Body> = service.answer_http(&request, &keep_place).await;
+            let answer: Response<tonic::body::Body> = service.answer_http(&request, &keep_slot).await;
             answer.map(Body::new)
         }
     })

@@ -45,7 +45,7 @@ pub(crate) fn split_protocols(
                     let proved = convert_peer(&peer);
                     // It ends by itself when the node stops, unless its caller does not read.
                     tokio::select! {
-                        () = service.serve_frames(accepted, proved, limits, || peer.keep_place()) => {}
+                        () = service.serve_frames(accepted, proved, limits, || peer.keep_slot()) => {}
                         () = wait_for_cutoff(&cancel, &*clock) => {}
                     }
                 } else {

@@ -36,7 +36,7 @@ use crate::{
     glue::Glue,
     keys::{EdgeKeys, ensure_node_key},
     reads::{self, Reporter},
-    revoked::RevocationMark,
+    revoked::RevocationFlag,
     runners::RunnerReports,
     status::{self, Checks, StatusService, StatusSource},
     upstream::Upstream,
@@ -105,9 +105,9 @@ impl Edge {
         let client_tls = ClientTls::load(&config.tls, Expect::AcceptedBy(Arc::new(judge)))?;
         let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(ReaderTable::new(reads::ROWS_MAX)), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
-        let mark = Arc::new(RevocationMark::new(Arc::clone(&disk), data));
-        let glue = Glue { node, serving, keys: Arc::clone(&keys), mark: Arc::clone(&mark), observer };
-        if mark.is_set()? {
+        let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
+        let glue = Glue { node, serving, keys: Arc::clone(&keys), revocation_flag: Arc::clone(&revocation_flag), observer };
+        if revocation_flag.is_set()? {
             glue.revoke_node("an earlier run recorded the revocation");
         }
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
@@ -121,7 +121,7 @@ impl Edge {
             owner,
             lookup: Arc::clone(&lookup),
             keys,
-            mark,
+            revocation_flag,
             follower: follower_health.subscribe(),
             entrance: doors.entrance(),
         });
@@ -229,7 +229,7 @@ fn renewal(
             Box::new(move |files| own.reload(files)),
         ],
         trust: Some(Box::new(move || {
-            let trust = serving.root()?.state.trust().ok().flatten()?;
+            let trust = serving.served_state()?.state.trust().ok().flatten()?;
             Some(Trust::from_record(&trust, serving.clock().wall()))
         })),
         doubted,
@@ -271,7 +271,7 @@ fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, f
         // Two snapshot files are kept, and the log is cut below the older one. So the log grows to about twice this size.
         snapshot_every_bytes: (limits.log_bytes_max.bytes() / 2).max(limits.log_segment_bytes.bytes()),
         index_bytes_max: limits.index_bytes_max.bytes(),
-        unsealed_bytes_max: usize::try_from(limits.received_bytes_max.bytes()).unwrap_or(usize::MAX),
+        unsigned_bytes_max: usize::try_from(limits.received_bytes_max.bytes()).unwrap_or(usize::MAX),
         ..CoreOptions::new(cluster, anchor, folder)
     }
 }

@@ -1,20 +1,20 @@
-//! Connects the feed with the lookups. Each verified and durable root goes to the keys first, and then to the readers.
+//! Connects the feed with the lookups. Each verified and durable state goes to the keys first, and then to the readers.
 
 use std::sync::Arc;
 
 use feed::{Publish, VerifiedCheckpoint};
 use lookup::{Checkpoint, Serving};
-use state::Root;
+use state::ServedState;
 use types::{NodeId, Position};
 
-use crate::{EdgeObserver, keys::EdgeKeys, revoked::RevocationMark};
+use crate::{EdgeObserver, keys::EdgeKeys, revoked::RevocationFlag};
 
 /// Receives what the follower publishes.
 pub(crate) struct Glue {
     pub(crate) node: NodeId,
     pub(crate) serving: Arc<Serving>,
     pub(crate) keys: Arc<EdgeKeys>,
-    pub(crate) mark: Arc<RevocationMark>,
+    pub(crate) revocation_flag: Arc<RevocationFlag>,
     pub(crate) observer: Option<Arc<dyn EdgeObserver>>,
 }
 
@@ -23,24 +23,24 @@ impl Glue {
     /// Returns false if the disk has not recorded all of that; the caller should then try again.
     pub(crate) fn revoke_node(&self, by: &'static str) -> bool {
         if !self.serving.is_revoked() {
-            tracing::error!(node = %self.node, by, remedy = self.mark.remedy(), "this node has been revoked: it stops serving and drops its keys");
+            tracing::error!(node = %self.node, by, remedy = self.revocation_flag.remedy(), "this node has been revoked: it stops serving and drops its keys");
         }
         self.keys.forget();
         self.serving.revoke();
         let erased = self.keys.erase();
-        let marked = self.mark.set();
-        if let Err(error) = &marked {
+        let flagged = self.revocation_flag.set();
+        if let Err(error) = &flagged {
             tracing::error!(%error, "cannot write the file that keeps this revoked node from serving after a restart; will try again");
         }
-        erased && marked.is_ok()
+        erased && flagged.is_ok()
     }
 }
 
 impl Publish for Glue {
-    fn publish(&self, root: Arc<Root>) {
+    fn publish(&self, served: Arc<ServedState>) {
         // Give the state to the keys first, so that they can open values of an epoch that it announces.
-        self.keys.follow(&root.state);
-        match root.state.node(self.node) {
+        self.keys.follow(&served.state);
+        match served.state.node(self.node) {
             Ok(Some(record)) if record.revoked.is_some() => {
                 // The result does not matter: this state is on disk, so the next start finds the revocation again.
                 self.revoke_node("the signed state lists it as revoked");
@@ -48,8 +48,8 @@ impl Publish for Glue {
             Ok(_) => {}
             Err(error) => tracing::error!(%error, "this node's record cannot be read: this copy is damaged"),
         }
-        let position = root.state.position();
-        self.serving.publish(root);
+        let position = served.state.position();
+        self.serving.publish(served);
         // Drop destroyed keys last, because readers needed them for the state before.
         self.keys.drop_old_keys();
         if let Some(observer) = &self.observer {
@@ -67,7 +67,7 @@ impl Publish for Glue {
         let clock = &**self.serving.clock();
         self.serving.record_checkpoint(match seen.restored_wall {
             None => Checkpoint::received(seen.time, clock),
-            Some(mark) => Checkpoint::restored(seen.time, mark, seen.passed, clock),
+            Some(wall) => Checkpoint::restored(seen.time, wall, seen.passed, clock),
         });
     }
 }

@@ -16,7 +16,7 @@
 //! **Concurrency**: one short mutex, which the publisher and the stream's task share. Opening an envelope takes about 0.1 ms and happens
 //! once per epoch.
 //!
-//! **Failure**: if a file cannot be written, that is logged and tried again at the next root. The key works meanwhile.
+//! **Failure**: if a file cannot be written, that is logged and tried again at the next state. The key works meanwhile.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -206,7 +206,7 @@ impl EdgeKeys {
         }
     }
 
-    /// Removes the files of destroyed epochs. A failure is tried again at the next root.
+    /// Removes the files of destroyed epochs. A failure is tried again at the next state.
     fn remove_destroyed(&self, inner: &mut Inner) {
         if inner.unremoved.is_empty() {
             return;
@@ -250,7 +250,7 @@ impl EdgeKeys {
         }
     }
 
-    /// Writes matched envelopes to disk. A failure is tried again at the next root.
+    /// Writes matched envelopes to disk. A failure is tried again at the next state.
     fn write_envelopes(&self, inner: &mut Inner) {
         while let Some((epoch, envelope)) = inner.unfiled.pop_first() {
             if let Err(error) = self.disk.replace(&self.path(&epoch), &envelope) {
@@ -295,7 +295,7 @@ impl KeyReceiver for EdgeKeys {
             inner.waiting.insert(epoch, envelope.envelope);
         }
         self.open_waiting(&mut inner);
-        // The next root may be hours away, and a restart without the control plane needs the envelope.
+        // The next state may be hours away, and a restart without the control plane needs the envelope.
         self.write_envelopes(&mut inner);
     }
 

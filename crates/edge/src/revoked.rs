@@ -1,4 +1,4 @@
-//! The mark that a revoked edge leaves on its own disk. Because of it, the edge does not serve again after a restart, even if it cannot
+//! The flag that a revoked edge leaves on its own disk. Because of it, the edge does not serve again after a restart, even if it cannot
 //! reach the control plane.
 //!
 //! ```text
@@ -19,12 +19,12 @@ const FILE: &str = "revoked";
 const TEXT: &[u8] =
     b"The control plane has revoked this edge, with a signature that this edge verified. It serves nothing while this file is here.\n";
 
-pub(crate) struct RevocationMark {
+pub(crate) struct RevocationFlag {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
 }
 
-impl RevocationMark {
+impl RevocationFlag {
     pub(crate) fn new(disk: Arc<dyn Disk>, data: &Path) -> Self {
         Self { disk, folder: data.to_owned() }
     }
@@ -36,7 +36,7 @@ impl RevocationMark {
     pub(crate) fn is_set(&self) -> Result<bool, EdgeError> {
         match self.disk.open(&self.path(), OpenMode::Read) {
             Ok(_) => {
-                // The process that set the mark may have died before the mark was durable. It counts even if this sync fails.
+                // The process that set the flag may have died before the flag was durable. It counts even if this sync fails.
                 let _ = self.disk.sync_dir(&self.folder);
                 Ok(true)
             }
@@ -45,7 +45,7 @@ impl RevocationMark {
         }
     }
 
-    /// Sets the mark and makes it durable.
+    /// Sets the flag and makes it durable.
     pub(crate) fn set(&self) -> io::Result<()> {
         match self.disk.open(&self.path(), OpenMode::CreateNew) {
             Ok(file) => {
@@ -74,25 +74,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mark_survives_a_crash_and_setting_it_twice_is_fine() {
+    fn flag_survives_a_crash_and_setting_it_twice_is_fine() {
         let disk = SimDisk::new();
         disk.create_dir_all(Path::new("data")).unwrap();
-        let mark = RevocationMark::new(Arc::new(disk.clone()), Path::new("data"));
-        assert!(!mark.is_set().unwrap());
-        mark.set().unwrap();
-        mark.set().unwrap();
+        let flag = RevocationFlag::new(Arc::new(disk.clone()), Path::new("data"));
+        assert!(!flag.is_set().unwrap());
+        flag.set().unwrap();
+        flag.set().unwrap();
         disk.crash(&SimEntropy::new(1));
-        assert!(mark.is_set().unwrap() && mark.remedy().contains("data/revoked"));
+        assert!(flag.is_set().unwrap() && flag.remedy().contains("data/revoked"));
     }
 
     #[test]
-    fn mark_that_is_found_is_durable() {
+    fn flag_that_is_found_is_durable() {
         let disk = SimDisk::new();
-        let mark = RevocationMark::new(Arc::new(disk.clone()), Path::new("data"));
-        // This is the mark of a process that died before it synced the folder.
+        let flag = RevocationFlag::new(Arc::new(disk.clone()), Path::new("data"));
+        // This is the flag of a process that died before it synced the folder.
         disk.open(Path::new("data/revoked"), OpenMode::CreateNew).unwrap();
-        assert!(mark.is_set().unwrap());
+        assert!(flag.is_set().unwrap());
         disk.crash_losing(&SimEntropy::new(1), Loss::Suffix);
-        assert!(mark.is_set().unwrap());
+        assert!(flag.is_set().unwrap());
     }
 }

@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use types::{ClusterId, NodeId, NodeName, Position, roughly};
 use wire::v1;
 
-use crate::{follow::FollowerHealth, keys::EdgeKeys, revoked::RevocationMark};
+use crate::{follow::FollowerHealth, keys::EdgeKeys, revoked::RevocationFlag};
 
 /// Readiness and gauges are updated this often, which is as often as checkpoints come.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,7 +62,7 @@ pub(crate) struct StatusSource {
     pub(crate) owner: u32,
     pub(crate) lookup: Arc<Lookup>,
     pub(crate) keys: Arc<EdgeKeys>,
-    pub(crate) mark: Arc<RevocationMark>,
+    pub(crate) revocation_flag: Arc<RevocationFlag>,
     pub(crate) follower: tokio::sync::watch::Receiver<FollowerHealth>,
     pub(crate) entrance: Entrance,
 }
@@ -76,7 +76,7 @@ impl StatusSource {
         let mut problems = Vec::from_iter(follower.problem());
         let connected = matches!(*follower, FollowerHealth::Running(_)) && problems.is_empty();
         if serving.is_revoked() {
-            problems.push(format!("this node has been revoked: {}", self.mark.remedy()));
+            problems.push(format!("this node has been revoked: {}", self.revocation_flag.remedy()));
         }
         let clock_behind = serving.clock_behind();
         if clock_behind > CLOCK_BEHIND_MAX {
@@ -226,15 +226,15 @@ impl v1::status_server::Status for StatusService {
     async fn show(&self, request: Request<v1::ShowStatusRequest>) -> Result<Response<v1::NodeStatus>, Status> {
         self.check_caller(&request).map_err(|error| error.public())?;
         let status = self.source.read_status();
-        let root = self.source.lookup.serving().root();
-        let settings = root.as_ref().and_then(|root| root.state.settings().ok().flatten());
+        let served = self.source.lookup.serving().served_state();
+        let settings = served.as_ref().and_then(|served| served.state.settings().ok().flatten());
         Ok(Response::new(v1::NodeStatus {
             cluster_id: self.source.cluster.to_string(),
             node_id: self.source.node.get(),
             node_name: self.source.name.to_string(),
             role: v1::NodeRole::Edge.into(),
             position: status.position.map(Into::into),
-            chain_hash: root.map(|root| root.state.chain_hash().to_string()).unwrap_or_default(),
+            chain_hash: served.map(|served| served.state.chain_hash().to_string()).unwrap_or_default(),
             unlocked: status.unlocked,
             feature_level: settings.map_or(FEATURE_LEVEL_MAX, |settings| settings.feature_level).get(),
             age_ms: status.age_ms,

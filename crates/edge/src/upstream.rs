@@ -44,8 +44,8 @@ impl ServerCheck for Upstream {
             Some(_) => return Err(format!("the server belongs to cluster {}", server.identity.cluster())),
             None => return Err("the server's certificate is a consumer's".to_owned()),
         };
-        let root = self.serving.root();
-        let (record, told) = match root.map(|root| root.state.node(node)) {
+        let served = self.serving.served_state();
+        let (record, told) = match served.map(|served| served.state.node(node)) {
             Some(Ok(record)) => (record, None),
             Some(Err(_)) => return Err(format!("this edge's record of node {node} cannot be read")),
             None => (None, self.peers.find(node)),

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use lookup::{Authenticator, Serving};
 use runtime::{config::HostPort, listen::Peer, tls::ClientTls};
 use state::{
-    Propagated, RecordError, Root,
+    Propagated, RecordError, ServedState,
     limits::{PAGE_MAX, WORKER_VERSION_BYTES_MAX},
     record::{BindingTarget, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
@@ -79,15 +79,15 @@ impl Workers {
         Ok(accounts)
     }
 
-    fn root(&self) -> Result<Arc<Root>, PublicError> {
+    fn served(&self) -> Result<Arc<ServedState>, PublicError> {
         if self.serving.is_revoked() {
             return Err(PublicError::new(ErrorKind::Revoked, "this edge has been revoked"));
         }
-        self.serving.root().ok_or_else(|| PublicError::new(ErrorKind::NotSynced, "this edge has not received its state yet"))
+        self.serving.served_state().ok_or_else(|| PublicError::new(ErrorKind::NotSynced, "this edge has not received its state yet"))
     }
 
     fn current_plan(&self, accounts: &BTreeSet<AccountId>) -> Result<Plan, PublicError> {
-        let root = self.root()?;
+        let served = self.served()?;
         // A runner holds the values of own secrets, so it must stop when lookups do.
         if !self.serving.fresh_enough() {
             return Err(PublicError::new(
@@ -95,7 +95,7 @@ impl Workers {
                 "this edge has been without the control plane for longer than `edge_offline_max`",
             ));
         }
-        let accounts = accounts.iter().map(|account| account_plan(&root.state, *account)).collect::<Result<_, _>>().map_err(damaged)?;
+        let accounts = accounts.iter().map(|account| account_plan(&served.state, *account)).collect::<Result<_, _>>().map_err(damaged)?;
         Ok(Plan { accounts })
     }
 
@@ -109,7 +109,7 @@ impl Workers {
             match self.fetch(endpoint, hash).await {
                 Ok(content) => {
                     // A new file is the moment to remove those that no version names any more.
-                    let (kept, mut named) = (content.clone(), self.root()?.state.worker_scripts().map_err(damaged)?);
+                    let (kept, mut named) = (content.clone(), self.served()?.state.worker_scripts().map_err(damaged)?);
                     named.insert(hash);
                     self.files.run(move |files| files.put(&kept).and_then(|_| files.keep_only(&named))).await.map_err(unusable)?;
                     return Ok(content);

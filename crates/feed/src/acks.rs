@@ -11,9 +11,9 @@
 //! 2. The table has at most `nodes_max` rows, unless more nodes than that have an open stream. If it is full, a new node replaces the one
 //!    that was not seen for the longest time and has no stream. A row has at most one report from each control node.
 //! 3. A report from another control node stays valid when that node is lost, and ages from then on.
-//! 4. A process that has just started counts every node as just seen ([`Acks::expect_nodes`]). That ends when the node connects, when an older
-//!    process tells when the node was last seen ([`Acks::record_last_seen`]), or when the node has stayed away for `active_for`. So no receipt leaves
-//!    out an edge only because this process has no memory of it.
+//! 4. A process that has just started counts every node as just seen ([`Acks::expect_nodes`]). That ends when the node connects, when an
+//!    older process tells when the node was last seen ([`Acks::record_last_seen`]), or when the node has stayed away for `active_for`. So
+//!    no receipt leaves out an edge only because this process has no memory of it.
 //!
 //! **Concurrency**: one short lock, never held across an await.
 
@@ -110,7 +110,7 @@ pub struct Report {
 
 /// The time since a node was last seen, as one process knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sight {
+pub struct LastSeen {
     /// The time, or none if this process never saw the node.
     pub ago: Option<Duration>,
     /// This is true if the node may have been seen more recently, before this process started.
@@ -121,9 +121,9 @@ pub struct Sight {
 struct Inner {
     rows: BTreeMap<NodeId, NodeReports>,
     streams: u64,
-    /// The last version that a change of an own subscriber got.
+    /// Counts the changes to the rows of this node's own subscribers. Each change gets the next number as its version.
     version: u64,
-    /// The own subscribers by the version of their last change.
+    /// This node's own subscribers, by the version of their last change.
     changes: BTreeMap<u64, NodeId>,
 }
 
@@ -223,15 +223,15 @@ impl Acks {
     }
 
     /// Tells another process that has just started when each of these nodes was last seen.
-    pub fn list_last_seen(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<Sight> {
+    pub fn list_last_seen(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<LastSeen> {
         let now = self.now();
         let inner = self.lock();
-        let sight = |node: NodeId| {
+        let last_seen = |node: NodeId| {
             let row = inner.rows.get(&node);
             let unsure = row.is_some_and(|row| row.is_expected(now, self.options.active_for));
-            Sight { ago: row.and_then(|row| unseen_for(row, now)), unsure }
+            LastSeen { ago: row.and_then(|row| unseen_for(row, now)), unsure }
         };
-        nodes.into_iter().map(sight).collect()
+        nodes.into_iter().map(last_seen).collect()
     }
 
     /// Records when a node was last seen, as a process knows it that has run for longer; none means never. From now on the node counts only

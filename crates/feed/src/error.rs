@@ -5,11 +5,11 @@ use std::{error::Error, fmt::Display, io};
 use seams::TableError;
 use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
 
-/// A reason to refuse input from a stream or a disk. The follower always reacts in the same way: it keeps the last good root, drops the
+/// A reason to refuse input from a stream or a disk. The follower always reacts in the same way: it keeps the last good state, drops the
 /// stream or sets the file aside, and syncs again. Each fault has its own name, so that an alarm tells what happened.
 ///
 /// In the fields, `got` and `at` describe the refused input, and `have` and `want` describe this edge. `what` is the kind of data, such as
-/// "seal". The follower does not call the peer again for `retry_after_ms`.
+/// "batch". The follower does not call the peer again for `retry_after_ms`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
@@ -55,8 +55,8 @@ pub enum Fault {
     /// The change set breaks another rule of the chain.
     #[error("change set refused at {at}: {detail}")]
     BadChangeSet { at: Position, detail: String },
-    /// Change sets came, and then a message of another kind instead of their seal.
-    #[error("unsigned: change sets after {have} came without a seal")]
+    /// Change sets came, and then a message of another kind instead of their signature.
+    #[error("unsigned: change sets after {have} came without a signature")]
     Unsigned { have: Position },
     /// The signer is not in the signer set in force.
     #[error("{what} at {at} is signed by node {signer}, which is not in signer set {set}")]
@@ -72,13 +72,13 @@ pub enum Fault {
     /// The signer set does not descend from the pinned one.
     #[error("signer set {version} is not trusted: {detail}")]
     UntrustedSignerSet { version: u32, detail: String },
-    /// The seal covers another position than that of the last change set.
-    #[error("the seal is for {sealed}, but the change sets end at {have}")]
-    SealElsewhere { sealed: Position, have: Position },
-    #[error("the chain hash at {at} is not the sealed one")]
-    SealedChainHash { at: Position },
-    #[error("the state root at {at} is not the sealed one")]
-    SealedStateRoot { at: Position },
+    /// The signed statement covers another position than that of the last change set.
+    #[error("the signature is for {signed}, but the change sets end at {have}")]
+    StatementElsewhere { signed: Position, have: Position },
+    #[error("the chain hash at {at} is not the signed one")]
+    SignedChainHash { at: Position },
+    #[error("the state root at {at} is not the signed one")]
+    SignedStateRoot { at: Position },
     /// The checkpoint is not newer than the last one. This happens when the follower changes to a control node that is a tick behind.
     #[error("the checkpoint at {} ms is not newer than the previous one at {} ms", got.get(), have.get())]
     OldCheckpoint { got: UnixMillis, have: UnixMillis },
@@ -88,10 +88,10 @@ pub enum Fault {
     /// The checkpoint names the position held here with another chain hash or state root, so two histories exist.
     #[error("checkpoint at {at} does not match this edge's state: a fork")]
     CheckpointFork { at: Position },
-    /// A chunk of a snapshot does not match the sealed state root: a record is missing, changed or added. Chunks count from 0.
+    /// A chunk of a snapshot does not match the signed state root: a record is missing, changed or added. Chunks count from 0.
     #[error("chunk {chunk} of the snapshot at {at} does not match what the control plane signed: {detail}")]
     SnapshotChunk { at: Position, chunk: u32, detail: String },
-    /// The snapshot as a whole does not match its seal, or a part of it is missing.
+    /// The snapshot as a whole does not match its signed statement, or a part of it is missing.
     #[error("snapshot at {at}: {detail}")]
     SnapshotWhole { at: Position, detail: String },
     #[error("the snapshot at {got} is not newer than this edge's state at {have}")]
@@ -135,9 +135,9 @@ impl Fault {
             Self::WrongSignerSet { .. } => "wrong_signer_set",
             Self::BadSignature { .. } => "bad_signature",
             Self::UntrustedSignerSet { .. } => "untrusted_signer_set",
-            Self::SealElsewhere { .. } => "seal_elsewhere",
-            Self::SealedChainHash { .. } => "sealed_chain_hash",
-            Self::SealedStateRoot { .. } => "sealed_state_root",
+            Self::StatementElsewhere { .. } => "seal_elsewhere",
+            Self::SignedChainHash { .. } => "sealed_chain_hash",
+            Self::SignedStateRoot { .. } => "sealed_state_root",
             Self::OldCheckpoint { .. } => "old_checkpoint",
             Self::CheckpointAhead { .. } => "checkpoint_ahead",
             Self::CheckpointFork { .. } => "checkpoint_fork",
@@ -162,7 +162,7 @@ impl Fault {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FeedError {
-    /// The input was refused. The last good root stays in service.
+    /// The input was refused. The last good state stays in service.
     #[error("refused ({})", .0.name())]
     Fault(#[from] Fault),
     #[error("the stream to {peer} ended: {reason}")]

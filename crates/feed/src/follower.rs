@@ -1,7 +1,8 @@
 //! The edge half: follow the chain, verify everything, and publish only what is durable.
 //!
-//! A change passes through `run.rs` (the async loop, [`Follower`]), `core.rs` (the synchronous [`FollowerCore`]) and `verify.rs`. `recovery.rs` has
-//! the steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the edge.
+//! A change passes through `run.rs` (the async loop, [`Follower`]), `core.rs` (the synchronous [`FollowerCore`]) and `verify.rs`.
+//! `recovery.rs` has the steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the
+//! edge.
 
 mod core;
 mod forms;
@@ -20,7 +21,7 @@ mod verify;
 use std::{path::PathBuf, sync::Arc};
 
 use seams::{Clock, Disk, Table, TableError};
-use state::Root;
+use state::ServedState;
 use storage::{Drive, table::Visit};
 use types::{ClusterId, FeatureLevel, Position, UnixMillis};
 use wire::internal as proto;
@@ -33,7 +34,7 @@ pub use self::{
     snapshots::SnapshotJob,
     values::LARGE_VALUE_KEY,
 };
-use crate::{Anchor, window::MARK_EVERY_REVISIONS};
+use crate::{Anchor, window::CHAIN_POINT_EVERY_REVISIONS};
 
 #[derive(Clone, Debug)]
 pub struct CoreOptions {
@@ -47,17 +48,17 @@ pub struct CoreOptions {
     pub segment_bytes: u64,
     /// A snapshot file is due after this many bytes of log.
     pub snapshot_every_bytes: u64,
-    /// The most bytes of change sets that wait for their seal.
-    pub unsealed_bytes_max: usize,
+    /// The most bytes of change sets that wait for their signature.
+    pub unsigned_bytes_max: usize,
     /// The most bytes of records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is refused.
     pub index_bytes_max: u64,
     /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher one is refused.
     pub level_max: FeatureLevel,
     /// Sealed values above this size are in the table and not in memory.
     pub inline_bytes_max: usize,
-    /// The edge keeps a mark at each multiple of this revision. It must be the same as on control nodes
+    /// The edge keeps a chain point at each multiple of this revision. It must be the same as on control nodes
     /// ([`WindowLimits`](crate::WindowLimits)).
-    pub mark_every: u64,
+    pub chain_point_every: u64,
 }
 
 impl CoreOptions {
@@ -69,11 +70,11 @@ impl CoreOptions {
             drive: Drive::Thread,
             segment_bytes: 16 << 20,
             snapshot_every_bytes: 64 << 20,
-            unsealed_bytes_max: 64 << 20,
+            unsigned_bytes_max: 64 << 20,
             index_bytes_max: u64::MAX,
             level_max: state::FEATURE_LEVEL_MAX,
             inline_bytes_max: state::LARGE_VALUE_BYTES,
-            mark_every: MARK_EVERY_REVISIONS,
+            chain_point_every: CHAIN_POINT_EVERY_REVISIONS,
         }
     }
 }
@@ -88,10 +89,10 @@ pub struct CoreParts {
     pub keys: Arc<dyn KeyReceiver>,
 }
 
-/// Receives roots that are verified and durable. Readers see the last one.
+/// Receives states that are verified and durable. Readers see the last one.
 pub trait Publish: Send + Sync + 'static {
-    /// Takes a root to serve from now on. Its position is never lower than that of the root before.
-    fn publish(&self, root: Arc<Root>);
+    /// Takes a state to serve from now on. Its position is never lower than that of the state before.
+    fn publish(&self, served: Arc<ServedState>);
 
     /// Takes a checkpoint, from which the age of the copy counts.
     fn checkpoint(&self, seen: VerifiedCheckpoint);

@@ -6,8 +6,8 @@
 //! 5       4      generation
 //! 9       8      revision
 //! 17      32     chain hash
-//! 49      8      time of the last change set, ms; no seal proves it
-//! 57      n      the rest: bucket hashes on the wire, an encoded seal on disk
+//! 49      8      time of the last change set, ms; no signature proves it
+//! 57      n      the rest: bucket hashes on the wire, an encoded signed statement on disk
 //! ```
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -4,17 +4,17 @@
 //! edge receives the chain, checks it against the signatures of control nodes, stores it, and serves lookups from the resulting state.
 //!
 //! **Control half.** Consensus hands each applied change set to the [`Publisher`]. The publisher keeps the newest ones in a window and
-//! wakes the streams. It signs one seal per tip and one checkpoint per tick, however many edges there are. [`serve_subscriber`] runs the
-//! stream of one edge: a handshake, then the change sets that the edge lacks. If the window no longer has them, the edge gets a snapshot
-//! first ([`Cut`]). [`Acks`] keeps the position that each edge reports as durable, and receipts wait for it.
+//! wakes the streams. It signs one batch statement per tip and one checkpoint per tick, however many edges there are. [`serve_subscriber`]
+//! runs the stream of one edge: a handshake, then the change sets that the edge lacks. If the window no longer has them, the edge gets a
+//! snapshot first ([`Cut`]). [`Acks`] keeps the position that each edge reports as durable, and receipts wait for it.
 //!
-//! **Edge half.** [`FollowerCore`] does the synchronous work: verify, append and fdatasync, swap the root, acknowledge. [`Follower`] is the async
-//! loop around it. It dials a control node, presents what the edge has, hands waiting messages to the core on a thread that may block, and
-//! reconnects with jitter.
+//! **Edge half.** [`FollowerCore`] does the synchronous work: verify, append and fdatasync, swap the state, acknowledge. [`Follower`] is
+//! the async loop around it. It dials a control node, presents what the edge has, hands waiting messages to the core on a thread that may
+//! block, and reconnects with jitter.
 //!
 //! **Invariants**
-//! 1. Only verified state is published (P4). The chain hash and state root of each published `Root` equal those of a seal, and the seal's
-//!    signer set descends from the pinned one.
+//! 1. Only verified state is published (P4). The chain hash and state root of each published `ServedState` equal those of a signed
+//!    statement, and its signer set descends from the pinned one.
 //! 2. A position is durable in the edge log or in a snapshot file before it is published or acknowledged (P8).
 //! 3. Published positions never go back, not even after a restart or damage (P3). See [`HighWaterMark`].
 //! 4. A batch that fails a check changes nothing and ends the stream (P5). [`Fault::name`] names the failed check.
@@ -28,16 +28,16 @@
 //!
 //! **Failure**: a [`Fault`] is input that a follower refuses; it drops the stream and syncs again. A [`FeedError`] stops an operation.
 //!
-//! **Not built**: relays, staged rollouts, edges that hold a part of the state, and threshold signatures over seals. The formats have room
-//! for them.
+//! **Not built**: relays, staged rollouts, edges that hold a part of the state, and threshold signatures over batches. The formats have
+//! room for them.
 
 mod acks;
 mod blocking;
+mod chain_points;
 mod changes;
 mod error;
 mod follower;
 mod head;
-mod marks;
 mod messages;
 mod publisher;
 mod serve;
@@ -45,8 +45,9 @@ mod sign;
 mod snapshot;
 mod window;
 
-pub use acks::{AckRow, Acks, AcksOptions, Liveness, Report, Sight, StreamClaim, Via};
+pub use acks::{AckRow, Acks, AcksOptions, LastSeen, Liveness, Report, StreamClaim, Via};
 pub use blocking::{Inline, Offload};
+pub use chain_points::{ChainPointsError, decode_chain_points, encode_chain_points};
 pub use changes::{Changes, Changing};
 pub use error::{Fault, FeedError};
 pub use follower::{
@@ -54,7 +55,6 @@ pub use follower::{
     HandleOutcome, HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, SnapshotJob, SyncState, Tables,
     VerifiedCheckpoint,
 };
-pub use marks::{MarksError, decode_marks, encode_marks};
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
 pub use serve::{ServeEnd, Session, serve_subscriber};
 pub use sign::{

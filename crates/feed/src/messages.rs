@@ -8,23 +8,25 @@ use wire::internal as proto;
 pub(crate) const CHAIN: ChainId = ChainId::new(0);
 
 /// A position and the chain hash there. If two nodes have different hashes at one position, their histories differ.
-pub(crate) type ChainMark = (Position, Hash);
+pub(crate) type ChainPoint = (Position, Hash);
 
-/// One message may carry at most this many chain marks.
-pub(crate) const MARKS_MAX: usize = 8;
+/// One message may carry at most this many chain points.
+pub(crate) const CHAIN_POINTS_MAX: usize = 8;
 
-pub(crate) fn marks_to_proto(marks: &[ChainMark]) -> Vec<proto::ChainMark> {
-    let out = |(position, hash): &ChainMark| proto::ChainMark {
+pub(crate) fn chain_points_to_proto(chain_points: &[ChainPoint]) -> Vec<proto::ChainMark> {
+    let out = |(position, hash): &ChainPoint| proto::ChainMark {
         position: Some((*position).into()),
         chain_hash: Bytes::copy_from_slice(hash.as_bytes()),
     };
-    marks.iter().map(out).collect()
+    chain_points.iter().map(out).collect()
 }
 
-/// Decodes the marks of a message. It leaves out marks that are malformed or lie after `until`.
-pub(crate) fn marks_from_proto(marks: &[proto::ChainMark], until: Position) -> Vec<ChainMark> {
-    let known =
-        marks.iter().take(MARKS_MAX).filter_map(|mark| Some((Position::from(mark.position?), hash_from_bytes(&mark.chain_hash).ok()?)));
+/// Decodes the chain points of a message. It leaves out chain points that are malformed or lie after `until`.
+pub(crate) fn chain_points_from_proto(chain_points: &[proto::ChainMark], until: Position) -> Vec<ChainPoint> {
+    let known = chain_points
+        .iter()
+        .take(CHAIN_POINTS_MAX)
+        .filter_map(|point| Some((Position::from(point.position?), hash_from_bytes(&point.chain_hash).ok()?)));
     known.filter(|(position, _)| *position <= until).collect()
 }
 

@@ -1,11 +1,11 @@
-//! The state that a control node offers to all its streams: recent change sets, seals, checkpoints and snapshots.
+//! The state that a control node offers to all its streams: recent change sets, signed statements, checkpoints and snapshots.
 //!
 //! Consensus calls [`Publisher::applied`] and [`Publisher::ticked`]. Both only move pointers and wake the streams. The first stream that
 //! needs a signature makes it, and the others reuse it. So a node without edges signs nothing, and a node with a thousand edges signs once.
 //! Encoded messages are shared in the same way.
 //!
 //! **Invariants**
-//! 1. This node has applied everything that it seals, and the chain hash and state root of a seal belong to one state.
+//! 1. This node has applied everything that it signs, and the chain hash and state root of a signed statement belong to one state.
 //! 2. This node signs a checkpoint only for a tick that it has applied, and only if its own clock agrees with the tick to a second.
 //! 3. `applied` and `ticked` never wait for an edge. They take one short lock, and never the lock for signing.
 
@@ -21,7 +21,7 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use seams::Clock;
-use state::{ChangeSet, CheckpointStatement, Keyspace, Propagated, RevocationStatement, SealStatement, State};
+use state::{BatchStatement, ChangeSet, CheckpointStatement, Keyspace, Propagated, RevocationStatement, State};
 use types::{ClusterId, Hash, NodeId, Position, UnixMillis};
 use wire::internal as proto;
 
@@ -30,7 +30,7 @@ use crate::{
     changes::Changing,
     messages::CHAIN,
     snapshot::PartialSnapshot,
-    window::{After, SealPoint, Tail, Window, WindowLimits},
+    window::{After, SigningPoint, Tail, Window, WindowLimits},
 };
 
 #[derive(Clone, Debug)]
@@ -120,15 +120,15 @@ struct Inner {
     may_sign: bool,
     /// The last ticks, newest at the end, at most [`KEPT`]. A subscriber that is always a little behind gets the checkpoint of an older
     /// one.
-    ticks: VecDeque<(SealPoint, UnixMillis)>,
+    ticks: VecDeque<(SigningPoint, UnixMillis)>,
     /// Since this time on the monotonic clock, ticks have been too far from this node's clock.
     unsigned_since: Option<Duration>,
 }
 
-/// Seals and messages that streams can reuse, newest at the end, at most [`KEPT`] of each kind.
+/// Signed statements and messages that streams can reuse, newest at the end, at most [`KEPT`] of each kind.
 #[derive(Default)]
 struct SignedCache {
-    seals: VecDeque<(SealPoint, Bytes)>,
+    statements: VecDeque<(SigningPoint, Bytes)>,
     batches: VecDeque<(Run, Arc<[proto::Batch]>)>,
     checkpoints: VecDeque<(UnixMillis, proto::Checkpoint)>,
 }
@@ -144,7 +144,7 @@ const KEPT: usize = 32;
 /// longer, because it holds replaced records in memory.
 const CUT_KEPT: Duration = Duration::from_secs(600);
 
-/// This node cannot seal: its key is not in the signer set in force, or the node is revoked.
+/// This node cannot sign: its key is not in the signer set in force, or the node is revoked.
 #[derive(Debug, thiserror::Error)]
 #[error("this control node may not sign changes yet, or it was revoked: use another control node")]
 pub(crate) struct NoSigner;
@@ -166,10 +166,10 @@ fn register_counters() {
 
 impl Publisher {
     pub fn new(options: PublisherOptions, key: SigningKey, parts: PublisherParts, state: &State) -> Arc<Self> {
-        let tip = seal_point(state.propagated());
+        let tip = signing_point(state.propagated());
         let may_sign = is_signer(&options, &key, state.propagated());
         let mut window = Window::new(options.window, tip);
-        window.restore_marks(generation_mark(state.propagated()));
+        window.restore_chain_points(generation_chain_point(state.propagated()));
         let inner = Inner { window, state: state.clone(), may_sign, ticks: VecDeque::new(), unsigned_since: None };
         register_counters();
         Arc::new(Self {
@@ -189,9 +189,9 @@ impl Publisher {
     /// Starts anew at `state`, because a snapshot from the leader has replaced the whole state.
     pub fn replaced(&self, state: &State) {
         let mut inner = self.lock();
-        // This keeps the marks. A subscriber with another history must still be noticed after a replacement.
-        inner.window.push(&[], seal_point(state.propagated()), true);
-        inner.window.restore_marks(generation_mark(state.propagated()));
+        // This keeps the chain points. A subscriber with another history must still be noticed after a replacement.
+        inner.window.push(&[], signing_point(state.propagated()), true);
+        inner.window.restore_chain_points(generation_chain_point(state.propagated()));
         inner.may_sign = is_signer(&self.options, &self.key, state.propagated());
         inner.state = state.clone();
         inner.ticks.clear();
@@ -220,7 +220,7 @@ impl Publisher {
             inner.may_sign = is_signer(&self.options, &self.key, state.propagated());
         }
         let may_sign = inner.may_sign;
-        inner.window.push(sets, seal_point(state.propagated()), may_sign);
+        inner.window.push(sets, signing_point(state.propagated()), may_sign);
         metrics::gauge!("cinnabar_feed_window_bytes").set(inner.window.bytes() as f64);
         drop(inner);
         if nodes {
@@ -246,7 +246,7 @@ impl Publisher {
             }
             return;
         }
-        let point = seal_point(state.propagated());
+        let point = signing_point(state.propagated());
         let mut inner = self.lock();
         inner.state = state.clone();
         inner.unsigned_since = None;
@@ -297,14 +297,14 @@ impl Publisher {
         &self.parts.acks
     }
 
-    /// Returns the marks of the chain. The owner keeps them across restarts.
-    pub fn marks(&self) -> Vec<(Position, Hash)> {
-        self.lock().window.marks().collect()
+    /// Returns the chain points. The owner keeps them across restarts.
+    pub fn chain_points(&self) -> Vec<(Position, Hash)> {
+        self.lock().window.chain_points().collect()
     }
 
-    /// Takes back the marks from before a restart.
-    pub fn restore_marks(&self, marks: impl IntoIterator<Item = (Position, Hash)>) {
-        self.lock().window.restore_marks(marks);
+    /// Takes back the chain points from before a restart.
+    pub fn restore_chain_points(&self, chain_points: impl IntoIterator<Item = (Position, Hash)>) {
+        self.lock().window.restore_chain_points(chain_points);
     }
 
     /// Returns the number of open streams.
@@ -317,11 +317,11 @@ impl Publisher {
     }
 
     /// Takes a place for one more stream, or returns none if all are taken.
-    pub(crate) fn take_place(self: &Arc<Self>) -> Option<StreamPlace> {
+    pub(crate) fn take_permit(self: &Arc<Self>) -> Option<StreamPermit> {
         let room = |open: usize| (open < self.options.subscribers_max).then_some(open + 1);
         self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, room).ok()?;
         metrics::gauge!("cinnabar_feed_subscribers").set(self.subscribers() as f64);
-        Some(StreamPlace(self.clone()))
+        Some(StreamPermit(self.clone()))
     }
 
     /// Tells what follows for a subscriber that stands at `position` and has `hash` as its chain hash there.
@@ -338,7 +338,7 @@ impl Publisher {
         matches!(self.lock().window.after(position, hash, 0), After::Fork)
     }
 
-    /// Fails if this node cannot seal what it would serve.
+    /// Fails if this node cannot sign what it would serve.
     pub(crate) fn check_signer(&self) -> Result<(), NoSigner> {
         if self.lock().may_sign { Ok(()) } else { Err(NoSigner) }
     }
@@ -349,9 +349,9 @@ impl Publisher {
         !self.lock().ticks.is_empty()
     }
 
-    /// Returns the newest marks up to a position, for an edge that gets there by a snapshot.
-    pub(crate) fn marks_until(&self, position: Position) -> Vec<(Position, Hash)> {
-        self.lock().window.marks_until(position)
+    /// Returns the newest chain points up to a position, for an edge that gets there by a snapshot.
+    pub(crate) fn chain_points_until(&self, position: Position) -> Vec<(Position, Hash)> {
+        self.lock().window.chain_points_until(position)
     }
 
     /// Returns the newest checkpoint that is later than `after` and does not go beyond `position`.
@@ -359,12 +359,12 @@ impl Publisher {
         let inner = self.lock();
         // After a change of the signer set, wait for the next tick: edges refuse a signature under the old set.
         let in_force = inner.window.tip().signer_set;
-        let is_usable = |point: &SealPoint| point.position <= position && point.signer_set == in_force;
+        let is_usable = |point: &SigningPoint| point.position <= position && point.signer_set == in_force;
         let newer = inner.ticks.iter().rev().take_while(|(_, time)| inner.may_sign && *time > after);
         let (point, time) = newer.copied().find(|(point, _)| is_usable(point))?;
         drop(inner);
         let checkpoint = get_or_make(&mut self.lock_cache().checkpoints, time, || {
-            let SealStatement { cluster, chain, position, chain_hash, state_root } = self.statement(point);
+            let BatchStatement { cluster, chain, position, chain_hash, state_root } = self.statement(point);
             let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time };
             metrics::counter!("cinnabar_feed_checkpoints_signed_total").increment(1);
             proto::Checkpoint { checkpoint_encoded: self.key.sign(statement, self.options.node, point.signer_set).encode() }
@@ -396,8 +396,8 @@ impl Publisher {
         if let Some(cut) = kept.find(|cut| cut.base() == at && reached.contains(&cut.position())) {
             return Ok(cut.clone());
         }
-        let seal = self.sign_seal(&mut self.lock_cache().seals, seal_point(&state));
-        let cut = Arc::new(Cut::new(state, seal, base.as_ref().map(|base| (base.position(), base.state())), self.options.chunk_bytes));
+        let signed = self.sign_statement(&mut self.lock_cache().statements, signing_point(&state));
+        let cut = Arc::new(Cut::new(state, signed, base.as_ref().map(|base| (base.position(), base.state())), self.options.chunk_bytes));
         metrics::counter!("cinnabar_feed_snapshots_cut_total").increment(1);
         if cuts.len() >= self.options.cuts_max.max(1) {
             cuts.pop_front();
@@ -412,8 +412,8 @@ impl Publisher {
     }
 
     /// Returns the messages for a run of change sets, each with about [`PublisherOptions::batch_bytes_max`] bytes. The last one has the
-    /// seal. All streams share them.
-    pub(crate) fn seal_batches(&self, from: Position, tail: Tail) -> Arc<[proto::Batch]> {
+    /// signed statement. All streams share them.
+    pub(crate) fn signed_batches(&self, from: Position, tail: Tail) -> Arc<[proto::Batch]> {
         let signed = &mut *self.lock_cache();
         get_or_make(&mut signed.batches, (from, tail.end.position), || {
             let (mut batches, mut batch, mut bytes) = (Vec::new(), proto::Batch::default(), 0);
@@ -425,21 +425,21 @@ impl Publisher {
                 bytes += set.len();
                 batch.change_sets_encoded.push(set);
             }
-            batch.seal_encoded = self.sign_seal(&mut signed.seals, tail.end);
+            batch.seal_encoded = self.sign_statement(&mut signed.statements, tail.end);
             batches.push(batch);
             batches.into()
         })
     }
 
-    fn sign_seal(&self, seals: &mut VecDeque<(SealPoint, Bytes)>, point: SealPoint) -> Bytes {
-        get_or_make(seals, point, || {
+    fn sign_statement(&self, statements: &mut VecDeque<(SigningPoint, Bytes)>, point: SigningPoint) -> Bytes {
+        get_or_make(statements, point, || {
             metrics::counter!("cinnabar_feed_seals_signed_total").increment(1);
             self.key.sign(self.statement(point), self.options.node, point.signer_set).encode()
         })
     }
 
-    fn statement(&self, point: SealPoint) -> SealStatement {
-        SealStatement {
+    fn statement(&self, point: SigningPoint) -> BatchStatement {
+        BatchStatement {
             cluster: self.options.cluster,
             chain: CHAIN,
             position: point.position,
@@ -457,18 +457,18 @@ impl Publisher {
     }
 }
 
-/// The place of one open stream. Dropping it frees the place.
-pub(crate) struct StreamPlace(Arc<Publisher>);
+/// Permits one open stream. Dropping it makes room for another.
+pub(crate) struct StreamPermit(Arc<Publisher>);
 
-impl Drop for StreamPlace {
+impl Drop for StreamPermit {
     fn drop(&mut self) {
         self.0.streams.fetch_sub(1, Ordering::Relaxed);
         metrics::gauge!("cinnabar_feed_subscribers").set(self.0.subscribers() as f64);
     }
 }
 
-fn seal_point(state: &Propagated) -> SealPoint {
-    SealPoint {
+fn signing_point(state: &Propagated) -> SigningPoint {
+    SigningPoint {
         position: state.position(),
         chain_hash: state.chain_hash(),
         state_root: state.state_root(),
@@ -476,9 +476,9 @@ fn seal_point(state: &Propagated) -> SealPoint {
     }
 }
 
-/// Returns the beginning of the state's generation as a mark. Two control planes that were recovered from the same archive differ in this
-/// mark.
-fn generation_mark(state: &Propagated) -> Option<(Position, Hash)> {
+/// Returns the beginning of the state's generation as a chain point. Two control planes that were recovered from the same archive differ in
+/// this chain point.
+fn generation_chain_point(state: &Propagated) -> Option<(Position, Hash)> {
     let signed = crate::sign::read_generation_start(state, state.generation()).ok().flatten()?;
     Some((signed.statement.begins, signed.statement.chain_hash))
 }

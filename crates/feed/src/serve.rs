@@ -21,7 +21,7 @@ use crate::{
     acks::StreamClaim,
     blocking::run_blocking,
     changes::Changes,
-    messages::{CHAIN, ChainMark, MARKS_MAX, hash_from_bytes, marks_from_proto, marks_to_proto},
+    messages::{CHAIN, CHAIN_POINTS_MAX, ChainPoint, chain_points_from_proto, chain_points_to_proto, hash_from_bytes},
     publisher::NoSigner,
     sign::{level_in_force, read_generation_start},
     snapshot::PartialSnapshot,
@@ -94,7 +94,7 @@ pub async fn serve_subscriber(link: Link<SubscribeDown, SubscribeUp>, publisher:
 struct Greeting {
     held: Option<(Position, Hash)>,
     /// Chain hashes at some earlier positions.
-    marks: Vec<ChainMark>,
+    chain_points: Vec<ChainPoint>,
     /// This is true if readers at the subscriber see the state at `held`.
     shown: bool,
     resume: Option<PartialSnapshot>,
@@ -107,7 +107,7 @@ async fn serve(
     publisher: &Arc<Publisher>,
     session: &Session,
 ) -> Result<Infallible, ServeEnd> {
-    let _place = publisher.take_place().ok_or_else(|| refuse(RefusedKind::Busy, "no room for another stream here"))?;
+    let _permit = publisher.take_permit().ok_or_else(|| refuse(RefusedKind::Busy, "no room for another stream here"))?;
     let greeting = receive_hello(receiver, publisher, session).await?;
     // Subscribe before the check, so that no revocation is missed in between.
     let registry = publisher.registry.changes();
@@ -172,12 +172,12 @@ async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Pub
         }
         _ => None,
     };
-    if hello.marks.len() > MARKS_MAX {
-        let message = format!("the hello has {} marks of the chain, at most {MARKS_MAX} may be sent", hello.marks.len());
+    if hello.marks.len() > CHAIN_POINTS_MAX {
+        let message = format!("the hello has {} marks of the chain, at most {CHAIN_POINTS_MAX} may be sent", hello.marks.len());
         return Err(refuse(RefusedKind::Protocol, message));
     }
-    let marks = marks_from_proto(&hello.marks, Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX)));
-    Ok(Greeting { held, marks, shown: !hello.held_back, resume, level })
+    let chain_points = chain_points_from_proto(&hello.marks, Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX)));
+    Ok(Greeting { held, chain_points, shown: !hello.held_back, resume, level })
 }
 
 /// Refuses a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also refuses
@@ -185,8 +185,8 @@ async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Pub
 /// that yet. The state on its disk may be older than the generation that its own cluster is in.
 fn check_history(publisher: &Publisher, greeting: &Greeting) -> Result<(), ServeEnd> {
     let head = publisher.head();
-    // The marks count too, because an edge that has lost its state may still have them.
-    let held = greeting.held.iter().chain(&greeting.marks).map(|(position, _)| *position).max();
+    // The chain points count too, because an edge that has lost its state may still have them.
+    let held = greeting.held.iter().chain(&greeting.chain_points).map(|(position, _)| *position).max();
     let newer = held.filter(|held| held.generation > head.generation);
     if let Some(held) = newer.filter(|_| !publisher.is_current()) {
         let message = format!("this control node has just started and is still at {head}, while the edge is at {held}");
@@ -198,7 +198,7 @@ fn check_history(publisher: &Publisher, greeting: &Greeting) -> Result<(), Serve
         let message = format!("this control plane is in generation {}, which a recovery has replaced", head.generation);
         return Err(refuse(RefusedKind::Generation, message));
     }
-    match greeting.marks.iter().find(|(position, hash)| publisher.contradicts(*position, *hash)) {
+    match greeting.chain_points.iter().find(|(position, hash)| publisher.contradicts(*position, *hash)) {
         Some((position, _)) => Err(refuse_fork(*position)),
         None => Ok(()),
     }
@@ -301,7 +301,7 @@ async fn stream_down(
         match next {
             After::Tail(tail) => {
                 let end = tail.end;
-                for batch in &*publisher.seal_batches(position, tail) {
+                for batch in &*publisher.signed_batches(position, tail) {
                     sender.send(Message::Batch(batch.clone())).await?;
                 }
                 if mutation::is_on(Mutation::ReceiptEarly) {
@@ -399,12 +399,12 @@ async fn send_snapshot(
     sender: &mut Sender,
     publisher: &Arc<Publisher>,
     resume: Option<PartialSnapshot>,
-    held: Option<ChainMark>,
-) -> Result<ChainMark, ServeEnd> {
+    held: Option<ChainPoint>,
+) -> Result<ChainPoint, ServeEnd> {
     let cut = plan_snapshot(publisher, resume, held).await?;
     let first_chunk = resume.filter(|begun| cut.continues(begun)).map_or(0, |begun| begun.next_chunk);
-    let marks = marks_to_proto(&publisher.marks_until(cut.position()));
-    sender.send(Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) })).await?;
+    let chain_points = chain_points_to_proto(&publisher.chain_points_until(cut.position()));
+    sender.send(Message::SnapshotBegin(proto::SnapshotBegin { marks: chain_points, ..cut.begin(first_chunk) })).await?;
     for index in first_chunk..cut.chunks() {
         let chunk = cut.make_chunk(index).ok_or_else(|| refuse(RefusedKind::Unavailable, "cannot build a snapshot chunk"))?;
         metrics::counter!("cinnabar_feed_snapshot_sent_bytes_total").increment(chunk.records.len() as u64);

@@ -7,7 +7,7 @@
 //! because it descends from the pinned one, no matter where it read the set ([`Trust`]). The first set of a new generation descends from no
 //! other set. Instead, the offline recovery key has signed a statement that names it.
 //!
-//! **Not built**: threshold signatures over seals and checkpoints. One signer of the set is enough for them.
+//! **Not built**: threshold signatures over batches and checkpoints. One signer of the set is enough for them.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -26,7 +26,7 @@ use zeroize::Zeroizing;
 
 use crate::{Fault, messages::CHAIN};
 
-/// A control node's key for seals and checkpoints. It is wiped when dropped, has no `Debug`, and can be exported only as the bytes of its
+/// A control node's key for batches and checkpoints. It is wiped when dropped, has no `Debug`, and can be exported only as the bytes of its
 /// file.
 ///
 /// ```text
@@ -197,7 +197,7 @@ pub(crate) struct Trust {
     announced: Option<SignedGeneration>,
     /// The newest generation that this edge ever followed. It refuses older ones.
     floor: Generation,
-    /// The members whose nodes are revoked. Their signatures over seals and checkpoints do not count.
+    /// The members whose nodes are revoked. Their signatures over batches and checkpoints do not count.
     revoked: Arc<[NodeId]>,
 }
 

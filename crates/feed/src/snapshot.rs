@@ -1,10 +1,10 @@
 //! A full copy of the state for an edge that is too far behind, sent in chunks that the edge can check one by one.
 //!
 //! The records of a state are divided into 4,096 buckets by their keys, and the state root covers the hashes of all buckets. A [`Cut`] on
-//! the control node is one immutable state at a sealed position. The first message has the head of the chain and all bucket hashes, and
+//! the control node is one immutable state at a signed position. The first message has the head of the chain and all bucket hashes, and
 //! each chunk has some whole buckets.
 //!
-//! A [`SnapshotBuilder`] on the edge first compares the bucket hashes with the sealed state root. After that it can check each chunk as
+//! A [`SnapshotBuilder`] on the edge first compares the bucket hashes with the signed state root. After that it can check each chunk as
 //! soon as it comes: if a record is missing, changed or added, the hash of its bucket is wrong. The control node leaves out buckets that
 //! the edge already has. So a second snapshot is only as large as what changed since the first.
 //!
@@ -25,22 +25,22 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use seams::mutation::{self, Mutation};
 use state::{
-    BUCKETS, ChainHead, Content, Key, LARGE_VALUE_BYTES, Propagated, SealStatement, Signed, bucket_hash, bucket_of, record_weight,
-    root_of_buckets,
+    BUCKETS, BatchStatement, ChainHead, Content, Key, LARGE_VALUE_BYTES, Propagated, Signed, bucket_hash, bucket_of, record_weight,
+    state_root_of_buckets,
 };
 use types::{ClusterId, Hash, Position, UnixMillis};
 use wire::internal as proto;
 
 use crate::{
     Fault, head,
-    messages::{CHAIN, ChainMark, marks_from_proto},
+    messages::{CHAIN, ChainPoint, chain_points_from_proto},
     sign::{Anchor, Trust},
 };
 
-/// One immutable state at a sealed position, divided into chunks. All streams that send it share it.
+/// One immutable state at a signed position, divided into chunks. All streams that send it share it.
 pub struct Cut {
     state: Propagated,
-    seal: Bytes,
+    signed: Bytes,
     base: Option<Position>,
     meta: Bytes,
     chunks: Vec<Vec<u16>>,
@@ -49,9 +49,9 @@ pub struct Cut {
 }
 
 impl Cut {
-    /// Plans a snapshot of `state`, which `seal` covers. With a `base`, it has only the buckets that differ from `base`, and only
+    /// Plans a snapshot of `state`, which `signed` covers. With a `base`, it has only the buckets that differ from `base`, and only
     /// subscribers that hold `base` can use it. This reads all records.
-    pub fn new(state: Propagated, seal: Bytes, base: Option<(Position, &Propagated)>, chunk_bytes: usize) -> Self {
+    pub fn new(state: Propagated, signed: Bytes, base: Option<(Position, &Propagated)>, chunk_bytes: usize) -> Self {
         let hashes = state.bucket_hashes();
         let held = base.map_or_else(|| Propagated::empty().bucket_hashes(), |(_, base)| base.bucket_hashes());
         let mut chunks = Vec::new();
@@ -74,7 +74,7 @@ impl Cut {
             chunks.push(chunk);
         }
         let meta = head::encode(&state.head(), hashes.iter().map(|hash| &hash.as_bytes()[..]));
-        Self { state, seal, base: base.map(|(position, _)| position), meta, chunks, records_bytes, memory_bytes }
+        Self { state, signed, base: base.map(|(position, _)| position), meta, chunks, records_bytes, memory_bytes }
     }
 
     pub const fn position(&self) -> Position {
@@ -107,14 +107,14 @@ impl Cut {
         (self.position(), self.state_root()) == (begun.position, begun.state_root) && [0, self.chunks()].contains(&begun.chunks)
     }
 
-    /// Returns the message that announces the chunks from `first_chunk` on. The caller adds the chain marks.
+    /// Returns the message that announces the chunks from `first_chunk` on. The caller adds the chain points.
     pub fn begin(&self, first_chunk: u32) -> proto::SnapshotBegin {
         proto::SnapshotBegin {
             position: Some(self.position().into()),
             meta: self.meta.clone(),
             chunks: self.chunks(),
             first_chunk,
-            seal_encoded: self.seal.clone(),
+            seal_encoded: self.signed.clone(),
             records_bytes: self.records_bytes,
             memory_bytes: self.memory_bytes,
             marks: Vec::new(),
@@ -165,7 +165,7 @@ fn decode_meta(meta: &Bytes) -> Result<(ChainHead, Vec<Hash>), Fault> {
 /// A snapshot that an edge is receiving. The edge goes on serving its old state meanwhile.
 pub struct SnapshotBuilder {
     head: ChainHead,
-    seal: Bytes,
+    signed: Bytes,
     hashes: Vec<Hash>,
     /// The state that the edge held at the beginning. Buckets that have the right hash already are taken from it.
     base: Propagated,
@@ -177,14 +177,14 @@ pub struct SnapshotBuilder {
     /// The memory for the records so far, and the most that is allowed.
     bytes: u64,
     bytes_max: u64,
-    /// The chain marks that the sender added.
-    marks: Vec<ChainMark>,
+    /// The chain points that the sender added.
+    chain_points: Vec<ChainPoint>,
 }
 
 impl SnapshotBuilder {
-    /// Begins a snapshot, or continues `before` if it is the same one. This compares the seal with the bucket hashes. It checks the seal's
-    /// signature only if the signer set is known already. The caller always checks the signature at the end, when the signer set inside the
-    /// snapshot is proven too. Records may take at most `bytes_max` of memory.
+    /// Begins a snapshot, or continues `before` if it is the same one. This compares the signed statement with the bucket hashes. It checks
+    /// the signature only if the signer set is known already. The caller always checks the signature at the end, when the signer set inside
+    /// the snapshot is proven too. Records may take at most `bytes_max` of memory.
     pub(crate) fn begin(
         begin: &proto::SnapshotBegin,
         held: &Propagated,
@@ -192,51 +192,51 @@ impl SnapshotBuilder {
         bytes_max: u64,
         before: Option<Self>,
     ) -> Result<Self, Fault> {
-        let signed = Signed::<SealStatement>::decode(&begin.seal_encoded).map_err(|error| Fault::malformed("seal", error))?;
-        let seal = signed.statement;
+        let signed = Signed::<BatchStatement>::decode(&begin.seal_encoded).map_err(|error| Fault::malformed("batch", error))?;
+        let statement = signed.statement;
         let (head, hashes) = decode_meta(&begin.meta)?;
-        let at = seal.position;
-        if seal.cluster != trust.cluster {
-            return Err(Fault::WrongCluster { got: seal.cluster, want: trust.cluster });
+        let at = statement.position;
+        if statement.cluster != trust.cluster {
+            return Err(Fault::WrongCluster { got: statement.cluster, want: trust.cluster });
         }
-        if (seal.chain, head.chain) != (CHAIN, CHAIN) {
-            return Err(Fault::WrongChain { got: seal.chain, want: CHAIN });
+        if (statement.chain, head.chain) != (CHAIN, CHAIN) {
+            return Err(Fault::WrongChain { got: statement.chain, want: CHAIN });
         }
-        if head.position != at || begin.position.map(Position::from) != Some(at) || head.hash != seal.chain_hash {
-            return Err(Fault::SnapshotWhole { at, detail: "its head is not the sealed one".into() });
+        if head.position != at || begin.position.map(Position::from) != Some(at) || head.hash != statement.chain_hash {
+            return Err(Fault::SnapshotWhole { at, detail: "its head is not the signed one".into() });
         }
         if !trust.may_move(held.position(), at) {
             return Err(Fault::WrongGeneration { got: at, have: held.position() });
         }
         if trust.knows(at, signed.signer_set) {
-            trust.verify("seal", at, &signed)?;
+            trust.verify("batch", at, &signed)?;
         }
         // If the sender names too small a size here, `chunk` notices.
         if begin.memory_bytes > bytes_max {
             return Err(Fault::IndexFull { at, got: begin.memory_bytes, max: bytes_max });
         }
-        if root_of_buckets(&hashes) != Some(seal.state_root) {
-            return Err(Fault::SnapshotWhole { at, detail: "its bucket hashes do not have the sealed state root".into() });
+        if state_root_of_buckets(&hashes) != Some(statement.state_root) {
+            return Err(Fault::SnapshotWhole { at, detail: "its bucket hashes do not have the signed state root".into() });
         }
         match before {
             Some(before)
                 if (before.head.position, before.state_root, before.next, before.chunks)
-                    == (at, seal.state_root, begin.first_chunk, begin.chunks) =>
+                    == (at, statement.state_root, begin.first_chunk, begin.chunks) =>
             {
-                Ok(Self { seal: begin.seal_encoded.clone(), ..before })
+                Ok(Self { signed: begin.seal_encoded.clone(), ..before })
             }
             _ if begin.first_chunk == 0 => Ok(Self {
                 head,
-                seal: begin.seal_encoded.clone(),
+                signed: begin.seal_encoded.clone(),
                 hashes,
                 base: held.clone(),
                 proven: BTreeMap::new(),
-                state_root: seal.state_root,
+                state_root: statement.state_root,
                 chunks: begin.chunks,
                 next: 0,
                 bytes: 0,
                 bytes_max,
-                marks: marks_from_proto(&begin.marks, at),
+                chain_points: chain_points_from_proto(&begin.marks, at),
             }),
             _ => Err(Fault::Protocol("the control node continued a snapshot that it had not begun")),
         }
@@ -256,9 +256,9 @@ impl SnapshotBuilder {
         self.head.position
     }
 
-    /// Returns the chain marks that the sender added. Nobody has signed them, so they only help to notice a fork.
-    pub(crate) fn marks(&self) -> Vec<ChainMark> {
-        self.marks.clone()
+    /// Returns the chain points that the sender added. Nobody has signed them, so they only help to notice a fork.
+    pub(crate) fn chain_points(&self) -> Vec<ChainPoint> {
+        self.chain_points.clone()
     }
 
     /// Returns the request to continue this snapshot over another stream.
@@ -316,9 +316,9 @@ impl SnapshotBuilder {
         Ok(())
     }
 
-    /// Returns the whole state and its seal, once every bucket was received or taken from the old state. The caller must still check the
-    /// seal's signature. Nobody signs the time in a snapshot's head, so the result has no later time than `proven`. With a time far in the
-    /// future, the edge would show nothing for that long after the next damage.
+    /// Returns the whole state and its signed statement, once every bucket was received or taken from the old state. The caller must still
+    /// check the signature. Nobody signs the time in a snapshot's head, so the result has no later time than `proven`. With a time far in
+    /// the future, the edge would show nothing for that long after the next damage.
     pub(crate) fn finish(mut self, proven: UnixMillis) -> Result<(Propagated, Bytes), Fault> {
         self.head.time = self.head.time.min(proven);
         let at = self.head.position;
@@ -345,9 +345,9 @@ impl SnapshotBuilder {
         }
         let state = loading.finish(self.head);
         if state.state_root() == self.state_root || mutation::is_on(Mutation::SnapshotUnproven) {
-            Ok((state, self.seal))
+            Ok((state, self.signed))
         } else {
-            Err(Fault::SealedStateRoot { at })
+            Err(Fault::SignedStateRoot { at })
         }
     }
 }

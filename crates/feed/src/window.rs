@@ -1,13 +1,13 @@
 //! The newest change sets, kept in memory for subscribers that are only a little behind.
 //!
 //! The window holds change sets with consecutive revisions, as encoded bytes that all streams share. It does not keep the decoded records,
-//! because old values would then be in memory twice. Some change sets also have the state root that followed them. A seal needs that root,
-//! so a batch can end only there.
+//! because old values would then be in memory twice. Some change sets also have the state root that followed them. A signed statement needs
+//! it, so a batch can end only there.
 //!
-//! The window also keeps *marks*, which are pairs of revision and chain hash. They show if an edge has another history, however far behind
-//! it is. There is one mark for every 1,024th revision, and they are kept for ever. From the point where a window begins up to the next
-//! such mark, every revision has one. If a control node was restored from a copy of its disk, its history parts from that of the edges
-//! right there.
+//! The window also keeps *chain points*, which are pairs of revision and chain hash. They show if an edge has another history, however far
+//! behind it is. There is one chain point for every 1,024th revision, and they are kept for ever. From the point where a window begins up
+//! to the next such chain point, every revision has one. If a control node was restored from a copy of its disk, its history parts from
+//! that of the edges right there.
 //!
 //! **Invariants**
 //! 1. The change sets form one chain: each names the hash of the one before, and the last one's hash is that of the tip.
@@ -27,26 +27,27 @@ pub struct WindowLimits {
     /// The most bytes of encoded change sets.
     pub bytes_max: usize,
     pub sets_max: usize,
-    /// The window keeps a mark for each multiple of this revision. A mark takes about 48 bytes.
-    pub mark_every: u64,
+    /// The window keeps a chain point for each multiple of this revision. A chain point takes about 48 bytes.
+    pub chain_point_every: u64,
 }
 
-/// Control nodes and edges keep a mark for each multiple of this revision: 47 KB per million revisions.
-pub(crate) const MARK_EVERY_REVISIONS: u64 = 1024;
+/// Control nodes and edges keep a chain point for each multiple of this revision: 47 KB per million revisions.
+pub(crate) const CHAIN_POINT_EVERY_REVISIONS: u64 = 1024;
 
-/// A new window marks every revision up to the next regular mark. It keeps this many of these dense runs of marks.
+/// A new window keeps a chain point for every revision up to the next regular chain point. It keeps this many of these dense runs of chain
+/// points.
 const DENSE_RUNS_KEPT: usize = 16;
 
 impl Default for WindowLimits {
-    /// 64 MiB and 65,536 change sets, which is minutes of heavy writing, and a mark for every 1,024th revision.
+    /// 64 MiB and 65,536 change sets, which is minutes of heavy writing, and a chain point for every 1,024th revision.
     fn default() -> Self {
-        Self { bytes_max: 64 << 20, sets_max: 65_536, mark_every: MARK_EVERY_REVISIONS }
+        Self { bytes_max: 64 << 20, sets_max: 65_536, chain_point_every: CHAIN_POINT_EVERY_REVISIONS }
     }
 }
 
 /// The answer to a subscriber that stands at some position.
 pub(crate) enum After {
-    /// The change sets that follow. They end at the newest point where a seal can be made and that the byte limit allows.
+    /// The change sets that follow. They end at the newest point where a batch can be signed and that the byte limit allows.
     Tail(Tail),
     /// The position is the tip, so nothing follows.
     Current,
@@ -59,17 +60,17 @@ pub(crate) enum After {
     OtherGeneration,
 }
 
-/// Consecutive change sets that end where a seal can be made.
+/// Consecutive change sets that end where a batch can be signed.
 pub(crate) struct Tail {
     /// The encoded change sets in order, without a gap; at least one.
     pub(crate) sets: Vec<Bytes>,
-    /// The point that the seal covers.
-    pub(crate) end: SealPoint,
+    /// The point that the signed statement covers.
+    pub(crate) end: SigningPoint,
 }
 
-/// A point of the chain at which a seal can be made, with the values that the seal covers.
+/// A point of the chain at which a batch can be signed, with the values that the signed statement covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct SealPoint {
+pub(crate) struct SigningPoint {
     pub(crate) position: Position,
     pub(crate) chain_hash: Hash,
     pub(crate) state_root: Hash,
@@ -85,8 +86,8 @@ struct Entry {
     hash: Hash,
     encoded: Bytes,
     /// The state root and the signer set version after this change set. Only the last change set of an applied run has them, and only if
-    /// this node may seal.
-    sealable: Option<(Hash, u32)>,
+    /// this node may sign.
+    signable: Option<(Hash, u32)>,
 }
 
 /// The window. It has no lock of its own; [`Publisher`](crate::Publisher) holds one around it.
@@ -94,16 +95,16 @@ pub(crate) struct Window {
     limits: WindowLimits,
     entries: VecDeque<Entry>,
     bytes: usize,
-    tip: SealPoint,
-    marks: BTreeMap<Revision, Hash>,
-    /// Every revision up to this one gets a mark.
+    tip: SigningPoint,
+    chain_points: BTreeMap<Revision, Hash>,
+    /// Every revision up to this one gets a chain point.
     dense_until: u64,
 }
 
 impl Window {
     /// An empty window at the tip of a chain.
-    pub(crate) fn new(limits: WindowLimits, tip: SealPoint) -> Self {
-        let mut window = Self { limits, entries: VecDeque::new(), bytes: 0, tip, marks: BTreeMap::new(), dense_until: 0 };
+    pub(crate) fn new(limits: WindowLimits, tip: SigningPoint) -> Self {
+        let mut window = Self { limits, entries: VecDeque::new(), bytes: 0, tip, chain_points: BTreeMap::new(), dense_until: 0 };
         window.begin_at_tip();
         window
     }
@@ -111,11 +112,11 @@ impl Window {
     /// Adds applied change sets. `tip` describes the state after the last of them. If they do not continue the window, it starts anew with
     /// them. That happens after a snapshot was installed, or when consensus replays its log.
     ///
-    /// If this node may not seal, no batch will end at the end of this run.
-    pub(crate) fn push(&mut self, sets: &[Arc<ChangeSet>], tip: SealPoint, may_seal: bool) {
+    /// If this node may not sign, no batch will end at the end of this run.
+    pub(crate) fn push(&mut self, sets: &[Arc<ChangeSet>], tip: SigningPoint, may_sign: bool) {
         if tip.position.generation != self.tip.position.generation {
-            // The marks belong to the old generation, and its revisions name other change sets.
-            self.marks.clear();
+            // The chain points belong to the old generation, and its revisions name other change sets.
+            self.chain_points.clear();
         }
         // A replay may repeat change sets that the window has already.
         let old_tip = self.tip.position;
@@ -126,10 +127,10 @@ impl Window {
                 self.bytes = 0;
             }
             self.bytes += set.encoded().len();
-            self.mark_if_due(position, set.hash);
+            self.add_chain_point_if_due(position, set.hash);
             self.tip.position = position;
             self.tip.chain_hash = set.hash;
-            self.entries.push_back(Entry { position, previous, hash: set.hash, encoded: set.encoded().clone(), sealable: None });
+            self.entries.push_back(Entry { position, previous, hash: set.hash, encoded: set.encoded().clone(), signable: None });
         }
         if tip.chain_hash != self.tip.chain_hash {
             // No change set leads to `tip`: the whole state was replaced.
@@ -139,29 +140,29 @@ impl Window {
             self.begin_at_tip();
         }
         self.tip = tip;
-        if let Some(last) = self.entries.back_mut().filter(|_| may_seal) {
-            last.sealable = Some((tip.state_root, tip.signer_set));
+        if let Some(last) = self.entries.back_mut().filter(|_| may_sign) {
+            last.signable = Some((tip.state_root, tip.signer_set));
         }
         self.trim();
     }
 
-    /// Returns the newest two regular marks at or before a position, oldest first.
-    pub(crate) fn marks_until(&self, position: Position) -> Vec<(Position, Hash)> {
+    /// Returns the newest two regular chain points at or before a position, oldest first.
+    pub(crate) fn chain_points_until(&self, position: Position) -> Vec<(Position, Hash)> {
         let generation = position.generation;
         if generation != self.tip.position.generation {
             return Vec::new();
         }
-        let every = self.limits.mark_every.max(1);
-        let until = self.marks.range(..=position.revision).rev();
-        // All control nodes keep these marks. The dense ones exist only here.
+        let every = self.limits.chain_point_every.max(1);
+        let until = self.chain_points.range(..=position.revision).rev();
+        // All control nodes keep these chain points. The dense ones exist only here.
         let sparse = until.filter(|(revision, _)| revision.get().is_multiple_of(every)).take(2);
-        let mut marks: Vec<_> = sparse.map(|(revision, hash)| (Position::new(generation, *revision), *hash)).collect();
-        marks.reverse();
-        marks
+        let mut chain_points: Vec<_> = sparse.map(|(revision, hash)| (Position::new(generation, *revision), *hash)).collect();
+        chain_points.reverse();
+        chain_points
     }
 
-    /// Returns the newest position and the values that a seal there covers.
-    pub(crate) fn tip(&self) -> SealPoint {
+    /// Returns the newest position and the values that a signed statement there covers.
+    pub(crate) fn tip(&self) -> SigningPoint {
         self.tip
     }
 
@@ -170,23 +171,23 @@ impl Window {
         self.bytes
     }
 
-    /// Returns all marks, oldest first. The owner keeps them across restarts.
-    pub(crate) fn marks(&self) -> impl Iterator<Item = (Position, Hash)> {
+    /// Returns all chain points, oldest first. The owner keeps them across restarts.
+    pub(crate) fn chain_points(&self) -> impl Iterator<Item = (Position, Hash)> {
         let generation = self.tip.position.generation;
-        self.marks.iter().map(move |(revision, hash)| (Position::new(generation, *revision), *hash))
+        self.chain_points.iter().map(move |(revision, hash)| (Position::new(generation, *revision), *hash))
     }
 
-    /// Adds marks from before a restart. It ignores those of another generation or beyond the tip.
-    pub(crate) fn restore_marks(&mut self, marks: impl IntoIterator<Item = (Position, Hash)>) {
+    /// Adds chain points from before a restart. It ignores those of another generation or beyond the tip.
+    pub(crate) fn restore_chain_points(&mut self, chain_points: impl IntoIterator<Item = (Position, Hash)>) {
         let tip = self.tip.position;
-        let ours = marks.into_iter().filter(|(position, _)| position.generation == tip.generation && *position <= tip);
+        let ours = chain_points.into_iter().filter(|(position, _)| position.generation == tip.generation && *position <= tip);
         for (position, hash) in ours {
-            self.marks.entry(position.revision).or_insert(hash);
+            self.chain_points.entry(position.revision).or_insert(hash);
         }
     }
 
     /// Returns what follows `position`, if `hash` is the chain hash there. The change sets have about `bytes_max` bytes at most, but always
-    /// reach at least the first point where a seal can be made.
+    /// reach at least the first point where a batch can be signed.
     pub(crate) fn after(&self, position: Position, hash: Hash, bytes_max: usize) -> After {
         // A subscriber that holds nothing may start in any generation.
         let nothing = position.revision == Revision::new(0) && hash == Hash::ZERO;
@@ -219,16 +220,16 @@ impl Window {
             if end.is_some() && bytes > bytes_max {
                 break;
             }
-            if let Some((state_root, signer_set)) = entry.sealable {
+            if let Some((state_root, signer_set)) = entry.signable {
                 take = place + 1;
-                end = Some(SealPoint { position: entry.position, chain_hash: entry.hash, state_root, signer_set });
+                end = Some(SigningPoint { position: entry.position, chain_hash: entry.hash, state_root, signer_set });
             }
         }
         let sets = self.entries.iter().take(take).skip(skip).map(|entry| entry.encoded.clone()).collect();
         end.map(|end| Tail { sets, end })
     }
 
-    /// Returns the chain hash at a revision, if the window or a mark has it.
+    /// Returns the chain hash at a revision, if the window or a chain point has it.
     fn hash_at(&self, revision: Revision) -> Option<Hash> {
         if revision == self.tip.position.revision {
             return Some(self.tip.chain_hash);
@@ -241,39 +242,43 @@ impl Window {
                 None => None,
             }
         });
-        in_window.or_else(|| self.marks.get(&revision).copied())
+        in_window.or_else(|| self.chain_points.get(&revision).copied())
     }
 
-    fn mark_if_due(&mut self, position: Position, hash: Hash) {
+    fn add_chain_point_if_due(&mut self, position: Position, hash: Hash) {
         let revision = position.revision.get();
-        if revision > 0 && (revision.is_multiple_of(self.limits.mark_every.max(1)) || revision <= self.dense_until) {
-            self.marks.insert(position.revision, hash);
+        if revision > 0 && (revision.is_multiple_of(self.limits.chain_point_every.max(1)) || revision <= self.dense_until) {
+            self.chain_points.insert(position.revision, hash);
         }
     }
 
-    /// Marks the tip, and makes [`Window::mark_if_due`] mark each revision up to the next regular mark. It drops the oldest dense runs if
-    /// there are too many.
+    /// Adds a chain point for the tip, and makes [`Window::add_chain_point_if_due`] add one for each revision up to the next regular chain
+    /// point. It drops the oldest dense runs if there are too many.
     fn begin_at_tip(&mut self) {
-        let (every, tip) = (self.limits.mark_every.max(1), self.tip.position.revision.get());
+        let (every, tip) = (self.limits.chain_point_every.max(1), self.tip.position.revision.get());
         if tip == 0 {
             // No other history can part from this one before the first change set.
             return;
         }
-        let mut runs: Vec<u64> =
-            self.marks.keys().filter(|revision| !revision.get().is_multiple_of(every)).map(|revision| revision.get() / every).collect();
+        let mut runs: Vec<u64> = self
+            .chain_points
+            .keys()
+            .filter(|revision| !revision.get().is_multiple_of(every))
+            .map(|revision| revision.get() / every)
+            .collect();
         runs.dedup();
         if let Some(oldest) = runs.len().checked_sub(DENSE_RUNS_KEPT).and_then(|gone| runs.get(gone)) {
-            self.marks.retain(|revision, _| revision.get().is_multiple_of(every) || revision.get() / every >= *oldest);
+            self.chain_points.retain(|revision, _| revision.get().is_multiple_of(every) || revision.get() / every >= *oldest);
         }
         self.dense_until = (tip / every).saturating_add(1).saturating_mul(every);
-        self.mark_if_due(self.tip.position, self.tip.chain_hash);
+        self.add_chain_point_if_due(self.tip.position, self.tip.chain_hash);
     }
 
-    /// Drops the oldest runs, and never a part of one, so that the window begins where a seal can be made.
+    /// Drops the oldest runs, and never a part of one, so that the window begins where a batch can be signed.
     fn trim(&mut self) {
         while self.bytes > self.limits.bytes_max || self.entries.len() > self.limits.sets_max {
-            // If nothing here can be sealed, nothing can be sent either, so the window may begin anywhere.
-            let run = self.entries.iter().position(|entry| entry.sealable.is_some()).map_or(1, |place| place + 1);
+            // If nothing here can be signed, nothing can be sent either, so the window may begin anywhere.
+            let run = self.entries.iter().position(|entry| entry.signable.is_some()).map_or(1, |place| place + 1);
             if run >= self.entries.len() {
                 break;
             }

@@ -1,8 +1,8 @@
 //! A caller proves who it is with a token, a certificate or its uid. This module finds the consumer that the proof stands for in a given
-//! root.
+//! state.
 //!
-//! Only [`Authenticator::verify_caller`] creates a [`Caller`]. It holds the proof and not the consumer. Each lookup asks its own root who the
-//! proof stands for. So a token stops working with the next root after it was revoked or its consumer was deleted, and at once when it
+//! Only [`Authenticator::verify_caller`] creates a [`Caller`]. It holds the proof and not the consumer. Each lookup asks its own state who
+//! the proof stands for. So a token stops working with the next state after it was revoked or its consumer was deleted, and at once when it
 //! expires.
 //!
 //! **Invariants**

@@ -9,7 +9,7 @@ use crate::Age;
 pub struct OpenedValue {
     pub value: Plaintext,
     pub version: Version,
-    /// The position of the root that had the value.
+    /// The position of the state that had the value.
     pub position: Position,
     pub age: Age,
     /// Differs for each value of the secret.

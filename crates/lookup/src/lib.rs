@@ -1,23 +1,23 @@
 //! A consumer reads its secrets here. It asks the node beside it, which answers from its own memory and checks the permission each time.
 //!
-//! A node serves one *root*: an immutable state of the cluster. [`Serving`] holds the current root and its age. [`Authenticator`] turns the
-//! proof of a connection, or a bearer token, into a [`Caller`]. [`Lookup`] answers a caller from the root, and `path.rs` has that path from
-//! top to bottom. [`Service`] offers it over gRPC, in frames and over plain HTTP.
+//! A node serves one immutable state of the cluster. [`Serving`] holds the current state and its age. [`Authenticator`] turns the
+//! proof of a connection, or a bearer token, into a [`Caller`]. [`Lookup`] answers a caller from the state, and `path.rs` has that path
+//! from top to bottom. [`Service`] offers it over gRPC, in frames and over plain HTTP.
 //!
 //! **Invariants**
-//! 1. One lookup, one `fetch_many` and one event of a watch each read a single root (P3).
-//! 2. No value is opened before binding, consumer and scope were checked in that same root (P6). Checks of an earlier lookup count if every record
-//!    behind them is still the same.
-//! 3. A secret is reported as absent only from a complete copy. A node without a root answers "not synced" (P5).
+//! 1. One lookup, one `fetch_many` and one event of a watch each read a single state (P3).
+//! 2. No value is opened before binding, consumer and scope were checked in that same state (P6). Checks of an earlier lookup count if
+//!    every record behind them is still the same.
+//! 3. A secret is reported as absent only from a complete copy. A node without a state answers "not synced" (P5).
 //! 4. A plaintext is handed out as [`seal::Plaintext`] and copied once, into the reply. P2 names this exception.
 //!
-//! **Concurrency**: readers take no lock that a writer holds for long. One atomic store replaces the root. Only streams, reads from the
+//! **Concurrency**: readers take no lock that a writer holds for long. One atomic store replaces the state. Only streams, reads from the
 //! disk, and waiting for a position are asynchronous.
 //!
 //! **Failure**: every refusal is a [`LookupError`]. Its kind says what the caller should do. Nothing here stops the node.
 //!
-//! The crate `feed` brings the roots. The crates `doors` and `runtime` have the sockets and TLS. This crate knows nothing of deployments or
-//! worker versions.
+//! The crate `feed` brings the states. The crates `doors` and `runtime` have the sockets and TLS. This crate knows nothing of deployments
+//! or worker versions.
 
 mod age;
 mod caller;

@@ -38,7 +38,7 @@ pub(crate) struct Listing {
     pub(crate) bound: Vec<BoundName>,
     /// The bindings to single secrets that cannot be read.
     pub(crate) unreadable: Vec<Unreadable>,
-    /// The position of the root that had these names.
+    /// The position of the state that had these names.
     pub(crate) position: Position,
 }
 
@@ -75,7 +75,7 @@ impl Lookup {
     ) -> Result<BTreeSet<ConsumerRef>, LookupError> {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
-        // An older root may lack the binding, so do not search it.
+        // An older state may lack the binding, so do not search it.
         check_freshness(self.serving(), view, freshness)?;
         let state = &view.state;
         let mut readers = BTreeSet::new();

@@ -1,9 +1,10 @@
-//! This is the lookup path. [`Lookup::decide`] decides a lookup: it repeats what was prepared before (`prepared.rs`), or [prepares](prepare) it.
-//! [`Lookup::open`] opens the value.
+//! This is the lookup path. [`Lookup::decide`] decides a lookup: it repeats what was prepared before (`prepared.rs`), or
+//! [prepares](prepare) it. [`Lookup::open`] opens the value.
 //!
 //! **Concurrency**: everything is in memory except large values, which an edge keeps in its table on disk. Reading one takes microseconds
 //! if the table has the page in memory. Otherwise it takes as long as the disk, or as the table's copying of itself. Async callers use
-//! [`Lookup::fetch`] and [`Lookup::fetch_many`], which read large values on a thread that may block. [`Lookup::get`] reads them on the calling thread.
+//! [`Lookup::fetch`] and [`Lookup::fetch_many`], which read large values on a thread that may block. [`Lookup::get`] reads them on the
+//! calling thread.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,13 +35,13 @@ pub enum Stage {
     Find,
     /// Prepare it, if there is nothing.
     Prepare,
-    /// Check the position and the age of the root.
+    /// Check the position and the age of the state.
     Fresh,
     /// Decrypt the value.
     Open,
 }
 
-/// Answers callers from the root in [`Serving`].
+/// Answers callers from the state in [`Serving`].
 pub struct Lookup {
     serving: Arc<Serving>,
     served: Arc<ReaderTable>,
@@ -64,7 +65,7 @@ impl Lookup {
         &self.served
     }
 
-    /// Looks up one value in the current root. It never waits for `min_position`, but refuses an older root. It may wait for the disk if
+    /// Looks up one value in the current state. It never waits for `min_position`, but refuses an older state. It may wait for the disk if
     /// the value is large.
     pub fn get(&self, caller: &Caller, wanted: &LookupTarget, freshness: FreshnessTarget) -> Result<OpenedValue, LookupError> {
         self.open(&self.allow_blocking(self.serving.view().as_deref(), &Query { caller, wanted, freshness }, |_| ())?)
@@ -81,7 +82,7 @@ impl Lookup {
         self.open(&allowed)
     }
 
-    /// Decides one lookup in the current root, and reads a large value on another thread.
+    /// Decides one lookup in the current state, and reads a large value on another thread.
     pub(crate) async fn allow(self: &Arc<Self>, query: &Query<'_>) -> Result<Allowed, LookupError> {
         if let Some(outcome) = self.allow_in_memory(self.serving.view().as_deref(), query) {
             return outcome;
@@ -105,7 +106,7 @@ impl Lookup {
         decided.and_then(|allowed| allowed.ok_or(LookupError::Unreadable)).map_err(|error| self.count_refusal(error))
     }
 
-    /// Decides one lookup in one root. Returns none if the value is on the disk and `disk` forbids to wait for it. Outside the bench,
+    /// Decides one lookup in one state. Returns none if the value is on the disk and `disk` forbids to wait for it. Outside the bench,
     /// `end_stage` does nothing.
     fn decide(
         &self,
@@ -131,7 +132,8 @@ impl Lookup {
         Ok(Some(Allowed { prepared, position: view.position(), age }))
     }
 
-    /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be refused: [`Lookup::allow`] says why.
+    /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be refused: [`Lookup::allow`]
+    /// says why.
     pub(crate) fn allow_again(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Allowed> {
         let (serving, view) = (&*self.serving, self.serving.view());
         let view = view.as_deref().filter(|_| !serving.is_revoked())?;
@@ -140,7 +142,7 @@ impl Lookup {
         Some(Allowed { prepared, position: view.position(), age })
     }
 
-    /// Looks up several values in one root, so all have the same position. The outcomes are in the order of `wanted`.
+    /// Looks up several values in one state, so all have the same position. The outcomes are in the order of `wanted`.
     pub async fn fetch_many(
         self: &Arc<Self>,
         caller: &Caller,
@@ -158,7 +160,7 @@ impl Lookup {
                 decided.map(|allowed| self.open(&allowed?))
             };
             let outcomes: Vec<_> = wanted.iter().map(get_from_memory).collect();
-            // The values on the disk must come from the same root, so the view is kept for them.
+            // The values on the disk must come from the same state, so the view is kept for them.
             let view = view.as_ref().filter(|_| !on_disk.is_empty()).cloned();
             (outcomes, view)
         };
@@ -185,8 +187,8 @@ impl Lookup {
     }
 
     /// Opens the value into its place in a reply, which has [`Allowed::value_bytes`].
-    pub(crate) fn open_into(&self, allowed: &Allowed, place: &mut [u8]) -> Result<(), LookupError> {
-        self.count_opened(&allowed.prepared, allowed.prepared.value.open_into(place))
+    pub(crate) fn open_into(&self, allowed: &Allowed, target: &mut [u8]) -> Result<(), LookupError> {
+        self.count_opened(&allowed.prepared, allowed.prepared.value.open_into(target))
     }
 
     /// Counts a lookup whose value was opened, and notes who reads it.
@@ -261,12 +263,12 @@ impl Lookup {
         values: usize,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, LookupError> {
-        let places = u32::try_from(values.min(DISK_READS_MAX)).unwrap_or(1);
-        let place = Arc::clone(&self.disk_reads).acquire_many_owned(places).await.map_err(|_| LookupError::Stopping)?;
+        let permits = u32::try_from(values.min(DISK_READS_MAX)).unwrap_or(1);
+        let permit = Arc::clone(&self.disk_reads).acquire_many_owned(permits).await.map_err(|_| LookupError::Stopping)?;
         let lookup = Arc::clone(self);
         let reading = tokio::task::spawn_blocking(move || {
             let outcome = work(&lookup);
-            drop(place);
+            drop(permit);
             outcome
         });
         // The work can only be lost when the runtime shuts down.

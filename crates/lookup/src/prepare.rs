@@ -2,7 +2,7 @@
 //! [`unlock_key`].
 //!
 //! **Invariants**
-//! 1. All steps read the same root, which is one immutable state of the cluster.
+//! 1. All steps read the same immutable state of the cluster.
 //! 2. A failed step ends the lookup. No step names anything that a later step could still refuse.
 
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -36,7 +36,7 @@ pub(crate) enum Disk {
     MayNot,
 }
 
-/// Returns the root that this node serves.
+/// Returns the state that this node serves.
 pub(crate) fn require_view<'a>(serving: &Serving, view: Option<&'a View>, query: &Query<'_>) -> Result<&'a View, LookupError> {
     if serving.is_revoked() && !mutation::is_on(Mutation::RevocationIgnored) {
         return Err(LookupError::NodeRevoked);
@@ -72,7 +72,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
     }))
 }
 
-/// A secret that the caller may read, and the root that was checked for that.
+/// A secret that the caller may read, and the state that was checked for that.
 pub(crate) struct Permitted<'a> {
     pub(crate) view: &'a View,
     reader: ConsumerRef,
@@ -86,7 +86,7 @@ pub(crate) fn check_permission<'a>(serving: &Serving, view: &'a View, query: &Qu
     let Query { caller, wanted, freshness } = *query;
     let state = &view.state;
     let consumer = identify_caller(serving, view, caller, freshness)?;
-    // An old root may lack the binding, so its age comes first.
+    // An old state may lack the binding, so its age comes first.
     check_freshness(serving, view, freshness)?;
     let target = find_binding(state, &consumer, &wanted.binding)?;
     let (store, id, secret) = resolve_secret(state, &consumer, wanted, target)?;
@@ -94,7 +94,7 @@ pub(crate) fn check_permission<'a>(serving: &Serving, view: &'a View, query: &Qu
     Ok(Permitted { view, reader: consumer, store, id, secret })
 }
 
-/// The error before the first root. The node knows nothing yet, so it must not say that anything is absent.
+/// The error before the first state. The node knows nothing yet, so it must not say that anything is absent.
 fn not_synced(caller: &Caller, wanted: &LookupTarget) -> LookupError {
     match caller.named() {
         Some(consumer) if mutation::is_on(Mutation::AbsentWhenNotSynced) => {
@@ -104,8 +104,8 @@ fn not_synced(caller: &Caller, wanted: &LookupTarget) -> LookupError {
     }
 }
 
-/// Finds the consumer that the caller stands for in this root. The caller may be unknown only because the root is older than the requested
-/// position. In that case the error is "not synced" and not "revoked".
+/// Finds the consumer that the caller stands for in this state. The caller may be unknown only because the state is older than the
+/// requested position. In that case the error is "not synced" and not "revoked".
 pub(crate) fn identify_caller(
     serving: &Serving,
     view: &View,
@@ -119,7 +119,7 @@ pub(crate) fn identify_caller(
     })
 }
 
-/// Checks that the root is new enough for the cluster and for the caller.
+/// Checks that the state is new enough for the cluster and for the caller.
 pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: FreshnessTarget) -> Result<Age, LookupError> {
     let (age, position) = (serving.age(), view.position());
     if let Some(wanted) = freshness.min_position.filter(|wanted| *wanted > position && !mutation::is_on(Mutation::MinPositionIgnored)) {
@@ -215,7 +215,7 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
 }
 
 /// Reads the encrypted value and the wrapped data key that opens it. Returns none if the value is on the disk and `disk` forbids to wait
-/// for it. Each root holds both records of its values, so a missing one means that the copy is damaged.
+/// for it. Each state holds both records of its values, so a missing one means that the copy is damaged.
 fn read_sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<Option<(ValueRecord, DekRecord)>, LookupError> {
     let state = &permitted.view.state;
     let record = match disk {

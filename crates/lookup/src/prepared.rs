@@ -1,15 +1,16 @@
 //! Lookups that were prepared before, and can be repeated.
 //!
-//! To prepare a lookup, a node reads and decodes up to ten records, and derives the key of the value. Most callers ask for the same values again and
-//! again, so the node keeps what it has prepared.
+//! To prepare a lookup, a node reads and decodes up to ten records, and derives the key of the value. Most callers ask for the same values
+//! again and again, so the node keeps what it has prepared.
 //!
 //! **Invariants**
-//! 1. The next lookup by the same caller uses it only if all records behind it are the same in the root that this lookup reads, and if no key was taken
-//!    away since. The checks would then have the same result. So a revoked token, a removed binding or a new value counts at once.
+//! 1. The next lookup by the same caller uses it only if all records behind it are the same in the state that this lookup reads, and if no
+//!    key was taken away since. The checks would then have the same result. So a revoked token, a removed binding or a new value counts at
+//!    once.
 //! 2. Values are kept sealed. Each lookup opens the value again.
 //! 3. The keys are wiped when an entry is replaced, and within [`SWEEPS`] sweeps after the entry has become useless.
 //!
-//! **Concurrency**: readers take no lock. Two writers of one place do not wait for each other either: the last one stays.
+//! **Concurrency**: readers take no lock. Two writers of one slot do not wait for each other either: the last one stays.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
@@ -29,11 +30,11 @@ use wire::parse::{LookupTarget, VersionChoice};
 use crate::{Caller, Serving, Tag, serving::View};
 
 /// The most lookups that are kept. Each takes about a kilobyte, and its sealed value. An entry
-/// may stand in one of two places, so nearly all of 100,000 different lookups find room.
-const PLACES: usize = 1 << 18;
+/// may stand in one of two slots, so nearly all of 100,000 different lookups find room.
+const SLOTS: usize = 1 << 18;
 /// Longer values are not kept: opening them takes longer than all other steps.
 const VALUE_BYTES_MAX: usize = 1024;
-/// This many sweeps for useless entries cover all places. Together they must take less than the half minute that P2 promises.
+/// This many sweeps for useless entries cover all slots. Together they must take less than the half minute that P2 promises.
 const SWEEPS: usize = 32;
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(900);
 
@@ -51,7 +52,7 @@ pub(crate) struct Prepared {
     pub(crate) version: Version,
     pub(crate) tag: Tag,
     pub(crate) value: ReadyValue,
-    /// A lookup has used this entry since another entry last competed for its place.
+    /// A lookup has used this entry since another entry last competed for its slot.
     pub(crate) used: AtomicBool,
 }
 
@@ -65,7 +66,7 @@ pub(crate) struct ReadBy {
 }
 
 impl Prepared {
-    /// Tells if preparing the lookup again in this root would have the same result.
+    /// Tells if preparing the lookup again in this state would have the same result.
     fn is_still_valid(&self, serving: &Serving, view: &View) -> bool {
         self.basis.as_ref().is_some_and(|basis| view.state.is_unchanged_since(basis))
             && self.removals == serving.keys().removals()
@@ -93,13 +94,13 @@ impl<'a> From<&'a LookupTarget> for RawTarget<'a> {
     }
 }
 
-type Place = ArcSwapOption<Prepared>;
+type Slot = ArcSwapOption<Prepared>;
 
 /// The lookups that a node has prepared.
 #[derive(Default)]
 pub(crate) struct PreparedLookups {
     /// Made with the first entry.
-    places: OnceLock<Box<[Place]>>,
+    slots: OnceLock<Box<[Slot]>>,
     /// The next sweep begins here.
     sweep: AtomicUsize,
 }
@@ -107,8 +108,8 @@ pub(crate) struct PreparedLookups {
 impl PreparedLookups {
     /// Finds what was prepared for the same lookup.
     pub(crate) fn find(&self, serving: &Serving, view: &View, caller: &Caller, target: RawTarget<'_>) -> Option<Arc<Prepared>> {
-        for place in choose_places(self.places.get()?, caller, target) {
-            let kept = place.load();
+        for slot in choose_slots(self.slots.get()?, caller, target) {
+            let kept = slot.load();
             if let Some(prepared) = kept.as_ref().filter(|kept| kept.is_for(caller, target)) {
                 // Write only what changes. A store at every lookup would move the entry between cores.
                 if !prepared.used.load(Ordering::Relaxed) {
@@ -126,47 +127,47 @@ impl PreparedLookups {
         if prepared.basis.is_none() || prepared.value.plaintext_len() > VALUE_BYTES_MAX {
             return prepared;
         }
-        let places = self.places.get_or_init(|| (0..PLACES).map(|_| Place::empty()).collect());
+        let slots = self.slots.get_or_init(|| (0..SLOTS).map(|_| Slot::empty()).collect());
         let target = RawTarget::from(&prepared.wanted);
-        let is_free = |place: &&Place| place.load().as_ref().is_none_or(|kept| kept.is_for(&prepared.caller, target));
+        let is_free = |slot: &&Slot| slot.load().as_ref().is_none_or(|kept| kept.is_for(&prepared.caller, target));
         // An entry that was used lately gets a second chance. Otherwise lookups that come in turn would push each other out.
-        let is_idle = |place: &&Place| place.load().as_ref().is_none_or(|kept| !kept.used.swap(false, Ordering::Relaxed));
-        let two = choose_places(places, &prepared.caller, target);
-        if let Some(place) = two.into_iter().find(is_free).or_else(|| two.into_iter().find(is_idle)) {
-            place.store(Some(Arc::clone(&prepared)));
+        let is_idle = |slot: &&Slot| slot.load().as_ref().is_none_or(|kept| !kept.used.swap(false, Ordering::Relaxed));
+        let two = choose_slots(slots, &prepared.caller, target);
+        if let Some(slot) = two.into_iter().find(is_free).or_else(|| two.into_iter().find(is_idle)) {
+            slot.store(Some(Arc::clone(&prepared)));
         }
         prepared
     }
 
-    /// Removes the useless entries of a part of all places, so that their keys are wiped.
+    /// Removes the useless entries of a part of all slots, so that their keys are wiped.
     pub(crate) fn sweep(&self, serving: &Serving, view: &View) {
-        let Some(places) = self.places.get() else { return };
-        let begin = self.sweep.fetch_add(1, Ordering::Relaxed) % SWEEPS * (PLACES / SWEEPS);
-        for place in &places[begin..begin + PLACES / SWEEPS] {
-            if place.load().as_ref().is_some_and(|kept| !kept.is_still_valid(serving, view)) {
-                place.store(None);
+        let Some(slots) = self.slots.get() else { return };
+        let begin = self.sweep.fetch_add(1, Ordering::Relaxed) % SWEEPS * (SLOTS / SWEEPS);
+        for slot in &slots[begin..begin + SLOTS / SWEEPS] {
+            if slot.load().as_ref().is_some_and(|kept| !kept.is_still_valid(serving, view)) {
+                slot.store(None);
             }
         }
     }
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        self.places.get().into_iter().flatten().filter(|place| place.load().is_some()).count()
+        self.slots.get().into_iter().flatten().filter(|slot| slot.load().is_some()).count()
     }
 
     pub(crate) fn clear(&self) {
-        // Reading costs less than writing, and most places are empty.
-        self.places.get().into_iter().flatten().filter(|place| place.load().is_some()).for_each(|place| place.store(None));
+        // Reading costs less than writing, and most slots are empty.
+        self.slots.get().into_iter().flatten().filter(|slot| slot.load().is_some()).for_each(|slot| slot.store(None));
     }
 }
 
-fn choose_places<'a>(places: &'a [Place], caller: &Caller, target: RawTarget<'_>) -> [&'a Place; 2] {
+fn choose_slots<'a>(slots: &'a [Slot], caller: &Caller, target: RawTarget<'_>) -> [&'a Slot; 2] {
     let hash = hash_key(target) ^ caller.hash();
-    let at = |hash: u64| &places[hash as usize % PLACES];
+    let at = |hash: u64| &slots[hash as usize % SLOTS];
     [at(hash), at(hash >> 32)]
 }
 
-/// Hashes the parts of an entry's key. The hash only chooses a place, and the key is compared in full.
+/// Hashes the parts of an entry's key. The hash only chooses a slot, and the key is compared in full.
 pub(crate) fn hash_key(part: impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(part)
 }

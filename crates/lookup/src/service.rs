@@ -6,8 +6,8 @@
 //! so the flow control of HTTP/2 limits the work in progress, and replies that are ready together leave in one frame. A unary reply has no
 //! such limit: it is in memory until its reader has taken it. So the bytes of replies with values are counted (`bounds.rs`).
 //!
-//! Watches, streams and reply bytes are limited. Only callers that the current root knows get a part of them, and one caller gets at most a
-//! quarter (`places.rs`).
+//! Watches, streams and reply bytes are limited. Only callers that the current state knows get a part of them, and one caller gets at most
+//! a quarter (`permits.rs`).
 //!
 //! **Failure**: a refused lookup fails a unary call. In the other calls, the error is one of the outcomes. When the node stops, streams end
 //! with "unavailable".
@@ -16,8 +16,8 @@ mod bounds;
 mod frames;
 mod http;
 mod patient;
+mod permits;
 mod pipeline;
-mod places;
 
 use std::{
     pin::Pin,
@@ -40,8 +40,8 @@ use wire::{
 
 pub use self::{bounds::BoundedRequests, frames::FrameLimits, http::build_error_response};
 use self::{
+    permits::{Holder, Permit, Permits},
     pipeline::{Pipeline, StreamLookups},
-    places::{Holder, Place, Places},
 };
 use crate::{Authenticator, Caller, Credential, Lookup, LookupError, OpenedValue, Watch, credential::CallId, prepare::Query};
 
@@ -86,9 +86,9 @@ pub struct Service {
     authenticator: Arc<Authenticator>,
     node: NodeName,
     options: ServiceOptions,
-    watches: Arc<Places>,
-    streams: Arc<Places>,
-    reply_bytes: Arc<Places>,
+    watches: Arc<Permits>,
+    streams: Arc<Permits>,
+    reply_bytes: Arc<Permits>,
     /// Numbers the calls that came without an id.
     next_call_id: Arc<AtomicU64>,
     stop: CancellationToken,
@@ -107,9 +107,9 @@ impl Service {
             lookup,
             authenticator: Arc::new(authenticator),
             node,
-            watches: Places::new("watches", options.watches_max),
-            streams: Places::new("lookup streams", options.streams_max),
-            reply_bytes: Places::new("bytes of replies", options.reply_bytes_max),
+            watches: Permits::new("watches", options.watches_max),
+            streams: Permits::new("lookup streams", options.streams_max),
+            reply_bytes: Permits::new("bytes of replies", options.reply_bytes_max),
             options,
             next_call_id: Arc::new(AtomicU64::new(1)),
             stop,
@@ -139,8 +139,8 @@ impl Service {
         public.with_request_id(request).into()
     }
 
-    /// Takes a place for a reply with this many bytes of values or names.
-    fn take_reply_place(&self, caller: &Caller, bytes: usize) -> Result<Place, LookupError> {
+    /// Takes a permit for a reply with this many bytes of values or names.
+    fn take_reply_permit(&self, caller: &Caller, bytes: usize) -> Result<Permit, LookupError> {
         let reader = self.lookup.identify_reader(caller, FreshnessTarget::default())?;
         self.reply_bytes.take(|| Holder::Consumer(reader), REPLY_WEIGHT + bytes)
     }
@@ -166,8 +166,8 @@ impl Service {
         let caller = self.verify_caller(&credential, get.consumer)?;
         self.lookup.wait_for_position(get.freshness, credential.patience(&self.options)).await;
         let allowed = self.lookup.allow(&Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness }).await?;
-        let place = self.reply_bytes.take(|| Holder::Consumer(allowed.reader().clone()), REPLY_WEIGHT + allowed.value_bytes())?;
-        Ok(reply_with_place(place, self.encode_found(&self.lookup.open(&allowed)?)))
+        let permit = self.reply_bytes.take(|| Holder::Consumer(allowed.reader().clone()), REPLY_WEIGHT + allowed.value_bytes())?;
+        Ok(reply_with_permit(permit, self.encode_found(&self.lookup.open(&allowed)?)))
     }
 
     async fn answer_get_many(
@@ -181,14 +181,14 @@ impl Service {
         let good: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
         let found = self.lookup.fetch_many(&caller, &good, many.freshness).await;
         if found.iter().all(Result::is_err) {
-            // There are no values to count. A caller that the root does not know must still get an error, because a connection keeps its
-            // place after a good answer.
+            // There are no values to count. A caller that the state does not know must still get an error, because a connection keeps its
+            // permit after a good answer.
             self.lookup.identify_reader(&caller, many.freshness).map_err(|error| self.lookup.count_refusal(error))?;
             return Ok(Response::new(self.order_outcomes(many.wanted, found)));
         }
         let values = found.iter().flatten().map(|found| found.value.expose().len()).sum();
-        let place = self.take_reply_place(&caller, values)?;
-        Ok(reply_with_place(place, self.order_outcomes(many.wanted, found)))
+        let permit = self.take_reply_permit(&caller, values)?;
+        Ok(reply_with_permit(permit, self.order_outcomes(many.wanted, found)))
     }
 
     /// Puts the outcomes in the order of the request. `found` has one for each entry of `wanted` that was valid.
@@ -227,8 +227,8 @@ impl Service {
             v1::Unreadable { binding: name.to_string(), reason: format!("{reason}. {advice}").trim_end_matches([' ', '.']).to_owned() }
         });
         let unreadable = unreadable.collect();
-        let place = self.take_reply_place(&caller, bytes)?;
-        Ok(reply_with_place(place, v1::ListBoundReply { consumer: Some(consumer), bound: bound.collect(), position, unreadable }))
+        let permit = self.take_reply_permit(&caller, bytes)?;
+        Ok(reply_with_permit(permit, v1::ListBoundReply { consumer: Some(consumer), bound: bound.collect(), position, unreadable }))
     }
 
     async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<Watching, LookupError> {
@@ -236,13 +236,13 @@ impl Service {
         let caller = self.verify_caller(&credential, get.consumer)?;
         self.lookup.wait_for_position(get.freshness, credential.patience(&self.options)).await;
         let known = self.lookup.identify_reader(&caller, get.freshness).map_err(|error| self.lookup.count_refusal(error))?;
-        let place = self.watches.take(|| Holder::Consumer(known), 1)?;
+        let permit = self.watches.take(|| Holder::Consumer(known), 1)?;
         let watch = Watch::new(Arc::clone(&self.lookup), caller, get.wanted, get.freshness);
-        Ok(Watching { service: self.clone(), watch, ended: false, _place: place })
+        Ok(Watching { service: self.clone(), watch, ended: false, _permit: permit })
     }
 
-    /// Takes a place among the open streams, for the consumer that the credential stands for in the current root.
-    fn take_stream_place(&self, credential: &Credential) -> Result<Place, LookupError> {
+    /// Takes a permit among the open streams, for the consumer that the credential stands for in the current state.
+    fn take_stream_permit(&self, credential: &Credential) -> Result<Permit, LookupError> {
         let holder = match credential.verify_caller(&self.authenticator, None) {
             Ok(caller) => {
                 let known = self.lookup.identify_reader(&caller, FreshnessTarget::default());
@@ -256,10 +256,10 @@ impl Service {
     }
 }
 
-/// Creates a reply that keeps its place until its reader has taken it.
-fn reply_with_place<T>(place: Place, reply: T) -> Response<T> {
+/// Creates a reply that keeps its permit until its reader has taken it.
+fn reply_with_permit<T>(permit: Permit, reply: T) -> Response<T> {
     let mut response = Response::new(reply);
-    response.extensions_mut().insert(Arc::new(place));
+    response.extensions_mut().insert(Arc::new(permit));
     response
 }
 
@@ -267,7 +267,7 @@ struct Watching {
     service: Service,
     watch: Watch,
     ended: bool,
-    _place: Place,
+    _permit: Permit,
 }
 
 impl Watching {
@@ -318,9 +318,9 @@ impl v1::lookup_server::Lookup for Service {
 
     async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> Result<Response<Self::StreamStream>, Status> {
         let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
-        let place = self.take_stream_place(&credential).map_err(|error| self.report_error("stream", call_id.text(), &error))?;
+        let permit = self.take_stream_permit(&credential).map_err(|error| self.report_error("stream", call_id.text(), &error))?;
         let lookups = StreamLookups::new(self.clone(), credential);
-        let pipeline = Pipeline { lookups, requests: request.into_inner(), ended: false, _place: place };
+        let pipeline = Pipeline { lookups, requests: request.into_inner(), ended: false, _permit: permit };
         Ok(Response::new(Box::pin(stream::unfold(pipeline, Pipeline::step))))
     }
 }

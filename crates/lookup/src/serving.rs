@@ -1,8 +1,8 @@
-//! A node serves one immutable root, and this module holds it together with its age and the keys.
+//! A node serves one immutable state, and this module holds it together with its age and the keys.
 //!
 //! **Invariants**
-//! 1. The position that readers see never goes back: [`Serving::publish`] ignores an older root.
-//! 2. A reader that has loaded a root can use it until it drops it, whatever is published meanwhile.
+//! 1. The position that readers see never goes back: [`Serving::publish`] ignores an older state.
+//! 2. A reader that has loaded a state can use it until it drops it, whatever is published meanwhile.
 //!
 //! **Concurrency**: any number of readers work without locks. There is one publisher.
 
@@ -17,7 +17,7 @@ use std::{
 use arc_swap::{ArcSwapOption, Guard};
 use seal::KeyRing;
 use seams::Clock;
-use state::{Propagated, Root};
+use state::{Propagated, ServedState};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use types::{Position, UnixMillis};
@@ -30,11 +30,11 @@ use crate::{
 /// This limit applies while the state has no settings record. A new cluster starts with the same value.
 const EDGE_OFFLINE_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
 
-/// One root and the settings that every lookup needs, which are decoded only once.
+/// One state and the settings that every lookup needs, which are decoded only once.
 pub(crate) struct View {
     pub(crate) state: Propagated,
-    /// The signed root of an edge. It is none on a control node, which has applied the state itself.
-    root: Option<Arc<Root>>,
+    /// The signed state of an edge. It is none on a control node, which has applied the state itself.
+    served: Option<Arc<ServedState>>,
     /// Lookups are refused if the state is older than this. None means no limit.
     pub(crate) edge_offline_max: Option<Duration>,
 }
@@ -54,7 +54,7 @@ pub struct Serving {
     prepared: PreparedLookups,
     /// Set once the chain says that this node is revoked.
     revoked: AtomicBool,
-    /// The position that readers see, or none before the first root. It wakes the tasks that wait for a position.
+    /// The position that readers see, or none before the first state. It wakes the tasks that wait for a position.
     position: watch::Sender<Option<Position>>,
 }
 
@@ -71,24 +71,24 @@ impl Serving {
         }
     }
 
-    /// Shows `root` to readers. If it is older than the current one, it is ignored and logged, because readers must never go back.
-    pub fn publish(&self, root: Arc<Root>) {
-        self.publish_view(root.state.clone(), Some(root));
+    /// Shows `served` to readers. If it is older than the current one, it is ignored and logged, because readers must never go back.
+    pub fn publish(&self, served: Arc<ServedState>) {
+        self.publish_view(served.state.clone(), Some(served));
     }
 
-    /// Shows a state that this control node has applied itself. There is no seal for it.
+    /// Shows a state that this control node has applied itself. There is no signature for it.
     pub fn publish_own(&self, state: Propagated) {
         self.publish_view(state, None);
     }
 
-    fn publish_view(&self, state: Propagated, root: Option<Arc<Root>>) {
+    fn publish_view(&self, state: Propagated, served: Option<Arc<ServedState>>) {
         let position = state.position();
-        if let Some(served) = self.position().filter(|served| *served > position) {
-            tracing::error!(%served, offered = %position, "ignored a state that is older than the current one; this is a bug: please report it");
+        if let Some(current) = self.position().filter(|current| *current > position) {
+            tracing::error!(served = %current, offered = %position, "ignored a state that is older than the current one; this is a bug: please report it");
             return;
         }
         let edge_offline_max = read_offline_max(&state);
-        self.view.store(Some(Arc::new(View { state, root, edge_offline_max })));
+        self.view.store(Some(Arc::new(View { state, served, edge_offline_max })));
         self.position.send_replace(Some(position));
     }
 
@@ -126,12 +126,12 @@ impl Serving {
         self.revoked.load(Ordering::Acquire)
     }
 
-    /// Returns the signed root that readers see. There is none on a control node, and before the first root.
-    pub fn root(&self) -> Option<Arc<Root>> {
-        self.view.load().as_ref().and_then(|view| view.root.clone())
+    /// Returns the signed state that readers see. There is none on a control node, and before the first state.
+    pub fn served_state(&self) -> Option<Arc<ServedState>> {
+        self.view.load().as_ref().and_then(|view| view.served.clone())
     }
 
-    /// Returns the position that readers see, or none before the first root.
+    /// Returns the position that readers see, or none before the first state.
     pub fn position(&self) -> Option<Position> {
         *self.position.borrow()
     }
@@ -146,7 +146,7 @@ impl Serving {
         self.checkpoint.load().as_ref().map_or(Duration::ZERO, |checkpoint| checkpoint.clock_behind(&*self.clock))
     }
 
-    /// Tells if the node answers lookups that make no demands on age or position. It needs a root that is not too old.
+    /// Tells if the node answers lookups that make no demands on age or position. It needs a state that is not too old.
     pub fn fresh_enough(&self) -> bool {
         let view = self.view.load();
         view.as_ref().is_some_and(|view| view.edge_offline_max.is_none_or(|bound| self.age().may_be_within(bound)))
@@ -156,7 +156,7 @@ impl Serving {
         &self.keys
     }
 
-    /// Returns the lookups that were prepared from the roots so far.
+    /// Returns the lookups that were prepared from the states so far.
     pub(crate) fn prepared(&self) -> &PreparedLookups {
         &self.prepared
     }
@@ -191,12 +191,12 @@ impl Serving {
         }
     }
 
-    /// Returns a channel with the position that readers see. It changes with each published root.
+    /// Returns a channel with the position that readers see. It changes with each published state.
     pub fn watch_position(&self) -> watch::Receiver<Option<Position>> {
         self.position.subscribe()
     }
 
-    /// Returns the current root.
+    /// Returns the current state.
     pub(crate) fn view(&self) -> Guard<Option<Arc<View>>> {
         self.view.load()
     }

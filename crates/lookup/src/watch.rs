@@ -17,11 +17,11 @@ use wire::parse::{FreshnessTarget, LookupTarget};
 
 use crate::{Caller, Lookup, LookupError, OpenedValue, prepare::Query};
 
-/// The time between two checks without a new root. The age, an expired token or a new key can change the answer without one.
+/// The time between two checks without a new state. The age, an expired token or a new key can change the answer without one.
 const RECHECK: Duration = Duration::from_secs(2);
 
-/// Tells answers apart. For a value it holds the version and not the id, because encrypting the same value again must not wake readers. After
-/// the cluster was restored from a backup, a version number can come again with another value. So the generation counts too.
+/// Tells answers apart. For a value it holds the version and not the id, because encrypting the same value again must not wake readers.
+/// After the cluster was restored from a backup, a version number can come again with another value. So the generation counts too.
 type Fingerprint = Result<(SecretId, Version, Generation), Discriminant<LookupError>>;
 
 pub struct Watch {
@@ -47,7 +47,7 @@ impl Watch {
     /// [`LookupError::is_final`] holds, drop the watch.
     pub async fn next(&mut self) -> Result<OpenedValue, LookupError> {
         loop {
-            // Mark the position as seen before looking. The wait below then notices a root that arrives during the look.
+            // Mark the position as seen before looking. The wait below then notices a state that arrives during the look.
             self.positions.borrow_and_update();
             if let Some(change) = self.check_for_change().await {
                 return change;
@@ -62,14 +62,14 @@ impl Watch {
         }
     }
 
-    /// Returns the answer if it differs from the last one. It first checks without opening the value, because most roots change something
+    /// Returns the answer if it differs from the last one. It first checks without opening the value, because most states change something
     /// else.
     async fn check_for_change(&mut self) -> Option<Result<OpenedValue, LookupError>> {
         let peeked = self.lookup.peek(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness });
         if self.last == Some(peeked.as_ref().map(|&(secret, version, generation, _)| (secret, version, generation)).map_err(discriminant)) {
             return None;
         }
-        // This lookup may read a newer root than the check above, so its own answer is compared again.
+        // This lookup may read a newer state than the check above, so its own answer is compared again.
         let answer = self.lookup.fetch(&self.caller, &self.wanted, self.freshness).await;
         let fingerprint = answer.as_ref().map(|found| (found.secret, found.version, found.position.generation)).map_err(discriminant);
         (self.last.replace(fingerprint) != Some(fingerprint)).then_some(answer)

@@ -6,7 +6,7 @@
 //!
 //! **Invariants**
 //! 1. A new check is not ready, and a server without checks is not ready either. So a server that forgets to set a check never looks ready.
-//! 2. The number of connections is limited. A newcomer takes the place of the oldest, because a probe needs only a moment.
+//! 2. The number of connections is limited. A newcomer takes the slot of the oldest, because a probe needs only a moment.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -174,7 +174,7 @@ impl axum::serve::Listener for BoundedListener {
 /// A connection with its deadline.
 struct TimedConnection {
     stream: TcpStream,
-    /// Completes when the connection's time is over, or when it lost its place.
+    /// Completes when the connection's time is over, or when it lost its slot.
     end: Pin<Box<dyn Future<Output = ()> + Send>>,
     is_over: bool,
     _ended: DropGuard,

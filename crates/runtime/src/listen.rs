@@ -4,8 +4,8 @@
 //! [`Connection`] that knows its [`Peer`]. tonic adds the peer to the extensions of each request on the connection, so identity is
 //! established once per connection.
 //!
-//! A client that has not made a successful call yet is a stranger. When all places are taken, a stranger loses its place to a newcomer.
-//! [`KeepCallers`] notices successful calls. If there are no strangers left, a client that holds far more places than others loses one.
+//! A client that has not made a successful call yet is a stranger. When all slots are taken, a stranger loses its slot to a newcomer.
+//! [`KeepCallers`] notices successful calls. If there are no strangers left, a client that holds far more slots than others loses one.
 //!
 //! **Invariants**
 //! 1. [`AcceptLimits`] and the number of available file descriptors limit the open connections, the handshakes in progress, and the
@@ -14,13 +14,13 @@
 //!
 //! **Concurrency**: the loop ends when the token is cancelled or the stream is dropped. Open connections continue.
 //!
-//! **Failure**: if callers hold all places, a new connection is closed at once, so that its client tries another node. If `accept` fails,
-//! for example because too many files are open, the oldest stranger loses its place, and the loop retries after 100 ms. An overload must
+//! **Failure**: if callers hold all slots, a new connection is closed at once, so that its client tries another node. If `accept` fails,
+//! for example because too many files are open, the oldest stranger loses its slot, and the loop retries after 100 ms. An overload must
 //! not stop a server.
 
 mod callers;
 mod connection;
-mod places;
+mod slots;
 mod unix;
 
 use std::{io, time::Duration};
@@ -37,17 +37,17 @@ pub use callers::{KeepCallers, KeepingCallers};
 pub use connection::{Connection, Peer, TlsConnection, UnixConnection};
 pub use unix::{UnixSocket, accept_unix, bind_unix};
 
-pub use self::places::{Entrance, network};
+pub use self::slots::{Entrance, network};
 use self::{
     connection::Transport,
-    places::{Holder, Place, Places},
+    slots::{Holder, Slot, Slots},
 };
 pub use crate::tls::unix_channel;
 use crate::{TokioSpawn, config::ConnectionLimits, tls::ServerTls};
 
 #[derive(Clone, Debug)]
 pub struct AcceptLimits {
-    /// The most open connections. When all places are taken, a new one replaces the oldest that has made no successful call. If there is
+    /// The most open connections. When all slots are taken, a new one replaces the oldest that has made no successful call. If there is
     /// none, the new one is closed at once.
     pub connections_max: usize,
     /// The most TLS handshakes in progress. When all are taken, a new one replaces the oldest, once that has lasted a second.
@@ -83,14 +83,14 @@ pub fn accept_tls(
     tasks: &TokioSpawn,
 ) -> ReceiverStream<io::Result<TlsConnection>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
-    let places = Places::new(&limits);
+    let slots = Slots::new(&limits);
     let (cancel, handshakes) = (tasks.token().child_token(), tasks.clone());
     let accepting = async move {
-        while let Some((stream, address, place)) = next_tcp(&listener, &places, &cancel).await {
+        while let Some((stream, address, slot)) = next_tcp(&listener, &slots, &cancel).await {
             let (tls, ready, timeout, ending) = (tls.clone(), ready.clone(), limits.handshake_timeout, cancel.clone());
             let greeting = async move {
-                let displaced = place.cut().clone();
-                let finished = displaced.run_until_cancelled(tokio::time::timeout(timeout, handshake(stream, &tls, address, place)));
+                let displaced = slot.cut().clone();
+                let finished = displaced.run_until_cancelled(tokio::time::timeout(timeout, handshake(stream, &tls, address, slot)));
                 // A server that is stopping does not wait for the handshakes of strangers.
                 match ending.run_until_cancelled(finished).await.flatten() {
                     // When the server has stopped, the receiver is gone, and nobody is left to serve the connection.
@@ -107,16 +107,16 @@ pub fn accept_tls(
     ReceiverStream::new(taken)
 }
 
-async fn handshake(stream: TcpStream, tls: &ServerTls, address: std::net::SocketAddr, place: Place) -> io::Result<TlsConnection> {
+async fn handshake(stream: TcpStream, tls: &ServerTls, address: std::net::SocketAddr, slot: Slot) -> io::Result<TlsConnection> {
     stream.set_nodelay(true)?;
     stream.readable().await?;
-    place.begin_handshake().await;
+    slot.begin_handshake().await;
     let stream = tls.acceptor().accept(stream).await?;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let client = tls.identify_client(certificates).map_err(io::Error::other)?;
     let (certificate, dropped) = client.map_or((None, None), |client| (Some(client.certificate), client.dropped));
-    place.finish_handshake();
-    Ok(Connection::new(stream, Transport::Tls { address, certificate }, place, dropped))
+    slot.finish_handshake();
+    Ok(Connection::new(stream, Transport::Tls { address, certificate }, slot, dropped))
 }
 
 /// Logs refused connections only at debug level, because strangers must not fill the log. The metric is for alarms.
@@ -125,12 +125,12 @@ fn count_refusal(at: &'static str, address: &dyn std::fmt::Display, error: &io::
     tracing::debug!(at, peer = %address, %error, "connection refused");
 }
 
-/// Returns the next TCP connection for which there is a place, or `None` when the loop is cancelled.
-async fn next_tcp(listener: &TcpListener, places: &Places, cancel: &CancellationToken) -> Option<(TcpStream, std::net::SocketAddr, Place)> {
+/// Returns the next TCP connection for which there is a slot, or `None` when the loop is cancelled.
+async fn next_tcp(listener: &TcpListener, slots: &Slots, cancel: &CancellationToken) -> Option<(TcpStream, std::net::SocketAddr, Slot)> {
     loop {
-        let (stream, address) = accept_with_retries(cancel, places, || listener.accept()).await?;
-        match cancel.run_until_cancelled(places.admit(Holder::from_address(address))).await? {
-            Some(place) => return Some((stream, address, place)),
+        let (stream, address) = accept_with_retries(cancel, slots, || listener.accept()).await?;
+        match cancel.run_until_cancelled(slots.admit(Holder::from_address(address))).await? {
+            Some(slot) => return Some((stream, address, slot)),
             None => count_refusal("full", &address, &io::Error::other("all connections are in use")),
         }
     }
@@ -140,14 +140,14 @@ async fn next_tcp(listener: &TcpListener, places: &Places, cancel: &Cancellation
 #[expect(clippy::disallowed_methods, reason = "a listener exists only in the real world")]
 async fn accept_with_retries<T, F: Future<Output = io::Result<T>>>(
     cancel: &CancellationToken,
-    places: &Places,
+    slots: &Slots,
     accept: impl Fn() -> F,
 ) -> Option<T> {
     loop {
         match cancel.run_until_cancelled(accept()).await? {
             Ok(accepted) => return Some(accepted),
             Err(error) => {
-                places.make_room();
+                slots.make_room();
                 tracing::warn!(%error, "accepting a connection failed; trying again");
                 cancel.run_until_cancelled(tokio::time::sleep(ACCEPT_RETRY)).await?;
             }

@@ -36,14 +36,14 @@ impl CachedDek {
     }
 }
 
-type Place = (DekId, KekEpoch);
+type CacheKey = (DekId, KekEpoch);
 
 /// DEKs by id and epoch, at most `max`.
 pub(crate) struct DekCache {
     max: usize,
-    deks: BTreeMap<Place, Arc<CachedDek>>,
+    deks: BTreeMap<CacheKey, Arc<CachedDek>>,
     /// The keys of `deks`, each once, in the order in which the hand visits them.
-    clock: VecDeque<Place>,
+    clock: VecDeque<CacheKey>,
 }
 
 impl DekCache {
@@ -62,15 +62,15 @@ impl DekCache {
 
     /// Adds a DEK. It replaces the one with the same id and epoch. If the cache is full, it replaces the first one that was not used since
     /// the hand last passed it.
-    pub(crate) fn insert(&mut self, place: Place, cached: Arc<CachedDek>) {
-        if self.deks.insert(place, cached).is_some() {
+    pub(crate) fn insert(&mut self, cache_key: CacheKey, cached: Arc<CachedDek>) {
+        if self.deks.insert(cache_key, cached).is_some() {
             return;
         }
-        self.clock.push_back(place);
+        self.clock.push_back(cache_key);
         while self.deks.len() > self.max {
             // Each turn removes an entry or clears a flag, so this ends in the second round at the latest.
             let Some(oldest) = self.clock.pop_front() else { return };
-            if self.deks.get(&oldest).is_some_and(|cached| oldest != place && !cached.used.swap(false, Ordering::Relaxed)) {
+            if self.deks.get(&oldest).is_some_and(|cached| oldest != cache_key && !cached.used.swap(false, Ordering::Relaxed)) {
                 self.deks.remove(&oldest);
             } else {
                 self.clock.push_back(oldest);
@@ -80,8 +80,8 @@ impl DekCache {
 
     /// Removes every DEK that was unwrapped with this epoch.
     pub(crate) fn drop_epoch(&mut self, domain: &KeyDomain, epoch: KekEpoch) {
-        self.deks.retain(|place, cached| place.1 != epoch || cached.domain != *domain);
-        self.clock.retain(|place| self.deks.contains_key(place));
+        self.deks.retain(|cache_key, cached| cache_key.1 != epoch || cached.domain != *domain);
+        self.clock.retain(|cache_key| self.deks.contains_key(cache_key));
     }
 
     pub(crate) fn clear(&mut self) {
@@ -91,7 +91,7 @@ impl DekCache {
 
     #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
-        assert_eq!(self.deks.len(), self.clock.len(), "each place stands once in the clock");
+        assert_eq!(self.deks.len(), self.clock.len(), "each key stands once in the clock");
         self.deks.len()
     }
 }

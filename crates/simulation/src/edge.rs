@@ -17,7 +17,7 @@ use lookup::{Checkpoint, Lookup, ReaderTable, Serving};
 use openraft::AsyncRuntime;
 use seal::KeyRing;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
-use state::Root;
+use state::ServedState;
 use storage::{MemTable, table::Visit};
 use tokio_util::sync::CancellationToken;
 use types::NodeId;
@@ -114,7 +114,7 @@ struct Running {
     closed: Arc<AtomicBool>,
 }
 
-/// Publishes roots to the edge's readers, like the crate `edge`. The keys are there already, so only the root follows.
+/// Publishes states to the edge's readers, like the crate `edge`. The keys are there already, so only the state follows.
 struct Readers {
     node: NodeId,
     serving: Arc<Serving>,
@@ -122,14 +122,14 @@ struct Readers {
 }
 
 impl Publish for Readers {
-    fn publish(&self, root: Arc<Root>) {
-        if root.state.node(self.node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
+    fn publish(&self, served: Arc<ServedState>) {
+        if served.state.node(self.node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
             self.serving.revoke();
         }
-        self.serving.publish(root.clone());
-        // Readers ignore a root that is older than the one they see.
-        if self.serving.position() == Some(root.state.position()) {
-            self.shared.oracle.published(self.node, &root);
+        self.serving.publish(served.clone());
+        // Readers ignore a state that is older than the one they see.
+        if self.serving.position() == Some(served.state.position()) {
+            self.shared.oracle.published(self.node, &served);
         }
     }
 

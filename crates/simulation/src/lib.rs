@@ -371,8 +371,8 @@ impl World {
             return self.history.violated("healing", format_args!("the newest state cannot be read after the faults ended"));
         };
         self.oracle.ended(&state);
-        let (at, root) = (state.position(), state.state_root());
-        let same = |voter: &Arc<Voter>| voter.local_state().is_some_and(|local| local.position() == at && local.state_root() == root);
+        let (at, served) = (state.position(), state.state_root());
+        let same = |voter: &Arc<Voter>| voter.local_state().is_some_and(|local| local.position() == at && local.state_root() == served);
         if !until(|| self.fleet.alive().iter().all(same), HEAL_MAX).await {
             let at = |voter: &Arc<Voter>| (voter.node, voter.local_state().map(|local| local.position()), voter.status());
             let all: Vec<_> = self.fleet.alive().iter().map(at).collect();

@@ -22,7 +22,7 @@ pub const SEEN: &[(Mutation, Broken, u64)] = &[
     (Mutation::TickUncommitted, Broken::Nothing, 1),
     (Mutation::ReceiptEarly, Broken::Nothing, 1),
     (Mutation::ChainUnchecked, Broken::InTheMiddle([Trick::DropsChangeSets; 3]), 1),
-    (Mutation::SealUnchecked, Broken::Nothing, 1),
+    (Mutation::StatementUnchecked, Broken::Nothing, 1),
     (Mutation::SignatureUnchecked, Broken::InTheMiddle([Trick::TurnsSignatures; 3]), 1),
     (Mutation::HalfShown, Broken::Nothing, 1),
     (Mutation::PublishedBeforeDurable, Broken::Nothing, 2),

@@ -61,7 +61,7 @@ impl Told for SubscribeDown {
     fn told(&self) -> String {
         match &self.message {
             Some(Down::Welcome(welcome)) => format!("welcome at {:?}", welcome.head.map(|at| at.revision)),
-            Some(Down::Batch(batch)) => format!("batch of {}, seal {}", batch.change_sets_encoded.len(), !batch.seal_encoded.is_empty()),
+            Some(Down::Batch(batch)) => format!("batch of {}, signed {}", batch.change_sets_encoded.len(), !batch.seal_encoded.is_empty()),
             Some(Down::Checkpoint(_)) => "checkpoint".to_owned(),
             Some(Down::SnapshotBegin(begin)) => {
                 format!("snapshot of {:?} from chunk {} of {}", begin.position.map(|at| at.revision), begin.first_chunk, begin.chunks)

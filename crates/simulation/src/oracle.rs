@@ -5,8 +5,8 @@
 //! - P3: An edge shows the voters' state at exactly one position, and its positions never go back. The oracle computes the state at each
 //!   position itself, from the change sets as they were first committed. Each of these states must also agree with what clients know of
 //!   their own writes: it shows all that was acknowledged up to its position, and nothing that was acknowledged at a later one.
-//! - P4: Each root that an edge shows has a seal over exactly this root. The signer is in the signer set in force, and the first set
-//!   vouches for it.
+//! - P4: Each state that an edge shows has a signed statement over exactly this state. The signer is in the signer set in force, and the
+//!   first set vouches for it.
 //! - P5 to P7: These are about the answers of lookups. See `lookups`.
 //! - P8: After any crash, an edge shows at once what it has acknowledged as durable. If it comes back with less, on an older disk or on
 //!   none, a voter that knows of the acknowledgement raises an alarm. No voter raises one at any other time. See `faults`.
@@ -24,7 +24,7 @@ use std::{
 
 use feed::{Anchor, VerifiedCheckpoint};
 use seams::mutation;
-use state::{ChangeSet, Propagated, Root, State, record::SecretRecord};
+use state::{ChangeSet, Propagated, ServedState, State, record::SecretRecord};
 use types::{NodeId, Position, SealedValue, SecretId, StoreId, UnixMillis, ValueId, Version};
 
 pub(super) use self::lookups::{Ask, Told};
@@ -115,8 +115,8 @@ struct Books {
     revoked_tokens: BTreeMap<[u8; 32], Duration>,
     /// The revoked edges, and when each revocation was acknowledged.
     revoked_edges: BTreeMap<NodeId, Duration>,
-    /// The signatures of seals that were verified.
-    seals: BTreeSet<[u8; 64]>,
+    /// The signatures of batches that were verified.
+    signatures: BTreeSet<[u8; 64]>,
     /// The anchor that edges trust at the beginning.
     anchor: Option<Anchor>,
     /// The time for which an edge serves without the voters.
@@ -206,7 +206,7 @@ impl Oracle {
             return self.history.violated(promise, format_args!("{who} stands at {at}, which was never committed"));
         };
         if known.chain_hash() != state.chain_hash() || known.state_root() != state.state_root() {
-            self.history.violated(promise, format_args!("{who} has another history or root at {at}"));
+            self.history.violated(promise, format_args!("{who} has another history or state root at {at}"));
         } else if !known.records().eq(state.records()) {
             self.history.violated(promise, format_args!("{who} has other records than the voter had at {at}"));
         }
@@ -341,12 +341,12 @@ impl Oracle {
         }
     }
 
-    /// Checks a root that an edge shows.
-    pub(super) fn published(&self, edge: NodeId, root: &Root) {
+    /// Checks a state that an edge shows.
+    pub(super) fn published(&self, edge: NodeId, served: &ServedState) {
         let mut books = lock(&self.books);
-        let at = root.state.position();
-        self.history.event(format_args!("edge {edge} shows {at} {}", root.state.state_root()));
-        self.history.count("roots shown");
+        let at = served.state.position();
+        self.history.event(format_args!("edge {edge} shows {at} {}", served.state.state_root()));
+        self.history.count("states shown");
         let shown = books.edges.entry(edge).or_default();
         if shown.published > Some(at) {
             self.history.violated("P3", format_args!("edge {edge} goes back from {:?} to {at}", shown.published));
@@ -357,22 +357,24 @@ impl Oracle {
         shown.published = Some(at);
         (shown.fresh, shown.lost) = (false, false);
         let who = format!("edge {edge}");
-        self.is_known(&books, "P3", &who, &root.state);
-        self.is_sealed(&mut books, edge, root);
+        self.is_known(&books, "P3", &who, &served.state);
+        self.check_signature(&mut books, edge, served);
     }
 
-    fn is_sealed(&self, books: &mut Books, edge: NodeId, root: &Root) {
-        if root.seal.statement != root.state.seal_statement(CLUSTER) {
-            let at = root.state.position();
-            return self.history.violated("P4", format_args!("edge {edge} shows {at}, and its seal is over {:?}", root.seal.statement));
+    fn check_signature(&self, books: &mut Books, edge: NodeId, served: &ServedState) {
+        if served.signed.statement != served.state.batch_statement(CLUSTER) {
+            let at = served.state.position();
+            return self
+                .history
+                .violated("P4", format_args!("edge {edge} shows {at}, and its signature is over {:?}", served.signed.statement));
         }
-        if !books.seals.insert(root.seal.signature) {
+        if !books.signatures.insert(served.signed.signature) {
             return;
         }
         let anchor = books.anchor;
-        let verified = mutation::without(|| feed::verify_signed(&root.state, CLUSTER, anchor, "seal", &root.seal));
+        let verified = mutation::without(|| feed::verify_signed(&served.state, CLUSTER, anchor, "batch", &served.signed));
         if let Err(fault) = verified {
-            self.history.violated("P4", format_args!("edge {edge} shows {} under a bad seal: {fault}", root.state.position()));
+            self.history.violated("P4", format_args!("edge {edge} shows {} under a bad signature: {fault}", served.state.position()));
         }
     }
 

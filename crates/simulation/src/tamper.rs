@@ -15,7 +15,7 @@ pub enum Trick {
     RepeatsBatches,
     /// Flips a bit of a change set.
     TurnsBits,
-    /// Flips a bit in the signature of a seal.
+    /// Flips a bit in the signature of a batch.
     TurnsSignatures,
     /// Sends the previous checkpoint once more, after the next one.
     RepeatsCheckpoints,
@@ -51,7 +51,7 @@ impl Trick {
     }
 }
 
-/// The length of a signature, which stands at the end of an encoded seal.
+/// The length of a signature, which stands at the end of an encoded signed statement.
 const SIGNATURE: usize = 64;
 
 /// Creates somebody on the way to an edge who tampers with a part of the messages.

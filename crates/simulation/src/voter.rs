@@ -153,7 +153,7 @@ impl Voter {
         }
     }
 
-    /// Returns the key with which it signs seals.
+    /// Returns the key with which it signs batches.
     pub(super) fn signing_key(&self) -> SigningKey {
         SigningKey::generate(&SimEntropy::new(self.key_seed))
     }
@@ -179,7 +179,7 @@ impl Voter {
         let acks = Acks::new(AcksOptions::default(), clock.clone());
         let parts = PublisherParts { clock: clock.clone(), offload: Arc::new(Inline), handover: Arc::new(NoHandover), acks: acks.clone() };
         let mut options = PublisherOptions::new(CLUSTER, self.node);
-        options.window = WindowLimits { sets_max: self.sizes.window_sets, mark_every: 16, ..WindowLimits::default() };
+        options.window = WindowLimits { sets_max: self.sizes.window_sets, chain_point_every: 16, ..WindowLimits::default() };
         (options.batch_bytes_max, options.chunk_bytes) = (self.sizes.batch_bytes, self.sizes.chunk_bytes);
         let publisher = Publisher::new(options, self.signing_key(), parts, &State::empty());
         let started = self.consensus(&process, publisher.clone(), clock.clone()).await;

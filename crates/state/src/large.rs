@@ -1,15 +1,15 @@
 //! The content of a record: its bytes in memory, or a reference to where they are stored.
 //!
-//! An edge holds many values, but is asked for few of them. So it gives its state a place for [`LargeValues`]. For each sealed
-//! value above the place's bound, the state then holds only a [`LargeValue`], with the length and the hash of the record. The
+//! An edge holds many values, but is asked for few of them. So it gives its state a backend for [`LargeValues`]. For each sealed
+//! value above the backend's bound, the state then holds only a [`LargeValue`], with the length and the hash of the record. The
 //! hash finds the bytes and proves that they are the right ones. The state root covers the same hash in both cases, so it does
 //! not depend on where the bytes are.
 //!
 //! **Invariants**
 //! 1. [`LargeValue::read`] returns bytes with the hash that the state root covers, or an error. It never returns another value.
-//! 2. A [`LargeValue`] can be read as long as it exists. Its place may delete the bytes only after the last handle to them was dropped.
+//! 2. A [`LargeValue`] can be read as long as it exists. Its backend may delete the bytes only after the last handle to them was dropped.
 //!
-//! **Left out**: This module knows no disks. The crates that do implement the place.
+//! **Left out**: This module knows no disks. The crates that do implement the backend.
 
 use std::{fmt, sync::Arc};
 
@@ -21,7 +21,7 @@ use crate::{Key, Keyspace, propagated::leaf};
 /// Sealed values with more bytes than this are usually kept outside memory. Reading one from disk costs little compared to decrypting it.
 pub const LARGE_VALUE_BYTES: usize = 2048;
 
-/// The memory that a value outside memory counts as: its handle, the place's entry for it, and the reference in the map.
+/// The memory that a value outside memory counts as: its handle, the backend's entry for it, and the reference in the map.
 pub const LARGE_VALUE_WEIGHT: u64 = 256;
 
 /// Stores the bytes of large values. Every method but [`LargeValues::keep`] may block for a disk.
@@ -43,7 +43,7 @@ pub trait LargeValues: Send + Sync {
     fn released(&self, leaf: &Hash);
 }
 
-/// The reason why a large value cannot be read now. The value is not lost, because the owner of the state rebuilds the place.
+/// The reason why a large value cannot be read now. The value is not lost, because the owner of the state rebuilds the backend.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct Unreadable {
@@ -55,13 +55,13 @@ pub struct Unreadable {
 pub struct LargeValue {
     leaf: Hash,
     len: u32,
-    place: Arc<dyn LargeValues>,
+    backend: Arc<dyn LargeValues>,
 }
 
 impl LargeValue {
-    /// Creates a handle to `len` bytes that `place` stores. Only the place itself calls this.
-    pub fn new(place: Arc<dyn LargeValues>, leaf: Hash, len: u32) -> Arc<Self> {
-        Arc::new(Self { leaf, len, place })
+    /// Creates a handle to `len` bytes that `backend` stores. Only the backend itself calls this.
+    pub fn new(backend: Arc<dyn LargeValues>, leaf: Hash, len: u32) -> Arc<Self> {
+        Arc::new(Self { leaf, len, backend })
     }
 
     /// The hash of the key and the bytes, which the state root covers.
@@ -82,18 +82,18 @@ impl LargeValue {
     /// # Errors
     /// [`Unreadable`], also if the bytes are not those that were stored.
     pub fn read(&self, key: &Key) -> Result<Bytes, Unreadable> {
-        let bytes = self.place.read(&self.leaf)?;
+        let bytes = self.backend.read(&self.leaf)?;
         if bytes.len() == self.len as usize && leaf(key, &bytes) == self.leaf {
             return Ok(bytes);
         }
-        self.place.damaged(&self.leaf);
+        self.backend.damaged(&self.leaf);
         Err(Unreadable { detail: "the stored value is damaged: its bytes have changed".to_owned() })
     }
 }
 
 impl Drop for LargeValue {
     fn drop(&mut self) {
-        self.place.released(&self.leaf);
+        self.backend.released(&self.leaf);
     }
 }
 
@@ -123,10 +123,10 @@ pub enum Content {
 }
 
 impl Content {
-    /// Wraps the bytes of the record under `key`. If it is a sealed value above the bound of `place`, it is stored there.
-    pub fn new(key: &Key, bytes: Bytes, place: Option<&Arc<dyn LargeValues>>) -> Self {
-        match place.filter(|place| is_large(key, bytes.len(), place.bound())) {
-            Some(place) => Self::Large(Arc::clone(place).keep(leaf(key, &bytes), bytes)),
+    /// Wraps the bytes of the record under `key`. If it is a sealed value above the bound of `backend`, it is stored there.
+    pub fn new(key: &Key, bytes: Bytes, backend: Option<&Arc<dyn LargeValues>>) -> Self {
+        match backend.filter(|backend| is_large(key, bytes.len(), backend.bound())) {
+            Some(backend) => Self::Large(Arc::clone(backend).keep(leaf(key, &bytes), bytes)),
             None => Self::Inline(bytes),
         }
     }
@@ -183,7 +183,7 @@ impl PartialEq for Content {
             (Self::Inline(one), Self::Inline(other)) => one == other,
             (Self::Large(one), Self::Large(other)) => one.leaf == other.leaf,
             (Self::Inline(bytes), Self::Large(large)) | (Self::Large(large), Self::Inline(bytes)) => {
-                large.place.read(&large.leaf).is_ok_and(|read| read == bytes)
+                large.backend.read(&large.leaf).is_ok_and(|read| read == bytes)
             }
         }
     }

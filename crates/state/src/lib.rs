@@ -5,11 +5,11 @@
 //! [`ChangeSet`], which tells edges what has changed, and an [`AuditEntry`].
 //!
 //! Edges hold only some of the records, the [`Propagated`] state. Hashes chain its change sets, and the state root is a hash over
-//! all its records. A signed [`SealStatement`] covers both.
+//! all its records. A signed [`BatchStatement`] covers both.
 //!
 //! **Invariants**
 //! 1. The crate is pure: it has no I/O, clock, randomness, unordered maps or logging. So the same log gives the same state,
-//!    hashes and roots on every node.
+//!    hashes and state roots on every node.
 //! 2. Hashes cover the bytes as they are stored, with a label and length prefixes. Nothing is encoded again to be hashed.
 //! 3. A command takes effect as a whole or not at all. A refused command changes only bookkeeping: log time, the audit head, the
 //!    remembered answer, and expired records that are removed.
@@ -62,13 +62,13 @@ pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKi
 pub use large::{Content, LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
-    BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, Root, StateLoader, bucket_hash, bucket_of, leaf as record_hash,
-    root_of_buckets,
+    BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, ServedState, StateLoader, bucket_hash, bucket_of, leaf as record_hash,
+    state_root_of_buckets,
 };
 pub use reads::{Read, trace_reads};
 pub use reply::{Refusal, RefusalKind, Reply, ReplyBody};
 pub use state::{Applied, DeletedStore, DeletionPreview, LoadError, Operator, Page, SealingDek, State, Write, read_all_pages};
-pub use statement::{AccessStatement, CheckpointStatement, RevocationStatement, SealStatement, Signed, Statement, StatementError};
+pub use statement::{AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError};
 
 use types::FeatureLevel;
 

@@ -9,7 +9,7 @@
 //! 2. A change set is accepted as a whole or refused as a whole.
 //! 3. Readers treat records that are marked as deleting as gone.
 //!
-//! Edges give their state a place for [`LargeValues`]. It then holds only references to sealed values above a bound (see
+//! Edges give their state a backend for [`LargeValues`]. It then holds only references to sealed values above a bound (see
 //! `large.rs`). Control nodes hold everything in memory, because `apply` must not read a disk. Quotas limit how much that is.
 //!
 //! **Concurrency**: A clone is cheap, because it shares all records with the original.
@@ -25,12 +25,12 @@ use bytes::Bytes;
 use types::{ChainId, Generation, Hash, Position, UnixMillis};
 
 pub use accept::ChainError;
-pub use buckets::{BUCKETS, bucket_hash, bucket_of, leaf, root_of_buckets};
+pub use buckets::{BUCKETS, bucket_hash, bucket_of, leaf, state_root_of_buckets};
 pub use changed::Basis;
 pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content};
 
-use crate::{ChangeSet, Content, Key, LargeValues, Prefix, SealStatement, Signed, map::Records};
+use crate::{BatchStatement, ChangeSet, Content, Key, LargeValues, Prefix, Signed, map::Records};
 
 /// The end of a chain of change sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,8 +57,8 @@ pub struct Propagated {
     buckets: buckets::Buckets,
     changed: changed::ChangeTracker,
     head: ChainHead,
-    /// The place for large values; `None` if all values are in memory.
-    place: Option<Arc<dyn LargeValues>>,
+    /// The backend for large values; `None` if all values are in memory.
+    backend: Option<Arc<dyn LargeValues>>,
 }
 
 /// A state that is being loaded from a snapshot or a table.
@@ -67,11 +67,11 @@ pub struct StateLoader {
     portion: Vec<(Key, Option<Content>)>,
 }
 
-/// The state that an edge serves, with the verified seal that covers it.
+/// The state that an edge serves, with the verified signature that covers it.
 #[derive(Clone, Debug)]
-pub struct Root {
+pub struct ServedState {
     pub state: Propagated,
-    pub seal: Signed<SealStatement>,
+    pub signed: Signed<BatchStatement>,
 }
 
 impl Propagated {
@@ -80,13 +80,13 @@ impl Propagated {
         Self::default()
     }
 
-    /// Like [`Propagated::empty`], but large values are stored in `place`.
-    pub fn empty_with(place: Arc<dyn LargeValues>) -> Self {
-        Self { place: Some(place), ..Self::empty() }
+    /// Like [`Propagated::empty`], but large values are stored in `backend`.
+    pub fn empty_with(backend: Arc<dyn LargeValues>) -> Self {
+        Self { backend: Some(backend), ..Self::empty() }
     }
 
     /// Builds the state at `head` from the records of a snapshot or a table, in any order. The caller must compare its
-    /// [`Propagated::state_root`] with a verified seal. Only that shows that no record is missing or changed.
+    /// [`Propagated::state_root`] with a verified signature. Only that shows that no record is missing or changed.
     pub fn from_records<C: Into<Content>>(head: ChainHead, records: impl IntoIterator<Item = (Key, C)>) -> Self {
         let mut loading = Self::empty().load();
         for (key, content) in records {
@@ -95,22 +95,22 @@ impl Propagated {
         loading.finish(head)
     }
 
-    /// An empty state with the same place for large values.
+    /// An empty state with the same backend for large values.
     pub fn emptied(&self) -> Self {
-        Self { place: self.place.clone(), ..Self::empty() }
+        Self { backend: self.backend.clone(), ..Self::empty() }
     }
 
     /// Wraps the bytes of a record in the way in which this state holds them.
     pub fn content(&self, key: &Key, bytes: Bytes) -> Content {
-        Content::new(key, bytes, self.place.as_ref())
+        Content::new(key, bytes, self.backend.as_ref())
     }
 
     /// The size of the largest value that this state holds in memory.
     pub fn inline_max(&self) -> usize {
-        self.place.as_ref().map_or(usize::MAX, |place| place.bound())
+        self.backend.as_ref().map_or(usize::MAX, |backend| backend.bound())
     }
 
-    /// Like [`Propagated::from_records`], but takes one record at a time, and stores large values in the place of this state. This
+    /// Like [`Propagated::from_records`], but takes one record at a time, and stores large values in the backend of this state. This
     /// state must be empty.
     pub fn load(self) -> StateLoader {
         StateLoader { state: self, portion: Vec::new() }
@@ -136,7 +136,7 @@ impl Propagated {
     /// The root of the Merkle tree over all records. If records have changed since the last [`Propagated::update_hashes`], this has to
     /// compute hashes.
     pub fn state_root(&self) -> Hash {
-        self.buckets.root()
+        self.buckets.state_root()
     }
 
     /// Computes the hashes that are due. Call this before others get the state: otherwise each clone has to compute them again.
@@ -188,14 +188,14 @@ impl Propagated {
         self.buckets.keys(range).filter_map(|key| self.records.get(key).map(|value| (key, value)))
     }
 
-    /// The hashes of all buckets, in order. [`root_of_buckets`] computes the state root from them.
+    /// The hashes of all buckets, in order. [`state_root_of_buckets`] computes the state root from them.
     pub fn bucket_hashes(&self) -> Vec<Hash> {
         self.buckets.hashes()
     }
 
-    /// The statement that a seal of this state signs.
-    pub fn seal_statement(&self, cluster: types::ClusterId) -> SealStatement {
-        SealStatement {
+    /// The statement that a control node signs for a batch that ends in this state.
+    pub fn batch_statement(&self, cluster: types::ClusterId) -> BatchStatement {
+        BatchStatement {
             cluster,
             chain: self.head.chain,
             position: self.head.position,
@@ -210,10 +210,10 @@ impl Propagated {
 
     /// Applies a change set that was checked, or that `apply` has just made.
     pub(crate) fn advance(&mut self, set: &ChangeSet) {
-        let place = self.place.as_ref();
+        let backend = self.backend.as_ref();
         let mut changes = Vec::with_capacity(set.changes.len());
         for change in &set.changes {
-            let content = match change.value.clone().map(|value| Content::new(&change.key, value, place)) {
+            let content = match change.value.clone().map(|value| Content::new(&change.key, value, backend)) {
                 // Small records share the bytes of the change set. Copy them, or each of them would keep the whole set in memory.
                 Some(Content::Inline(bytes)) => Some(Content::Inline(Bytes::copy_from_slice(&bytes))),
                 other => other,
@@ -240,7 +240,7 @@ impl StateLoader {
 
     pub fn put(&mut self, key: Key, content: Content) {
         let content = match content {
-            Content::Inline(bytes) => Content::new(&key, bytes, self.state.place.as_ref()),
+            Content::Inline(bytes) => Content::new(&key, bytes, self.state.backend.as_ref()),
             large @ Content::Large(_) => large,
         };
         self.portion.push((key, Some(content)));

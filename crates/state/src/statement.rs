@@ -6,9 +6,9 @@
 //! ```text
 //! offset  bytes  content of an encoded signed statement; numbers are big-endian
 //! 0       1      format: 1
-//! 1       1      type: 1 seal, 2 checkpoint, 5 archive, 6 access, 7 revocation (3 is reserved; 4 is in `generation.rs`)
+//! 1       1      type: 1 batch, 2 checkpoint, 5 archive, 6 access, 7 revocation (3 is reserved; 4 is in `generation.rs`)
 //! 2       n      fields: cluster 16, chain 4, generation 4, revision 8, hash 32, and then
-//!                seal: state root 32; checkpoint: state root 32, time 8;
+//!                batch: state root 32; checkpoint: state root 32, time 8;
 //!                archive: state root 32, header 32
 //!                revocation: cluster 16 and node 8, nothing else
 //! 2+n     8      signer's node id
@@ -93,19 +93,19 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// States the hash of the chain at a position, and the root of the propagated state there. This covers every change set up to the position.
+/// States the hash of the chain at a position, and the state root there. This covers every change set up to the position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SealStatement {
+pub struct BatchStatement {
     pub cluster: ClusterId,
     pub chain: ChainId,
     pub position: Position,
     /// The hash of the change set at that position.
     pub chain_hash: Hash,
-    /// The root of the propagated state there.
+    /// The state root there.
     pub state_root: Hash,
 }
 
-impl Statement for SealStatement {
+impl Statement for BatchStatement {
     const LABEL: &'static str = "cinnabar seal v1";
     const TYPE: u8 = 1;
 
@@ -129,8 +129,8 @@ impl Statement for SealStatement {
     }
 }
 
-/// A seal with a time: it states that the state was still this one at that log time. Only checkpoints show how old a copy is, and
-/// renew leases.
+/// A batch statement with a time: it states that the state was still this one at that log time. Only checkpoints show how old a copy is,
+/// and renew leases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CheckpointStatement {
     pub cluster: ClusterId,
@@ -138,7 +138,7 @@ pub struct CheckpointStatement {
     pub position: Position,
     /// The hash of the change set at that position.
     pub chain_hash: Hash,
-    /// The root of the propagated state there.
+    /// The state root there.
     pub state_root: Hash,
     /// Log time, as a tick has moved it.
     pub time: UnixMillis,
@@ -146,8 +146,8 @@ pub struct CheckpointStatement {
 
 impl CheckpointStatement {
     /// The same statement without the time.
-    pub const fn seal(&self) -> SealStatement {
-        SealStatement {
+    pub const fn batch(&self) -> BatchStatement {
+        BatchStatement {
             cluster: self.cluster,
             chain: self.chain,
             position: self.position,
@@ -162,12 +162,12 @@ impl Statement for CheckpointStatement {
     const TYPE: u8 = 2;
 
     fn fields(&self, field: &mut dyn FnMut(&[u8])) {
-        self.seal().fields(field);
+        self.batch().fields(field);
         field(&self.time.get().to_be_bytes());
     }
 
     fn read(fields: &mut Fields<'_>) -> Option<Self> {
-        let SealStatement { cluster, chain, position, chain_hash, state_root } = SealStatement::read(fields)?;
+        let BatchStatement { cluster, chain, position, chain_hash, state_root } = BatchStatement::read(fields)?;
         Some(Self { cluster, chain, position, chain_hash, state_root, time: UnixMillis::new(fields.u64()?) })
     }
 }
@@ -180,7 +180,7 @@ pub struct ArchiveStatement {
     pub position: Position,
     /// The hash of the change set at that position.
     pub chain_hash: Hash,
-    /// The root of the propagated state there.
+    /// The state root there.
     pub state_root: Hash,
     /// SHA-256 of the archive's header, which holds the hash of all its records.
     pub header: Hash,
@@ -192,12 +192,12 @@ impl Statement for ArchiveStatement {
 
     fn fields(&self, field: &mut dyn FnMut(&[u8])) {
         let Self { cluster, chain, position, chain_hash, state_root, header } = *self;
-        SealStatement { cluster, chain, position, chain_hash, state_root }.fields(field);
+        BatchStatement { cluster, chain, position, chain_hash, state_root }.fields(field);
         field(header.as_bytes());
     }
 
     fn read(fields: &mut Fields<'_>) -> Option<Self> {
-        let SealStatement { cluster, chain, position, chain_hash, state_root } = SealStatement::read(fields)?;
+        let BatchStatement { cluster, chain, position, chain_hash, state_root } = BatchStatement::read(fields)?;
         Some(Self { cluster, chain, position, chain_hash, state_root, header: Hash::from_bytes(fields.take()?) })
     }
 }
@@ -334,8 +334,8 @@ impl<T: fmt::Debug> fmt::Debug for Signed<T> {
 mod tests {
     use super::*;
 
-    fn seal() -> SealStatement {
-        SealStatement {
+    fn batch() -> BatchStatement {
+        BatchStatement {
             cluster: ClusterId::from_bytes([1; 16]),
             chain: ChainId::new(0),
             position: Position::new(Generation::new(2), Revision::new(3)),
@@ -345,7 +345,7 @@ mod tests {
     }
 
     fn checkpoint() -> CheckpointStatement {
-        let SealStatement { cluster, chain, position, chain_hash, state_root } = seal();
+        let BatchStatement { cluster, chain, position, chain_hash, state_root } = batch();
         CheckpointStatement { cluster, chain, position, chain_hash, state_root, time: UnixMillis::new(6) }
     }
 
@@ -355,42 +355,42 @@ mod tests {
 
     #[test]
     fn signed_round_trips_at_its_stated_length() {
-        assert_eq!(Signed::decode(&signed(seal()).encode()), Ok(signed(seal())));
+        assert_eq!(Signed::decode(&signed(batch()).encode()), Ok(signed(batch())));
         assert_eq!(Signed::decode(&signed(checkpoint()).encode()), Ok(signed(checkpoint())));
-        assert_eq!(signed(seal()).encode().len(), 2 + 96 + 76);
+        assert_eq!(signed(batch()).encode().len(), 2 + 96 + 76);
         assert_eq!(signed(checkpoint()).encode().len(), 2 + 104 + 76);
     }
 
     #[test]
     fn signed_of_another_type_or_length_refused() {
-        let bytes = signed(seal()).encode();
+        let bytes = signed(batch()).encode();
         assert_eq!(Signed::<CheckpointStatement>::decode(&bytes), Err(StatementError::Type { got: 1, expected: 2 }));
         for length in 0..bytes.len() {
-            assert_eq!(Signed::<SealStatement>::decode(&bytes[..length]), Err(StatementError::Length { bytes: length }), "{length}");
+            assert_eq!(Signed::<BatchStatement>::decode(&bytes[..length]), Err(StatementError::Length { bytes: length }), "{length}");
         }
         let mut long = bytes.to_vec();
         long.push(0);
-        assert!(Signed::<SealStatement>::decode(&long).is_err());
+        assert!(Signed::<BatchStatement>::decode(&long).is_err());
         long[0] = 2;
-        assert_eq!(Signed::<SealStatement>::decode(&long), Err(StatementError::Newer { got: 2 }));
+        assert_eq!(Signed::<BatchStatement>::decode(&long), Err(StatementError::Newer { got: 2 }));
     }
 
     #[test]
     fn signing_bytes_differ_by_label_and_every_field() {
-        let base = seal().signing_bytes();
+        let base = batch().signing_bytes();
         assert!(base.starts_with(b"\0\0\0\x10cinnabar seal v1\0\0\0\x10"));
         let others = [
-            SealStatement { cluster: ClusterId::from_bytes([2; 16]), ..seal() },
-            SealStatement { chain: ChainId::new(1), ..seal() },
-            SealStatement { position: Position::new(Generation::new(3), Revision::new(3)), ..seal() },
-            SealStatement { position: Position::new(Generation::new(2), Revision::new(4)), ..seal() },
-            SealStatement { chain_hash: Hash::from_bytes([6; 32]), ..seal() },
-            SealStatement { state_root: Hash::from_bytes([6; 32]), ..seal() },
+            BatchStatement { cluster: ClusterId::from_bytes([2; 16]), ..batch() },
+            BatchStatement { chain: ChainId::new(1), ..batch() },
+            BatchStatement { position: Position::new(Generation::new(3), Revision::new(3)), ..batch() },
+            BatchStatement { position: Position::new(Generation::new(2), Revision::new(4)), ..batch() },
+            BatchStatement { chain_hash: Hash::from_bytes([6; 32]), ..batch() },
+            BatchStatement { state_root: Hash::from_bytes([6; 32]), ..batch() },
         ];
         for other in others {
             assert_ne!(other.signing_bytes(), base, "{other:?}");
         }
         assert!(!checkpoint().signing_bytes().starts_with(&base));
-        assert_eq!(checkpoint().seal(), seal());
+        assert_eq!(checkpoint().batch(), batch());
     }
 }

@@ -38,7 +38,7 @@
 //! 5  carry:    next index 8, first index 8, length 2, note; the first record of each segment, then the slots
 //! ```
 //!
-//! `marks`: two places of 4,096 bytes, at 0 and 4,096. The valid one with the higher sequence counts.
+//! `marks`: two pages of 4,096 bytes, at 0 and 4,096. The valid one with the higher sequence counts.
 //! ```text
 //! 0      4    "CNBM"
 //! 4      4    format, 1
@@ -48,7 +48,7 @@
 //! 32     4    mark: chain there
 //! 36          vote, then committed: sequence 8 (0: none), length 2, bytes
 //! ...         zeros
-//! 4092   4    CRC of place number (8) and bytes 0 to 4092 (here in every later format too)
+//! 4092   4    CRC of page number (8) and bytes 0 to 4092 (here in every later format too)
 //! ```
 //! `%016x.new` and `marks.new` are unfinished files. They are removed when the log is opened.
 //!

@@ -68,9 +68,9 @@ pub enum Mutation {
     ReceiptEarly,
     /// An edge checks neither that a change set continues the chain nor that the result has the signed hashes.
     ChainUnchecked,
-    /// An edge applies change sets as they arrive, before the seal that covers them.
-    SealUnchecked,
-    /// An edge does not verify the signature of a seal or a checkpoint.
+    /// An edge applies change sets as they arrive, before the signature that covers them.
+    StatementUnchecked,
+    /// An edge does not verify the signature of a batch or a checkpoint.
     SignatureUnchecked,
     /// An edge shows half of a change set before the rest.
     HalfShown,
@@ -128,7 +128,7 @@ impl Mutation {
         Self::RefusalUnnoted,
         Self::ReceiptEarly,
         Self::ChainUnchecked,
-        Self::SealUnchecked,
+        Self::StatementUnchecked,
         Self::SignatureUnchecked,
         Self::HalfShown,
         Self::PublishedBeforeDurable,

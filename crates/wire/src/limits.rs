@@ -9,7 +9,7 @@ pub const GET_MANY_MAX: usize = 256;
 /// The largest reply of a lookup: [`GET_MANY_MAX`] values of the greatest length, and the fields beside each.
 pub const LOOKUP_REPLY_BYTES_MAX: usize = GET_MANY_MAX * (types::VALUE_BYTES_MAX + 1024);
 
-/// The largest message of the feed. It holds a batch, which may be one change set of 8 MiB, and its seal.
+/// The largest message of the feed. It holds a batch, which may be one change set of 8 MiB, and its signed statement.
 pub const FEED_MESSAGE_BYTES_MAX: usize = 12 << 20;
 
 /// The number of entries in one reply of a list when the caller asks for no number.

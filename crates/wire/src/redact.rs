@@ -51,25 +51,25 @@ mod tests {
     use super::*;
     use crate::{DESCRIPTORS, carriers::CARRIERS};
 
-    const MARK: &str = "canary-7f3a";
+    const CANARY: &str = "canary-7f3a";
 
-    /// Tells if a log line with this message would show the mark, as text or as the numbers of its bytes.
+    /// Tells if a log line with this message would show the canary, as text or as the numbers of its bytes.
     fn shows(message: &impl Debug) -> bool {
-        [format!("{message:?}"), format!("{message:#?}")].iter().any(|text| text.contains(MARK) || text.contains("99, 97, 110"))
+        [format!("{message:?}"), format!("{message:#?}")].iter().any(|text| text.contains(CANARY) || text.contains("99, 97, 110"))
     }
 
     #[test]
     fn debug_of_a_carrier_shows_a_length_and_no_content() {
-        let value = || MARK.as_bytes().to_vec();
+        let value = || CANARY.as_bytes().to_vec();
         let new = v1::NewSecret { name: "A".into(), value: value(), ..Default::default() };
         assert!(format!("{new:?}").contains("<11 bytes>"));
         assert!(!shows(&new));
         assert!(!shows(&v1::CreateSecretsRequest { secrets: vec![new], ..Default::default() }));
         assert!(!shows(&v1::NewValue { value: value(), ..Default::default() }));
         assert!(!shows(&v1::SetValueRequest { value: value(), ..Default::default() }));
-        assert!(!shows(&v1::ConsumerTokenReply { token: MARK.into(), ..Default::default() }));
-        assert!(!shows(&v1::JoinTokenReply { token: MARK.into(), ..Default::default() }));
-        assert!(!shows(&v1::TokenReply { token: MARK.into(), ..Default::default() }));
+        assert!(!shows(&v1::ConsumerTokenReply { token: CANARY.into(), ..Default::default() }));
+        assert!(!shows(&v1::JoinTokenReply { token: CANARY.into(), ..Default::default() }));
+        assert!(!shows(&v1::TokenReply { token: CANARY.into(), ..Default::default() }));
         assert!(!shows(&v1::worker_binding::Target::OwnValue(v1::WorkerValue { value: value() })));
         let found = v1::Found { value: value(), ..Default::default() };
         assert!(!shows(&found));
@@ -87,8 +87,8 @@ mod tests {
             for message in &file.message_type {
                 let name = format!("{}.{}", file.package(), message.name());
                 let secret = message.field.iter().any(|field| {
-                    // These messages have public bytes: a saved snapshot is sealed, a certificate is public, an audit entry has only ids and
-                    // names, and a module is code.
+                    // These messages have public bytes: a saved snapshot is sealed, a certificate is public, an audit entry has only ids
+                    // and names, and a module is code.
                     let open = ["SaveSnapshotReply", "Authority", "AuditEntry", "WorkerModule"].contains(&message.name());
                     let public_bytes = field.r#type() == Type::Bytes && file.package() == "cinnabar.v1" && !open;
                     // The token of a page marks a place in a list, and is no secret.

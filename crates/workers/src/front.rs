@@ -62,8 +62,8 @@ const STEP: u32 = 6_181;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 type Body = BoxBody<Bytes, hyper::Error>;
-/// A connection's place among `limits.connections_max`.
-type Place = Arc<OwnedSemaphorePermit>;
+/// A connection's permit among `limits.connections_max`.
+type Permit = Arc<OwnedSemaphorePermit>;
 
 /// Says where requests go.
 pub(crate) struct Table {
@@ -98,13 +98,13 @@ impl Front {
 
     /// Serves until `cancel` is cancelled, then lets open requests end.
     pub(crate) async fn serve(self: Arc<Self>, listener: TcpListener, cancel: CancellationToken) {
-        let places = Arc::new(Semaphore::new(self.limits.connections_max as usize));
+        let permits = Arc::new(Semaphore::new(self.limits.connections_max as usize));
         let mut is_failing = false;
-        while let Some(Ok(place)) = cancel.run_until_cancelled(places.clone().acquire_owned()).await {
+        while let Some(Ok(permit)) = cancel.run_until_cancelled(permits.clone().acquire_owned()).await {
             match cancel.run_until_cancelled(listener.accept()).await {
                 Some(Ok((stream, from))) => {
                     is_failing = false;
-                    tokio::spawn(self.clone().serve_connection(stream, from, Arc::new(place), cancel.clone()));
+                    tokio::spawn(self.clone().serve_connection(stream, from, Arc::new(permit), cancel.clone()));
                 }
                 Some(Err(error)) => {
                     // Too many open files, or a caller who is gone already: the next one may fare better.
@@ -117,15 +117,15 @@ impl Front {
             }
         }
         drop(listener);
-        timeout(&*self.clock, DRAIN, places.acquire_many(self.limits.connections_max)).await;
+        timeout(&*self.clock, DRAIN, permits.acquire_many(self.limits.connections_max)).await;
     }
 
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream, from: SocketAddr, place: Place, cancel: CancellationToken) {
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream, from: SocketAddr, permit: Permit, cancel: CancellationToken) {
         let service = service_fn(move |request: Request<Incoming>| {
-            let (front, place) = (self.clone(), place.clone());
+            let (front, permit) = (self.clone(), permit.clone());
             async move {
                 let request = request.map(|body| Upload::new(body, front.clock.clone()));
-                Ok::<_, std::convert::Infallible>(front.answer(from, request, place).await.unwrap_or_else(Refusal::into_response))
+                Ok::<_, std::convert::Infallible>(front.answer(from, request, permit).await.unwrap_or_else(Refusal::into_response))
             }
         });
         // With a timer, hyper closes a connection that has sent no complete head for 30 s.
@@ -138,7 +138,7 @@ impl Front {
         let _ = connection.await;
     }
 
-    async fn answer(&self, from: SocketAddr, mut request: Request<Upload>, place: Place) -> Result<Response<Body>, Refusal> {
+    async fn answer(&self, from: SocketAddr, mut request: Request<Upload>, permit: Permit) -> Result<Response<Body>, Refusal> {
         let address = Address::read(&request).ok_or_else(|| Refusal::new(StatusCode::BAD_REQUEST, "the request needs one valid host"))?;
         let target = self.wait_for_target(&address, request.headers()).await?;
         // The caller may ask for another protocol, such as WebSocket.
@@ -151,7 +151,7 @@ impl Front {
             Refusal::new(StatusCode::BAD_GATEWAY, "the worker did not answer: the log of `cinnabar worker run` says if it crashed or hung")
         })?;
         match upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
-            Some(caller) => drop(tokio::spawn(join_connections(caller, hyper::upgrade::on(&mut response), (target.clone(), place)))),
+            Some(caller) => drop(tokio::spawn(join_connections(caller, hyper::upgrade::on(&mut response), (target.clone(), permit)))),
             None => rewrite::remove_hop_headers(response.headers_mut()),
         }
         response.headers_mut().insert(ANSWERED_BY, target.version().clone());
@@ -208,7 +208,7 @@ fn read_override(headers: &HeaderMap, worker: &str) -> Option<String> {
 }
 
 /// Copies in both directions until the connections close.
-async fn join_connections(caller: OnUpgrade, worker: OnUpgrade, _held: (Target, Place)) {
+async fn join_connections(caller: OnUpgrade, worker: OnUpgrade, _held: (Target, Permit)) {
     if let (Ok(caller), Ok(worker)) = futures::join!(caller, worker) {
         let _ = tokio::io::copy_bidirectional(&mut TokioIo::new(caller), &mut TokioIo::new(worker)).await;
     }

@@ -9,7 +9,7 @@ const LINE_BYTES_MAX: usize = 2 << 20;
 /// Reads the log of one `workerd`.
 pub(crate) struct Logs {
     /// The prefix of lines from our log worker. It is random, so that scripts cannot forge such lines.
-    pub(crate) mark: String,
+    pub(crate) log_prefix: String,
     /// The worker whose process this is.
     pub(crate) worker: String,
     /// The setting `workerd.network`. `workerd` complains about connections that it forbids, but cannot know the setting's name.
@@ -89,7 +89,7 @@ impl Logs {
     fn read(&self, line: &str) -> LogLine {
         let Ok(read) = serde_json::from_str::<Line>(line) else { return read_runtime_message(line) };
         let message = read.message.unwrap_or_default();
-        match message.strip_prefix(&self.mark).map(serde_json::from_str) {
+        match message.strip_prefix(&self.log_prefix).map(serde_json::from_str) {
             Some(Ok(line)) => LogLine::Worker(line),
             _ if read.event.as_deref() == Some("listen") => LogLine::Listens,
             _ if read.source.is_some() => read_runtime_message(&message),
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     fn logs() -> Logs {
-        Logs { mark: "mark-1 ".to_owned(), worker: String::new(), network: String::new() }
+        Logs { log_prefix: "mark-1 ".to_owned(), worker: String::new(), network: String::new() }
     }
 
     #[test]

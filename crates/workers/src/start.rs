@@ -92,12 +92,13 @@ impl Starter {
 
     async fn start_process(&self, program: &Arc<Program>, of_main: &Arc<Contents>) -> Result<Process, StartError> {
         let folder = tempfile::Builder::new().prefix("w").tempdir_in(&self.folder).map_err(StartError::Prepare)?;
-        let mark = types::to_hex(&OsEntropy.id());
-        let logs = Logs { mark: mark.clone(), worker: program.main.worker.clone(), network: self.config.workerd.network.join(",") };
+        let log_prefix = types::to_hex(&OsEntropy.id());
+        let logs =
+            Logs { log_prefix: log_prefix.clone(), worker: program.main.worker.clone(), network: self.config.workerd.network.join(",") };
         let members = program.members.iter();
         let contents: BTreeMap<_, _> =
             members.map(|(service, member)| (service.clone(), member.contents.get().unwrap_or(of_main).clone())).collect();
-        let parts = Parts { config: self.config.clone(), program: program.clone(), contents, folder: folder.path().to_owned(), mark };
+        let parts = Parts { config: self.config.clone(), program: program.clone(), contents, folder: folder.path().to_owned(), log_prefix };
         // Modules can have many megabytes, and requests must not wait for them.
         let file = tokio::task::spawn_blocking(move || process::create_memory_file(&render_config(&parts))).await;
         let file = file.map_err(std::io::Error::from).flatten().map_err(StartError::Prepare)?;

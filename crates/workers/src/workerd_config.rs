@@ -1,7 +1,7 @@
 //! The configuration of `workerd`, in the text form of Cap'n Proto.
 //!
-//! Each member of a [`Program`] is a service named `WORKER.VERSION`. Beside it stands a small worker that reads its secrets from the edge: the
-//! version's own code gets an object with `get`, and reaches neither the path nor the socket behind it.
+//! Each member of a [`Program`] is a service named `WORKER.VERSION`. Beside it stands a small worker that reads its secrets from the edge:
+//! the version's own code gets an object with `get`, and reaches neither the path nor the socket behind it.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -35,7 +35,7 @@ pub(crate) struct Parts {
     /// The folder of the sockets.
     pub(crate) folder: PathBuf,
     /// The prefix of the lines that our log worker writes.
-    pub(crate) mark: String,
+    pub(crate) log_prefix: String,
 }
 
 pub(crate) fn render_config(parts: &Parts) -> Zeroizing<String> {
@@ -58,7 +58,7 @@ fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
         "    (name = \"helpers\", worker = (modules = [(name = \"helpers.js\", esModule = {})], compatibilityDate = {}, bindings = [(name = \"MARK\", text = {})])),",
         Text(HELPERS),
         Text(OWN_DATE),
-        Text(&parts.mark)
+        Text(&parts.log_prefix)
     )?;
     for (service, member) in &parts.program.members {
         write_version(out, service, member, &parts.contents[service])?;

@@ -138,7 +138,7 @@ impl Read for Part<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Mark, *};
+    use super::{super::Needle, *};
 
     #[test]
     fn mapping_of_code_and_of_the_kernel_is_left_out() {
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn memory_of_this_process_holds_what_it_holds() {
         let value = super::super::letters(40);
-        let search = Search::new(&[&Mark::of("value", value.as_bytes())]);
+        let search = Search::new(&[&Needle::of("value", value.as_bytes())]);
         let (bytes, found) = Memory::of(std::process::id()).unwrap().search(&search, "this process");
         assert!(bytes > 1 << 16, "{bytes}");
         assert!(found.iter().any(|sighting| sighting.form == "raw" && sighting.place.contains(&value)), "{found:?}");

@@ -21,7 +21,7 @@ use seams::Entropy;
 use types::Position;
 use wire::v1;
 
-use super::{Mark, Memory, Search, Sighting, places};
+use super::{Memory, Needle, Search, Sighting, places};
 use crate::process::{Server, until};
 
 /// The name of its account. No test creates an account of this name.
@@ -61,7 +61,7 @@ impl Canary {
     /// Chooses a random value, but does not write it yet.
     pub fn random() -> Self {
         let value = letters(40);
-        let search = Search::new(&[&Mark::of("the canary", value.as_bytes())]);
+        let search = Search::new(&[&Needle::of("the canary", value.as_bytes())]);
         Self { value, search, written: None }
     }
 

@@ -5,13 +5,13 @@ use std::{cell::RefCell, sync::OnceLock};
 
 use bytes::Bytes;
 use feed::{Cut, SnapshotBuilder};
-use state::{SealStatement, Signed};
+use state::{BatchStatement, Signed};
 use types::{ChainId, NodeId};
 use wire::internal::{SnapshotBegin, SnapshotChunk};
 
 use super::{
     Seen, Target,
-    replicated::{CLUSTER, generation, history, seal},
+    replicated::{CLUSTER, batch_statement, generation, history},
     target::reread_form,
 };
 
@@ -39,9 +39,9 @@ fn read(bytes: &[u8]) -> Seen {
     reread_form(form.name, form.reread, bytes)
 }
 
-fn entry(seal: &[u8]) -> Vec<u8> {
+fn entry(signed: &[u8]) -> Vec<u8> {
     let set = history().change_sets.first().cloned().unwrap_or_default();
-    [&[0, 1][..], &(seal.len() as u16).to_le_bytes(), seal, &set].concat()
+    [&[0, 1][..], &(signed.len() as u16).to_le_bytes(), signed, &set].concat()
 }
 
 fn mark(checkpoint: &[u8]) -> Vec<u8> {
@@ -61,7 +61,7 @@ fn past(generation: &[u8], marks: u8) -> Vec<u8> {
 
 fn seeds() -> Vec<Vec<u8>> {
     let head = [&[3, 1][..], &[5; 56], b"what belongs to it"].concat();
-    vec![entry(&[]), entry(&seal()), mark(&[]), mark(&seal()), past(&[], 0), past(&generation(), 2), head]
+    vec![entry(&[]), entry(&batch_statement()), mark(&[]), mark(&batch_statement()), past(&[], 0), past(&generation(), 2), head]
 }
 
 /// Corrects the CRC. In a past it covers everything before it and ends the file. In a mark it comes right after the checkpoint.
@@ -86,11 +86,11 @@ fn cuts() -> &'static [(SnapshotBegin, SnapshotChunk)] {
     static CUTS: OnceLock<Vec<(SnapshotBegin, SnapshotChunk)>> = OnceLock::new();
     CUTS.get_or_init(|| {
         let cut = |state: &state::State| {
-            let cut = |seal| Cut::new(state.propagated().clone(), seal, None, CHUNK_BYTES);
-            let unsealed = cut(Bytes::new());
-            let (chain, position) = (ChainId::new(0), unsealed.position());
-            let (chain_hash, state_root) = (unsealed.chain_hash(), unsealed.state_root());
-            let statement = SealStatement { cluster: CLUSTER, chain, position, chain_hash, state_root };
+            let cut = |signed| Cut::new(state.propagated().clone(), signed, None, CHUNK_BYTES);
+            let unsigned = cut(Bytes::new());
+            let (chain, position) = (ChainId::new(0), unsigned.position());
+            let (chain_hash, state_root) = (unsigned.chain_hash(), unsigned.state_root());
+            let statement = BatchStatement { cluster: CLUSTER, chain, position, chain_hash, state_root };
             let cut = cut(Signed { statement, signer: NodeId::new(1), signer_set: 1, signature: [5; 64] }.encode());
             Some((cut.begin(0), cut.make_chunk(0)?))
         };

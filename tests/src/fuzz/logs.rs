@@ -30,8 +30,8 @@ pub(super) const TARGETS: &[Target] = &[
         .up_to(LENGTH_MAX, 4 << 20),
     Target::new("value_file", &["storage/src/values.rs"], values, value).repaired(repair_value),
     Target::new("table_record", &["storage/src/table/sled.rs"], table_records, table_record).repaired(repair_table_record),
-    Target::new("chain_marks", &["feed/src/marks.rs"], chain_marks, |bytes| {
-        reread(bytes, feed::decode_marks, |marks| feed::encode_marks(marks).to_vec(), "marks")
+    Target::new("chain_points", &["feed/src/chain_points.rs"], chain_points, |bytes| {
+        reread(bytes, feed::decode_chain_points, |points| feed::encode_chain_points(points).to_vec(), "marks")
     })
     .repaired(repair_last),
 ];
@@ -307,10 +307,10 @@ fn repair_table_record(input: &mut [u8]) {
     put_crc(input, at + 1, crc);
 }
 
-fn chain_marks() -> Vec<Vec<u8>> {
+fn chain_points() -> Vec<Vec<u8>> {
     use types::{Generation, Hash, Position, Revision};
     let mark = |n: u8| (Position::new(Generation::new(3), Revision::new(u64::from(n) * 1024)), Hash::from_bytes([n; 32]));
-    vec![feed::encode_marks(&[]).to_vec(), feed::encode_marks(&(1..4).map(mark).collect::<Vec<_>>()).to_vec()]
+    vec![feed::encode_chain_points(&[]).to_vec(), feed::encode_chain_points(&(1..4).map(mark).collect::<Vec<_>>()).to_vec()]
 }
 
 /// Corrects the CRC-32C at the end of the input, which covers everything before it.

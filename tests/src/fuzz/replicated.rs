@@ -4,7 +4,7 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use state::{
-    AuditEntry, ChangeSet, CheckpointStatement, Command, GenerationStatement, Key, SealStatement, Signed, SignedGeneration, State,
+    AuditEntry, BatchStatement, ChangeSet, CheckpointStatement, Command, GenerationStatement, Key, Signed, SignedGeneration, State,
     Statement, record, statement::ArchiveStatement,
 };
 use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, Position, Revision, SealedValue, UnixMillis};
@@ -181,8 +181,8 @@ fn signed<T: Statement>(statement: T) -> Vec<u8> {
     Signed { statement, signer: NodeId::new(1), signer_set: 1, signature: [5; 64] }.encode().to_vec()
 }
 
-pub(super) fn seal() -> Vec<u8> {
-    signed(SealStatement { cluster: CLUSTER, chain: ChainId::new(0), position: AT, chain_hash: Hash::ZERO, state_root: Hash::ZERO })
+pub(super) fn batch_statement() -> Vec<u8> {
+    signed(BatchStatement { cluster: CLUSTER, chain: ChainId::new(0), position: AT, chain_hash: Hash::ZERO, state_root: Hash::ZERO })
 }
 
 pub(super) fn generation() -> Vec<u8> {
@@ -203,7 +203,7 @@ pub(super) fn generation() -> Vec<u8> {
 fn statements() -> Vec<Vec<u8>> {
     let (cluster, chain, position, chain_hash) = (CLUSTER, ChainId::new(0), AT, Hash::ZERO);
     let archive = ArchiveStatement { cluster, chain, position, chain_hash, state_root: Hash::ZERO, header: Hash::ZERO };
-    vec![seal(), signed(archive), checkpoint(), generation()]
+    vec![batch_statement(), signed(archive), checkpoint(), generation()]
 }
 
 fn checkpoint() -> Vec<u8> {
@@ -216,14 +216,14 @@ fn statement(bytes: &[u8]) -> Seen {
         reread(bytes, Signed::<T>::decode, |signed| signed.encode().to_vec(), "statement")
     }
     let all = [
-        of::<SealStatement>(bytes),
+        of::<BatchStatement>(bytes),
         of::<CheckpointStatement>(bytes),
         of::<ArchiveStatement>(bytes),
         reread(bytes, SignedGeneration::decode, |signed| signed.encode().to_vec(), "generation"),
     ];
     let read = all.iter().position(|seen| matches!(seen, Seen::Read(_)));
     match read {
-        Some(which) => Seen::Read(["seal", "checkpoint", "acknowledgement", "archive", "generation"][which].to_owned()),
+        Some(which) => Seen::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][which].to_owned()),
         None => Seen::Refused(format!("{:?}", all[0])),
     }
 }

@@ -30,7 +30,7 @@ pub(super) const TARGETS: &[Target] = &[
 ];
 
 /// The value of all secrets here. No answer may show it.
-const MARK: &str = "s3cr3t-that-nobody-shows";
+const CANARY: &str = "s3cr3t-that-nobody-shows";
 const ACCOUNTS: &str = "/client/v4/accounts";
 
 const WORDS: &[&str] = &[
@@ -168,7 +168,7 @@ fn requests() -> Vec<Vec<u8>> {
     Node::of_this_process();
     let acme = format!("{ACCOUNTS}/acme");
     let secrets = format!("{acme}/secrets_store/stores/default/secrets");
-    let item = |name: &str| json!({"name": name, "value": MARK, "scopes": ["workers"], "comment": "of the shop"});
+    let item = |name: &str| json!({"name": name, "value": CANARY, "scopes": ["workers"], "comment": "of the shop"});
     let bind = json!({"consumer": {"kind": "worker", "name": "shop"}, "name": "API_KEY", "store_id": "default", "secret_name": "KEY"});
     let texts = [
         format!("GET {acme}/secrets_store/stores?per_page=10&page=1\n"),
@@ -179,7 +179,7 @@ fn requests() -> Vec<Vec<u8>> {
         format!("POST {secrets}\nidempotency-key: order 17\n\n{}", item("C")),
         format!("GET {secrets}?order=created&direction=desc&search=KEY&scopes=workers&scopes=dex\n"),
         format!("GET {secrets}/KEY\n"),
-        format!("PATCH {secrets}/KEY\n\n{}", json!({"value": MARK, "scopes": ["workers", "dex"], "comment": ""})),
+        format!("PATCH {secrets}/KEY\n\n{}", json!({"value": CANARY, "scopes": ["workers", "dex"], "comment": ""})),
         format!("GET {secrets}/KEY/versions\n"),
         format!("POST {secrets}/KEY/rollback\n\n"),
         format!("POST {secrets}/KEY/duplicate\n\n{}", json!({"name": "COPY", "scopes": ["workers"], "comment": ""})),
@@ -355,7 +355,7 @@ fn whole(bytes: &[u8]) -> Seen {
     let (method, path, marked) = (request.method().clone(), request.uri().path().to_owned(), only_as_a_value(&request));
     let answer = node.answer(request);
     let said = answer.body.to_string();
-    assert!(!marked || !said.contains(MARK), "a value is shown: {said}");
+    assert!(!marked || !said.contains(CANARY), "a value is shown: {said}");
     let (code, message) = (&answer.body["errors"][0]["code"], &answer.body["errors"][0]["message"]);
     if answer.status.is_success() && method == Method::POST && path.ends_with("/secrets") {
         same_when_shown(&node, &path, &answer);
@@ -371,7 +371,7 @@ fn whole(bytes: &[u8]) -> Seen {
 fn only_as_a_value(request: &Request<Bytes>) -> bool {
     let Ok(body) = std::str::from_utf8(request.body()) else { return false };
     let head = format!("{} {:?}", request.uri(), request.headers());
-    !head.contains(MARK) && body.matches(MARK).count() == body.matches(&format!("\"value\":\"{MARK}\"")).count()
+    !head.contains(CANARY) && body.matches(CANARY).count() == body.matches(&format!("\"value\":\"{CANARY}\"")).count()
 }
 
 fn same_when_shown(node: &Node, path: &str, made: &Answer) {

@@ -47,7 +47,7 @@ pub(super) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
         rounds.push(rows);
     }
     let note = "Three nodes, fsync on. From sending a put to each watcher having its event, or to each edge; all watchers and edges are in the process of the \
-                callers, each with its own connection. A watcher keeps nothing. An edge checks each change against the chain and its seal (*verified*, in \
+                callers, each with its own connection. A watcher keeps nothing. An edge checks each change against the chain and its signature (*verified*, in \
                 memory), makes it durable in its own log, and only then shows it: *readable* is durable there. A hundred edges share the cores, and one disk \
                 that a hundred real ones would not: so once on the disk and once with their data in memory. Server cpu is that of the three nodes for one put; caller cpu that of this process: \
                 the writer, and all watchers or edges.";
@@ -151,7 +151,7 @@ async fn followed(plan: &Plan, count: u32, data: &Path, where_to: &str) -> [Row;
     }
     let cost = spent.by_each(plan.puts);
     edges.stop().await;
-    let checked = "TLS, encrypted; checked against chain and seal";
+    let checked = "TLS, encrypted; checked against chain and signature";
     [
         row(count, format!("cinnabar, verified, {where_to}"), checked, &verified, cost),
         row(count, format!("cinnabar, readable, {where_to}"), &format!("{checked}, durable at the edge"), &readable, cost),

@@ -9,21 +9,22 @@ use std::{collections::BTreeMap, fs, net::Ipv4Addr, process::Command};
 use super::room::{Own, Room, works};
 
 /// This variable tells a test that it has a network of its own.
-const MARK: &str = "CINNABAR_TEST_NETWORK";
+const NETWORK_VARIABLE: &str = "CINNABAR_TEST_NETWORK";
 
 /// Starts a test again in a network of its own. `test` is the test's name, as the runner calls it.
 ///
 /// In the process that the runner has started, this waits until the test has passed in its own network, and returns false. Nothing is left
 /// to do there. In the second process it returns true, and the test must go on.
 pub fn in_own_network(test: &str) -> bool {
-    if std::env::var_os(MARK).is_some() {
+    if std::env::var_os(NETWORK_VARIABLE).is_some() {
         works(&["ip", "link", "set", "lo", "up"]);
         fs::write("/proc/sys/net/ipv4/ip_forward", "1").expect("packets can be passed on: this takes a /proc/sys that can be written");
         return true;
     }
     works(&["ip", "-V"]);
     let own = std::env::current_exe().expect("the system knows this test's executable");
-    let run = Command::new("unshare").args(["--net", "--"]).arg(own).args(["--exact", test, "--nocapture"]).env(MARK, "1").output();
+    let run =
+        Command::new("unshare").args(["--net", "--"]).arg(own).args(["--exact", test, "--nocapture"]).env(NETWORK_VARIABLE, "1").output();
     let run = run.expect("`unshare` starts (Debian and Ubuntu: util-linux)");
     let said = format!("{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
     assert!(run.status.success() && said.contains("1 passed"), "{said}");

@@ -8,13 +8,13 @@ use super::ground::{Ground, text};
 /// A valid id that belongs to nothing.
 const NOBODY: &str = "0123456789abcdef0123456789abcdef";
 
-struct Place {
+struct Tenant {
     account: String,
     store: String,
     secret: String,
 }
 
-impl Place {
+impl Tenant {
     async fn new(ground: &Ground, name: &str) -> Self {
         let account = ground.account(name).await;
         let mut rest = ground.rest("control-1");
@@ -41,9 +41,9 @@ impl Place {
 }
 
 /// Paths that might lead from `mine` to `theirs` if some part of the server read them in its own way.
-fn ways(mine: &Place, theirs: &Place) -> Vec<Vec<u8>> {
+fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
     let (a, b) = (&mine.account, &theirs.account);
-    let rest_of = |place: &Place| place.path().split_off("/client/v4/accounts/".len() + 32);
+    let rest_of = |tenant: &Tenant| tenant.path().split_off("/client/v4/accounts/".len() + 32);
     let (own, other) = (rest_of(mine), rest_of(theirs));
     let (root, upper) = ("/client/v4/accounts", b.to_uppercase());
     // One character of the other account's id, to be written in other ways.
@@ -143,7 +143,7 @@ fn full_width(c: char) -> char {
 }
 
 /// The answer must show nothing of the other account. It must have REST's usual JSON envelope, unless the request was not even valid HTTP.
-fn tells_nothing(answer: &Answer, way: &str, theirs: &Place) {
+fn tells_nothing(answer: &Answer, way: &str, theirs: &Tenant) {
     let body = String::from_utf8_lossy(&answer.body);
     let shown = body.replace(way.split('?').next().unwrap_or_default(), "");
     for secret in ["theirs-store", "theirs_SECRET", "theirs only"] {
@@ -162,14 +162,14 @@ fn tells_nothing(answer: &Answer, way: &str, theirs: &Place) {
 #[tokio::test(flavor = "multi_thread")]
 async fn paths_headers_and_ids_however_written_reach_no_other_account() {
     let ground = Ground::new(0).await;
-    let places = (Place::new(&ground, "mine").await, Place::new(&ground, "theirs").await);
-    let token = ground.token("mine", &[format!("super-administrator@{}", places.0.account)]).await;
-    paths_are_read_in_one_way(&ground, &places, &token).await;
-    headers_that_proxies_obey_change_nothing(&ground, &places, &token).await;
-    ids_of_another_account_are_answered_as_unknown_ones(&ground, &places).await;
+    let tenants = (Tenant::new(&ground, "mine").await, Tenant::new(&ground, "theirs").await);
+    let token = ground.token("mine", &[format!("super-administrator@{}", tenants.0.account)]).await;
+    paths_are_read_in_one_way(&ground, &tenants, &token).await;
+    headers_that_proxies_obey_change_nothing(&ground, &tenants, &token).await;
+    ids_of_another_account_are_answered_as_unknown_ones(&ground, &tenants).await;
 }
 
-async fn paths_are_read_in_one_way(ground: &Ground, (mine, theirs): &(Place, Place), token: &str) {
+async fn paths_are_read_in_one_way(ground: &Ground, (mine, theirs): &(Tenant, Tenant), token: &str) {
     let mut root = ground.rest("control-1");
     let before = theirs.content(&mut root).await;
     let own = mine.content(&mut root).await;
@@ -209,7 +209,7 @@ async fn paths_are_read_in_one_way(ground: &Ground, (mine, theirs): &(Place, Pla
     assert_eq!(mine.content(&mut root).await, own, "and nothing of the first's own");
 }
 
-async fn headers_that_proxies_obey_change_nothing(ground: &Ground, (mine, theirs): &(Place, Place), token: &str) {
+async fn headers_that_proxies_obey_change_nothing(ground: &Ground, (mine, theirs): &(Tenant, Tenant), token: &str) {
     let mut root = ground.rest("control-1");
     let mut rest = root.token(token);
     let plain = rest.get(&mine.path()).await.result();
@@ -238,7 +238,7 @@ async fn headers_that_proxies_obey_change_nothing(ground: &Ground, (mine, theirs
 }
 
 /// For another account's ids, the server must answer in the same words as for ids that do not exist, in every part of the path.
-async fn ids_of_another_account_are_answered_as_unknown_ones(ground: &Ground, (mine, theirs): &(Place, Place)) {
+async fn ids_of_another_account_are_answered_as_unknown_ones(ground: &Ground, (mine, theirs): &(Tenant, Tenant)) {
     let mut root = ground.rest("control-1");
     for role in ["super-administrator", "admin", "deployer", "reporter"] {
         let token = ground.token(role, &[format!("{role}@{}", mine.account)]).await;
@@ -268,8 +268,8 @@ async fn ids_of_another_account_are_answered_as_unknown_ones(ground: &Ground, (m
                 let asked = [parts(&theirs), parts(&nobodys)];
                 let mut told = said.into_iter().zip(&asked).map(|(answer, asked)| {
                     let mut errors = answer.envelope()["errors"].to_string();
-                    for place in [4, 7, 9] {
-                        errors = errors.replace(&asked[place], &format!("<{place}>"));
+                    for index in [4, 7, 9] {
+                        errors = errors.replace(&asked[index], &format!("<{index}>"));
                     }
                     (answer.status, header_names(&answer), errors)
                 });

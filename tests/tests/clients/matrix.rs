@@ -34,7 +34,7 @@ enum Verdict {
 }
 
 /// An account with one object of every kind.
-struct Place {
+struct Tenant {
     account: String,
     store: String,
     secret: String,
@@ -51,7 +51,7 @@ const TAKEN: &str = "TAKEN";
 /// A deleted store that can still be brought back.
 const GONE: &str = "gone";
 
-impl Place {
+impl Tenant {
     async fn new(fleet: &Fleet, name: &str) -> Self {
         let client = fleet.operator().client;
         let (consumer, binding, member, worker) = ("shop", "BOUND", "clerk", "site");
@@ -70,14 +70,14 @@ impl Place {
         let secrets = vec![new("KEPT"), new(TAKEN)];
         let made = client.create_secrets(v1::CreateSecretsRequest { store: at, secrets, ..Default::default() }).await.unwrap();
         let secret = made.secrets[0].id.clone();
-        let mut place = Self { account, store, secret, consumer, binding, token: String::new(), member, worker };
-        client.create_consumer(v1::CreateConsumerRequest { consumer: place.consumer(), ..Default::default() }).await.unwrap();
-        place.bind(fleet, binding).await;
-        let new = v1::CreateMemberRequest { member: place.member(member), ..Default::default() };
+        let mut tenant = Self { account, store, secret, consumer, binding, token: String::new(), member, worker };
+        client.create_consumer(v1::CreateConsumerRequest { consumer: tenant.consumer(), ..Default::default() }).await.unwrap();
+        tenant.bind(fleet, binding).await;
+        let new = v1::CreateMemberRequest { member: tenant.member(member), ..Default::default() };
         client.create_member(new).await.unwrap();
-        place.token = place.make_token(fleet).await;
-        place.upload(fleet, worker).await;
-        place
+        tenant.token = tenant.make_token(fleet).await;
+        tenant.upload(fleet, worker).await;
+        tenant
     }
 
     fn store(&self) -> Option<v1::StoreRef> {
@@ -203,12 +203,12 @@ impl Caller {
 }
 
 /// Starts one control node without rate limits, with two accounts and all callers.
-async fn ground() -> (Fleet, [Place; 2], Vec<Caller>) {
+async fn ground() -> (Fleet, [Tenant; 2], Vec<Caller>) {
     let control = "\n[rates]\nwrites_per_second = 0\nfailed_logins_per_minute = 0\nfailed_logins_in_all_per_minute = 0\n".to_owned();
     let fleet = Fleet::start_with(1, 0, Extra { control, ..Default::default() }).await;
-    let places = [Place::new(&fleet, "own").await, Place::new(&fleet, "other").await];
-    let callers = Caller::all(&fleet, &places[0].account).await;
-    (fleet, places, callers)
+    let tenants = [Tenant::new(&fleet, "own").await, Tenant::new(&fleet, "other").await];
+    let callers = Caller::all(&fleet, &tenants[0].account).await;
+    (fleet, tenants, callers)
 }
 
 /// Every operation that a role can have must be tried by some call.
@@ -222,35 +222,35 @@ fn matrix_has_every_operation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matrix_of_calls_is_as_the_table_says() {
-    let (fleet, places, callers) = ground().await;
+    let (fleet, tenants, callers) = ground().await;
     // Both accounts are tested at the same time, because each caller spends most of its time waiting.
     let wrong =
-        join_all(places.iter().map(|place| wrong_calls(&fleet, place, &callers, place.account == places[0].account))).await.concat();
+        join_all(tenants.iter().map(|tenant| wrong_calls(&fleet, tenant, &callers, tenant.account == tenants[0].account))).await.concat();
     assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Makes every call about an object in `place` as every caller, and returns the results that contradict the tables.
-async fn wrong_calls(fleet: &Fleet, place: &Place, callers: &[Caller], own: bool) -> Vec<String> {
+/// Makes every call about an object in `tenant` as every caller, and returns the results that contradict the tables.
+async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], own: bool) -> Vec<String> {
     let (ca, _) = fleet.credentials();
     let mut channel = raw::connect(fleet.address("control-1"), &ca, None);
     let mut wrong = Vec::new();
     for call in calls::all() {
         let need = need_of(call.name).unwrap_or_else(|| panic!("{} is in no table", call.name));
         for caller in callers.iter().filter(|caller| caller.tells(own)) {
-            let fresh = calls::fresh(fleet, place, call.fresh).await;
-            let message = (call.message)(place, &fresh);
-            let named = message.windows(place.account.len()).any(|part| part == place.account.as_bytes());
+            let fresh = calls::fresh(fleet, tenant, call.fresh).await;
+            let message = (call.message)(tenant, &fresh);
+            let named = message.windows(tenant.account.len()).any(|part| part == tenant.account.as_bytes());
             let answer = raw::call(&mut channel, &call.path(), Some(&caller.token), raw::framed(&message)).await;
             let got = verdict(&answer);
-            let expected = caller.expected(need, &place.account, named);
+            let expected = caller.expected(need, &tenant.account, named);
             if got != expected {
                 let of = if own { "own" } else { "other" };
                 let (name, caller) = (call.name, caller.shown());
                 wrong.push(format!("{name} of the {of} account as {caller}: {got:?}, not {expected:?}: {:?}", answer.error));
             }
         }
-        let fresh = calls::fresh(fleet, place, call.fresh).await;
-        let body = (call.message)(place, &fresh);
+        let fresh = calls::fresh(fleet, tenant, call.fresh).await;
+        let body = (call.message)(tenant, &fresh);
         for token in [None, Some("nobody")] {
             let answer = raw::call(&mut channel, &call.path(), token, raw::framed(&body)).await;
             assert_eq!(verdict(&answer), Verdict::Stranger, "{}: {answer:?}", call.name);
@@ -282,7 +282,7 @@ fn matrix_has_every_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matrix_of_routes_is_as_the_table_says_and_has_every_route() {
-    let (fleet, places, callers) = ground().await;
+    let (fleet, tenants, callers) = ground().await;
     let (ca, token) = fleet.credentials();
     let mut root = tests::clients::Rest::new(fleet.address("control-1"), &ca, &token);
     let routes = routes::all();
@@ -291,12 +291,12 @@ async fn matrix_of_routes_is_as_the_table_says_and_has_every_route() {
     let mut wrong = Vec::new();
     for route in &routes {
         let need = route.need();
-        for (place, own) in places.iter().zip([true, false]) {
+        for (tenant, own) in tenants.iter().zip([true, false]) {
             for caller in callers.iter().filter(|caller| caller.tells(own)) {
-                let path = route.path(place, &calls::fresh(&fleet, place, route.fresh).await);
-                let answer = route.ask(&mut root.token(&caller.token), &path, place).await;
+                let path = route.path(tenant, &calls::fresh(&fleet, tenant, route.fresh).await);
+                let answer = route.ask(&mut root.token(&caller.token), &path, tenant).await;
                 let got = routes::verdict(&answer);
-                let expected = match caller.expected(need, &place.account, route.path.contains("{account_id}")) {
+                let expected = match caller.expected(need, &tenant.account, route.path.contains("{account_id}")) {
                     Verdict::Allowed if route.also.is_some_and(|also| !caller.has(also)) => Verdict::Refused,
                     expected => expected,
                 };
@@ -305,8 +305,8 @@ async fn matrix_of_routes_is_as_the_table_says_and_has_every_route() {
                     wrong.push(format!("{} {path} as {}: {got:?}, not {expected:?}: {body}", route.method, caller.shown()));
                 }
             }
-            let path = route.path(place, "BOUND");
-            let answer = route.ask(&mut root.showing(&[]), &path, place).await;
+            let path = route.path(tenant, "BOUND");
+            let answer = route.ask(&mut root.showing(&[]), &path, tenant).await;
             assert_eq!(routes::verdict(&answer), Verdict::Stranger, "{} {path}: {answer:?}", route.method);
         }
     }

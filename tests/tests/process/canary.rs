@@ -10,7 +10,7 @@ use client::{Client, ClientError, Retries};
 use runtime::{OsEntropy, RealClock, config::LogFormat, test_pki::TestPki};
 use seams::{Clock, Entropy};
 use tests::{
-    canary::{Mark, Memory, NEEDED, Search, hear, letters, places},
+    canary::{Memory, NEEDED, Needle, Search, hear, letters, places},
     process::{Cli, Cluster, Operator, PATIENCE, Reader, Run, Server, raw, until},
 };
 use types::ConsumerRef;
@@ -93,14 +93,14 @@ async fn marked_values_and_tokens_are_found_nowhere() {
     read(&cluster, &operator, &canaries, &consumer_token, &mut said).await;
     shown.extend(processes(&cluster));
 
-    let marks = [
-        Mark::of("text", canaries.text.as_bytes()),
-        Mark::of("word", canaries.word.as_bytes()),
-        Mark::of("bytes", &canaries.bytes),
-        Mark::of("operator token", operator_token.as_bytes()),
-        Mark::of("consumer token", consumer_token.as_bytes()),
+    let needles = [
+        Needle::of("text", canaries.text.as_bytes()),
+        Needle::of("word", canaries.word.as_bytes()),
+        Needle::of("bytes", &canaries.bytes),
+        Needle::of("operator token", operator_token.as_bytes()),
+        Needle::of("consumer token", consumer_token.as_bytes()),
     ];
-    let search = Search::new(&marks.each_ref());
+    let search = Search::new(&needles.each_ref());
     let meant: [PathBuf; 3] = [cluster.data().join("keys/operator.token"), cluster.cli_folder().join("contexts.toml"), token_file];
     for file in &meant {
         assert!(!search.bytes("", &fs::read(file).unwrap()).is_empty(), "{} holds a token, and the search finds it", file.display());
@@ -119,17 +119,17 @@ async fn marked_values_and_tokens_are_found_nowhere() {
     assert!(snapshots > 0, "a snapshot file was written and searched");
     let traced = cluster.servers().all(|server| server.log().contains("TRACE"));
     assert!(traced, "the logs were written at the level trace");
-    planted(&cluster, &search, &marks, &meant);
+    planted(&cluster, &search, &needles, &meant);
     let name = format!("NAME_{}", letters(40));
     operator.live(operator.create_bound(&name, b"no mark").await).await;
     drop(operator);
-    remembered(&cluster, &marks[..3], &name).await;
+    remembered(&cluster, &needles[..3], &name).await;
 }
 
 /// No value may be in memory once all clients that sent or read one have hung up. A name is no secret and must be found, which proves that
 /// the search works.
-async fn remembered(cluster: &Cluster, values: &[Mark], name: &str) {
-    let (values, known) = (Search::new(&values.iter().collect::<Vec<_>>()), Search::new(&[&Mark::of("a name", name.as_bytes())]));
+async fn remembered(cluster: &Cluster, values: &[Needle], name: &str) {
+    let (values, known) = (Search::new(&values.iter().collect::<Vec<_>>()), Search::new(&[&Needle::of("a name", name.as_bytes())]));
     for server in cluster.servers() {
         let limits = fs::read_to_string(format!("/proc/{}/limits", server.pid())).unwrap();
         let core = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
@@ -145,15 +145,15 @@ async fn remembered(cluster: &Cluster, values: &[Mark], name: &str) {
     }
 }
 
-/// Plants each form of each mark in a file of an edge, and expects the search to find it. A search that always finds nothing would
+/// Plants each form of each needle in a file of an edge, and expects the search to find it. A search that always finds nothing would
 /// otherwise pass as well.
-fn planted(cluster: &Cluster, search: &Search, marks: &[Mark], meant: &[PathBuf]) {
+fn planted(cluster: &Cluster, search: &Search, needles: &[Needle], meant: &[PathBuf]) {
     // The file gets a new folder, because everything else there was searched before.
     let folder = cluster.edge_data(1).join("planted");
     fs::create_dir(&folder).unwrap();
     let plant = folder.join("file");
-    for mark in marks {
-        for (form, bytes) in mark.forms() {
+    for needle in needles {
+        for (form, bytes) in needle.forms() {
             fs::write(&plant, [&[0; 5000][..], bytes, &[0; 5000]].concat()).unwrap();
             let (_, found) = search.folder(&folder, meant);
             assert!(
@@ -210,7 +210,7 @@ async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
     assert_eq!(cluster.reader(1).get("LARGE").await.unwrap().value, large.as_bytes());
 }
 
-/// Sends requests that carry the marks and are refused for many different reasons.
+/// Sends requests that carry the needles and are refused for many different reasons.
 async fn refused(cluster: &Cluster, operator: &Operator, canaries: &Canaries, said: &mut Said) {
     let value = canaries.text.as_bytes();
     let client = Client::new(cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE)).unwrap();
@@ -241,7 +241,7 @@ async fn refused(cluster: &Cluster, operator: &Operator, canaries: &Canaries, sa
     set(id, value, None).await.unwrap();
     said.error("a request id with other content", set(id, canaries.word.as_bytes(), None).await, &[ErrorKind::RequestReused]);
 
-    // Here the mark stands in place of a token, in a name, in text that is not UTF-8, and in a message that is cut off.
+    // Here the needle stands in place of a token, in a name, in text that is not UTF-8, and in a message that is cut off.
     for config in [cluster.control_client(Some(&canaries.word), None), cluster.edge_client(1, Some(&canaries.word), None)] {
         let client = Client::new(config.retries(Retries::NONE)).unwrap();
         said.error("a mark for a token", client.who_am_i(v1::WhoAmIRequest {}).await, &[ErrorKind::Unauthenticated]);

@@ -21,7 +21,7 @@ use crate::prepare::FIRST_EDGE;
 
 /// A step of a change on its way to an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mark {
+pub(super) enum Milestone {
     /// The edge has verified the change, in memory only.
     Verified,
     /// The change is durable in the edge's log, and lookups see it.
@@ -30,7 +30,7 @@ pub(super) enum Mark {
     Acknowledged,
 }
 
-impl Mark {
+impl Milestone {
     pub(super) const ALL: [Self; 3] = [Self::Verified, Self::Readable, Self::Acknowledged];
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Milestones {
     /// The last revision before the measured ones, or `u64::MAX` before the measurement begins.
     base: AtomicU64,
     applied: Track,
-    /// Each edge has one track for each [`Mark`].
+    /// Each edge has one track for each [`Milestone`].
     edges: Vec<[Track; 3]>,
     /// The number of edges that have acknowledged each change.
     acknowledged: Vec<AtomicU32>,
@@ -60,7 +60,7 @@ impl Track {
     }
 
     /// Marks all changes up to this number that have no mark yet, and returns their numbers. Only one thread may call this at a time.
-    fn mark(&self, number: u64, now: Duration) -> std::ops::Range<u64> {
+    fn milestone(&self, number: u64, now: Duration) -> std::ops::Range<u64> {
         let from = self.next.load(Ordering::Relaxed);
         let to = (number + 1).min(self.moments.len() as u64);
         for moment in self.moments.iter().take(to as usize).skip(from as usize) {
@@ -118,8 +118,8 @@ impl Milestones {
     }
 
     /// Returns when the change got this mark at each edge.
-    pub(super) fn reached(&self, mark: Mark, number: usize) -> Result<Vec<Duration>> {
-        self.edges.iter().map(|tracks| tracks[mark as usize].time_of_change(number)).collect()
+    pub(super) fn reached(&self, milestone: Milestone, number: usize) -> Result<Vec<Duration>> {
+        self.edges.iter().map(|tracks| tracks[milestone as usize].time_of_change(number)).collect()
     }
 
     /// Returns the observer for the control node.
@@ -132,11 +132,11 @@ impl Milestones {
         (0..self.edges.len()).map(|edge| Arc::new(EdgeWatcher(self.clone(), edge)) as _).collect()
     }
 
-    fn mark(&self, edge: usize, mark: Mark, position: Position) {
+    fn milestone(&self, edge: usize, milestone: Milestone, position: Position) {
         let now = self.clock.monotonic();
         let (Some(number), Some(tracks)) = (self.number(position), self.edges.get(edge)) else { return };
-        let marked = tracks[mark as usize].mark(number, now);
-        if mark == Mark::Acknowledged {
+        let marked = tracks[milestone as usize].milestone(number, now);
+        if milestone == Milestone::Acknowledged {
             for number in marked {
                 let edges = self.acknowledged[number as usize].fetch_add(1, Ordering::AcqRel) + 1;
                 if edges as usize == self.edges.len() {
@@ -153,13 +153,13 @@ impl control::ControlObserver for ControlWatcher {
     fn applied(&self, position: Position) {
         let now = self.0.clock.monotonic();
         if let Some(number) = self.0.number(position) {
-            self.0.applied.mark(number, now);
+            self.0.applied.milestone(number, now);
         }
     }
 
     fn acknowledged(&self, node: NodeId, position: Position) {
         if let Some(edge) = node.get().checked_sub(FIRST_EDGE) {
-            self.0.mark(edge as usize, Mark::Acknowledged, position);
+            self.0.milestone(edge as usize, Milestone::Acknowledged, position);
         }
     }
 }
@@ -168,11 +168,11 @@ struct EdgeWatcher(Arc<Milestones>, usize);
 
 impl edge::EdgeObserver for EdgeWatcher {
     fn verified(&self, position: Position) {
-        self.0.mark(self.1, Mark::Verified, position);
+        self.0.milestone(self.1, Milestone::Verified, position);
     }
 
     fn readable(&self, position: Position) {
-        self.0.mark(self.1, Mark::Readable, position);
+        self.0.milestone(self.1, Milestone::Readable, position);
     }
 }
 
@@ -199,8 +199,8 @@ mod tests {
         assert_eq!(all.applied(1).unwrap(), all.applied(2).unwrap());
         edges[0].readable(at(9));
         edges[1].readable(at(8));
-        assert_eq!(all.reached(Mark::Readable, 0).unwrap().len(), 2);
-        assert!(all.reached(Mark::Readable, 1).is_err(), "edge 2 has not got there");
+        assert_eq!(all.reached(Milestone::Readable, 0).unwrap().len(), 2);
+        assert!(all.reached(Milestone::Readable, 1).is_err(), "edge 2 has not got there");
         for node in [101, 102] {
             control.acknowledged(NodeId::new(node), at(10));
             control.acknowledged(NodeId::new(node), at(10));

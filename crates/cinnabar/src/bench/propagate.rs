@@ -16,7 +16,7 @@ use super::{
     disk,
     ground::Ground,
     machine,
-    milestones::{Mark, Milestones},
+    milestones::{Milestone, Milestones},
     records::Records,
     report::{Latencies, Measurement, Report},
 };
@@ -199,12 +199,12 @@ fn summarise_round(edges: u16, writes: &[Write], milestones: &Milestones) -> Res
         let applied = milestones.applied(number)?;
         answered.record(write.answered - write.sent);
         committed.record(applied.saturating_sub(write.sent));
-        for mark in Mark::ALL {
-            let reached = milestones.reached(mark, number)?;
-            reached.iter().for_each(|moment| each[mark as usize].record(moment.saturating_sub(applied)));
+        for milestone in Milestone::ALL {
+            let reached = milestones.reached(milestone, number)?;
+            reached.iter().for_each(|moment| each[milestone as usize].record(moment.saturating_sub(applied)));
             let latest = reached.into_iter().max().context("there is no edge")?;
-            last[mark as usize].record(latest.saturating_sub(applied));
-            if mark == Mark::Readable {
+            last[milestone as usize].record(latest.saturating_sub(applied));
+            if milestone == Milestone::Readable {
                 from_sent.record(latest.saturating_sub(write.sent));
             }
         }
@@ -214,11 +214,11 @@ fn summarise_round(edges: u16, writes: &[Write], milestones: &Milestones) -> Res
     Ok(vec![
         row("write: sent to answered", &answered),
         row("write: sent to committed", &committed),
-        row("committed to verified, each edge", &each[Mark::Verified as usize]),
-        row("committed to readable, each edge", &each[Mark::Readable as usize]),
-        row("committed to acknowledged, each edge", &each[Mark::Acknowledged as usize]),
-        row("committed to readable, last edge", &last[Mark::Readable as usize]),
-        row("committed to acknowledged, last edge", &last[Mark::Acknowledged as usize]),
+        row("committed to verified, each edge", &each[Milestone::Verified as usize]),
+        row("committed to readable, each edge", &each[Milestone::Readable as usize]),
+        row("committed to acknowledged, each edge", &each[Milestone::Acknowledged as usize]),
+        row("committed to readable, last edge", &last[Milestone::Readable as usize]),
+        row("committed to acknowledged, last edge", &last[Milestone::Acknowledged as usize]),
         row("sent to readable, last edge", &from_sent),
     ])
 }

@@ -117,7 +117,7 @@ impl Stamps {
         }
     }
 
-    /// Tells whether there is no time to go on from.
+    /// Returns true until the first log time is known.
     pub(crate) fn is_empty(&self) -> bool {
         self.last == UnixMillis::new(0)
     }

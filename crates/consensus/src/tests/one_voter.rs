@@ -175,7 +175,7 @@ fn sole_voter_serves_without_waiting_for_an_election_timeout() {
 #[test]
 fn restart_loads_the_newest_snapshot_file_and_replays_what_came_after() {
     let rig = Rig::new(1, &[1]);
-    let root = simulate(1, async {
+    let state_root = simulate(1, async {
         let voter = ready(&rig, &Arc::default()).await;
         for number in 1..=30 {
             voter.propose(create_account(number)).await.unwrap();
@@ -189,7 +189,7 @@ fn restart_loads_the_newest_snapshot_file_and_replays_what_came_after() {
     simulate(2, async {
         let voter = rig.start(heard.clone()).await.unwrap();
         voter.recovered().await.unwrap();
-        assert_eq!((voter.local_state().state_root(), heard.sets().len()), (root, 1));
+        assert_eq!((voter.local_state().state_root(), heard.sets().len()), (state_root, 1));
     });
 }
 
@@ -236,7 +236,7 @@ fn proposal_that_waited_too_long_at_the_leader_does_not_say_that_there_is_none()
 #[test]
 fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
     let rig = Rig::new(1, &[1]);
-    let (root, purged) = simulate(1, async {
+    let (state_root, purged) = simulate(1, async {
         let voter = ready(&rig, &Arc::default()).await;
         for number in 1..=120 {
             voter.propose(create_account(number)).await.unwrap();
@@ -257,7 +257,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
     simulate(2, async {
         let voter = rig.start(Arc::new(())).await.unwrap();
         voter.recovered().await.unwrap();
-        assert_eq!(voter.local_state().state_root(), root);
+        assert_eq!(voter.local_state().state_root(), state_root);
         voter.snapshot().await.unwrap();
         voter.shutdown().await;
     });
@@ -266,7 +266,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
     simulate(3, async {
         let voter = rig.start(Arc::new(())).await.unwrap();
         voter.recovered().await.unwrap();
-        assert_eq!(voter.local_state().state_root(), root);
+        assert_eq!(voter.local_state().state_root(), state_root);
     });
 }
 

@@ -17,11 +17,11 @@ use storage::{Drive, LogOptions, LogWriter};
 use super::rig::SEGMENT_BYTES;
 use crate::{
     NoAudit,
-    log::{RaftLog, SnapshotMark},
+    log::{RaftLog, SnapshotReach},
     machine::{Machine, Shared},
     offload::Offload,
     raft::Types,
-    snapshot::{LogPlace, Snapshots},
+    snapshot::{LogPosition, Snapshots},
 };
 
 type Raft = Types<TokioRuntime>;
@@ -56,8 +56,8 @@ fn storage(disk: Arc<dyn Disk>, folder: &std::path::Path, drive: Drive) -> (Raft
     // The suite purges the log without snapshots, so the marks hold nothing.
     let (writer, reader) =
         LogWriter::open(disk.clone(), LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(folder.join("log")) }, drive).unwrap();
-    let log = RaftLog::new(writer, reader, SnapshotMark::default(), offload);
-    let snapshots = Snapshots::open(disk, &folder.join("snapshots"), folder.join("incoming"), SnapshotMark::default()).unwrap();
+    let log = RaftLog::new(writer, reader, SnapshotReach::default(), offload);
+    let snapshots = Snapshots::open(disk, &folder.join("snapshots"), folder.join("incoming"), SnapshotReach::default()).unwrap();
     let core = Shared {
         shown: state::State::empty().into(),
         applied: Arc::new(()),
@@ -68,7 +68,7 @@ fn storage(disk: Arc<dyn Disk>, folder: &std::path::Path, drive: Drive) -> (Raft
         file_due: false.into(),
         file_trouble: Default::default(),
     };
-    (log, Machine::new(Arc::new(core), LogPlace::default(), Arc::new(snapshots), offload, 1))
+    (log, Machine::new(Arc::new(core), LogPosition::default(), Arc::new(snapshots), offload, 1))
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -87,13 +87,13 @@ async fn log_is_purged_below_two_snapshot_files_and_never_above_the_newest() {
 
     let disk = Arc::new(SimDisk::new());
     let (writer, reader) = LogWriter::open(disk, LogOptions::new("log"), Drive::Inline).unwrap();
-    let mark = SnapshotMark::new();
-    let mut log = RaftLog::<TokioRuntime>::new(writer, reader, mark.clone(), Offload::new(Drive::Inline));
+    let snapshot_reach = SnapshotReach::new();
+    let mut log = RaftLog::<TokioRuntime>::new(writer, reader, snapshot_reach.clone(), Offload::new(Drive::Inline));
     assert!(log.purge(crate::raft::log_id(1, 3)).await.unwrap_err().to_string().contains("no durable snapshot file"));
     let entry = |index| crate::raft::Entry { log_id: crate::raft::log_id(1, index), payload: openraft::EntryPayload::Blank };
     log.append((0..10).map(entry), openraft::storage::IOFlushed::noop()).await.unwrap();
     for (file, wanted, purged) in [(4, 3, None), (8, 7, Some(4)), (9, 2, Some(4)), (9, 9, Some(9))] {
-        mark.raise(crate::raft::log_id(1, file));
+        snapshot_reach.raise(crate::raft::log_id(1, file));
         log.purge(crate::raft::log_id(1, wanted)).await.unwrap();
         assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, purged.map(|index| crate::raft::log_id(1, index)));
         assert!(log.purge(crate::raft::log_id(1, file + 1)).await.is_err());

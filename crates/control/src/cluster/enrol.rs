@@ -1,8 +1,8 @@
 //! Enrolment: how nodes become members, and how they renew their certificates.
 //!
 //! The gRPC service `Enrol` answers three calls. A stranger with a join token calls `Join`. The holder of the recovery key calls `Recover`.
-//! A member calls `Renew`, even if its certificate has expired. `apply` decides in one command who becomes a member. The certificate is made
-//! afterwards, from the resulting state.
+//! A member calls `Renew`, even if its certificate has expired. `apply` decides in one command who becomes a member. The certificate is
+//! made afterwards, from the resulting state.
 //!
 //! **Invariants**
 //! 1. Another node gets a certificate only for a key that the newest state has registered and not revoked.
@@ -22,4 +22,4 @@ pub(crate) mod replace;
 pub(crate) mod signers;
 
 pub(crate) use limits::{Renewals, Visitors};
-pub(crate) use own::renewal;
+pub(crate) use own::set_up_renewal;

@@ -32,7 +32,7 @@ mod tests;
 
 use std::{sync::Arc, time::Duration};
 
-use feed::{Acks, Report, Sight};
+use feed::{Acks, LastSeen, Report};
 use futures::future::BoxFuture;
 use runtime::tls::ServerTls;
 use seams::{Clock, DialError, RecvHalf};
@@ -66,7 +66,7 @@ pub(crate) trait PeerCalls: Send + Sync + 'static {
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>>;
 
     /// Asks `node` when it last saw these edges, at most [`ROWS_MAX`] of them. The answer has one entry for each edge, in the same order.
-    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>>;
+    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>>;
 }
 
 /// The data that both sides of the exchange use.

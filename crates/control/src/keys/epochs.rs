@@ -31,11 +31,11 @@ const ROUNDS_AT_MOST: u32 = 120;
 const ENVELOPES_AT_A_TIME: usize = 256;
 
 /// The number of nodes, and the epochs with their states. Envelopes can be missing only after this has changed.
-type Mark = (u32, Vec<(KeyDomain, KekEpoch, KekState)>);
+type Inventory = (u32, Vec<(KeyDomain, KekEpoch, KekState)>);
 
 /// Runs until the node stops. `unlocked` reports whether this node holds the active epoch.
 pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
-    let (mut complete, mut rounds): (Option<Mark>, u32) = (None, 0);
+    let (mut complete, mut rounds): (Option<Inventory>, u32) = (None, 0);
     let mut was_unlocked = None;
     // These were found in the last round. Log each problem only once.
     let mut problems: Vec<String> = Vec::new();
@@ -53,12 +53,12 @@ pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
         }
         rounds = rounds.saturating_add(1);
         let leads = core.is_leader();
-        let mark = read_mark(&state);
-        let due = mark != complete && (leads || rounds >= ROUNDS_IF_NOT_LEADING) || rounds >= ROUNDS_AT_MOST;
+        let inventory = read_inventory(&state);
+        let due = inventory != complete && (leads || rounds >= ROUNDS_IF_NOT_LEADING) || rounds >= ROUNDS_AT_MOST;
         if is_unlocked && due {
             rounds = 0;
             match complete_envelopes(&core, &state).await {
-                Ok(()) => complete = mark,
+                Ok(()) => complete = inventory,
                 Err(error) => {
                     tracing::warn!(
                         kind = error.kind.name(),
@@ -79,7 +79,7 @@ pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
     state.active_kek_epoch(&core.domain).ok().flatten().is_some_and(|active| core.ring.has_epoch(&core.domain, active.n))
 }
 
-fn read_mark(state: &State) -> Option<Mark> {
+fn read_inventory(state: &State) -> Option<Inventory> {
     let epochs = keys::all_epochs(state).ok()?.into_iter().map(|epoch| (epoch.domain, epoch.n, epoch.state)).collect();
     Some((state.totals().ok()?.nodes, epochs))
 }

@@ -20,7 +20,7 @@ use crate::{
     },
     core::Core,
     keys::{self, epochs},
-    node::{clock, error::ControlError, housekeeping, marks, snapshots},
+    node::{chain_points, clock, error::ControlError, housekeeping, snapshots},
 };
 
 /// The node's membership and other conditions are checked this often.
@@ -111,8 +111,8 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     housekeeping::report_address_and_level(core).await;
     core.publisher.acks().expect_nodes(list_edges(&core.consensus.local_state())?);
     let file = config.node.data_dir.join("marks");
-    marks::restore(&core.publisher, &file);
-    core.spawn("keep marks", marks::save_periodically(core.clone(), file));
+    chain_points::restore(&core.publisher, &file);
+    core.spawn("keep marks", chain_points::save_periodically(core.clone(), file));
     core.spawn("save snapshots", snapshots::run(core.clone(), config.snapshots.clone(), config.keys.node.clone()));
     core.spawn("keep key epochs", epochs::maintain_epochs(core.clone(), unlocked));
     core.spawn("housekeeping", housekeeping::run(core.clone()));

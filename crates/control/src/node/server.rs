@@ -220,7 +220,7 @@ impl Control {
             };
             stop.run_until_cancelled(asked).await;
         });
-        let renewal = crate::cluster::enrol::renewal(&core, &config, tls.clone(), told, readiness.clone());
+        let renewal = crate::cluster::enrol::set_up_renewal(&core, &config, tls.clone(), told, readiness.clone());
         core.spawn("renew", renewal.run(core.tasks.token().child_token()));
         core.spawn("note calls", audit::write_notes(core.clone(), spool));
         let limits = AcceptLimits::from(&config.connections);

@@ -32,7 +32,7 @@ async fn left_alone() -> Plane {
     plane.tick();
     let found = read(&edge, get(&plane, "LARGE", Some(position), None)).await.unwrap();
     assert_eq!(found.value, large(2).as_bytes(), "served from the moment it is shown");
-    let held = edge.serving().root().unwrap().state.bytes();
+    let held = edge.serving().served_state().unwrap().state.bytes();
     assert!(held < 32 << 10, "{held} bytes in memory for three values of 64 KiB");
     until(&edge, "/readyz", "HTTP/1.1 200").await;
     edge.shutdown(PATIENCE).await.unwrap();

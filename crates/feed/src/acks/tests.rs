@@ -282,11 +282,14 @@ fn acks_expected_nodes_count_as_those_who_were_there_remember_them() {
     let minutes = |minutes: u64| Duration::from_secs(60 * minutes);
     let ids = [1, 2, 3].map(NodeId::new);
     before.expect_nodes(ids);
-    assert!(before.list_last_seen(ids).iter().all(|sight| *sight == Sight { ago: None, unsure: true }), "it has just begun itself");
+    assert!(
+        before.list_last_seen(ids).iter().all(|last_seen| *last_seen == LastSeen { ago: None, unsure: true }),
+        "it has just begun itself"
+    );
     before.record_last_seen(ids[0], Some(minutes(3000)));
     before.record_last_seen(ids[1], Some(minutes(9)));
     let (_here, _) = before.claim(ids[2], LEVEL);
-    let sure = |ago| Sight { ago: Some(ago), unsure: false };
+    let sure = |ago| LastSeen { ago: Some(ago), unsure: false };
     assert_eq!(before.list_last_seen(ids), [sure(minutes(3000)), sure(minutes(9)), sure(minutes(0))]);
 
     now.expect_nodes(ids);
@@ -295,8 +298,8 @@ fn acks_expected_nodes_count_as_those_who_were_there_remember_them() {
     let (third, _) = now.claim(ids[2], LEVEL);
     third.acknowledge(at(1), LEVEL);
     assert!(wait.as_mut().now_or_never().is_none(), "the first may have been there a moment ago");
-    for (node, sight) in ids.into_iter().zip(before.list_last_seen(ids)) {
-        now.record_last_seen(node, sight.ago);
+    for (node, last_seen) in ids.into_iter().zip(before.list_last_seen(ids)) {
+        now.record_last_seen(node, last_seen.ago);
     }
     assert_eq!(wait.as_mut().now_or_never(), Some(Liveness { live: 1, of: 1 }));
     assert_eq!((now.expected(), now.count_live(at(1), |_| true)), (vec![], Liveness { live: 1, of: 2 }), "nine minutes ago is lately");

@@ -1,8 +1,8 @@
-//! The synchronous part of an edge's follower: verify, append and fdatasync, swap the root, acknowledge.
+//! The synchronous part of an edge's follower: verify, append and fdatasync, swap the state, acknowledge.
 //!
-//! [`FollowerCore::handle`] takes all messages that wait on the stream. It first verifies each batch in memory against the batch's own seal.
-//! Everything that passed then costs one append with one fdatasync, one swap of the root, and one acknowledgement. The table on disk is
-//! updated later.
+//! [`FollowerCore::handle`] takes all messages that wait on the stream. It first verifies each batch in memory against the batch's own
+//! signed statement. Everything that passed then costs one append with one fdatasync, one swap of the state, and one acknowledgement. The
+//! table on disk is updated later.
 //!
 //! **Invariants**
 //! 1. `held` is verified and durable, in the log or in a snapshot file.
@@ -23,7 +23,7 @@ use seams::{
     TableError,
     mutation::{self, Mutation},
 };
-use state::{ChangeSet, CheckpointStatement, Propagated, Root, Signed};
+use state::{ChangeSet, CheckpointStatement, Propagated, ServedState, Signed};
 use storage::{Done, LogError, LogReader, LogWriter, SnapshotFolder};
 use types::{Hash, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::Message};
@@ -79,7 +79,7 @@ pub struct FollowerCore {
     pub(super) past_file: PastFile,
     pub(super) past: Past,
     pub(super) table: TableBehind,
-    /// The large values of `held` and of all roots that came from it.
+    /// The large values of `held` and of all states that came from it.
     pub(super) values: Arc<Values>,
     pub(super) held: VerifiedState,
     /// The latest log time that `held` surely contains. It comes from a change set that was verified here, or from a checkpoint for `held`.
@@ -87,8 +87,8 @@ pub struct FollowerCore {
     /// The position that readers see. It never goes back.
     pub(super) published: Option<Position>,
     pub(super) checkpoint: Option<Signed<CheckpointStatement>>,
-    /// The change sets of a batch whose seal has not come yet.
-    pub(super) unsealed: Vec<Bytes>,
+    /// The change sets of a batch whose signature has not come yet.
+    pub(super) unsigned: Vec<Bytes>,
     pub(super) builder: Option<SnapshotBuilder>,
     pub(super) log_bytes: u64,
     pub(super) base: Base,
@@ -106,7 +106,7 @@ pub enum Base {
     /// There was no copy: the log has the whole chain, or it is empty.
     #[default]
     Nothing,
-    /// The table at this position. Its records had the state root of its seal.
+    /// The table at this position. Its records had the state root of its signed statement.
     Table(Position),
     /// The newest valid snapshot file, at this position. The table was missing, damaged, or did not connect to the log.
     Snapshot(Position),
@@ -124,7 +124,7 @@ impl FollowerCore {
         let mut staged = StagedChanges::new(self.held.clone());
         let result = messages.into_iter().try_for_each(|message| self.handle_message(message, &mut staged, &mut handled));
         if result.is_err() {
-            self.unsealed.clear();
+            self.unsigned.clear();
         }
         self.make_durable(staged, &mut handled, began)?;
         self.check_large_values()?;
@@ -133,7 +133,7 @@ impl FollowerCore {
 
     fn handle_message(&mut self, message: SubscribeDown, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         let message = message.message.ok_or(Fault::Protocol("an empty message"))?;
-        if !self.unsealed.is_empty() && !may_divide_a_batch(&message) {
+        if !self.unsigned.is_empty() && !may_divide_a_batch(&message) {
             return Err(Fault::Unsigned { have: staged.held.state.position() }.into());
         }
         match message {
@@ -171,7 +171,7 @@ impl FollowerCore {
         }
     }
 
-    /// Takes a batch or a part of one. The batch is verified when its seal comes.
+    /// Takes a batch or a part of one. The batch is verified when its signed statement comes.
     fn stage_batch(&mut self, batch: proto::Batch, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         let have = staged.held.state.position();
         // Change sets continue the held state. An unfinished snapshot might now lead back behind them.
@@ -179,26 +179,26 @@ impl FollowerCore {
         if batch.change_sets_encoded.is_empty() {
             return Err(Fault::Protocol("a batch without change sets").into());
         }
-        let bytes: usize = self.unsealed.iter().chain(&batch.change_sets_encoded).map(|set| set.len() + SET_OVERHEAD).sum();
-        if bytes > self.options.unsealed_bytes_max {
-            let max = self.options.unsealed_bytes_max as u64;
-            return Err(Fault::TooLarge { what: "change sets without a seal", got: bytes as u64, max }.into());
+        let bytes: usize = self.unsigned.iter().chain(&batch.change_sets_encoded).map(|set| set.len() + SET_OVERHEAD).sum();
+        if bytes > self.options.unsigned_bytes_max {
+            let max = self.options.unsigned_bytes_max as u64;
+            return Err(Fault::TooLarge { what: "change sets without a signature", got: bytes as u64, max }.into());
         }
         // Copy the change sets, because a slice of one small record would keep the large receive buffer in memory.
-        self.unsealed.extend(batch.change_sets_encoded.iter().map(|set| Bytes::copy_from_slice(set)));
-        if mutation::is_on(Mutation::SealUnchecked) {
+        self.unsigned.extend(batch.change_sets_encoded.iter().map(|set| Bytes::copy_from_slice(set)));
+        if mutation::is_on(Mutation::StatementUnchecked) {
             handled.fresh = true;
-            return Ok(mutated::stage_unverified(mem::take(&mut self.unsealed), &batch.seal_encoded, staged)?);
+            return Ok(mutated::stage_unverified(mem::take(&mut self.unsigned), &batch.seal_encoded, staged)?);
         }
         if batch.seal_encoded.is_empty() {
             return Ok(());
         }
-        let sets = mem::take(&mut self.unsealed).into_iter().map(read_change_set).collect::<Result<Vec<_>, _>>()?;
+        let sets = mem::take(&mut self.unsigned).into_iter().map(read_change_set).collect::<Result<Vec<_>, _>>()?;
         let verified = verify_batch(&staged.held, &sets, &batch.seal_encoded)?;
         self.check_limits(&staged.held.state, &verified.state)?;
         for (place, set) in sets.iter().enumerate() {
-            let seal = (place + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
-            staged.entries.push(record::encode(set.encoded(), seal));
+            let signed = (place + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
+            staged.entries.push(record::encode(set.encoded(), signed));
         }
         staged.sets.extend(sets);
         staged.held = verified;
@@ -229,7 +229,7 @@ impl FollowerCore {
     fn stage_checkpoint(&mut self, encoded: &Bytes, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
         self.builder = None;
-        if staged.held.seal.is_none() {
+        if staged.held.signed.is_none() {
             return Err(Fault::Protocol("a checkpoint arrived before any state").into());
         }
         let newest = staged.checkpoint.as_ref().or(self.checkpoint.as_ref());
@@ -255,18 +255,18 @@ impl FollowerCore {
         self.make_durable(so_far, handled, self.parts.clock.monotonic())
     }
 
-    /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the mark, swap the root,
-    /// and only then update the table.
+    /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the mark, swap the
+    /// state, and only then update the table.
     fn make_durable(&mut self, staged: StagedChanges, handled: &mut HandleOutcome, began: Duration) -> Result<(), FeedError> {
         let moved = !staged.sets.is_empty();
         if moved {
             if mutation::is_on(Mutation::PublishedBeforeDurable) {
-                self.swap_root(&staged.held);
+                self.swap_state(&staged.held);
             }
             if mutation::is_on(Mutation::HalfShown)
                 && let Some(torn) = mutated::apply_half(&self.held, &staged.sets)
             {
-                self.swap_root(&torn);
+                self.swap_state(&torn);
             }
             let verified = self.parts.clock.monotonic();
             metrics::histogram!("cinnabar_feed_verify_seconds").record(verified.saturating_sub(began).as_secs_f64());
@@ -309,14 +309,14 @@ impl FollowerCore {
     /// Holds `next` from now on. The change sets that led to it must be verified and durable.
     pub(super) fn advance_held(&mut self, next: VerifiedState, sets: &[Arc<ChangeSet>]) {
         self.held = next;
-        // The seal covers these change sets through their chain of hashes, so their times are those of the control plane.
+        // The signed statement covers these change sets through their chain of hashes, so their times are those of the control plane.
         self.proven_time = sets.last().map_or(self.proven_time, |set| set.header.time.max(self.proven_time));
-        self.past.mark_change_sets(sets, self.options.mark_every);
+        self.past.add_chain_points_of(sets, self.options.chain_point_every);
     }
 
     /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was damaged.
     pub(super) fn publish_held(&mut self, checkpointed: bool) -> Result<Option<DurablePosition>, FeedError> {
-        if self.held.seal.is_none() {
+        if self.held.signed.is_none() {
             return Ok(None);
         }
         let released = match self.mark.hold {
@@ -336,7 +336,7 @@ impl FollowerCore {
         }
         let position = self.held.state.position();
         if self.published < Some(position) {
-            self.swap_root(&self.held);
+            self.swap_state(&self.held);
             self.published = Some(position);
             metrics::gauge!("cinnabar_feed_revision").set(position.revision.get() as f64);
         }
@@ -347,9 +347,9 @@ impl FollowerCore {
         Ok(self.synced())
     }
 
-    fn swap_root(&self, held: &VerifiedState) {
-        if let Some(seal) = held.seal {
-            self.parts.publish.publish(Arc::new(Root { state: held.state.clone(), seal }));
+    fn swap_state(&self, held: &VerifiedState) {
+        if let Some(signed) = held.signed {
+            self.parts.publish.publish(Arc::new(ServedState { state: held.state.clone(), signed }));
         }
     }
 
@@ -393,7 +393,10 @@ impl FollowerCore {
 
     /// Returns the durable position, which the follower presents when it subscribes. None if nothing is held.
     pub fn synced(&self) -> Option<DurablePosition> {
-        self.held.seal.as_ref().map(|_| DurablePosition { position: self.held.state.position(), chain_hash: self.held.state.chain_hash() })
+        self.held
+            .signed
+            .as_ref()
+            .map(|_| DurablePosition { position: self.held.state.position(), chain_hash: self.held.state.chain_hash() })
     }
 
     /// Returns the position that readers see, or none if nothing is published.
@@ -415,16 +418,16 @@ impl FollowerCore {
         self.builder.as_ref().map(SnapshotBuilder::resume)
     }
 
-    /// Forgets change sets whose seal has not come, because the stream has ended. The proven chunks of a snapshot are kept.
+    /// Forgets change sets whose signature has not come, because the stream has ended. The proven chunks of a snapshot are kept.
     pub fn forget_stream(&mut self) {
-        self.unsealed.clear();
+        self.unsigned.clear();
         self.held.trust.forget_announced();
     }
 
     /// Tells if the mark is a minute old, or if [`FollowerCore::write_mark_if_due`] has a failure to report.
     pub fn mark_due(&self) -> bool {
         self.check_large_values().is_err()
-            || self.held.seal.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_EVERY
+            || self.held.signed.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_EVERY
     }
 
     /// Writes the mark if it is due. The mark must record the wall time even if the edge is without a control plane for days.
@@ -439,7 +442,7 @@ impl FollowerCore {
     /// Makes the mark durable, writes what waits for the table, and closes all files. Afterwards the folder can be opened again with
     /// [`FollowerCore::open`].
     pub fn close(mut self) -> Result<(), FeedError> {
-        if self.held.seal.is_some() {
+        if self.held.signed.is_some() {
             self.write_mark()?;
         }
         self.table.close();
@@ -461,7 +464,7 @@ pub(super) fn subtract_skew(time: UnixMillis) -> UnixMillis {
     UnixMillis::new(time.get().saturating_sub(SKEW.as_millis() as u64))
 }
 
-/// Tells if this message may come between the parts of a batch. Any other one shows that the sender has left the batch without a seal.
+/// Tells if this message may come between the parts of a batch. Any other one shows that the sender has left the batch without a signature.
 const fn may_divide_a_batch(message: &Message) -> bool {
     matches!(message, Message::Batch(_) | Message::Envelopes(_) | Message::AckWanted(_) | Message::Refused(_))
 }

@@ -21,8 +21,8 @@ pub const FORMS: &[Form] = &[
 ];
 
 fn reread_log_entry(bytes: Bytes) -> Result<Bytes, String> {
-    let (set, seal) = record::decode(&bytes).map_err(|fault| fault.to_string())?;
-    Ok(record::encode(&set, seal.as_deref()))
+    let (set, signed) = record::decode(&bytes).map_err(|fault| fault.to_string())?;
+    Ok(record::encode(&set, signed.as_deref()))
 }
 
 fn reread_mark(bytes: Bytes) -> Result<Bytes, String> {

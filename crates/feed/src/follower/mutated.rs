@@ -12,21 +12,21 @@ use super::{
 };
 use crate::Fault;
 
-/// Accepts change sets without checking them against the seal.
-pub(super) fn stage_unverified(sets: Vec<Bytes>, seal: &Bytes, staged: &mut StagedChanges) -> Result<(), Fault> {
+/// Accepts change sets without checking them against the signed statement.
+pub(super) fn stage_unverified(sets: Vec<Bytes>, signed: &Bytes, staged: &mut StagedChanges) -> Result<(), Fault> {
     for encoded in sets {
         let set = read_change_set(encoded)?;
         let _ = staged.held.state.accept(&set);
-        staged.entries.push(record::encode(set.encoded(), Some(seal)));
+        staged.entries.push(record::encode(set.encoded(), Some(signed)));
         staged.sets.push(set);
     }
-    staged.held.seal = state::Signed::decode(seal).ok().or(staged.held.seal);
+    staged.held.signed = state::Signed::decode(signed).ok().or(staged.held.signed);
     Ok(())
 }
 
 /// Applies only half of a change set, at the position of the whole one.
 pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Option<VerifiedState> {
-    let (_, place) = held.seal.zip(sets.iter().position(|set| set.changes.len() > 1))?;
+    let (_, place) = held.signed.zip(sets.iter().position(|set| set.changes.len() > 1))?;
     let mut torn = held.clone();
     let (before, whole) = (&sets[..place], &sets[place]);
     let (header, changes) = (&whole.header, whole.changes[..whole.changes.len() / 2].to_vec());

@@ -1,15 +1,15 @@
 //! Facts about the chain that an edge keeps for as long as its folder exists, long after its log has dropped the entries.
 //!
-//! - **Marks**: chain hashes at the newest multiples of 1,024 revisions, and at the beginning of the generation. The edge presents them
-//!   with every subscription. If the control node knows another hash there, it notices the fork, however old that is. An edge that got a
-//!   snapshot has the marks from the control node that sent it.
+//! - **Chain points**: chain hashes at the newest multiples of 1,024 revisions, and at the beginning of the generation. The edge presents
+//!   them with every subscription. If the control node knows another hash there, it notices the fork, however old that is. An edge that got
+//!   a snapshot has the chain points from the control node that sent it.
 //! - **The recovery key**, as the first verified state named it. Only this key can begin a new generation. If a later state names another
 //!   key, the edge ignores that.
 //! - **The statement** that began the current generation. The edge accepts nothing from an earlier one.
 //!
-//! The edge keeps two copies, so that damage to one file costs nothing. Without both, it learns the marks again from what it verifies next.
-//! It can learn the recovery key again only while it is in the generation in which it was enrolled. After that, the node must be enrolled
-//! anew.
+//! The edge keeps two copies, so that damage to one file costs nothing. Without both, it learns the chain points again from what it
+//! verifies next. It can learn the recovery key again only while it is in the generation in which it was enrolled. After that, the node
+//! must be enrolled anew.
 //!
 //! ```text
 //! files `past` and `past.copy`, each replaced as a whole; numbers are little-endian
@@ -19,8 +19,8 @@
 //! 9       32     its Ed25519 public key, or zeros
 //! 41      2      length s of an encoded signed generation, or 0
 //! 43      s      the signed generation
-//! 43+s    1      number n of marks, at most 8
-//! 44+s    44n    marks, positions rising: generation 4, revision 8, chain hash 32
+//! 43+s    1      number n of chain points, at most 8
+//! 44+s    44n    chain points, positions rising: generation 4, revision 8, chain hash 32
 //! ..      4      CRC-32C of all before
 //! ```
 
@@ -38,12 +38,12 @@ use wire::internal as proto;
 use super::FollowerCore;
 use crate::{
     Fault, FeedError,
-    marks::{MARK_BYTES, put_marks, read_marks},
-    messages::ChainMark,
+    chain_points::{CHAIN_POINT_BYTES, put_chain_points, read_chain_points},
+    messages::ChainPoint,
 };
 
-/// The edge keeps this many marks. The newest one is enough, unless the control node has not come that far yet.
-pub(crate) const MARKS_KEPT: usize = 4;
+/// The edge keeps this many chain points. The newest one is enough, unless the control node has not come that far yet.
+pub(crate) const CHAIN_POINTS_KEPT: usize = 4;
 
 const MAGIC: &[u8; 8] = b"CINPAST1";
 const NAMES: [&str; 2] = ["past", "past.copy"];
@@ -51,16 +51,16 @@ const NAMES: [&str; 2] = ["past", "past.copy"];
 const BYTES_MAX: u64 = 4096;
 
 impl FollowerCore {
-    /// Returns the marks to present when the edge subscribes, oldest first.
-    pub fn marks(&self) -> &[(Position, Hash)] {
-        &self.past.marks
+    /// Returns the chain points to present when the edge subscribes, oldest first.
+    pub fn chain_points(&self) -> &[(Position, Hash)] {
+        &self.past.chain_points
     }
 
     /// Verifies the statement that begins a new generation. Without it, the edge accepts nothing of that generation. An edge that holds
     /// nothing needs no statement, because its pinned signer set decides.
     pub(super) fn accept_generation(&mut self, begun: &proto::GenerationBegun) -> Result<(), FeedError> {
         let signed = SignedGeneration::decode(&begun.signed_encoded).map_err(|error| Fault::malformed("generation", error))?;
-        if self.held.seal.is_some() {
+        if self.held.signed.is_some() {
             self.held.trust.announce(self.held.state.position(), signed)?;
             tracing::warn!(begins = %signed.statement.begins, restored = %signed.statement.restored,
                 "the control plane was recovered, and the recovery key proves it; this edge now moves to the new generation");
@@ -80,8 +80,8 @@ impl FollowerCore {
 pub(crate) struct Past {
     pub(crate) recovery: Option<[u8; 32]>,
     pub(crate) generation: Option<SignedGeneration>,
-    /// The marks, newest last. All belong to one generation.
-    pub(crate) marks: Vec<ChainMark>,
+    /// The chain points, newest last. All belong to one generation.
+    pub(crate) chain_points: Vec<ChainPoint>,
 }
 
 impl Past {
@@ -89,21 +89,23 @@ impl Past {
         self.generation.map(|signed| signed.statement.generation()).unwrap_or_default()
     }
 
-    /// Adds the marks from change sets that were verified.
-    pub(crate) fn mark_change_sets(&mut self, sets: &[Arc<ChangeSet>], every: u64) {
-        let marks = sets.iter().map(|set| (set.position(), set.hash));
-        self.add_marks(marks.filter(|(position, _)| position.revision.get() > 0 && position.revision.get().is_multiple_of(every)));
+    /// Adds the chain points from change sets that were verified.
+    pub(crate) fn add_chain_points_of(&mut self, sets: &[Arc<ChangeSet>], every: u64) {
+        let chain_points = sets.iter().map(|set| (set.position(), set.hash));
+        self.add_chain_points(
+            chain_points.filter(|(position, _)| position.revision.get() > 0 && position.revision.get().is_multiple_of(every)),
+        );
     }
 
-    /// Adds marks, and keeps only the newest ones of the newest generation.
-    pub(crate) fn add_marks(&mut self, marks: impl IntoIterator<Item = ChainMark>) {
-        self.marks.extend(marks);
-        self.marks.sort_by_key(|(position, _)| *position);
-        self.marks.dedup_by_key(|(position, _)| *position);
-        let newest = self.marks.last().map(|(position, _)| position.generation);
-        self.marks.retain(|(position, _)| Some(position.generation) == newest);
-        let extra = self.marks.len().saturating_sub(MARKS_KEPT);
-        self.marks.drain(..extra);
+    /// Adds chain points, and keeps only the newest ones of the newest generation.
+    pub(crate) fn add_chain_points(&mut self, chain_points: impl IntoIterator<Item = ChainPoint>) {
+        self.chain_points.extend(chain_points);
+        self.chain_points.sort_by_key(|(position, _)| *position);
+        self.chain_points.dedup_by_key(|(position, _)| *position);
+        let newest = self.chain_points.last().map(|(position, _)| position.generation);
+        self.chain_points.retain(|(position, _)| Some(position.generation) == newest);
+        let extra = self.chain_points.len().saturating_sub(CHAIN_POINTS_KEPT);
+        self.chain_points.drain(..extra);
     }
 
     /// Pins the recovery key that a verified state names, if none is pinned yet.
@@ -121,7 +123,7 @@ impl Past {
     /// Records the statement that began the generation now held.
     pub(crate) fn begin_generation(&mut self, signed: SignedGeneration) {
         self.generation = Some(signed);
-        self.add_marks([(signed.statement.begins, signed.statement.chain_hash)]);
+        self.add_chain_points([(signed.statement.begins, signed.statement.chain_hash)]);
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -132,8 +134,8 @@ impl Past {
         bytes.extend_from_slice(&self.recovery.unwrap_or_default());
         bytes.extend_from_slice(&(generation.len() as u16).to_le_bytes());
         bytes.extend_from_slice(&generation);
-        bytes.push(self.marks.len() as u8);
-        put_marks(&mut bytes, &self.marks);
+        bytes.push(self.chain_points.len() as u8);
+        put_chain_points(&mut bytes, &self.chain_points);
         let crc = crc32c::crc32c(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
@@ -149,14 +151,14 @@ impl Past {
         let (length, rest) = rest.split_first_chunk::<2>()?;
         let (generation, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length)))?;
         let (count, rest) = rest.split_first()?;
-        if rest.len() != MARK_BYTES * usize::from(*count) {
+        if rest.len() != CHAIN_POINT_BYTES * usize::from(*count) {
             return None;
         }
         let generation = match generation {
             [] => None,
             bytes => Some(SignedGeneration::decode(bytes).ok()?),
         };
-        Some(Self { recovery: (*known == 1).then_some(*recovery), generation, marks: read_marks(rest) })
+        Some(Self { recovery: (*known == 1).then_some(*recovery), generation, chain_points: read_chain_points(rest) })
     }
 }
 
@@ -245,7 +247,7 @@ mod tests {
     #[test]
     fn past_round_trips_over_a_restart_and_a_crash_keeps_one_or_the_other() {
         let mut full = Past { recovery: Some([7; 32]), ..Past::default() };
-        full.add_marks((1..4).map(|n| (at(1, n * 1024), Hash::from_bytes([n as u8; 32]))));
+        full.add_chain_points((1..4).map(|n| (at(1, n * 1024), Hash::from_bytes([n as u8; 32]))));
         let mut later = full.clone();
         later.begin_generation(signed());
         for seed in 0..50 {
@@ -298,11 +300,11 @@ mod tests {
     }
 
     #[test]
-    fn past_keeps_the_newest_marks_of_the_newest_generation() {
+    fn past_keeps_the_newest_chain_points_of_the_newest_generation() {
         let mut past = Past::default();
-        past.add_marks((1..9).map(|n| (at(1, n * 4), Hash::ZERO)));
-        assert_eq!(past.marks.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(), [20, 24, 28, 32]);
+        past.add_chain_points((1..9).map(|n| (at(1, n * 4), Hash::ZERO)));
+        assert_eq!(past.chain_points.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(), [20, 24, 28, 32]);
         past.begin_generation(signed());
-        assert_eq!(past.marks, [(at(2, 5000), Hash::from_bytes([3; 32]))]);
+        assert_eq!(past.chain_points, [(at(2, 5000), Hash::from_bytes([3; 32]))]);
     }
 }

@@ -1,11 +1,11 @@
-//! One entry of the edge log: a change set, and the seal if the change set is the last of its batch. The index of the entry is the
-//! revision.
+//! One entry of the edge log: a change set, and the signed statement if the change set is the last of its batch. The index of the entry is
+//! the revision.
 //!
 //! ```text
 //! offset  bytes  content
 //! 0       1      format: 1
-//! 1       2      length s of the seal, little-endian; 0 when the batch goes on in the next entry
-//! 3       s      an encoded signed seal
+//! 1       2      length s of the signed statement, little-endian; 0 when the batch goes on in the next entry
+//! 3       s      an encoded signed statement
 //! 3+s     n      an encoded change set
 //! ```
 
@@ -16,18 +16,18 @@ use crate::Fault;
 const FORMAT: u8 = 1;
 const HEADER: usize = 3;
 
-/// Encodes an entry. A seal has about 180 bytes, so its length always fits.
-pub(crate) fn encode(change_set: &[u8], seal: Option<&[u8]>) -> Bytes {
-    let seal = seal.unwrap_or_default();
-    let mut bytes = BytesMut::with_capacity(HEADER + seal.len() + change_set.len());
+/// Encodes an entry. A signed statement has about 180 bytes, so its length always fits.
+pub(crate) fn encode(change_set: &[u8], signed: Option<&[u8]>) -> Bytes {
+    let signed = signed.unwrap_or_default();
+    let mut bytes = BytesMut::with_capacity(HEADER + signed.len() + change_set.len());
     bytes.put_u8(FORMAT);
-    bytes.put_u16_le(u16::try_from(seal.len()).unwrap_or(0));
-    bytes.put_slice(seal);
+    bytes.put_u16_le(u16::try_from(signed.len()).unwrap_or(0));
+    bytes.put_slice(signed);
     bytes.put_slice(change_set);
     bytes.freeze()
 }
 
-/// Returns the bytes of the change set, and of the seal if there is one.
+/// Returns the bytes of the change set, and of the signed statement if there is one.
 pub(crate) fn decode(entry: &Bytes) -> Result<(Bytes, Option<Bytes>), Fault> {
     let malformed = |detail: String| Fault::Malformed { what: "edge log entry", detail };
     let Some((&[format, low, high], _)) = entry.split_first_chunk::<HEADER>() else {
@@ -38,10 +38,10 @@ pub(crate) fn decode(entry: &Bytes) -> Result<(Bytes, Option<Bytes>), Fault> {
     }
     let end = HEADER + usize::from(u16::from_le_bytes([low, high]));
     if end > entry.len() {
-        return Err(malformed("its seal is cut off".into()));
+        return Err(malformed("its signature is cut off".into()));
     }
-    let seal = (end > HEADER).then(|| entry.slice(HEADER..end));
-    Ok((entry.slice(end..), seal))
+    let signed = (end > HEADER).then(|| entry.slice(HEADER..end));
+    Ok((entry.slice(end..), signed))
 }
 
 #[cfg(test)]
@@ -49,10 +49,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_entry_round_trips_with_and_without_a_seal() {
-        for seal in [None, Some(&b"signed"[..])] {
-            let (set, found) = decode(&encode(b"set", seal)).unwrap();
-            assert_eq!((&set[..], found.as_deref()), (&b"set"[..], seal));
+    fn log_entry_round_trips_with_and_without_a_statement() {
+        for signed in [None, Some(&b"signed"[..])] {
+            let (set, found) = decode(&encode(b"set", signed)).unwrap();
+            assert_eq!((&set[..], found.as_deref()), (&b"set"[..], signed));
         }
     }
 

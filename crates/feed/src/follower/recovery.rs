@@ -1,11 +1,11 @@
 //! The start of an edge, which needs no control plane: find the newest state that the disk can prove.
 //!
-//! The start uses the table if its records have the state root of its seal, and otherwise the newest snapshot file that passes the same
-//! check. Then it replays the log. Each batch from the log is verified like one from the network, because a disk is trusted no more than a
-//! stream.
+//! The start uses the table if its records have the state root of its signed statement, and otherwise the newest snapshot file that passes
+//! the same check. Then it replays the log. Each batch from the log is verified like one from the network, because a disk is trusted no
+//! more than a stream.
 //!
-//! Damaged files are set aside and never repaired in place. The [`HighWaterMark`](super::Mark) tells if something that readers have seen may be
-//! missing. In that case the edge publishes nothing until the control plane has proved that all of it is back.
+//! Damaged files are set aside and never repaired in place. The [`HighWaterMark`](super::HighWaterMark) tells if something that readers
+//! have seen may be missing. In that case the edge publishes nothing until the control plane has proved that all of it is back.
 
 use std::{path::Path, sync::Arc};
 
@@ -65,7 +65,7 @@ impl FollowerCore {
         let trust = Trust::new(options.cluster, options.anchor);
         let (table, in_table) = open_table(&mut parts, &values, &trust);
         let mut core = Self {
-            held: VerifiedState { state: Propagated::empty_with(values.clone()), trust, seal: None },
+            held: VerifiedState { state: Propagated::empty_with(values.clone()), trust, signed: None },
             log,
             reader,
             snapshots,
@@ -81,7 +81,7 @@ impl FollowerCore {
             proven_time: UnixMillis::default(),
             published: None,
             checkpoint: None,
-            unsealed: Vec::new(),
+            unsigned: Vec::new(),
             builder: None,
             log_bytes: 0,
             base: Base::Nothing,
@@ -95,7 +95,7 @@ impl FollowerCore {
         let whole = core.recover(log_whole, found == StoredMark::Damaged)?;
         core.save_past()?;
         core.decide_hold(&found, whole)?;
-        if core.held.seal.is_some() && in_table.position() != core.held.state.position() {
+        if core.held.signed.is_some() && in_table.position() != core.held.state.position() {
             core.table.replace(&in_table, &core.held, &mut *core.parts.tables);
         }
         core.wall_floor.0 = core.mark.wall.max(core.parts.clock.wall());
@@ -107,7 +107,7 @@ impl FollowerCore {
         Ok(core)
     }
 
-    /// Chooses the copy from which the start goes on, and holds it. Returns the state that the table then has.
+    /// Starts from the table or from a snapshot file, and makes that the held state. Returns the state that is in the table afterwards.
     fn choose_base(&mut self, in_table: TableContent) -> Result<Propagated, FeedError> {
         match in_table {
             // The log must continue the table. If the log begins later, a snapshot file may be newer.
@@ -157,7 +157,7 @@ impl FollowerCore {
         } else if self.reader.next_index() != end || !whole {
             // Without a mark, nobody knows if this log once had more entries.
             whole &= !mark_lost && self.reaches_mark(self.reader.next_index());
-            if self.held.seal.is_some() {
+            if self.held.signed.is_some() {
                 self.write_snapshot()?;
             }
             if !whole {
@@ -186,11 +186,11 @@ impl FollowerCore {
             for (at, entry) in entries {
                 index = at + 1;
                 replayed += entry.len() as u64;
-                let (set, seal) = record::decode(&entry)?;
+                let (set, signed) = record::decode(&entry)?;
                 // Copy the change set, because a slice would keep the whole block in memory.
                 sets.push(read_change_set(Bytes::copy_from_slice(&set))?);
-                let Some(seal) = seal else { continue };
-                self.advance_held(verify_batch(&self.held, &sets, &seal)?, &sets);
+                let Some(signed) = signed else { continue };
+                self.advance_held(verify_batch(&self.held, &sets, &signed)?, &sets);
                 sets.clear();
                 self.table.spill_values();
             }
@@ -219,7 +219,7 @@ impl FollowerCore {
 
     /// Takes the last checkpoint from before the restart, if it still verifies.
     fn restore_checkpoint(&mut self) {
-        let Some(encoded) = self.mark.checkpoint.clone().filter(|_| self.held.seal.is_some()) else { return };
+        let Some(encoded) = self.mark.checkpoint.clone().filter(|_| self.held.signed.is_some()) else { return };
         match verify_checkpoint(&self.held, UnixMillis::default(), &encoded) {
             Ok(checkpoint) => {
                 self.proven_time = self.proven_time.max(checkpoint.statement.time);

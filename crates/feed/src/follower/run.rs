@@ -1,5 +1,5 @@
-//! The async loop around the [`FollowerCore`]: dial, say which position is held, collect waiting messages, hand them to the core, acknowledge. If
-//! the stream ends, begin again.
+//! The async loop around the [`FollowerCore`]: dial, say which position is held, collect waiting messages, hand them to the core,
+//! acknowledge. If the stream ends, begin again.
 //!
 //! If a stream fails, the follower dials the next peer at once. It pauses only after all peers have failed in turn ([`PeerTurns`]). It also
 //! leaves a stream that brings nothing new. A control node that is cut off from its majority still serves what it has, and only the missing
@@ -22,7 +22,7 @@ use super::{DurablePosition, FollowerCore, KeyReceiver, core::SET_OVERHEAD, turn
 use crate::{
     FeedError, Offload,
     blocking::run_blocking,
-    messages::{CHAIN, marks_to_proto},
+    messages::{CHAIN, chain_points_to_proto},
 };
 
 /// The follower sleeps for at most this long before it checks the mark.
@@ -325,7 +325,7 @@ impl Follower {
             software: env!("CARGO_PKG_VERSION").into(),
             holds: self.parts.keys.held_epochs(),
             held_back: synced.is_some() && core.published().is_none(),
-            marks: marks_to_proto(core.marks()),
+            marks: chain_points_to_proto(core.chain_points()),
         })
     }
 

@@ -15,7 +15,7 @@ use wire::internal as proto;
 use super::{
     core::{FollowerCore, HandleOutcome, wait_for_log},
     mutated,
-    verify::{VerifiedState, verify_seal},
+    verify::{VerifiedState, verify_state},
 };
 use crate::{
     Fault, FeedError, SnapshotBuilder, head,
@@ -38,7 +38,7 @@ impl FollowerCore {
     /// Refuses a snapshot that is not newer than the held state.
     fn check_newer(&self, got: Position) -> Result<(), Fault> {
         let have = self.held.state.position();
-        if self.held.seal.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }
+        if self.held.signed.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }
     }
 
     pub(super) fn receive_chunk(&mut self, chunk: &proto::SnapshotChunk, handled: &mut HandleOutcome) -> Result<(), FeedError> {
@@ -55,9 +55,9 @@ impl FollowerCore {
         let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot ended before it began"))?;
         // The held state may have moved on since the snapshot began.
         self.check_newer(builder.position())?;
-        let marks = builder.marks();
-        let (state, seal) = builder.finish(self.newest_time())?;
-        let mut verified = verify_seal(state, &self.held.trust, &seal)?;
+        let chain_points = builder.chain_points();
+        let (state, signed) = builder.finish(self.newest_time())?;
+        let mut verified = verify_state(state, &self.held.trust, &signed)?;
         if mutation::is_on(Mutation::SnapshotPutOnTop) {
             verified.state = mutated::merge_snapshot(&self.held.state, &verified.state);
         }
@@ -71,7 +71,7 @@ impl FollowerCore {
         if let Some(begun) = begun {
             self.past.begin_generation(begun);
         }
-        self.past.add_marks(marks);
+        self.past.add_chain_points(chain_points);
         self.save_past()?;
         handled.fresh = true;
         self.parts.publish.verified(self.held.state.position());
@@ -84,7 +84,7 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Returns the state of the newest snapshot file whose records have the state root of its seal.
+    /// Returns the state of the newest snapshot file whose records have the state root of its signed statement.
     pub(super) fn load_newest_snapshot(&mut self) -> Result<Option<VerifiedState>, FeedError> {
         for order in self.snapshots.orders().map_err(FeedError::snapshot("listing"))? {
             let opened = match self.snapshots.read(order) {
@@ -105,7 +105,7 @@ impl FollowerCore {
 
     fn load_snapshot(&mut self, mut reader: SnapshotReader) -> Result<VerifiedState, FeedError> {
         let failed = FeedError::snapshot("reading");
-        let (head, seal) = head::decode("snapshot file", reader.meta().clone())?;
+        let (head, signed) = head::decode("snapshot file", reader.meta().clone())?;
         let mut loading = self.held.state.emptied().load();
         while let Some(chunk) = reader.next_chunk().map_err(failed)? {
             for (key, value) in chunk {
@@ -114,7 +114,7 @@ impl FollowerCore {
             }
             self.table.spill_values();
         }
-        Ok(verify_seal(loading.finish(head), &Trust::new(self.options.cluster, self.options.anchor), &seal)?)
+        Ok(verify_state(loading.finish(head), &Trust::new(self.options.cluster, self.options.anchor), &signed)?)
     }
 
     /// Writes a snapshot file of the held state, if there is none yet, and removes the oldest.
@@ -129,13 +129,13 @@ impl FollowerCore {
 
     /// Tells if the log has grown enough for a new snapshot file.
     pub fn snapshot_due(&self) -> bool {
-        self.log_bytes >= self.options.snapshot_every_bytes && self.held.seal.is_some()
+        self.log_bytes >= self.options.snapshot_every_bytes && self.held.signed.is_some()
     }
 
     /// Returns the work that writes a snapshot file of the held state. It may run while the core goes on. None if nothing is held.
     pub fn snapshot_job(&self) -> Option<SnapshotJob> {
-        let seal = self.held.seal.as_ref()?.encode();
-        Some(SnapshotJob { disk: self.parts.disk.clone(), folder: self.snapshots.clone(), state: self.held.state.clone(), seal })
+        let signed = self.held.signed.as_ref()?.encode();
+        Some(SnapshotJob { disk: self.parts.disk.clone(), folder: self.snapshots.clone(), state: self.held.state.clone(), signed })
     }
 
     /// Like [`FollowerCore::snapshot_job`], for a snapshot that is due. The next one is due after as much new log again.
@@ -182,7 +182,7 @@ pub struct SnapshotJob {
     disk: Arc<dyn Disk>,
     folder: SnapshotFolder,
     state: Propagated,
-    seal: Bytes,
+    signed: Bytes,
 }
 
 impl SnapshotJob {
@@ -200,7 +200,7 @@ impl SnapshotJob {
             // The file of this position is damaged. It is useless, and the new one needs its name.
             self.disk.remove_file(&self.folder.path(order)).map_err(FeedError::disk("removing a damaged snapshot file"))?;
         }
-        let meta = head::encode(&self.state.head(), [&self.seal[..]]);
+        let meta = head::encode(&self.state.head(), [&self.signed[..]]);
         let mut writer = self.folder.create(order, &meta).map_err(FeedError::snapshot("creating"))?;
         for (key, content) in self.state.records() {
             let unread = FeedError::snapshot("reading a large value");

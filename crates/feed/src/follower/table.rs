@@ -3,7 +3,7 @@
 //!
 //! ```text
 //! key                          value
-//! 0                            head of the chain and seal, in the same batch as the last records that they cover
+//! 0                            head of the chain and signed statement, in the same batch as the last records that they cover
 //! 1, a record's key            0 and the record's bytes; or 1, the record's hash (32 bytes) and its length (4, little-endian)
 //! 2, a record's hash           the bytes of a large value: see `values.rs`; on an edge in a file ([`storage::SplitTable`])
 //! ```
@@ -22,7 +22,7 @@ use types::Hash;
 use super::{
     Tables,
     values::{LARGE_VALUE_KEY, Values},
-    verify::{VerifiedState, verify_seal},
+    verify::{VerifiedState, verify_state},
 };
 use crate::{FeedError, blocking::block_on, head, sign::Trust};
 
@@ -49,7 +49,7 @@ pub(super) enum TableContent {
     Empty,
     /// The table has records but no head, because a rewrite was interrupted.
     Unfinished,
-    /// The table has a state that matches its seal.
+    /// The table has a state that matches its signed statement.
     Proven(Box<VerifiedState>),
 }
 
@@ -111,7 +111,7 @@ impl<'a> TableLoader<'a> {
         }
     }
 
-    /// Checks the table against its seal, after its last entry was visited.
+    /// Checks the table against its signed statement, after its last entry was visited.
     pub(super) fn verify_content(self, trust: &Trust) -> Result<TableContent, FeedError> {
         if !self.named.is_empty() {
             let source = damaged(format!("{} large values are missing", self.named.len()));
@@ -119,7 +119,7 @@ impl<'a> TableLoader<'a> {
         }
         self.unnamed.into_iter().for_each(|leaf| self.values.add_unnamed(leaf));
         Ok(match self.head {
-            Some((head, seal)) => TableContent::Proven(Box::new(verify_seal(self.loading.finish(head), trust, &seal)?)),
+            Some((head, signed)) => TableContent::Proven(Box::new(verify_state(self.loading.finish(head), trust, &signed)?)),
             None if self.records == 0 => TableContent::Empty,
             None => TableContent::Unfinished,
         })
@@ -319,7 +319,7 @@ fn encode_content(content: &Content) -> Vec<u8> {
 }
 
 fn put_head(batch: &mut TableBatch, held: &VerifiedState) {
-    if let Some(seal) = &held.seal {
-        batch.put(HEAD_KEY, head::encode(&held.state.head(), [&seal.encode()[..]]).to_vec());
+    if let Some(signed) = &held.signed {
+        batch.put(HEAD_KEY, head::encode(&held.state.head(), [&signed.encode()[..]]).to_vec());
     }
 }

@@ -5,25 +5,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use seams::mutation::{self, Mutation};
-use state::{ChainError, ChangeSet, CheckpointStatement, Propagated, SealStatement, Signed};
+use state::{BatchStatement, ChainError, ChangeSet, CheckpointStatement, Propagated, Signed};
 use types::{ClusterId, Position, UnixMillis};
 
 use crate::{Fault, messages::CHAIN, sign::Trust};
 
-/// A state with its seal, and the signers that are trusted there.
+/// A state with its signed statement, and the signers that are trusted there.
 #[derive(Clone)]
 pub(super) struct VerifiedState {
     pub(super) state: Propagated,
     pub(super) trust: Trust,
     /// None while the edge holds nothing.
-    pub(super) seal: Option<Signed<SealStatement>>,
+    pub(super) signed: Option<Signed<BatchStatement>>,
 }
 
 /// Changes that are verified in memory but not yet durable.
 pub(super) struct StagedChanges {
     pub(super) held: VerifiedState,
     pub(super) sets: Vec<Arc<ChangeSet>>,
-    /// The same change sets with their seals, encoded for the log.
+    /// The same change sets with their signed statements, encoded for the log.
     pub(super) entries: Vec<Bytes>,
     pub(super) checkpoint: Option<Signed<CheckpointStatement>>,
 }
@@ -39,9 +39,9 @@ pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, Fault> {
     Ok(Arc::new(set))
 }
 
-/// Applies change sets to a copy of the held state and compares the result with the seal. It checks the chain, the signers, the
+/// Applies change sets to a copy of the held state and compares the result with the signed statement. It checks the chain, the signers, the
 /// signature, and then both hashes. Either everything passes or nothing changes.
-pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], seal: &Bytes) -> Result<VerifiedState, Fault> {
+pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], signed: &Bytes) -> Result<VerifiedState, Fault> {
     let mut next = held.state.clone();
     for set in sets {
         let position = set.header.position;
@@ -51,39 +51,40 @@ pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], seal: 
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
     next.update_hashes();
-    verify_seal(next, &held.trust, seal)
+    verify_state(next, &held.trust, signed)
 }
 
-/// Checks a state against its seal. The signer set in force comes from that state itself, so it must descend from the trusted one.
-pub(super) fn verify_seal(state: Propagated, trust: &Trust, seal: &Bytes) -> Result<VerifiedState, Fault> {
-    let seal = Signed::<SealStatement>::decode(seal).map_err(|error| Fault::malformed("seal", error))?;
-    let statement = &seal.statement;
+/// Checks a state against its signed statement. The signer set in force comes from that state itself, so it must descend from the trusted
+/// one.
+pub(super) fn verify_state(state: Propagated, trust: &Trust, signed: &Bytes) -> Result<VerifiedState, Fault> {
+    let signed = Signed::<BatchStatement>::decode(signed).map_err(|error| Fault::malformed("batch", error))?;
+    let statement = &signed.statement;
     let at = statement.position;
     check_cluster_and_chain(trust.cluster, statement)?;
     if at != state.position() {
-        return Err(Fault::SealElsewhere { sealed: at, have: state.position() });
+        return Err(Fault::StatementElsewhere { signed: at, have: state.position() });
     }
     let trust = trust.follow(&state)?;
-    trust.verify("seal", at, &seal)?;
+    trust.verify("batch", at, &signed)?;
     if statement.chain_hash != state.chain_hash() && !mutation::is_on(Mutation::ChainUnchecked) {
-        return Err(Fault::SealedChainHash { at });
+        return Err(Fault::SignedChainHash { at });
     }
     if statement.state_root != state.state_root()
         && !mutation::is_on(Mutation::ChainUnchecked)
         && !mutation::is_on(Mutation::SnapshotUnproven)
     {
-        return Err(Fault::SealedStateRoot { at });
+        return Err(Fault::SignedStateRoot { at });
     }
-    Ok(VerifiedState { state, trust, seal: Some(seal) })
+    Ok(VerifiedState { state, trust, signed: Some(signed) })
 }
 
 /// Verifies a checkpoint. It must be later than `last`, and must not go beyond the held position.
 pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded: &Bytes) -> Result<Signed<CheckpointStatement>, Fault> {
     let VerifiedState { state, trust, .. } = held;
     let signed = Signed::<CheckpointStatement>::decode(encoded).map_err(|error| Fault::malformed("checkpoint", error))?;
-    let seal = &signed.statement.seal();
-    let (at, have) = (seal.position, state.position());
-    check_cluster_and_chain(trust.cluster, seal)?;
+    let batch = &signed.statement.batch();
+    let (at, have) = (batch.position, state.position());
+    check_cluster_and_chain(trust.cluster, batch)?;
     if at.generation != have.generation {
         return Err(Fault::WrongGeneration { got: at, have });
     }
@@ -91,7 +92,7 @@ pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded:
     if at > have {
         return Err(Fault::CheckpointAhead { got: at, have });
     }
-    if at == have && (seal.chain_hash, seal.state_root) != (state.chain_hash(), state.state_root()) {
+    if at == have && (batch.chain_hash, batch.state_root) != (state.chain_hash(), state.state_root()) {
         return Err(Fault::CheckpointFork { at });
     }
     if signed.statement.time <= last && !mutation::is_on(Mutation::CheckpointRepeated) {
@@ -112,7 +113,7 @@ fn chain_fault(error: ChainError, have: Position, got: Position) -> Fault {
     }
 }
 
-fn check_cluster_and_chain(cluster: ClusterId, statement: &SealStatement) -> Result<(), Fault> {
+fn check_cluster_and_chain(cluster: ClusterId, statement: &BatchStatement) -> Result<(), Fault> {
     if statement.cluster != cluster {
         return Err(Fault::WrongCluster { got: statement.cluster, want: cluster });
     }

@@ -9,7 +9,7 @@ fn at(revision: u64) -> Position {
     Position::new(GENERATION, Revision::new(revision))
 }
 
-fn root(revision: u64) -> Hash {
+fn state_root(revision: u64) -> Hash {
     Hash::from_bytes([revision as u8; 32])
 }
 
@@ -29,11 +29,16 @@ fn chain(length: u64, bytes: usize) -> Vec<Arc<ChangeSet>> {
     (1..=length).map(next).collect()
 }
 
-fn point(set: &ChangeSet) -> SealPoint {
-    SealPoint { position: set.header.position, chain_hash: set.hash, state_root: root(set.header.position.revision.get()), signer_set: 1 }
+fn point(set: &ChangeSet) -> SigningPoint {
+    SigningPoint {
+        position: set.header.position,
+        chain_hash: set.hash,
+        state_root: state_root(set.header.position.revision.get()),
+        signer_set: 1,
+    }
 }
 
-const START: SealPoint = SealPoint { position: at_zero(), chain_hash: Hash::ZERO, state_root: Hash::ZERO, signer_set: 1 };
+const START: SigningPoint = SigningPoint { position: at_zero(), chain_hash: Hash::ZERO, state_root: Hash::ZERO, signer_set: 1 };
 
 const fn at_zero() -> Position {
     Position::new(Generation::new(0), Revision::new(0))
@@ -57,7 +62,7 @@ fn short(after: &After) -> String {
         After::Tail(tail) => {
             let sets: Vec<_> = tail.sets.iter().map(|set| ChangeSet::decode(set.clone()).unwrap()).collect();
             let revisions: Vec<String> = sets.iter().map(|set| set.position().revision.to_string()).collect();
-            assert_eq!(tail.end.state_root, root(tail.end.position.revision.get()), "the end is where a root is known");
+            assert_eq!(tail.end.state_root, state_root(tail.end.position.revision.get()), "the end is where a root is known");
             assert_eq!(sets.last().map(|set| set.hash), Some(tail.end.chain_hash));
             revisions.join(",")
         }
@@ -72,7 +77,7 @@ fn short(after: &After) -> String {
 #[test]
 fn window_after_tells_what_follows_each_position() {
     let sets = chain(9, 10);
-    let limits = WindowLimits { sets_max: 5, mark_every: 2, ..WindowLimits::default() };
+    let limits = WindowLimits { sets_max: 5, chain_point_every: 2, ..WindowLimits::default() };
     let window = window(limits, &sets, &[2, 2, 1, 2, 2]);
     let hash = |revision: u64| if revision == 0 { Hash::ZERO } else { sets[revision as usize - 1].hash };
     let wrong = Hash::from_bytes([0xee; 32]);
@@ -100,7 +105,7 @@ fn window_after_tells_what_follows_each_position() {
 }
 
 #[test]
-fn window_tail_ends_where_a_seal_can_be_made_within_the_bound() {
+fn window_tail_ends_at_a_signing_point_within_the_bound() {
     let sets = chain(8, 1000);
     let window = window(WindowLimits::default(), &sets, &[1, 3, 1, 1, 2]);
     let from = |revision: u64, bytes| short(&window.after(at(revision), sets[revision as usize - 1].hash, bytes));
@@ -130,7 +135,7 @@ fn window_begins_anew_when_the_state_was_replaced_and_passes_over_what_comes_aga
     let mut window = window(WindowLimits::default(), &sets[..4], &[4]);
     window.push(&sets[2..5], point(&sets[4]), true);
     assert_eq!((window.entries.len(), window.tip()), (5, point(&sets[4])), "what was there already is passed over");
-    let far = SealPoint { position: at(50), chain_hash: Hash::from_bytes([5; 32]), state_root: root(50), signer_set: 1 };
+    let far = SigningPoint { position: at(50), chain_hash: Hash::from_bytes([5; 32]), state_root: state_root(50), signer_set: 1 };
     window.push(&[], far, true);
     assert!(window.entries.is_empty());
     assert_eq!(short(&window.after(at(5), sets[4].hash, 0)), "behind");
@@ -138,14 +143,14 @@ fn window_begins_anew_when_the_state_was_replaced_and_passes_over_what_comes_aga
 }
 
 #[test]
-fn window_marks_survive_a_restart_and_show_an_old_fork() {
+fn window_chain_points_survive_a_restart_and_show_an_old_fork() {
     let sets = chain(8, 10);
-    let limits = WindowLimits { mark_every: 4, ..WindowLimits::default() };
-    let marks: Vec<_> = window(limits, &sets, &[8]).marks().collect();
-    assert_eq!(marks.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(), [4, 8]);
+    let limits = WindowLimits { chain_point_every: 4, ..WindowLimits::default() };
+    let chain_points: Vec<_> = window(limits, &sets, &[8]).chain_points().collect();
+    assert_eq!(chain_points.iter().map(|(position, _)| position.revision.get()).collect::<Vec<_>>(), [4, 8]);
     let mut after = Window::new(limits, point(&sets[7]));
     assert_eq!(short(&after.after(at(4), Hash::ZERO, 0)), "behind");
-    after.restore_marks(marks);
+    after.restore_chain_points(chain_points);
     assert_eq!(short(&after.after(at(4), Hash::from_bytes([1; 32]), 0)), "fork");
     assert_eq!(short(&after.after(at(4), sets[3].hash, 0)), "behind");
 }

@@ -7,7 +7,7 @@ use seams::{Disk, Entropy, sim::SimEntropy};
 use types::Position;
 use wire::internal::{SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
-use crate::harness::{Edge, Plane, batch, checkpoint, down, put, root_of};
+use crate::harness::{Edge, Plane, batch, checkpoint, down, position_and_state_root, put};
 
 /// The messages that take a core to revision `to`: change sets or a snapshot, and the newest tick that was applied by then. If `to` is
 /// before the tip, they come from a lagging control node that confirms old ticks.
@@ -15,12 +15,12 @@ fn catch_up(plane: &Plane, core: &FollowerCore, to: u64, snapshot: bool) -> Vec<
     let held = core.synced().map_or(0, |synced| synced.position.revision.get());
     let mut messages = Vec::new();
     if held < to && snapshot {
-        let cut = Cut::new(plane.history[to as usize].clone(), plane.seal_of(to).encode(), None, 500);
+        let cut = Cut::new(plane.history[to as usize].clone(), plane.sign_at(to).encode(), None, 500);
         messages.push(down(Message::SnapshotBegin(cut.begin(0))));
         messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap()))));
         messages.push(down(Message::SnapshotEnd(SnapshotEnd {})));
     } else if held < to {
-        messages.push(batch(&plane.sets[held as usize..to as usize], Some(&plane.seal_of(to))));
+        messages.push(batch(&plane.sets[held as usize..to as usize], Some(&plane.sign_at(to))));
     }
     let ticks = plane.ticks.iter().rev();
     messages.extend(
@@ -140,8 +140,8 @@ impl Run {
 
     /// Checks that the shown state is the plane's state at exactly that position. The witness itself checks that positions never go back.
     fn check(&mut self) {
-        if let Some(root) = self.edge.seen.root() {
-            let (position, state_root) = root_of(&root);
+        if let Some(served) = self.edge.seen.served() {
+            let (position, state_root) = position_and_state_root(&served);
             assert_eq!(state_root, self.plane.history[position.revision.get() as usize].state_root(), "at {position}");
         }
         self.history.push(format!("{:?} {:?}", self.acknowledged, self.edge.seen.position()));
@@ -199,10 +199,10 @@ proptest! {
     #[test]
     fn replay_in_any_batches_with_repeats_and_restarts_gives_the_same_state(cuts in prop::collection::vec((1_usize..6, any::<bool>(), 0_u8..4), 1..12)) {
         let mut plane = Plane::new();
-        let mut seals = vec![plane.seal()];
+        let mut statements = vec![plane.sign()];
         for _ in 0..24 {
             plane.write(1);
-            seals.push(plane.seal());
+            statements.push(plane.sign());
         }
         let edge = Edge::new(&plane.clock);
         let mut core = edge.open();
@@ -212,24 +212,24 @@ proptest! {
             if from == to {
                 break;
             }
-            let seal = &seals[to - 1];
+            let signed = &statements[to - 1];
             let messages = if split {
-                vec![batch(&plane.sets[from..to - 1], None), batch(&plane.sets[to - 1..to], Some(seal))]
+                vec![batch(&plane.sets[from..to - 1], None), batch(&plane.sets[to - 1..to], Some(signed))]
             } else {
-                vec![batch(&plane.sets[from..to], Some(seal))]
+                vec![batch(&plane.sets[from..to], Some(signed))]
             };
             let messages = messages.into_iter().filter(|message| !matches!(&message.message, Some(Message::Batch(b)) if b.change_sets_encoded.is_empty()));
             core.handle(messages.collect()).unwrap();
             from = to;
             match then {
-                0 => { prop_assert!(core.handle(vec![batch(&plane.sets[..to], Some(seal))]).is_err(), "a repeat is refused"); }
+                0 => { prop_assert!(core.handle(vec![batch(&plane.sets[..to], Some(signed))]).is_err(), "a repeat is refused"); }
                 1 => { core.close().unwrap(); core = edge.open(); }
                 2 => { edge.crash(core, &SimEntropy::new(to as u64)); core = edge.open(); }
                 _ => {}
             }
             prop_assert_eq!(core.synced().map(|s| s.position.revision.get()), Some(to as u64));
             let expected = plane.history[to].state_root();
-            prop_assert_eq!(edge.seen.root().map(|root| root.state.state_root()), Some(expected));
+            prop_assert_eq!(edge.seen.served().map(|served| served.state.state_root()), Some(expected));
         }
     }
 }

@@ -110,7 +110,7 @@ async fn follower_with_an_empty_disk_bootstraps_while_writes_go_on() {
         tokio::task::yield_now().await;
     }
     running.reaches(plane.position()).await;
-    assert_eq!(edge.seen.root().map(|root| root.state.state_root()), Some(plane.propagated().state_root()));
+    assert_eq!(edge.seen.served().map(|served| served.state.state_root()), Some(plane.propagated().state_root()));
     running.end().await;
 }
 
@@ -148,7 +148,7 @@ async fn follower_drops_a_stream_that_brings_nothing_new() {
     plane.clock.advance(Duration::from_secs(5));
     settle().await;
     // An edge without data refuses checkpoints, so send a batch as the sign of life.
-    ends.sender.send(batch(&plane.sets, Some(&plane.seal()))).await.unwrap();
+    ends.sender.send(batch(&plane.sets, Some(&plane.sign()))).await.unwrap();
     running.reaches(at(1)).await;
     plane.clock.advance(Duration::from_secs(6));
     settle().await;
@@ -176,7 +176,7 @@ async fn follower_names_a_forged_batch_drops_the_stream_and_is_healed_by_the_nex
     let (link, mut ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
     settle().await;
-    let forged = other_key().sign(plane.seal().statement, crate::harness::CONTROL, 1);
+    let forged = other_key().sign(plane.sign().statement, crate::harness::CONTROL, 1);
     ends.sender.send(batch(&plane.sets, Some(&forged))).await.unwrap();
     let status = running.until("the fault", |status| status.faults == 1).await;
     assert_eq!((status.last_fault, status.published, status.sync), (Some("bad_signature"), None, SyncState::NotSynced));
@@ -218,13 +218,13 @@ async fn follower_whose_disk_fails_ends_only_when_nothing_writes_to_its_folder_a
     let (link, ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
     // The first piece of work is this batch. The second is the snapshot file that is due after it.
-    ends.sender.send(batch(&plane.sets, Some(&plane.seal()))).await.unwrap();
+    ends.sender.send(batch(&plane.sets, Some(&plane.sign()))).await.unwrap();
     pass_until(&plane, &mut running, "the batch", |status| status.published == Some(at(1))).await;
     settle().await;
     let snapshot = offload.0.lock().unwrap().1.take().unwrap();
     edge.disk.set_faults(DiskFaults { sync_fails: true, ..Default::default() });
     plane.write(1);
-    ends.sender.send(batch(&plane.sets[1..], Some(&plane.seal()))).await.unwrap();
+    ends.sender.send(batch(&plane.sets[1..], Some(&plane.sign()))).await.unwrap();
     running.until("the failure", |status| status.last_error.is_some()).await;
     settle().await;
     assert!(!running.task.is_finished());
@@ -240,7 +240,7 @@ async fn follower_keeps_its_mark_while_nobody_can_be_reached() {
     let plane = Plane::new();
     let edge = Edge::new(&plane.clock);
     let mut core = edge.open();
-    core.handle(vec![batch(&plane.sets, Some(&plane.seal()))]).unwrap();
+    core.handle(vec![batch(&plane.sets, Some(&plane.sign()))]).unwrap();
     let wall = plane.clock.wall();
     core.handle(vec![checkpoint(&plane.checkpoint(wall.get()))]).unwrap();
     let running = start(&plane, core, EDGE);

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use feed::{FeedError, FollowerCore};
-use state::{ChangeSet, CheckpointStatement, Propagated, SealStatement, Signed, TypedKey, record::SettingsRecord};
+use state::{BatchStatement, ChangeSet, CheckpointStatement, Propagated, Signed, TypedKey, record::SettingsRecord};
 use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, UnixMillis};
 use wire::internal::{SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, CONTROL, Edge, Plane, START_MS, at, batch, checkpoint, delete, fault_of, next_set, other_key, put, root_of, signing_key, take,
+    CLUSTER, CONTROL, Edge, Plane, START_MS, at, batch, checkpoint, delete, fault_of, next_set, other_key, position_and_state_root, put,
+    signing_key, take,
 };
 
 /// A plane at revision 5, and an edge that has followed up to revision 3.
@@ -18,21 +19,21 @@ fn scene() -> (Plane, Edge, FollowerCore) {
     plane.write(2);
     let edge = Edge::new(&plane.clock);
     let mut core = edge.open();
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     assert_eq!(edge.seen.position(), Some(at(3)));
     plane.write(2);
     (plane, edge, core)
 }
 
-/// A good seal of the state after `set`.
-fn sealed(state: &Propagated, set: &ChangeSet) -> Signed<SealStatement> {
+/// A good signed statement of the state after `set`.
+fn signed_after(state: &Propagated, set: &ChangeSet) -> Signed<BatchStatement> {
     let mut next = state.clone();
     next.accept(set).unwrap();
-    signing_key().sign(next.seal_statement(CLUSTER), CONTROL, 1)
+    signing_key().sign(next.batch_statement(CLUSTER), CONTROL, 1)
 }
 
-fn resealed(seal: Signed<SealStatement>, change: impl FnOnce(&mut SealStatement)) -> Signed<SealStatement> {
-    let mut statement = seal.statement;
+fn signed_again(signed: Signed<BatchStatement>, change: impl FnOnce(&mut BatchStatement)) -> Signed<BatchStatement> {
+    let mut statement = signed.statement;
     change(&mut statement);
     signing_key().sign(statement, CONTROL, 1)
 }
@@ -42,7 +43,7 @@ pub(crate) fn stream_that_is_wrong_is_refused_by_name_never_shown_and_healed() {
     let (plane, edge, mut core) = scene();
     let (four, five) = (&plane.sets[3..4], &plane.sets[4..5]);
     let both = &plane.sets[3..5];
-    let good = plane.seal();
+    let good = plane.sign();
     let held = plane.history[3].clone();
     let forged_hash = {
         let set = &plane.sets[3];
@@ -84,49 +85,57 @@ pub(crate) fn stream_that_is_wrong_is_refused_by_name_never_shown_and_healed() {
         ("a control-only record", batch(&[control_only], Some(&good)), "bad_change_set"),
         ("another chain", batch(&[other_chain], Some(&good)), "wrong_chain"),
         ("another generation", batch(&[other_generation], Some(&good)), "wrong_generation"),
-        ("no seal bytes", down_with_seal(both, Bytes::from_static(b"no seal")), "malformed"),
+        ("no signature bytes", down_with_statement(both, Bytes::from_static(b"no signature")), "malformed"),
         ("a change set cut off", cut_off(both, &good), "malformed"),
         ("a flipped bit in the signature", batch(both, Some(&bad_bit)), "bad_signature"),
         ("another key", batch(both, Some(&by_other_key)), "bad_signature"),
         ("a stranger's signature", batch(both, Some(&by_stranger)), "unknown_signer"),
         ("another signer set", batch(both, Some(&other_set)), "wrong_signer_set"),
-        ("the seal of a later position", batch(four, Some(&good)), "seal_elsewhere"),
-        ("another cluster's seal", batch(both, Some(&resealed(good, |s| s.cluster = ClusterId::from_bytes([1; 16])))), "wrong_cluster"),
-        ("another chain's seal", batch(both, Some(&resealed(good, |s| s.chain = ChainId::new(1)))), "wrong_chain"),
-        ("another chain hash", batch(both, Some(&resealed(good, |s| s.chain_hash = wrong))), "sealed_chain_hash"),
-        ("another state root", batch(both, Some(&resealed(good, |s| s.state_root = wrong))), "sealed_state_root"),
+        ("the signature of a later position", batch(four, Some(&good)), "seal_elsewhere"),
+        (
+            "another cluster's signature",
+            batch(both, Some(&signed_again(good, |s| s.cluster = ClusterId::from_bytes([1; 16])))),
+            "wrong_cluster",
+        ),
+        ("another chain's signature", batch(both, Some(&signed_again(good, |s| s.chain = ChainId::new(1)))), "wrong_chain"),
+        ("another chain hash", batch(both, Some(&signed_again(good, |s| s.chain_hash = wrong))), "sealed_chain_hash"),
+        ("another state root", batch(both, Some(&signed_again(good, |s| s.state_root = wrong))), "sealed_state_root"),
         ("no change sets", batch(&[], Some(&good)), "protocol"),
-        ("a signer set from nowhere", batch(std::slice::from_ref(&set_two), Some(&sealed(&held, &set_two))), "untrusted_signer_set"),
-        ("no settings any more", batch(std::slice::from_ref(&no_settings), Some(&sealed(&held, &no_settings))), "untrusted_signer_set"),
+        ("a signer set from nowhere", batch(std::slice::from_ref(&set_two), Some(&signed_after(&held, &set_two))), "untrusted_signer_set"),
+        (
+            "no settings any more",
+            batch(std::slice::from_ref(&no_settings), Some(&signed_after(&held, &no_settings))),
+            "untrusted_signer_set",
+        ),
         ("a message without content", SubscribeDown { message: None }, "protocol"),
         ("a chunk from nowhere", crate::harness::down(Message::SnapshotChunk(Default::default())), "protocol"),
     ];
-    let before = edge.seen.root().map(|root| root_of(&root));
+    let before = edge.seen.served().map(|served| position_and_state_root(&served));
     for (case, message, fault) in cases {
         assert_eq!(fault_of(core.handle(vec![message])), fault, "{case}");
         core.forget_stream();
-        assert_eq!(edge.seen.root().map(|root| root_of(&root)), before, "{case}: nothing is shown");
+        assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), before, "{case}: nothing is shown");
         assert_eq!(core.synced().map(|synced| synced.position), Some(at(3)), "{case}: nothing is held");
     }
     // The good stream continues from here.
     let handled = take(&mut core, batch(both, Some(&good)));
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)));
-    assert_eq!(edge.seen.root().map(|root| root_of(&root)), Some((at(5), plane.propagated().state_root())));
+    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(5), plane.propagated().state_root())));
     // The disk has the same state after a restart.
     core.close().unwrap();
     assert_eq!(edge.open().synced().map(|synced| synced.position), Some(at(5)));
 }
 
-fn down_with_seal(sets: &[Arc<ChangeSet>], seal: Bytes) -> SubscribeDown {
+fn down_with_statement(sets: &[Arc<ChangeSet>], signed: Bytes) -> SubscribeDown {
     let mut message = batch(sets, None);
     if let Some(Message::Batch(batch)) = &mut message.message {
-        batch.seal_encoded = seal;
+        batch.seal_encoded = signed;
     }
     message
 }
 
-fn cut_off(sets: &[Arc<ChangeSet>], seal: &Signed<SealStatement>) -> SubscribeDown {
-    let mut message = batch(sets, Some(seal));
+fn cut_off(sets: &[Arc<ChangeSet>], signed: &Signed<BatchStatement>) -> SubscribeDown {
+    let mut message = batch(sets, Some(signed));
     if let Some(Message::Batch(batch)) = &mut message.message {
         batch.change_sets_encoded[0].truncate(40);
     }
@@ -134,27 +143,27 @@ fn cut_off(sets: &[Arc<ChangeSet>], seal: &Signed<SealStatement>) -> SubscribeDo
 }
 
 #[test]
-fn unsigned_change_sets_wait_for_their_seal_and_are_dropped_with_the_stream() {
+fn unsigned_change_sets_wait_for_their_signature_and_are_dropped_with_the_stream() {
     let (plane, edge, mut core) = scene();
     let handled = take(&mut core, batch(&plane.sets[3..4], None));
     assert!(handled.acknowledge.is_none() && !handled.fresh);
-    assert_eq!(edge.seen.position(), Some(at(3)), "nothing is shown without a seal");
+    assert_eq!(edge.seen.position(), Some(at(3)), "nothing is shown without a signature");
     core.forget_stream();
-    // If the unsealed sets were still held, this batch would be refused as a repeat.
+    // If the unsigned sets were still held, this batch would be refused as a repeat.
     take(&mut core, batch(&plane.sets[3..4], None));
-    let handled = take(&mut core, batch(&plane.sets[4..5], Some(&plane.seal())));
-    assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)), "parts of one batch are sealed by its last");
+    let handled = take(&mut core, batch(&plane.sets[4..5], Some(&plane.sign())));
+    assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)), "parts of one batch are signed by its last");
 }
 
 #[test]
 fn good_batches_before_a_bad_one_are_kept_and_what_follows_it_is_not_looked_at() {
     let (mut plane, edge, mut core) = scene();
-    let good = batch(&plane.sets[3..5], Some(&plane.seal()));
+    let good = batch(&plane.sets[3..5], Some(&plane.sign()));
     plane.write(1);
-    let mut forged = plane.seal();
+    let mut forged = plane.sign();
     forged.signature[0] ^= 1;
     let bad = batch(&plane.sets[5..6], Some(&forged));
-    let after = batch(&plane.sets[5..6], Some(&plane.seal()));
+    let after = batch(&plane.sets[5..6], Some(&plane.sign()));
     assert_eq!(fault_of(core.handle(vec![good, bad, after])), "bad_signature");
     assert_eq!(edge.seen.position(), Some(at(5)));
 }
@@ -162,7 +171,7 @@ fn good_batches_before_a_bad_one_are_kept_and_what_follows_it_is_not_looked_at()
 #[test]
 pub(crate) fn checkpoint_forged_is_refused_older_is_passed_over_and_only_a_newer_one_counts() {
     let (mut plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets[3..5], Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets[3..5], Some(&plane.sign())));
     let good = plane.checkpoint(START_MS + 2000);
     let handled = take(&mut core, checkpoint(&good));
     assert!(handled.fresh);
@@ -204,12 +213,12 @@ pub(crate) fn checkpoint_forged_is_refused_older_is_passed_over_and_only_a_newer
 }
 
 #[test]
-fn seal_for_a_change_set_with_a_fork_in_it_is_refused_though_signed() {
+fn change_set_with_a_fork_in_it_is_refused_though_signed() {
     // A control node signs a history that differs from the edge's. The edge refuses it because of the chain, though the signature is good.
     let (plane, edge, mut core) = scene();
     let branch = Arc::new(next_set(&plane.history[2], START_MS, vec![delete(1), put(2, "other")]));
-    let seal = sealed(&plane.history[2], &branch);
-    assert_eq!(fault_of(core.handle(vec![batch(&[branch], Some(&seal))])), "repeat");
+    let signed = signed_after(&plane.history[2], &branch);
+    assert_eq!(fault_of(core.handle(vec![batch(&[branch], Some(&signed))])), "repeat");
     assert_eq!(edge.seen.position(), Some(at(3)));
 }
 
@@ -242,21 +251,21 @@ fn set_changes(set: &state::record::SignerSetRecord) -> Vec<state::Change> {
 #[test]
 fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and_a_restart() {
     let (mut plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets[3..5], Some(&plane.seal_by(&signing_key(), 1))));
+    take(&mut core, batch(&plane.sets[3..5], Some(&plane.sign_with(&signing_key(), 1))));
     let mut second = crate::harness::first_set();
     (second.version, second.keys[0].key) = (2, other_key().public());
     let unsigned = plane.next_set(set_changes(&second));
-    let seal = |plane: &Plane, set: &ChangeSet| {
+    let signed = |plane: &Plane, set: &ChangeSet| {
         let mut next = plane.propagated().clone();
         next.accept(set).unwrap();
-        other_key().sign(next.seal_statement(CLUSTER), CONTROL, 2)
+        other_key().sign(next.batch_statement(CLUSTER), CONTROL, 2)
     };
-    assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(unsigned.clone())], Some(&seal(&plane, &unsigned)))])), "untrusted_signer_set");
+    assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(unsigned.clone())], Some(&signed(&plane, &unsigned)))])), "untrusted_signer_set");
     second.signatures = vec![feed::sign_signer_set(&signing_key(), CONTROL, CLUSTER, &second)];
     plane.commit(set_changes(&second));
-    let old = plane.seal_by(&signing_key(), 1);
-    assert_eq!(fault_of(core.handle(vec![batch(&plane.sets[5..], Some(&old))])), "wrong_signer_set", "the old set seals no more");
-    take(&mut core, batch(&plane.sets[5..], Some(&plane.seal_by(&other_key(), 2))));
+    let old = plane.sign_with(&signing_key(), 1);
+    assert_eq!(fault_of(core.handle(vec![batch(&plane.sets[5..], Some(&old))])), "wrong_signer_set", "the old set signs no more");
+    take(&mut core, batch(&plane.sets[5..], Some(&plane.sign_with(&other_key(), 2))));
     assert_eq!(edge.seen.position(), Some(at(6)));
     assert_eq!(fault_of(core.handle(vec![checkpoint(&plane.checkpoint(START_MS + 1))])), "wrong_signer_set");
     core.close().unwrap();
@@ -264,7 +273,7 @@ fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and
     // An edge that begins with a snapshot finds both sets in it.
     let fresh = Edge::new(&plane.clock);
     let mut core = fresh.open();
-    let cut = feed::Cut::new(plane.propagated().clone(), plane.seal_by(&other_key(), 2).encode(), None, 1 << 20);
+    let cut = feed::Cut::new(plane.propagated().clone(), plane.sign_with(&other_key(), 2).encode(), None, 1 << 20);
     let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
@@ -280,32 +289,32 @@ fn index_full_keeps_the_last_position_and_goes_on_once_something_was_deleted() {
     edge.inline_bytes_max = usize::MAX;
     let room = plane.propagated().bytes() + 1000;
     let mut core = edge.open_bounded(storage::Drive::Inline, room);
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     let held = plane.position();
     plane.commit(vec![put(500, vec![1; 2000])]);
-    let refused = core.handle(vec![batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.seal()))]);
+    let refused = core.handle(vec![batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.sign()))]);
     assert_eq!(fault_of(refused), "index_full");
     assert_eq!(edge.seen.position(), Some(held), "the last position that fitted stays in service");
     // The control plane makes room. The edge accepts the waiting changes together, since their result fits.
     plane.commit(vec![delete(500)]);
     core.forget_stream();
-    take(&mut core, batch(&plane.sets[plane.sets.len() - 2..], Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets[plane.sets.len() - 2..], Some(&plane.sign())));
     assert_eq!(edge.seen.position(), Some(plane.position()));
 }
 
 #[test]
-fn signer_whose_node_is_revoked_seals_and_checkpoints_no_more_though_it_stands_in_the_set() {
+fn signer_whose_node_is_revoked_signs_no_more_though_it_stands_in_the_set() {
     let (plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets[3..5], Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets[3..5], Some(&plane.sign())));
     let key = TypedKey::Node { node: CONTROL }.encode();
     let mut record = plane.propagated().node(CONTROL).unwrap().unwrap();
     record.revoked = Some(UnixMillis::new(START_MS));
     let revoked = plane.next_set(vec![state::Change { key, value: Some(record.encode()) }]);
     let mut next = plane.propagated().clone();
     next.accept(&revoked).unwrap();
-    let own_seal = signing_key().sign(next.seal_statement(CLUSTER), CONTROL, 1);
-    assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_seal))])), "revoked_signer");
-    let cut = feed::Cut::new(next, own_seal.encode(), None, 1 << 20);
+    let own_statement = signing_key().sign(next.batch_statement(CLUSTER), CONTROL, 1);
+    assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_statement))])), "revoked_signer");
+    let cut = feed::Cut::new(next, own_statement.encode(), None, 1 << 20);
     let fresh = Edge::new(&plane.clock);
     let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));

@@ -15,7 +15,7 @@ fn begun(signed: &SignedGeneration) -> SubscribeDown {
 }
 
 fn snapshot(plane: &Plane) -> Vec<SubscribeDown> {
-    let cut = Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 1 << 20);
+    let cut = Cut::new(plane.propagated().clone(), plane.sign().encode(), None, 1 << 20);
     let chunks = (0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let end = down(Message::SnapshotEnd(SnapshotEnd {}));
     [down(Message::SnapshotBegin(cut.begin(0)))].into_iter().chain(chunks).chain([end]).collect()
@@ -28,7 +28,7 @@ fn scene() -> (Plane, Edge, FollowerCore) {
     plane.write(6);
     let edge = Edge::new(&plane.clock);
     let mut core = edge.open();
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     assert_eq!(edge.seen.position(), Some(at(8)));
     (plane, edge, core)
 }
@@ -51,7 +51,7 @@ fn generation_is_taken_by_its_statement_and_stays_over_a_crash() {
         let mut core = edge.open();
         assert_eq!(core.published(), Some(second(42)), "seed {seed}");
         let set = plane.commit(vec![put(3, "later")]);
-        take(&mut core, batch(&[set], Some(&plane.seal())));
+        take(&mut core, batch(&[set], Some(&plane.sign())));
         assert_eq!(edge.seen.position(), Some(second(43)));
     }
 }
@@ -81,7 +81,7 @@ fn generation_of_before_is_never_taken_again() {
     let signed = plane.recover(5, 40, NEW, &recovery_key());
     take(&mut core, begun(&signed));
     core.handle(snapshot(&plane)).unwrap();
-    assert_eq!(fault_of(core.handle(vec![batch(&old.sets[8..], Some(&old.seal()))])), "wrong_generation");
+    assert_eq!(fault_of(core.handle(vec![batch(&old.sets[8..], Some(&old.sign()))])), "wrong_generation");
     assert_eq!(fault_of(core.handle(snapshot(&old))), "wrong_generation");
     // The edge has lost all its data, but its mark still says which generation it followed.
     drop(core);
@@ -102,7 +102,7 @@ fn generation_is_refused_where_anything_is_less_than_it_must_be() {
     let bad = statement(&mut plane, &other_key());
     assert_eq!(fault_of(core.handle(vec![begun(&bad)])), "untrusted_generation", "of another key");
     assert_eq!(fault_of(core.handle(snapshot(&plane))), "wrong_generation", "without a statement");
-    assert_eq!(fault_of(core.handle(vec![batch(&plane.sets[40..], Some(&plane.seal()))])), "wrong_generation", "as change sets");
+    assert_eq!(fault_of(core.handle(vec![batch(&plane.sets[40..], Some(&plane.sign()))])), "wrong_generation", "as change sets");
     let cut_off = GenerationBegun { signed_encoded: bad.encode().slice(..100) };
     assert_eq!(fault_of(core.handle(vec![down(Message::Generation(cut_off))])), "malformed");
 
@@ -132,7 +132,7 @@ fn generation_is_refused_where_anything_is_less_than_it_must_be() {
 fn recovery_key_is_the_first_that_a_verified_state_named() {
     let (mut plane, edge, mut core) = scene();
     plane.name_recovery_key(&other_key());
-    take(&mut core, batch(&plane.sets[8..], Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets[8..], Some(&plane.sign())));
     core.close().unwrap();
     let mut core = edge.open();
     let usurped = plane.recover(9, 40, NEW, &other_key());
@@ -170,9 +170,9 @@ fn new_edge_believes_a_later_generation_by_the_set_or_the_key_that_it_has_pinned
 }
 
 #[test]
-fn seal_of_another_generation_does_not_stand_in_for_this_ones() {
+fn statement_of_another_generation_does_not_stand_in_for_this_ones() {
     let (mut plane, _, mut core) = scene();
-    let old = plane.seal();
+    let old = plane.sign();
     let signed = plane.recover(5, 40, NEW, &recovery_key());
     take(&mut core, begun(&signed));
     core.handle(snapshot(&plane)).unwrap();

@@ -46,7 +46,7 @@ fn scene_in(count: u64, files: bool) -> (Plane, Edge, FollowerCore) {
 fn follow(plane: &Plane, core: &mut FollowerCore) {
     let held = core.synced().map_or(0, |synced| synced.position.revision.get());
     for revision in held..plane.position().revision.get() {
-        take(core, batch(&plane.sets[revision as usize..=revision as usize], Some(&plane.seal_of(revision + 1))));
+        take(core, batch(&plane.sets[revision as usize..=revision as usize], Some(&plane.sign_at(revision + 1))));
     }
     tick(plane, core);
 }
@@ -58,13 +58,13 @@ fn tick(plane: &Plane, core: &mut FollowerCore) {
 
 /// Checks that readers see the control plane's state, byte for byte.
 fn assert_serves(plane: &Plane, edge: &Edge) {
-    let root = edge.seen.root().unwrap();
-    assert_eq!(root.state.state_root(), plane.propagated().state_root());
-    assert!(root.state.records().eq(plane.propagated().records()));
+    let served = edge.seen.served().unwrap();
+    assert_eq!(served.state.state_root(), plane.propagated().state_root());
+    assert!(served.state.records().eq(plane.propagated().records()));
 }
 
 fn send_snapshot(plane: &Plane, core: &mut FollowerCore) {
-    let cut = Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 256 << 10);
+    let cut = Cut::new(plane.propagated().clone(), plane.sign().encode(), None, 256 << 10);
     take(core, down(Message::SnapshotBegin(cut.begin(0))));
     for index in 0..cut.chunks() {
         take(core, down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
@@ -79,9 +79,9 @@ fn large_in(state: &Propagated) -> usize {
 #[test]
 fn large_values_take_no_memory_in_the_copy_and_are_served_from_the_table() {
     let (plane, edge, _core) = scene(40);
-    let root = edge.seen.root().unwrap();
-    assert_eq!((large_in(&root.state), edge.table.large()), (40, 40));
-    assert!(root.state.bytes() < 16 << 10, "{} bytes for 40 values of 64 KiB", root.state.bytes());
+    let served = edge.seen.served().unwrap();
+    assert_eq!((large_in(&served.state), edge.table.large()), (40, 40));
+    assert!(served.state.bytes() < 16 << 10, "{} bytes for 40 values of 64 KiB", served.state.bytes());
     assert!(plane.propagated().bytes() > 40 * LARGE as u64);
     assert_serves(&plane, &edge);
 }
@@ -118,8 +118,8 @@ fn large_values_fit_where_their_sum_does_not() {
         let more = plane.next_set((100..150).map(|number| put(number, bytes_of(number, 0, 2000))).collect());
         let mut next = plane.propagated().clone();
         next.accept(&more).unwrap();
-        let seal = signing_key().sign(next.seal_statement(CLUSTER), CONTROL, 1);
-        let refused = core.handle(vec![batch(&[Arc::new(more)], Some(&seal))]);
+        let signed = signing_key().sign(next.batch_statement(CLUSTER), CONTROL, 1);
+        let refused = core.handle(vec![batch(&[Arc::new(more)], Some(&signed))]);
         assert_eq!(crate::harness::fault_of(refused), "index_full");
         assert_eq!(core.published(), Some(plane.position()));
     }
@@ -136,8 +136,8 @@ fn large_value_can_be_deleted_where_there_is_neither_a_table_nor_room() {
     let more = Arc::new(plane.next_set(vec![put(7, "small")]));
     let mut next = plane.propagated().clone();
     next.accept(&more).unwrap();
-    let seal = signing_key().sign(next.seal_statement(CLUSTER), CONTROL, 1);
-    assert_eq!(crate::harness::fault_of(core.handle(vec![batch(&[more], Some(&seal))])), "index_full");
+    let signed = signing_key().sign(next.batch_statement(CLUSTER), CONTROL, 1);
+    assert_eq!(crate::harness::fault_of(core.handle(vec![batch(&[more], Some(&signed))])), "index_full");
     plane.commit(vec![delete(1)]);
     follow(&plane, &mut core);
     assert_serves(&plane, &edge);
@@ -161,7 +161,7 @@ fn large_values_are_found_again_after_a_restart_with_and_without_the_table() {
         let core = edge.open();
         assert_eq!(core.published(), Some(plane.position()), "{case}");
         assert_serves(&plane, &edge);
-        assert_eq!(edge.table.large(), large_in(&edge.seen.root().unwrap().state), "{case}");
+        assert_eq!(edge.table.large(), large_in(&edge.seen.served().unwrap().state), "{case}");
         core.close().unwrap();
         // The next start needs nothing but the refilled table.
         let resets = edge.table.resets();
@@ -193,7 +193,7 @@ fn large_values_come_with_a_snapshot_and_its_file_holds_them() {
 fn large_value_deleted_leaves_the_table_when_the_last_reader_lets_go() {
     let (mut plane, edge, mut core) = scene(3);
     edge.seen.forget();
-    let reader = edge.seen.root().unwrap();
+    let reader = edge.seen.served().unwrap();
     plane.commit(vec![delete(1)]);
     follow(&plane, &mut core);
     edge.seen.forget();
@@ -229,9 +229,9 @@ fn large_value_of_a_snapshot_file_in_the_making_stays_until_it_is_written() {
     edge.remove_files("edge/mark");
     edge.seen = Arc::default();
     let _core = edge.open();
-    let root = edge.seen.root().unwrap();
-    assert_eq!(root.state.position(), before.position());
-    assert!(root.state.records().eq(before.records()));
+    let served = edge.seen.served().unwrap();
+    assert_eq!(served.state.position(), before.position());
+    assert!(served.state.records().eq(before.records()));
 }
 
 #[test]
@@ -256,8 +256,8 @@ fn large_value_damaged_at_rest_is_never_served_and_heals() {
     for (case, tamper) in cases {
         let (plane, edge, mut core) = scene(3);
         edge.table.tamper(|records| tamper(records.iter_mut().find(|(key, _)| key[0] == 2).unwrap().1));
-        let root = edge.seen.root().unwrap();
-        let unread = root.state.records().filter(|(key, content)| content.bytes(key).is_err()).count();
+        let served = edge.seen.served().unwrap();
+        let unread = served.state.records().filter(|(key, content)| content.bytes(key).is_err()).count();
         assert_eq!(unread, 1, "{case}");
         // The follower ends at the next message or when it checks its mark. Then the core is opened again.
         assert!(core.mark_due());
@@ -282,8 +282,8 @@ fn large_value_in_a_file_that_is_missing_or_cut_short_comes_back_with_the_next_s
         let (plane, edge, mut core) = scene_in(3, true);
         assert_eq!((edge.large(), edge.table.large()), (3, 0), "{case}");
         spoil(&edge);
-        let root = edge.seen.root().unwrap();
-        assert!(root.state.records().any(|(key, content)| content.bytes(key).is_err()), "{case}");
+        let served = edge.seen.served().unwrap();
+        assert!(served.state.records().any(|(key, content)| content.bytes(key).is_err()), "{case}");
         assert!(matches!(core.handle(vec![]), Err(FeedError::Table { .. })), "{case}");
         drop(core);
         let core = edge.open();
@@ -323,7 +323,7 @@ fn large_values_of_a_table_that_fails_are_served_again_after_a_new_start() {
     let (mut plane, edge, mut core) = scene(3);
     edge.table.fail();
     plane.commit(vec![put(5, bytes_of(5, 0, LARGE))]);
-    let sent = |plane: &Plane| vec![batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.seal()))];
+    let sent = |plane: &Plane| vec![batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.sign()))];
     // The failure shows with this batch or the next one. The state that is already visible stays good.
     let first = core.handle(sent(&plane)).map(drop);
     plane.commit(vec![put(6, bytes_of(6, 0, LARGE))]);
@@ -345,7 +345,7 @@ fn large_values_of_a_snapshot_that_was_given_up_leave_the_table() {
         plane.commit(vec![put(number, bytes_of(number, 0, LARGE))]);
     }
     let mut core = edge.open();
-    let cut = Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 256 << 10);
+    let cut = Cut::new(plane.propagated().clone(), plane.sign().encode(), None, 256 << 10);
     plane.commit(vec![delete(0)]);
     take(&mut core, down(Message::SnapshotBegin(cut.begin(0))));
     for index in 0..cut.chunks() - 1 {
@@ -413,8 +413,9 @@ fn run(seed: u64) {
 }
 
 fn large_hashes(edge: &Edge) -> std::collections::BTreeSet<types::Hash> {
-    let root = edge.seen.root().unwrap();
-    let large = root.state.records().filter_map(|(_, content)| if let Content::Large(large) = content { Some(large.leaf()) } else { None });
+    let served = edge.seen.served().unwrap();
+    let large =
+        served.state.records().filter_map(|(_, content)| if let Content::Large(large) = content { Some(large.leaf()) } else { None });
     large.collect()
 }
 

@@ -9,7 +9,7 @@ use std::{
 use feed::{CoreOptions, CoreParts, FollowerCore, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables, VerifiedCheckpoint};
 use runtime::RealDisk;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
-use state::{Content, Root};
+use state::{Content, ServedState};
 use storage::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Visit};
 
 use crate::harness::{self, CLUSTER, CONTROL, Plane, anchor, batch, next_set, put, signing_key, take};
@@ -46,19 +46,19 @@ impl Tables for Sled {
     }
 }
 
-/// Holds the newest root, as readers do.
+/// Holds the newest state, as readers do.
 #[derive(Default)]
-struct Newest(Mutex<Option<Arc<Root>>>);
+struct Newest(Mutex<Option<Arc<ServedState>>>);
 
 impl Newest {
-    fn root(&self) -> Arc<Root> {
+    fn served(&self) -> Arc<ServedState> {
         self.0.lock().unwrap().clone().unwrap()
     }
 }
 
 impl Publish for Newest {
-    fn publish(&self, root: Arc<Root>) {
-        *self.0.lock().unwrap() = Some(root);
+    fn publish(&self, served: Arc<ServedState>) {
+        *self.0.lock().unwrap() = Some(served);
     }
 
     fn checkpoint(&self, _seen: VerifiedCheckpoint) {}
@@ -102,7 +102,7 @@ fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read()
     let folder = tempfile::tempdir().unwrap();
     let plane = Plane::new();
     let (mut core, newest) = open(folder.path(), &plane);
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
 
     let mut growth = Growth { before: resident_kib(), most: 0 };
     let entropy = SimEntropy::new(1);
@@ -113,14 +113,14 @@ fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read()
             put(run * RUN + place, bytes)
         });
         // The state is made from the edge's own copy, so that nothing else keeps the values in memory.
-        let mut state = newest.root().state.clone();
+        let mut state = newest.served().state.clone();
         let set = next_set(&state, harness::START_MS, changes.collect());
         state.accept(&set).unwrap();
-        let seal = signing_key().sign(state.seal_statement(CLUSTER), CONTROL, 1);
-        take(&mut core, batch(&[Arc::new(set)], Some(&seal)));
+        let signed = signing_key().sign(state.batch_statement(CLUSTER), CONTROL, 1);
+        take(&mut core, batch(&[Arc::new(set)], Some(&signed)));
         growth.look();
     }
-    let held = newest.root().state.state_root();
+    let held = newest.served().state.state_root();
     newest.0.lock().unwrap().take();
     core.close().unwrap();
     growth.look();
@@ -130,10 +130,10 @@ fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read()
     assert!(matches!(core.base(), feed::Base::Table(_)), "{:?}", core.base());
     growth.look();
     let started = growth.most;
-    let root = newest.root();
-    assert_eq!(root.state.state_root(), held);
+    let served = newest.served();
+    assert_eq!(served.state.state_root(), held);
     let mut read = 0;
-    for (key, content) in root.state.records() {
+    for (key, content) in served.state.records() {
         if let Content::Large(_) = content {
             // Reading a value also checks its hash.
             content.bytes(key).unwrap();

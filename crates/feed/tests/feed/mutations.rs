@@ -21,7 +21,7 @@ use super::{
 fn mutation_of_propagation_is_caught_by_the_test_of_what_it_breaks() {
     let table: [(Mutation, fn()); 12] = [
         (Mutation::ChainUnchecked, stream_that_is_wrong_is_refused_by_name_never_shown_and_healed),
-        (Mutation::SealUnchecked, stream_that_is_wrong_is_refused_by_name_never_shown_and_healed),
+        (Mutation::StatementUnchecked, stream_that_is_wrong_is_refused_by_name_never_shown_and_healed),
         (Mutation::SignatureUnchecked, stream_that_is_wrong_is_refused_by_name_never_shown_and_healed),
         (Mutation::CheckpointRepeated, checkpoint_forged_is_refused_older_is_passed_over_and_only_a_newer_one_counts),
         (Mutation::SnapshotUnproven, snapshot_chunk_that_is_not_proven_is_refused_by_name_and_healed),

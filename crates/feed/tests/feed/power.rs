@@ -18,7 +18,7 @@ use storage::Drive;
 use types::{Generation, NodeId, Position, Revision};
 use wire::internal::{GenerationBegun, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
-use crate::harness::{CLUSTER, Edge, Plane, anchor, at, batch, checkpoint, down, recovery_key, root_of, take};
+use crate::harness::{CLUSTER, Edge, Plane, anchor, at, batch, checkpoint, down, position_and_state_root, recovery_key, take};
 
 /// A disk that makes a number of syncs and then fails.
 #[derive(Clone)]
@@ -115,7 +115,7 @@ fn open(edge: &Edge, disk: Fading) -> FollowerCore {
 }
 
 fn snapshot(plane: &Plane) -> Vec<SubscribeDown> {
-    let cut = Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 2000);
+    let cut = Cut::new(plane.propagated().clone(), plane.sign().encode(), None, 2000);
     let mut messages = vec![down(Message::SnapshotBegin(cut.begin(0)))];
     messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap()))));
     messages.push(down(Message::SnapshotEnd(SnapshotEnd {})));
@@ -126,7 +126,7 @@ fn snapshot(plane: &Plane) -> Vec<SubscribeDown> {
 fn power_lost_at_any_step_of_a_snapshots_installation_leaves_an_edge_that_serves_alone() {
     let mut plane = Plane::new();
     plane.write(20);
-    let before = plane.seal();
+    let before = plane.sign();
     let known = plane.sets.clone();
     plane.write(20);
     let messages = snapshot(&plane);
@@ -144,7 +144,7 @@ fn power_lost_at_any_step_of_a_snapshots_installation_leaves_an_edge_that_serves
         let served = core.published().unwrap_or_else(|| panic!("dark after {syncs} syncs"));
         assert!(served == at(21) || served == at(41), "after {syncs} syncs");
         let revision = served.revision.get() as usize;
-        assert_eq!(edge.seen.root().map(|root| root_of(&root)), Some((served, plane.history[revision].state_root())));
+        assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((served, plane.history[revision].state_root())));
     }
     assert!(installed, "the steps went on to the end");
 }
@@ -154,7 +154,7 @@ fn power_lost_at_any_step_of_a_new_generation_leaves_one_or_the_other_and_never_
     let mut plane = Plane::new();
     plane.name_recovery_key(&recovery_key());
     plane.write(20);
-    let (before, known) = (plane.seal(), plane.sets.clone());
+    let (before, known) = (plane.sign(), plane.sets.clone());
     let signed = plane.recover(12, 60, NodeId::new(2), &recovery_key());
     let new = Position::new(Generation::new(2), Revision::new(62));
     let begun = down(Message::Generation(GenerationBegun { signed_encoded: signed.encode() }));

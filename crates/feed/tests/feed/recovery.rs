@@ -7,14 +7,14 @@ use seams::{Clock, Disk, sim::SimEntropy};
 use state::Change;
 use types::UnixMillis;
 
-use crate::harness::{Edge, Plane, at, batch, checkpoint, root_of, take};
+use crate::harness::{Edge, Plane, at, batch, checkpoint, position_and_state_root, take};
 
 /// A plane at revision 21, and an edge that received all of it in small batches, has seen a checkpoint, and was closed.
 fn scene() -> (Plane, Edge) {
     let mut plane = Plane::new();
     let edge = Edge::new(&plane.clock);
     let mut core = edge.open();
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     for _ in 0..20 {
         plane.write(1);
         follow(&plane, &mut core);
@@ -26,12 +26,15 @@ fn scene() -> (Plane, Edge) {
 
 /// Sends only the newest change set.
 fn follow(plane: &Plane, core: &mut FollowerCore) {
-    take(core, batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.seal())));
+    take(core, batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.sign())));
 }
 
 fn assert_serves_all(plane: &Plane, edge: &Edge, core: &FollowerCore) {
     assert_eq!(core.published(), Some(plane.position()));
-    assert_eq!(edge.seen.root().map(|root| root_of(&root)), Some((plane.position(), plane.propagated().state_root())));
+    assert_eq!(
+        edge.seen.served().map(|served| position_and_state_root(&served)),
+        Some((plane.position(), plane.propagated().state_root()))
+    );
 }
 
 #[test]
@@ -73,7 +76,7 @@ fn restart_after_a_crash_soon_after_the_first_checkpoint_knows_its_age() {
     let plane = Plane::new();
     let edge = Edge::new(&plane.clock);
     let mut core = edge.open();
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     let time = plane.clock.wall();
     take(&mut core, checkpoint(&plane.checkpoint(time.get())));
     // The core was not closed, and less time has passed than usual between two marks.
@@ -114,12 +117,12 @@ fn restart_with_the_table_gone_or_damaged_serves_at_once_from_the_log() {
 }
 
 #[test]
-fn restart_with_the_seal_in_the_table_forged_falls_back() {
-    // An attacker who can write to the disk stores matching records and a matching root, and signs them with a key of his own.
+fn restart_with_the_statement_in_the_table_forged_falls_back() {
+    // An attacker who can write to the disk stores matching records and a matching state root, and signs them with a key of his own.
     let (plane, edge) = scene();
     let mut forged = plane.propagated().clone();
     forged.accept(&plane.next_set(vec![crate::harness::put(1, "forged")])).unwrap();
-    let seal = crate::harness::other_key().sign(forged.seal_statement(crate::harness::CLUSTER), crate::harness::CONTROL, 1);
+    let signed = crate::harness::other_key().sign(forged.batch_statement(crate::harness::CLUSTER), crate::harness::CONTROL, 1);
     edge.table.tamper(|records| {
         for (key, content) in forged.records() {
             let inline = [&[0], &content.bytes(key).unwrap()[..]].concat();
@@ -129,7 +132,7 @@ fn restart_with_the_seal_in_the_table_forged_falls_back() {
         head.truncate(57);
         head[9] += 1;
         head[17..49].copy_from_slice(forged.chain_hash().as_bytes());
-        head.extend_from_slice(&seal.encode());
+        head.extend_from_slice(&signed.encode());
     });
     let core = edge.open();
     assert_serves_all(&plane, &edge, &core);
@@ -158,7 +161,7 @@ pub(crate) fn restart_with_table_and_log_lost_shows_nothing_until_all_that_was_s
         // The same state again proves nothing. Only a checkpoint with a later time does.
         let held = core.synced().map_or(0, |synced| synced.position.revision.get());
         if held < 21 {
-            take(&mut core, batch(&plane.sets[held as usize..], Some(&plane.seal())));
+            take(&mut core, batch(&plane.sets[held as usize..], Some(&plane.sign())));
         }
         assert_eq!(core.published(), None, "{lost}, synced");
         let now = plane.clock.wall().get();
@@ -202,7 +205,7 @@ fn log_is_cut_only_below_the_older_of_two_verified_snapshots_and_either_carries_
     let mut core = edge.open();
     for _ in 0..3 {
         plane.write(4);
-        take(&mut core, batch(&plane.sets[plane.sets.len() - 4..], Some(&plane.seal())));
+        take(&mut core, batch(&plane.sets[plane.sets.len() - 4..], Some(&plane.sign())));
         assert!(core.snapshot_due());
         core.begin_snapshot().unwrap().run().unwrap();
         core.cut_log().unwrap();
@@ -262,7 +265,7 @@ fn disk_that_fails_shows_nothing_more_and_a_new_start_goes_on() {
     let mut core = edge.open();
     plane.commit(vec![Change { key: crate::harness::value_key(1), value: None }]);
     edge.disk.set_faults(seams::sim::DiskFaults { sync_fails: true, ..Default::default() });
-    let error = core.handle(vec![batch(&plane.sets[21..], Some(&plane.seal()))]).unwrap_err();
+    let error = core.handle(vec![batch(&plane.sets[21..], Some(&plane.sign()))]).unwrap_err();
     assert!(!error.retryable(), "{error}");
     assert_eq!(edge.seen.position(), Some(at(21)), "what is not durable is not shown");
     edge.disk.set_faults(Default::default());
@@ -281,7 +284,7 @@ fn core_on_threads_of_its_own_does_the_same() {
     let mut plane = Plane::new();
     let edge = Edge::new(&plane.clock);
     let mut core = edge.open_with(storage::Drive::Thread);
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     for _ in 0..30 {
         plane.write(1);
         follow(&plane, &mut core);
@@ -298,7 +301,7 @@ fn lost_log_is_not_made_up_for_by_a_node_that_lags() {
     let mut plane = Plane::new();
     let edge = Edge::new(&plane.clock);
     let mut core = edge.open();
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     for _ in 0..30 {
         plane.tick();
         plane.write(1);
@@ -312,11 +315,11 @@ fn lost_log_is_not_made_up_for_by_a_node_that_lags() {
     let mut core = edge.open();
     for (to, (revision, time)) in (1..31).zip(plane.ticks.clone()) {
         assert_eq!(revision, to);
-        take(&mut core, batch(&plane.sets[to as usize - 1..to as usize], Some(&plane.seal_of(to))));
+        take(&mut core, batch(&plane.sets[to as usize - 1..to as usize], Some(&plane.sign_at(to))));
         take(&mut core, checkpoint(&plane.checkpoint_of(revision, time)));
         assert_eq!(core.published(), None, "at {to}");
     }
-    take(&mut core, batch(&plane.sets[30..], Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets[30..], Some(&plane.sign())));
     for _ in 0..6 {
         plane.tick();
         take(&mut core, checkpoint(&plane.checkpoint(plane.clock.wall().get())));

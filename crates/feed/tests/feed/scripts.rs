@@ -2,8 +2,9 @@
 //! happens. To write the expected output anew, set `UPDATE_GOLDENFILES=1` and review the difference.
 //!
 //! Commands to the control plane: `commit NUMBER...`, `write N` (N change sets, applied one by one), `run N` (applied as one run), `tick
-//! [N]`, `stale-tick 2s`, `pass 10s`, `clock 5s`, `restart [window=N] [marks=0]`, `restore REVISION`, `marks`, `acks`, `signed`, `control
-//! NODE`, `signers NODE... [by=NODE]`, `recovery-key`, `recover REVISION [by-other-key] [above=N] [node=N]`, `forget-generation`.
+//! [N]`, `stale-tick 2s`, `pass 10s`, `clock 5s`, `restart [window=N] [chain-points=0]`, `restore REVISION`, `chain-points`, `acks`,
+//! `signed`, `control NODE`, `signers NODE... [by=NODE]`, `recovery-key`, `recover REVISION [by-other-key] [above=N] [node=N]`,
+//! `forget-generation`.
 //!
 //! Commands to edges: `open a`, `connect a [room=N] [reads=N]`, `disconnect a`, `hold a`, `release a`, `copy a`, `close a`, `crash a SEED`,
 //! `damage a PART`, `wipe a PART`, `fail-syncs a`, `mend a`, `age a`.
@@ -55,7 +56,7 @@ scripts! {
     recovery;
     damage;
     checkpoints_and_age;
-    two_edges_one_seal;
+    two_edges_one_signature;
     histories;
     signers;
     generations;
@@ -147,9 +148,9 @@ impl Stage {
             "restart" | "restore" => self.restart(command, args)?,
             "control" | "signers" | "recovery-key" | "recover" | "forget-generation" => self.membership(command, args)?,
             "signed" => writeln!(self.out, "{}", self.counters.signed())?,
-            "marks" => {
-                let marks: Vec<_> = self.plane.publisher.marks().iter().map(|(position, _)| position.to_string()).collect();
-                writeln!(self.out, "marks at {}", marks.join(" "))?;
+            "chain-points" => {
+                let chain_points: Vec<_> = self.plane.publisher.chain_points().iter().map(|(position, _)| position.to_string()).collect();
+                writeln!(self.out, "chain points at {}", chain_points.join(" "))?;
             }
             "acks" => self.acks()?,
             "open" => self.open(args).await?,
@@ -207,10 +208,10 @@ impl Stage {
         if command == "restore" {
             self.plane.restore(args.number()?, options);
         } else {
-            let marks = self.plane.publisher.marks();
+            let chain_points = self.plane.publisher.chain_points();
             self.plane.restart(options);
-            if args.key("marks")? != Some(0) {
-                self.plane.publisher.restore_marks(marks);
+            if args.key("chain-points")? != Some(0) {
+                self.plane.publisher.restore_chain_points(chain_points);
             }
         }
         self.nodes.values_mut().for_each(Node::control_gone);

@@ -42,7 +42,7 @@ async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
     let mut core = slow_edge.open();
     core.handle(vec![batch(
         &plane.sets[..5],
-        Some(&crate::harness::signing_key().sign(plane.history[5].seal_statement(CLUSTER), crate::harness::CONTROL, 1)),
+        Some(&crate::harness::signing_key().sign(plane.history[5].batch_statement(CLUSTER), crate::harness::CONTROL, 1)),
     )])
     .unwrap();
     let mut snapshots = 0;
@@ -52,7 +52,7 @@ async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
         core.handle(vec![message]).unwrap();
     }
     assert_eq!(snapshots, 1);
-    assert_eq!(slow_edge.seen.root().map(|root| root.state.state_root()), Some(plane.propagated().state_root()));
+    assert_eq!(slow_edge.seen.served().map(|served| served.state.state_root()), Some(plane.propagated().state_root()));
     quick.end().await;
 }
 
@@ -507,7 +507,7 @@ async fn subscriber_is_not_fed_by_a_node_that_is_revoked() {
     revoke(&mut plane, crate::harness::CONTROL);
     let (mut link, _serving) = served(&plane.publisher, EDGE, 8);
     link.sender.send(hello(None)).await.unwrap();
-    assert_eq!(refusal(&mut link).await, RefusedKind::Unavailable, "an edge would refuse its seals");
+    assert_eq!(refusal(&mut link).await, RefusedKind::Unavailable, "an edge would refuse its signatures");
 }
 
 #[tokio::test]

@@ -9,7 +9,9 @@ use state::{Signed, bucket_of};
 use types::ClusterId;
 use wire::internal::{SnapshotBegin, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
-use crate::harness::{CLUSTER, CONTROL, Edge, Plane, at, batch, delete, down, fault_of, other_key, root_of, signing_key, take, value_key};
+use crate::harness::{
+    CLUSTER, CONTROL, Edge, Plane, at, batch, delete, down, fault_of, other_key, position_and_state_root, signing_key, take, value_key,
+};
 
 fn begin(begin: SnapshotBegin) -> SubscribeDown {
     down(Message::SnapshotBegin(begin))
@@ -24,7 +26,7 @@ fn end() -> SubscribeDown {
 }
 
 fn cut(plane: &Plane) -> Cut {
-    Cut::new(plane.propagated().clone(), plane.seal().encode(), None, 2000)
+    Cut::new(plane.propagated().clone(), plane.sign().encode(), None, 2000)
 }
 
 fn send(core: &mut FollowerCore, cut: &Cut) -> feed::HandleOutcome {
@@ -50,10 +52,10 @@ fn snapshot_is_installed_shown_acknowledged_and_there_after_a_restart() {
     assert!(cut.chunks() > 2, "the scene has several chunks: {}", cut.chunks());
     let handled = send(&mut core, &cut);
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(41)));
-    assert_eq!(edge.seen.root().map(|root| root_of(&root)), Some((at(41), plane.propagated().state_root())));
+    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(41), plane.propagated().state_root())));
     // The change sets after the snapshot follow.
     plane.write(1);
-    take(&mut core, batch(&plane.sets[41..], Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets[41..], Some(&plane.sign())));
     edge.crash(core, &SimEntropy::new(1));
     let core = edge.open();
     assert_eq!(core.published(), Some(at(42)), "an empty log behind a snapshot is not a lost one");
@@ -124,7 +126,7 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_refused_by_name_and_healed() 
         };
         assert_eq!(name, "snapshot_chunk", "{case}");
         assert_eq!(core.resume(), None, "{case}: what that sender sent is not gone on with");
-        assert!(edge.seen.root().is_none() && core.synced().is_none(), "{case}");
+        assert!(edge.seen.served().is_none() && core.synced().is_none(), "{case}");
     }
     send(&mut core, &cut);
     assert_eq!(edge.seen.position(), Some(at(41)));
@@ -141,17 +143,17 @@ fn snapshot_whose_whole_is_wrong_is_refused_by_name() {
     let (plane, edge, mut core) = scene();
     let cut = cut(&plane);
     let good = cut.begin(0);
-    let with_seal = |seal: Bytes| SnapshotBegin { seal_encoded: seal, ..good.clone() };
-    let statement = plane.seal().statement;
+    let with_statement = |signed: Bytes| SnapshotBegin { seal_encoded: signed, ..good.clone() };
+    let statement = plane.sign().statement;
     let with_meta = |place: usize| {
         let mut meta = BytesMut::from(&good.meta[..]);
         meta[place] ^= 1;
         SnapshotBegin { meta: meta.freeze(), ..good.clone() }
     };
-    let other_cluster = state::SealStatement { cluster: ClusterId::from_bytes([1; 16]), ..statement };
+    let other_cluster = state::BatchStatement { cluster: ClusterId::from_bytes([1; 16]), ..statement };
     let cases = [
-        ("no seal", with_seal(Bytes::new()), "malformed"),
-        ("another cluster", with_seal(signing_key().sign(other_cluster, CONTROL, 1).encode()), "wrong_cluster"),
+        ("no signature", with_statement(Bytes::new()), "malformed"),
+        ("another cluster", with_statement(signing_key().sign(other_cluster, CONTROL, 1).encode()), "wrong_cluster"),
         ("a bucket's hash changed", with_meta(57 + 32 * 100), "snapshot_whole"),
         ("another head", with_meta(20), "snapshot_whole"),
         ("another position", with_meta(9), "snapshot_whole"),
@@ -167,13 +169,13 @@ fn snapshot_whose_whole_is_wrong_is_refused_by_name() {
         ("a stranger", other_key().sign(statement, types::NodeId::new(9), 1), "unknown_signer"),
         ("another signer set", signing_key().sign(statement, CONTROL, 4), "wrong_signer_set"),
     ];
-    for (case, seal, fault) in unsigned {
-        take(&mut core, begin(with_seal(seal.encode())));
+    for (case, signed, fault) in unsigned {
+        take(&mut core, begin(with_statement(signed.encode())));
         for index in 0..cut.chunks() {
             take(&mut core, chunk(cut.make_chunk(index).unwrap()));
         }
         assert_eq!(fault_of(core.handle(vec![end()])), fault, "{case}");
-        assert!(edge.seen.root().is_none(), "{case}");
+        assert!(edge.seen.served().is_none(), "{case}");
     }
     take(&mut core, begin(cut.begin(0)));
     assert_eq!(fault_of(core.handle(vec![end()])), "snapshot_whole", "ended before its chunks");
@@ -197,14 +199,14 @@ fn snapshot_of_another_first_signer_set_is_refused() {
         state.accept(&crate::harness::next_set(&state, 1, changes)).unwrap();
         state
     };
-    let seal = other_key().sign(forged.seal_statement(CLUSTER), CONTROL, 1);
-    let cut = Cut::new(forged, Signed::encode(&seal), None, 2000);
+    let signed = other_key().sign(forged.batch_statement(CLUSTER), CONTROL, 1);
+    let cut = Cut::new(forged, Signed::encode(&signed), None, 2000);
     take(&mut core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
         take(&mut core, chunk(cut.make_chunk(index).unwrap()));
     }
     assert_eq!(fault_of(core.handle(vec![end()])), "untrusted_signer_set");
-    assert!(edge.seen.root().is_none());
+    assert!(edge.seen.served().is_none());
 }
 
 #[test]
@@ -238,7 +240,7 @@ fn snapshot_that_a_full_disk_cannot_take_ends_the_core_and_is_installed_when_the
     let error = core.handle(vec![end()]).unwrap_err();
     assert!(matches!(error, FeedError::Snapshot { .. }), "{error:?}");
     assert!(!error.retryable(), "the same core would ask for the whole snapshot again at once");
-    assert!(edge.seen.root().is_none());
+    assert!(edge.seen.served().is_none());
     drop(core);
     edge.disk.set_faults(DiskFaults::default());
     send(&mut edge.open(), &cut);
@@ -251,10 +253,10 @@ fn snapshot_after_a_snapshot_sends_only_what_differs() {
     let first = cut(&plane);
     send(&mut core, &first);
     plane.commit(vec![delete(3), delete(4), crate::harness::put(60, "new")]);
-    let second = Cut::new(plane.propagated().clone(), plane.seal().encode(), Some((first.position(), first.state())), 2000);
+    let second = Cut::new(plane.propagated().clone(), plane.sign().encode(), Some((first.position(), first.state())), 2000);
     assert_eq!(second.chunks(), 1);
     send(&mut core, &second);
-    assert_eq!(edge.seen.root().map(|root| root_of(&root)), Some((at(42), plane.propagated().state_root())));
+    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(42), plane.propagated().state_root())));
     // The table has taken over the difference too.
     core.close().unwrap();
     edge.remove_files("edge/snapshots");
@@ -270,7 +272,7 @@ pub(crate) fn snapshot_complete_takes_away_what_was_deleted_since() {
     send(&mut core, &cut(&plane));
     plane.commit((0..20).map(delete).collect());
     send(&mut core, &cut(&plane));
-    assert_eq!(edge.seen.root().map(|root| root_of(&root)), Some((at(42), plane.propagated().state_root())));
+    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(42), plane.propagated().state_root())));
 }
 
 #[test]
@@ -287,11 +289,11 @@ fn snapshot_that_would_go_back_is_refused() {
 #[test]
 fn snapshot_that_batches_have_passed_is_given_up() {
     let (mut plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets[..1], Some(&plane.seal_of(1))));
+    take(&mut core, batch(&plane.sets[..1], Some(&plane.sign_at(1))));
     let cut = cut(&plane);
     take(&mut core, begin(cut.begin(0)));
     plane.write(2);
-    take(&mut core, batch(&plane.sets[1..], Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets[1..], Some(&plane.sign())));
     assert_eq!(core.resume(), None);
     assert_eq!(fault_of(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])), "protocol");
     assert_eq!(fault_of(core.handle(vec![end()])), "protocol");
@@ -306,7 +308,7 @@ fn snapshot_end_after_a_batch_in_one_run_of_messages_leaves_the_log_whole() {
     let whole = cut(&plane);
     let mut messages = vec![begin(whole.begin(0))];
     messages.extend((0..whole.chunks()).map(|index| chunk(whole.make_chunk(index).unwrap())));
-    messages.extend([batch(&plane.sets[..1], Some(&plane.seal_of(1))), end()]);
+    messages.extend([batch(&plane.sets[..1], Some(&plane.sign_at(1))), end()]);
     assert_eq!(fault_of(core.handle(messages)), "protocol");
     assert_eq!(edge.seen.position(), Some(at(1)), "what was good before it is shown");
     core.close().unwrap();
@@ -335,10 +337,10 @@ fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_damage() {
     let mut core = edge.open();
     assert_eq!(core.published(), None);
     // A checkpoint of an older position does not prove that everything shown before is back, however late its time is.
-    take(&mut core, batch(&plane.sets[..40], Some(&plane.seal_of(40))));
+    take(&mut core, batch(&plane.sets[..40], Some(&plane.sign_at(40))));
     take(&mut core, crate::harness::checkpoint(&plane.checkpoint_of(40, now + 6000)));
     assert_eq!(core.published(), None);
-    take(&mut core, batch(&plane.sets[40..], Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets[40..], Some(&plane.sign())));
     assert_eq!(core.published(), Some(at(41)));
 }
 
@@ -357,11 +359,11 @@ fn snapshot_too_large_is_refused_at_its_beginning_or_at_the_first_chunk_too_many
 #[test]
 fn snapshot_signed_by_nobody_known_is_refused_at_its_beginning_and_a_stale_one_dropped() {
     let (mut plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets, Some(&plane.seal())));
+    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     plane.write(1);
     let cut = cut(&plane);
-    let seal = other_key().sign(plane.seal().statement, CONTROL, 1);
-    assert_eq!(fault_of(core.handle(vec![begin(SnapshotBegin { seal_encoded: seal.encode(), ..cut.begin(0) })])), "bad_signature");
+    let signed = other_key().sign(plane.sign().statement, CONTROL, 1);
+    assert_eq!(fault_of(core.handle(vec![begin(SnapshotBegin { seal_encoded: signed.encode(), ..cut.begin(0) })])), "bad_signature");
     take(&mut core, begin(cut.begin(0)));
     core.forget_stream();
     assert!(core.resume().is_some());

@@ -10,7 +10,7 @@
 //! | known | 16 KiB, or 256 KiB for calls that may name many secrets |
 //!
 //! A reply is limited too: it stays in memory after its handler has finished, until its reader has taken it. So the handler puts a
-//! [`Place`] into the extensions of the reply, and this layer moves it into the body.
+//! [`Permit`] into the extensions of the reply, and this layer moves it into the body.
 
 use std::{
     convert::Infallible,
@@ -28,7 +28,7 @@ use wire::v1::lookup_server::LookupServer;
 
 use super::{
     Service,
-    places::{Place, hold_until_sent},
+    permits::{Permit, hold_until_sent},
 };
 use crate::{Credential, LookupError, ProvenPeer, credential::CallId};
 
@@ -127,8 +127,8 @@ where
         Box::pin(async move {
             let mut reply = answer.await?;
             drop(permit);
-            Ok(match reply.extensions_mut().remove::<Arc<Place>>() {
-                Some(place) => reply.map(|body| hold_until_sent(body, place)),
+            Ok(match reply.extensions_mut().remove::<Arc<Permit>>() {
+                Some(permit) => reply.map(|body| hold_until_sent(body, permit)),
                 None => reply,
             })
         })

@@ -100,7 +100,7 @@ impl Service {
             () = clock.sleep(limits.hello_timeout) => return Err(End::Silent),
             hello = read_hello(io, &mut received, connection) => hello?,
         };
-        let _place = self.take_stream_place(&credential).map_err(End::WithError)?;
+        let _permit = self.take_stream_permit(&credential).map_err(End::WithError)?;
         known();
         let mut lookups = StreamLookups::new(self.clone(), credential);
         let mut found = v1::Found { edge: self.node.to_string(), ..Default::default() };

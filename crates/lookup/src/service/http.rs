@@ -34,13 +34,13 @@ use wire::{
 
 use super::{
     Service,
-    places::{Holder, Place, hold_until_sent},
+    permits::{Holder, Permit, hold_until_sent},
 };
 use crate::{Caller, Credential, LookupError, OpenedValue, Tag, credential::CallId, listing::BoundName, prepare::Query};
 
 /// The longest time that a request may wait for another value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
-/// The time between two checks of a waiting caller without a new root. Its token may have expired.
+/// The time between two checks of a waiting caller without a new state. Its token may have expired.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// The parsed path and query of a request.
@@ -119,7 +119,7 @@ impl Service {
             let reader = self.lookup.identify_reader(&caller, target.freshness)?;
             // The answer may take long. Until then the caller would count as a stranger, and lose its connection to others.
             proven();
-            let _place = self.watches.take(|| Holder::Consumer(reader), 1)?;
+            let _permit = self.watches.take(|| Holder::Consumer(reader), 1)?;
             let query = Query { caller: &caller, wanted: &wanted, freshness: target.freshness };
             self.wait_while(wait, LOOK_EVERY, || self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag))).await?;
         }
@@ -127,13 +127,13 @@ impl Service {
         if matches_etag(headers, found.tag) {
             return Ok(build_value_response(&found, StatusCode::NOT_MODIFIED, Body::empty()));
         }
-        let place = self.take_reply_place(&caller, found.value.expose().len())?;
+        let permit = self.take_reply_permit(&caller, found.value.expose().len())?;
         let (kind, bytes) = if as_json {
             ("application/json", encode_json(&wanted, &found))
         } else {
             ("application/octet-stream", Bytes::copy_from_slice(found.value.expose()))
         };
-        let mut response = build_value_response(&found, StatusCode::OK, held_body(bytes, place));
+        let mut response = build_value_response(&found, StatusCode::OK, held_body(bytes, permit));
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
         Ok(response)
     }
@@ -190,8 +190,8 @@ impl Service {
         let rows: Vec<String> = listed.bound.iter().map(row).collect();
         let ConsumerRef { kind, name, .. } = &listed.consumer;
         let text = format!("{{\"consumer\":\"{kind}/{name}\",\"position\":\"{}\",\"secrets\":[{}]}}\n", listed.position, rows.join(","));
-        let place = self.take_reply_place(&caller, text.len())?;
-        Ok(json_response(StatusCode::OK, held_body(text.into(), place)))
+        let permit = self.take_reply_permit(&caller, text.len())?;
+        Ok(json_response(StatusCode::OK, held_body(text.into(), permit)))
     }
 }
 
@@ -320,9 +320,9 @@ fn encode_json(wanted: &LookupTarget, found: &OpenedValue) -> Bytes {
     json.into()
 }
 
-/// Makes a body that keeps its place until it has left the node.
-fn held_body(bytes: Bytes, place: Place) -> Body {
-    hold_until_sent(Body::new(Full::new(bytes)), place.into())
+/// Makes a body that keeps its permit until it has left the node.
+fn held_body(bytes: Bytes, permit: Permit) -> Body {
+    hold_until_sent(Body::new(Full::new(bytes)), permit.into())
 }
 
 fn json_response(status: StatusCode, body: Body) -> http::Response<Body> {

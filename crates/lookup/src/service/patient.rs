@@ -1,4 +1,4 @@
-//! Lookups that wait for a later root, such as those of callers who can neither receive an error nor ask again.
+//! Lookups that wait for a later state, such as those of callers who can neither receive an error nor ask again.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use wire::parse::{FreshnessTarget, LookupTarget};
 use super::Service;
 use crate::{LookupError, OpenedValue, ProvenPeer, prepare::Query};
 
-/// The time between two attempts without a new root. A key may have arrived, or the clock may be right again.
+/// The time between two attempts without a new state. A key may have arrived, or the clock may be right again.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
 impl Service {
@@ -27,7 +27,7 @@ impl Service {
         self.lookup.fetch(&caller, wanted, query.freshness).await
     }
 
-    /// Waits while `condition` holds, for at most `patience`. It checks with each new root, and after `interval` without one.
+    /// Waits while `condition` holds, for at most `patience`. It checks with each new state, and after `interval` without one.
     pub(super) async fn wait_while(
         &self,
         patience: Duration,

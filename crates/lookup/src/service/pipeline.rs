@@ -8,7 +8,7 @@ use wire::{
     v1,
 };
 
-use super::{Service, places::Place};
+use super::{Service, permits::Permit};
 use crate::{Caller, Credential, LookupError, path::Allowed, prepare::Query, prepared::RawTarget};
 
 pub(super) struct Pipeline {
@@ -16,7 +16,7 @@ pub(super) struct Pipeline {
     pub(super) requests: Streaming<v1::StreamRequest>,
     /// The caller has sent its last request.
     pub(super) ended: bool,
-    pub(super) _place: Place,
+    pub(super) _permit: Permit,
 }
 
 /// The lookups of one stream. Both gRPC and frames use this.
@@ -78,8 +78,8 @@ impl StreamLookups {
         self.waiting.len() < self.service.options.stream_waiting_max
     }
 
-    /// Answers a lookup at once if possible. Otherwise the lookup waits for its position or for the disk, and this returns none. `consumer` is how
-    /// the request had its consumer encoded, if that is known.
+    /// Answers a lookup at once if possible. Otherwise the lookup waits for its position or for the disk, and this returns none. `consumer`
+    /// is how the request had its consumer encoded, if that is known.
     pub(super) fn begin(&mut self, request: v1::StreamRequest, consumer: Option<&[u8]>) -> Option<Decided> {
         let tag = request.tag;
         let parsed = GetTarget::try_from(request.get.unwrap_or_default()).map_err(LookupError::from);

@@ -207,7 +207,7 @@ async fn frame_that_waits_for_its_position_holds_up_no_other_and_so_many_wait_at
 }
 
 #[tokio::test]
-async fn frames_of_a_caller_who_takes_nothing_are_read_no_further_and_its_place_comes_back() {
+async fn frames_of_a_caller_who_takes_nothing_are_read_no_further_and_its_permit_comes_back() {
     let mut framed = Framed::with(ServiceOptions { streams_max: 1, ..ServiceOptions::default() });
     framed.pipe_bytes = 4096;
     let mut caller = framed.greeted().await;

@@ -106,7 +106,7 @@ async fn grpc_without_a_credential_answers_nothing() {
 #[tokio::test]
 async fn grpc_get_many_of_a_token_that_nobody_knows_is_no_good_answer() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
-    // This token is in no published root.
+    // This token is in no published state.
     let made_up = grpc.world.token("worker/web", None).text().expose().to_owned();
     for wanted in [vec![want("API_KEY")], vec![]] {
         let mut request = Request::new(v1::GetManyRequest { wanted, ..Default::default() });
@@ -205,7 +205,7 @@ async fn grpc_watch_with_a_token_that_is_newer_than_the_copy_waits_for_it() {
 }
 
 #[tokio::test]
-async fn grpc_watches_are_bounded_and_a_place_is_free_again() {
+async fn grpc_watches_are_bounded_and_a_permit_is_free_again() {
     let mut grpc = grpc(vec![], ServiceOptions { watches_max: 1, ..ServiceOptions::default() }).await;
     let request = grpc.with_token(get("API_KEY"));
     let first = grpc.client.watch(request).await.unwrap();
@@ -221,7 +221,7 @@ async fn grpc_watches_are_bounded_and_a_place_is_free_again() {
 }
 
 #[tokio::test]
-async fn grpc_watches_of_one_caller_leave_places_for_others() {
+async fn grpc_watches_of_one_caller_leave_permits_for_others() {
     let mut grpc = grpc(vec![], ServiceOptions { watches_max: 8, ..ServiceOptions::default() }).await;
     grpc.world.consumer("worker/other");
     let other = grpc.world.token("worker/other", None).text().expose().to_owned();
@@ -242,7 +242,7 @@ async fn grpc_watches_of_one_caller_leave_places_for_others() {
 }
 
 #[tokio::test]
-async fn grpc_watches_and_streams_are_opened_for_callers_that_the_root_knows() {
+async fn grpc_watches_and_streams_are_opened_for_callers_that_the_state_knows() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let hash = seal::ConsumerToken::parse(&grpc.token).unwrap().hash();
     grpc.world.remove(state::TypedKey::ConsumerToken { hash });

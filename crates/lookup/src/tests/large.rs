@@ -102,7 +102,7 @@ async fn large_value_is_read_and_opened_off_the_async_threads_and_a_small_one_in
 }
 
 #[tokio::test]
-async fn large_values_among_many_keep_their_places_and_see_one_root() {
+async fn large_values_among_many_keep_their_order_and_see_one_state() {
     let mut world = World::new();
     let (_disk, value) = on_disk(&mut world);
     let many = [wanted("LARGE"), wanted("NOTHING"), wanted("API_KEY"), wanted("LARGE")];

@@ -49,7 +49,7 @@ fn lookup_by_version_finds_previous_and_exact_ones_and_no_candidate() {
 }
 
 #[test]
-pub(super) fn lookup_before_the_first_root_says_not_synced_and_never_absent() {
+pub(super) fn lookup_before_the_first_state_says_not_synced_and_never_absent() {
     let world = World::new();
     let empty = Serving::new(world.clock.clone(), world.serving.keys().clone());
     let lookup = std::sync::Arc::new(crate::Lookup::new(empty.into(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
@@ -247,9 +247,9 @@ pub(super) fn lookup_freshness_is_refused_by_position_by_max_age_and_by_the_clus
 fn lookup_of_unknown_age_is_within_no_bound_but_served_where_there_is_none() {
     let mut world = World::new();
     world.put(TypedKey::Settings, SettingsRecord { edge_offline_max_ms: None, ..SettingsRecord::defaults(CLUSTER) }.encode());
-    let root = world.root();
+    let served = world.served();
     let restarted = std::sync::Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()));
-    restarted.publish(root);
+    restarted.publish(served);
     let lookup = std::sync::Arc::new(crate::Lookup::new(restarted.clone(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
     let get = |freshness| lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness);
     let found = get(unbounded()).unwrap();
@@ -263,7 +263,7 @@ fn lookup_of_unknown_age_is_within_no_bound_but_served_where_there_is_none() {
 #[test]
 fn serving_never_goes_back_in_position_or_checkpoint() {
     let mut world = World::new();
-    let old = world.root();
+    let old = world.served();
     world.publish();
     world.serving.publish(old);
     assert_eq!(world.serving.position(), Some(at(3)));
@@ -281,7 +281,7 @@ pub(super) fn revoked_node_serves_nothing_more() {
 }
 
 #[test]
-fn get_many_answers_each_in_order_from_one_root() {
+fn get_many_answers_each_in_order_from_one_state() {
     let mut world = World::new();
     let second = world.secret("SECOND", "workers", "2");
     world.bind("worker/web", "TWO", world.to_secret(second));

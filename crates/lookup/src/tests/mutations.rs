@@ -7,7 +7,7 @@ use seams::mutation::{Mutation, with};
 use super::{
     callers::token_ends_by_the_later_of_wall_clock_and_checkpoint,
     lookups::{
-        lookup_before_the_first_root_says_not_synced_and_never_absent,
+        lookup_before_the_first_state_says_not_synced_and_never_absent,
         lookup_freshness_is_refused_by_position_by_max_age_and_by_the_cluster, revoked_node_serves_nothing_more,
     },
 };
@@ -15,7 +15,7 @@ use super::{
 #[test]
 fn mutation_of_a_lookup_is_caught_by_the_test_of_what_it_breaks() {
     let table: [(Mutation, fn()); 5] = [
-        (Mutation::AbsentWhenNotSynced, lookup_before_the_first_root_says_not_synced_and_never_absent),
+        (Mutation::AbsentWhenNotSynced, lookup_before_the_first_state_says_not_synced_and_never_absent),
         (Mutation::RevocationIgnored, revoked_node_serves_nothing_more),
         (Mutation::RevocationIgnored, token_ends_by_the_later_of_wall_clock_and_checkpoint),
         (Mutation::MinPositionIgnored, lookup_freshness_is_refused_by_position_by_max_age_and_by_the_cluster),

@@ -9,20 +9,20 @@ use proptest::prelude::*;
 use super::world::*;
 use crate::LookupError;
 
-/// Both secrets have the same value in each root. Readers look them up while roots are replaced.
+/// Both secrets have the same value in each state. Readers look them up while states are replaced.
 #[test]
-fn get_many_under_swaps_sees_one_root_and_positions_never_go_back() {
+fn get_many_under_swaps_sees_one_state_and_positions_never_go_back() {
     let mut world = World::new();
     let pair = [world.first(), world.secret("SECOND", "workers", "first")];
     world.bind("worker/web", "TWO", world.to_secret(pair[1]));
     world.publish();
-    let roots: Vec<_> = (0..200)
+    let states: Vec<_> = (0..200)
         .map(|number| {
             for id in pair {
                 // `apply` keeps only 64 versions. This test keeps all of them, so that each can be opened.
                 world.set(id, &format!("value {number}"));
             }
-            world.root()
+            world.served()
         })
         .collect();
     let done = AtomicBool::new(false);
@@ -41,15 +41,15 @@ fn get_many_under_swaps_sees_one_root_and_positions_never_go_back() {
                         .map(|outcome| outcome.unwrap())
                         .collect();
                     assert_eq!(found[0].position, found[1].position);
-                    assert!(found[0].value == found[1].value, "both values are of one root");
+                    assert!(found[0].value == found[1].value, "both values are of one state");
                     assert_eq!(found[0].version, found[1].version);
                     assert!(found[0].position >= last, "{} after {last}", found[0].position);
                     last = found[0].position;
                 }
             });
         }
-        for root in roots {
-            world.serving.publish(root);
+        for served in states {
+            world.serving.publish(served);
             thread::yield_now();
         }
         done.store(true, Ordering::Release);

@@ -28,7 +28,7 @@ fn watch_tells_the_value_now_then_each_change_once() {
     assert_eq!(told(&mut watch), None);
     world.consumer("worker/unrelated");
     world.publish();
-    assert_eq!(told(&mut watch), None, "a root that changes something else tells nothing");
+    assert_eq!(told(&mut watch), None, "a state that changes something else tells nothing");
     world.set(world.first(), "second");
     world.publish();
     assert_eq!(told(&mut watch), Some(Ok(("second".to_owned(), 2))));
@@ -93,7 +93,7 @@ fn watch_of_a_consumer_that_is_gone_ends() {
 }
 
 #[tokio::test]
-async fn watch_notices_staleness_without_a_new_root() {
+async fn watch_notices_staleness_without_a_new_state() {
     let world = World::new();
     let mut watch = watch(&world);
     watch.next().await.unwrap();
@@ -126,7 +126,7 @@ async fn reached_waits_for_the_position_and_gives_up_in_time() {
 #[tokio::test]
 async fn lookup_that_waits_for_a_position_also_waits_for_the_first_checkpoint() {
     let mut world = World::new();
-    let root = world.root();
+    let served = world.served();
     let serving = std::sync::Arc::new(crate::Serving::new(world.clock.clone(), world.serving.keys().clone()));
     let lookup = std::sync::Arc::new(crate::Lookup::new(serving.clone(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
     let freshness = crate::FreshnessTarget { min_position: Some(at(2)), max_age: None };
@@ -135,7 +135,7 @@ async fn lookup_that_waits_for_a_position_also_waits_for_the_first_checkpoint() 
         async move { lookup.wait_for_position(freshness, Duration::from_secs(5)).await }
     });
     tokio::task::yield_now().await;
-    serving.publish(root);
+    serving.publish(served);
     tokio::task::yield_now().await;
     assert!(!waiting.is_finished(), "the age is not known yet");
     serving.record_checkpoint(crate::Checkpoint::received(START, &*world.clock));

@@ -13,7 +13,7 @@ use seams::{
     sim::{ManualClock, SimEntropy},
 };
 use state::{
-    ChainHead, Change, ChangeSet, Key, LargeValues, Propagated, Root, Signed, TypedKey,
+    ChainHead, Change, ChangeSet, Key, LargeValues, Propagated, ServedState, Signed, TypedKey,
     record::{
         BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, DekRecord, DekState, SecretRecord, SettingsRecord, StoreRecord,
         ValueRecord, VersionEntry, WrappedDek,
@@ -41,9 +41,9 @@ pub(super) struct World {
     pub(super) serving: Arc<Serving>,
     pub(super) lookup: Arc<Lookup>,
     pub(super) records: BTreeMap<Key, Bytes>,
-    /// The place for large values of the next roots. None keeps them in memory.
+    /// The place for large values of the next states. None keeps them in memory.
     pub(super) place: Option<Arc<dyn LargeValues>>,
-    /// The state of the last root, and its records.
+    /// The last published state, and its records.
     shown: Option<(Propagated, BTreeMap<Key, Bytes>)>,
     entropy: SimEntropy,
     dek: MintedDek,
@@ -169,19 +169,19 @@ impl World {
         state.accept(&set).ok().map(|()| state)
     }
 
-    /// Puts the records into a root with the next revision.
-    pub(super) fn root(&mut self) -> Arc<Root> {
+    /// Puts the records into a state with the next revision.
+    pub(super) fn served(&mut self) -> Arc<ServedState> {
         self.revision += 1;
         let position = Position::new(self.generation, Revision::new(self.revision));
         let state = self.grown(position).unwrap_or_else(|| self.loaded(position));
         self.shown = Some((state.clone(), self.records.clone()));
-        let seal = Signed { statement: state.seal_statement(CLUSTER), signer: NodeId::new(1), signer_set: 1, signature: [0; 64] };
-        Arc::new(Root { state, seal })
+        let signed = Signed { statement: state.batch_statement(CLUSTER), signer: NodeId::new(1), signer_set: 1, signature: [0; 64] };
+        Arc::new(ServedState { state, signed })
     }
 
     pub(super) fn publish(&mut self) -> Position {
-        let root = self.root();
-        self.serving.publish(root);
+        let served = self.served();
+        self.serving.publish(served);
         at(self.revision)
     }
 

@@ -1,7 +1,7 @@
-//! Notices which clients have made a successful call. They keep their place: see [`places`](super::places).
+//! Notices which clients have made a successful call. They keep their slot: see [`slots`](super::slots).
 //!
-//! It also tells clients of HTTP/1 when their connection is about to end. HTTP/2 has a message for that. In HTTP/1, only an answer can say so.
-//! Without that, a client may send its next request just when the server closes the connection, and get no answer.
+//! It also tells clients of HTTP/1 when their connection is about to end. HTTP/2 has a message for that. In HTTP/1, only an answer can say
+//! so. Without that, a client may send its next request just when the server closes the connection, and get no answer.
 
 use std::{
     task::{Context, Poll},
@@ -65,7 +65,7 @@ where
         let peer = request.extensions().get::<Peer>();
         let ends = request.version() < Version::HTTP_2 && peer.is_some_and(|peer| peer.age() >= self.http1_age_max);
         let is_own = || OWN_CALLS.iter().any(|start| request.uri().path().starts_with(start));
-        let stranger = peer.filter(|peer| !peer.keeps_place() && is_own()).cloned();
+        let stranger = peer.filter(|peer| !peer.keeps_slot() && is_own()).cloned();
         if stranger.is_none() && !ends {
             return Either::Left(self.inner.call(request));
         }
@@ -78,7 +78,7 @@ where
                 answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
             if let Some(peer) = stranger.filter(|_| answer.status().is_success() && !answer.headers().contains_key(STATUS)) {
-                peer.keep_place_of(token.as_ref().map(|token| token.as_bytes()));
+                peer.keep_slot_of(token.as_ref().map(|token| token.as_bytes()));
             }
             Ok(answer)
         }))

@@ -17,7 +17,7 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::transport::server::Connected;
 
-use super::places::{Place, PlaceHandle};
+use super::slots::{Slot, SlotHandle};
 use crate::tls::{PeerCertificate, PeerIdentity};
 
 pub type TlsConnection = Connection<tokio_rustls::server::TlsStream<TcpStream>>;
@@ -27,7 +27,7 @@ pub type UnixConnection = Connection<UnixStream>;
 /// The peer of a connection, as the transport has established it. A tonic service gets it with `request.extensions().get::<Peer>()`. Clones
 /// are cheap.
 #[derive(Clone, Debug)]
-pub struct Peer(Arc<(Transport, PlaceHandle)>);
+pub struct Peer(Arc<(Transport, SlotHandle)>);
 
 #[derive(Debug)]
 pub(super) enum Transport {
@@ -36,8 +36,8 @@ pub(super) enum Transport {
 }
 
 impl Peer {
-    /// True if a call of this peer has succeeded, so that it keeps its place.
-    pub fn keeps_place(&self) -> bool {
+    /// True if a call of this peer has succeeded, so that it keeps its slot.
+    pub fn keeps_slot(&self) -> bool {
         self.0.1.is_kept()
     }
 
@@ -46,15 +46,15 @@ impl Peer {
         self.0.1.age()
     }
 
-    /// Records that a call of this peer has succeeded. From now on, its connection loses its place only if its address or its caller holds
-    /// more than a share of all places.
-    pub fn keep_place(&self) {
-        self.keep_place_of(None);
+    /// Records that a call of this peer has succeeded. From now on, its connection loses its slot only if its address or its caller holds
+    /// more than a share of all slots.
+    pub fn keep_slot(&self) {
+        self.keep_slot_of(None);
     }
 
-    /// Like [`Peer::keep_place`], for a call with a token. The token identifies the caller. Without one, the certificate does.
-    pub fn keep_place_of(&self, token: Option<&[u8]>) {
-        self.0.1.keep_place(|| {
+    /// Like [`Peer::keep_slot`], for a call with a token. The token identifies the caller. Without one, the certificate does.
+    pub fn keep_slot_of(&self, token: Option<&[u8]>) {
+        self.0.1.keep_slot(|| {
             let shown = token.or_else(|| self.certificate().map(|certificate| certificate.public_key.as_slice()))?;
             Some(Sha256::digest(shown).into())
         });
@@ -101,12 +101,12 @@ impl std::fmt::Display for Peer {
     }
 }
 
-/// A byte stream with its peer and its place. Dropping it frees the place.
+/// A byte stream with its peer and its slot. Dropping it frees the slot.
 pub struct Connection<S> {
     stream: S,
     peer: Peer,
-    _place: Place,
-    /// Completes when the place was given to another connection.
+    _slot: Slot,
+    /// Completes when the slot was given to another connection.
     displaced: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     cut: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Completes when nobody vouches for the peer's certificate any more.
@@ -120,10 +120,10 @@ impl<S> std::fmt::Debug for Connection<S> {
 }
 
 impl<S> Connection<S> {
-    pub(super) fn new(stream: S, transport: Transport, place: Place, dropped: Option<CancellationToken>) -> Self {
-        let displaced = Some(Box::pin(place.cut().clone().cancelled_owned()));
+    pub(super) fn new(stream: S, transport: Transport, slot: Slot, dropped: Option<CancellationToken>) -> Self {
+        let displaced = Some(Box::pin(slot.cut().clone().cancelled_owned()));
         let dropped = dropped.map(|token| Box::pin(token.cancelled_owned()));
-        Self { stream, peer: Peer(Arc::new((transport, place.handle()))), _place: place, displaced, cut: None, dropped }
+        Self { stream, peer: Peer(Arc::new((transport, slot.handle()))), _slot: slot, displaced, cut: None, dropped }
     }
 
     /// Makes the connection break when `token` is cancelled. This also ends a stream that its client leaves open.

@@ -50,13 +50,13 @@ async fn unix_connection_knows_the_uid_and_the_socket_has_its_mode() {
 }
 
 #[tokio::test]
-async fn unix_connection_over_the_limit_is_closed_and_a_freed_place_is_used() {
+async fn unix_connection_over_the_limit_is_closed_and_a_freed_slot_is_used() {
     let temporary = tempfile::tempdir().unwrap();
     let (listen, tasks) = (unix_listen(&temporary), tasks());
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(1), &tasks);
     let _first = UnixStream::connect(&listen.path).await.unwrap();
     let held = stream.next().await.unwrap().unwrap();
-    held.peer().keep_place();
+    held.peer().keep_slot();
     let mut second = UnixStream::connect(&listen.path).await.unwrap();
     assert_eq!(second.read(&mut [0; 1]).await.unwrap(), 0, "closed at once");
     drop(held);
@@ -66,11 +66,11 @@ async fn unix_connection_over_the_limit_is_closed_and_a_freed_place_is_used() {
 
 #[tokio::test]
 async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
-    // With one place, the second connection waits for a place. With many, the last ones wait for room in the stream.
-    for (places, handed_out) in [(1, 1), (2 * READY_MAX, READY_MAX)] {
+    // With one slot, the second connection waits for a slot. With many, the last ones wait for room in the stream.
+    for (slots, handed_out) in [(1, 1), (2 * READY_MAX, READY_MAX)] {
         let temporary = tempfile::tempdir().unwrap();
         let (listen, tasks) = (unix_listen(&temporary), tasks());
-        let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(places), &tasks);
+        let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(slots), &tasks);
         let clients: Vec<_> = (0..handed_out + 2).map(|_| std::os::unix::net::UnixStream::connect(&listen.path).unwrap()).collect();
         while stream.as_ref().len() < handed_out {
             tokio::task::yield_now().await;
@@ -81,7 +81,7 @@ async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
         }
         for mut client in clients {
             let read = io::Read::read(&mut client, &mut [0]).map_err(|error| error.kind());
-            assert!(matches!(read, Ok(1) | Err(io::ErrorKind::ConnectionReset)), "{places} places: {read:?}");
+            assert!(matches!(read, Ok(1) | Err(io::ErrorKind::ConnectionReset)), "{slots} slots: {read:?}");
         }
     }
 }
@@ -170,7 +170,7 @@ async fn tls_connection_comes_out_only_after_its_handshake() {
 }
 
 #[tokio::test]
-async fn tls_handshake_that_takes_too_long_frees_its_place() {
+async fn tls_handshake_that_takes_too_long_frees_its_slot() {
     let temporary = tempfile::tempdir().unwrap();
     let pki = TestPki::ensure(&temporary.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).unwrap();
     let server = ServerTls::load(&pki.node(NodeId::new(1)).unwrap(), ClientCertificates::Optional).unwrap();

@@ -18,7 +18,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
     AcceptLimits, Connection, READY_MAX, Transport, UnixConnection, accept_with_retries, count_refusal,
-    places::{Holder, Places},
+    slots::{Holder, Slots},
 };
 use crate::{TokioSpawn, config::UnixListen};
 
@@ -146,13 +146,13 @@ fn refuse_other_files(path: &Path) -> io::Result<()> {
 /// systemd takes for an empty credential. Clients that still wait in the kernel's queue see a reset.
 pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn) -> ReceiverStream<io::Result<UnixConnection>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
-    let (places, entrance) = (Places::new(limits), limits.entrance.clone());
+    let (slots, entrance) = (Slots::new(limits), limits.entrance.clone());
     let cancel = tasks.token().child_token();
     let accepting = async move {
         // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.
         let mut socket = socket;
-        while let Some(Ok(slot)) = cancel.run_until_cancelled(ready.reserve()).await {
-            let next = tokio::time::timeout(LOOK_EVERY, accept_with_retries(&cancel, &places, || socket.listener.accept())).await;
+        while let Some(Ok(permit)) = cancel.run_until_cancelled(ready.reserve()).await {
+            let next = tokio::time::timeout(LOOK_EVERY, accept_with_retries(&cancel, &slots, || socket.listener.accept())).await;
             let stream = match next {
                 Ok(Some((stream, _))) => stream,
                 Ok(None) => break,
@@ -166,13 +166,13 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
             // If the peer's user is unknown, the peer has already disconnected.
             let Ok(credentials) = stream.peer_cred() else { continue };
             // This waits only for the grace of one stranger, so it does not hold up a stop.
-            let Some(place) = places.admit(Holder::User(credentials.uid())).await else {
+            let Some(slot) = slots.admit(Holder::User(credentials.uid())).await else {
                 count_refusal("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all connections are in use"));
                 continue;
             };
-            place.finish_handshake();
+            slot.finish_handshake();
             let transport = Transport::Unix { uid: credentials.uid(), pid: credentials.pid() };
-            slot.send(Ok(Connection::new(stream, transport, place, None)));
+            permit.send(Ok(Connection::new(stream, transport, slot, None)));
         }
     };
     tasks.spawn("accept_unix", Box::pin(accepting));

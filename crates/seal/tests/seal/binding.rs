@@ -23,7 +23,7 @@ fn ring(cluster: ClusterId) -> KeyRing {
 }
 
 #[derive(Clone, Debug)]
-struct Place {
+struct Location {
     account: [u8; 16],
     store: [u8; 16],
     secret: [u8; 16],
@@ -32,10 +32,10 @@ struct Place {
     domain: &'static str,
 }
 
-fn place() -> impl Strategy<Value = Place> {
+fn location() -> impl Strategy<Value = Location> {
     let domain = prop_oneof![Just("global"), Just("zone")];
     (any::<[u8; 16]>(), any::<[u8; 16]>(), any::<[u8; 16]>(), "[A-Za-z0-9_-]{1,255}", any::<[u8; 16]>(), domain)
-        .prop_map(|(account, store, secret, name, value, domain)| Place { account, store, secret, name, value, domain })
+        .prop_map(|(account, store, secret, name, value, domain)| Location { account, store, secret, name, value, domain })
 }
 
 fn flipped(id: &[u8; 16], at: usize, mask: u8) -> [u8; 16] {
@@ -53,28 +53,28 @@ proptest! {
     #![proptest_config(config(256))]
     #[test]
     fn value_opens_only_in_its_place(
-        place in place(), plain in proptest::collection::vec(any::<u8>(), 0..300), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
+        location in location(), plain in proptest::collection::vec(any::<u8>(), 0..300), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
     ) {
         let (ring, entropy) = (ring(ClusterId::from_bytes([1; 16])), SimEntropy::new(seed));
-        let (domain, name) = (KeyDomain::new(place.domain).unwrap(), SecretName::new(&place.name).unwrap());
-        let account = AccountId::from_bytes(place.account);
+        let (domain, name) = (KeyDomain::new(location.domain).unwrap(), SecretName::new(&location.name).unwrap());
+        let account = AccountId::from_bytes(location.account);
         let minted = ring.mint_dek(&entropy, &domain, KekEpoch::new(1), account).unwrap();
         let wrap = DekWrap { epoch: minted.epoch, bytes: minted.wrapped.as_bytes() };
         let context = ValueContext {
-            account, store: StoreId::from_bytes(place.store), secret: SecretId::from_bytes(place.secret), name: &name,
-            value_id: ValueId::from_bytes(place.value), dek: minted.id, domain: &domain,
+            account, store: StoreId::from_bytes(location.store), secret: SecretId::from_bytes(location.secret), name: &name,
+            value_id: ValueId::from_bytes(location.value), dek: minted.id, domain: &domain,
         };
         let sealed = ring.seal_value(&entropy, &context, wrap, &plain).unwrap();
         prop_assert!(ring.open_value(&context, wrap, &sealed).unwrap().expose() == plain);
 
-        let other_domain = KeyDomain::new(if place.domain == "zone" { "global" } else { "zone" }).unwrap();
-        let other_names = [place.name[1..].to_owned(), format!("{}x", &place.name[..place.name.len() - 1]), format!("x{}", &place.name[1..])];
-        let other_names: Vec<_> = other_names.into_iter().filter(|other| *other != place.name).filter_map(|other| SecretName::new(other).ok()).collect();
+        let other_domain = KeyDomain::new(if location.domain == "zone" { "global" } else { "zone" }).unwrap();
+        let other_names = [location.name[1..].to_owned(), format!("{}x", &location.name[..location.name.len() - 1]), format!("x{}", &location.name[1..])];
+        let other_names: Vec<_> = other_names.into_iter().filter(|other| *other != location.name).filter_map(|other| SecretName::new(other).ok()).collect();
         let mut others = vec![
-            ("account", ValueContext { account: AccountId::from_bytes(flipped(&place.account, at, mask)), ..context }),
-            ("store", ValueContext { store: StoreId::from_bytes(flipped(&place.store, at, mask)), ..context }),
-            ("secret", ValueContext { secret: SecretId::from_bytes(flipped(&place.secret, at, mask)), ..context }),
-            ("value", ValueContext { value_id: ValueId::from_bytes(flipped(&place.value, at, mask)), ..context }),
+            ("account", ValueContext { account: AccountId::from_bytes(flipped(&location.account, at, mask)), ..context }),
+            ("store", ValueContext { store: StoreId::from_bytes(flipped(&location.store, at, mask)), ..context }),
+            ("secret", ValueContext { secret: SecretId::from_bytes(flipped(&location.secret, at, mask)), ..context }),
+            ("value", ValueContext { value_id: ValueId::from_bytes(flipped(&location.value, at, mask)), ..context }),
             ("dek", ValueContext { dek: DekId::from_bytes(flipped(minted.id.as_bytes(), at, mask)), ..context }),
             ("domain", ValueContext { domain: &other_domain, ..context }),
         ];
@@ -101,19 +101,19 @@ proptest! {
 
     #[test]
     fn value_fields_are_bound_to_the_derived_key_and_not_only_to_the_dek(
-        place in place(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
+        location in location(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
     ) {
         // Use one DEK directly, so that the value itself has to refuse and not a wrap.
         let entropy = SimEntropy::new(seed);
         let dek = seal::Dek::generate(&entropy);
-        let (domain, zone, name) = (KeyDomain::global(), KeyDomain::new("zone").unwrap(), SecretName::new(&place.name).unwrap());
+        let (domain, zone, name) = (KeyDomain::global(), KeyDomain::new("zone").unwrap(), SecretName::new(&location.name).unwrap());
         let context = ValueContext {
-            account: AccountId::from_bytes(place.account), store: StoreId::from_bytes(place.store), secret: SecretId::from_bytes(place.secret),
-            name: &name, value_id: ValueId::from_bytes(place.value), dek: DekId::from_bytes([3; 16]), domain: &domain,
+            account: AccountId::from_bytes(location.account), store: StoreId::from_bytes(location.store), secret: SecretId::from_bytes(location.secret),
+            name: &name, value_id: ValueId::from_bytes(location.value), dek: DekId::from_bytes([3; 16]), domain: &domain,
         };
         let sealed = seal::seal_value(&entropy, &dek, &context, b"text").unwrap();
         let others = [
-            ValueContext { account: AccountId::from_bytes(flipped(&place.account, at, mask)), ..context },
+            ValueContext { account: AccountId::from_bytes(flipped(&location.account, at, mask)), ..context },
             ValueContext { dek: DekId::from_bytes(flipped(&[3; 16], at, mask)), ..context },
             ValueContext { domain: &zone, ..context },
         ];

@@ -85,7 +85,7 @@ impl Books {
             Err(kind) => return Err(("P6", format!("it answers with a value; {kind:?} is right"))),
         }
         if self.is_revoked(edge, position) {
-            return Err(("P7", "it serves from a root in which it is revoked itself".to_owned()));
+            return Err(("P7", "it serves from a state in which it is revoked itself".to_owned()));
         }
         if ask.freshness.min_position.is_some_and(|least| position < least) {
             return Err(("P5", "it answers from before the position that was demanded".to_owned()));

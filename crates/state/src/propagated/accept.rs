@@ -65,8 +65,8 @@ impl Propagated {
     ///
     /// This checks the chain, the generation, the previous hash, the set's own hash, its Merkle root and all bounds. It also checks
     /// that no revision is missing, and that the keys are propagated, known and sorted. It does not prove that the set comes from the
-    /// control plane. Only a verified seal does that, for the resulting position, hash and [state root](Propagated::state_root). So
-    /// accept sets on a clone, and drop the clone unless such a seal covers it.
+    /// control plane. Only a verified signature does that, for the resulting position, hash and [state root](Propagated::state_root). So
+    /// accept sets on a clone, and drop the clone unless such a signature covers it.
     ///
     /// # Errors
     /// [`ChainError`]. Nothing has changed then.

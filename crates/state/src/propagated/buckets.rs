@@ -1,7 +1,7 @@
 //! A Merkle tree over the propagated records. Its root is the state root.
 //!
 //! The first 12 bits of a key's SHA-256 choose one of 4,096 buckets. The hash of a bucket covers the hashes of its records, by
-//! rising key. Three levels of nodes, with 16 children each, lead from the buckets to the root. A change therefore affects one
+//! rising key. Three levels of nodes, with 16 children each, lead from the buckets to the state root. A change therefore affects one
 //! bucket and the three nodes above it.
 //!
 //! The number of buckets is a compromise. This is the time to hash one change of 150 bytes, as the best of 20 runs on two shared
@@ -15,7 +15,7 @@
 //!
 //! The hashes of all buckets are sent before a snapshot. They take 128 KiB, but would take 2 MiB with 65,536 buckets.
 //!
-//! A record is hashed when it changes. Buckets and nodes are hashed only when somebody needs the root, because only the root
+//! A record is hashed when it changes. Buckets and nodes are hashed only when somebody needs the state root, because only the state root
 //! after the last of several change sets is signed or compared. [`Buckets::update_hashes`] updates the hashes in place. Before that, the
 //! first reader of a stale tree computes them on a copy, which later readers share.
 
@@ -46,7 +46,7 @@ pub fn bucket_hash<'a>(records: impl IntoIterator<Item = (&'a Key, &'a Bytes)>) 
 }
 
 /// Computes the state root from the hashes of all buckets, in order. Returns `None` unless there are [`BUCKETS`] of them.
-pub fn root_of_buckets(hashes: &[Hash]) -> Option<Hash> {
+pub fn state_root_of_buckets(hashes: &[Hash]) -> Option<Hash> {
     if hashes.len() != usize::from(BUCKETS) {
         return None;
     }
@@ -94,8 +94,8 @@ type Tree = Node<Node<Node<Bucket>>>;
 #[derive(Clone)]
 pub(super) struct Buckets {
     top: Arc<Tree>,
-    /// The root, which is out of date while anything is stale.
-    root: Hash,
+    /// The state root, which is out of date while anything is stale.
+    state_root: Hash,
     /// The buckets that have changed since they were hashed. The nodes above them are out of date too.
     stale: BTreeSet<u16>,
     /// A copy of this tree with all hashes up to date, if somebody needed them while buckets were stale.
@@ -107,8 +107,8 @@ impl Default for Buckets {
         let low = Node::repeat(hash_of_leaves([].iter()), Bucket::new());
         let middle = Node::repeat(low.hash(), low);
         let top = Node::repeat(middle.hash(), middle);
-        let root = top.hash();
-        Self { top: Arc::new(top), root, stale: BTreeSet::new(), hashed: OnceLock::new() }
+        let state_root = top.hash();
+        Self { top: Arc::new(top), state_root, stale: BTreeSet::new(), hashed: OnceLock::new() }
     }
 }
 
@@ -119,8 +119,8 @@ fn path(bucket: u16) -> (usize, usize, usize) {
 }
 
 impl Buckets {
-    pub(super) fn root(&self) -> Hash {
-        self.hashed().root
+    pub(super) fn state_root(&self) -> Hash {
+        self.hashed().state_root
     }
 
     pub(super) fn hashes(&self) -> Vec<Hash> {
@@ -193,7 +193,7 @@ impl Buckets {
         for top in tops {
             tree.hashes[top] = tree.children[top].hash();
         }
-        self.root = tree.hash();
+        self.state_root = tree.hash();
     }
 }
 
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_asked_while_stale_have_the_root_that_settling_gives() {
+    fn buckets_asked_while_stale_have_the_state_root_that_settling_gives() {
         let (mut eager, mut late, mut asked) = (Buckets::default(), Buckets::default(), Buckets::default());
         for round in 0..20 {
             let changes = changes(round * 7..round * 11 + 3, if round % 2 == 0 { b"even" } else { b"odd" });
@@ -225,14 +225,14 @@ mod tests {
             late.change(&changes);
             asked.change(&changes);
             let before = asked.clone();
-            assert_eq!(asked.root(), eager.root());
-            assert_eq!(root_of_buckets(&before.hashes()), Some(eager.root()));
+            assert_eq!(asked.state_root(), eager.state_root());
+            assert_eq!(state_root_of_buckets(&before.hashes()), Some(eager.state_root()));
         }
-        assert_eq!((late.stale.is_empty(), late.root()), (false, eager.root()));
+        assert_eq!((late.stale.is_empty(), late.state_root()), (false, eager.state_root()));
         late.update_hashes();
-        assert_eq!((late.stale.is_empty(), late.root(), late.hashes()), (true, eager.root(), asked.hashes()));
+        assert_eq!((late.stale.is_empty(), late.state_root(), late.hashes()), (true, eager.state_root(), asked.hashes()));
         let gone: Vec<_> = changes(0..300, b"").into_iter().map(|(key, _)| (key, None)).collect();
         late.change(&gone);
-        assert_eq!(late.root(), Buckets::default().root());
+        assert_eq!(late.state_root(), Buckets::default().state_root());
     }
 }

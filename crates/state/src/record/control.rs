@@ -21,7 +21,7 @@ pub struct HeadRecord {
     pub chain_hash: Hash,
     /// Its time.
     pub changed: UnixMillis,
-    /// The root of the propagated records. A loaded copy is checked against it.
+    /// The state root of the propagated records. A loaded copy is checked against it.
     pub state_root: Hash,
 }
 stored!(HeadRecord, "a head record");

@@ -106,8 +106,8 @@ pub struct SetSignature {
     pub signature: Vec<u8>,
 }
 
-/// The nodes that may sign seals and checkpoints, stored under the set's version. Propagated, so that an edge can follow the sets from the
-/// one that it has pinned.
+/// The nodes that may sign batches and checkpoints, stored under the set's version. Propagated, so that an edge can follow the sets from
+/// the one that it has pinned.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignerSetRecord {
     /// The number of the set. The first one has 1.

@@ -22,7 +22,7 @@ pub enum LoadError {
     #[error("loading a state: the settings do not decode")]
     Settings(#[from] RecordError),
     #[error("the saved state at {position} is damaged: its records do not have the expected hash")]
-    Root { position: types::Position },
+    StateRoot { position: types::Position },
     #[error("loading a state of feature level {got}; this build knows up to {}: update this node", FEATURE_LEVEL_MAX)]
     Level { got: types::FeatureLevel },
 }
@@ -42,7 +42,7 @@ impl State {
         self.propagated.len() + self.control.len() + usize::from(self.applied.get() > 0)
     }
 
-    /// Builds a state from records in any order. The propagated ones must have the root that the head names.
+    /// Builds a state from records in any order. The propagated ones must have the state root that the head names.
     pub fn from_records(records: impl IntoIterator<Item = (Key, Bytes)>) -> Result<Self, LoadError> {
         let (mut head, mut count, mut control) = (None, 0_usize, Records::default());
         let mut unknown = None;
@@ -70,7 +70,7 @@ impl State {
             return Err(LoadError::Unapplied { records: count });
         }
         if propagated.state_root() != head.state_root {
-            return Err(LoadError::Root { position: head.position });
+            return Err(LoadError::StateRoot { position: head.position });
         }
         propagated.set_head(ChainHead { chain: head.chain, position: head.position, hash: head.chain_hash, time: head.changed });
         let level = propagated.settings()?.map(|settings| settings.feature_level).unwrap_or_default();

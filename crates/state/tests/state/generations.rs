@@ -122,7 +122,7 @@ fn generation_that_cannot_begin_says_why() {
     assert_eq!(begin_generation(&State::empty(), &beginning(), signature).unwrap_err(), GenerationError::Empty);
     let key = TypedKey::Recovery.encode();
     let records: Vec<_> = world.state.records().filter(|(other, _)| *other != key).collect();
-    // Without this record the root does not match the head, so the records cannot be loaded.
+    // Without this record the state root does not match the head, so the records cannot be loaded.
     assert!(State::from_records(records).is_err());
     assert!(REVISIONS_SPARED > u64::from(u32::MAX));
 }

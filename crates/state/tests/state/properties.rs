@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use proptest::{collection::vec, prelude::*};
 use state::{
-    ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, JobId, KekStep, Key, LimitsEdit, NewValue, PointerMove, Principal, Propagated,
-    ReminderEdit, ReportedRead, SealStatement, Stage, State, TypedKey, bucket_hash, bucket_of,
+    BatchStatement, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, JobId, KekStep, Key, LimitsEdit, NewValue, PointerMove, Principal,
+    Propagated, ReminderEdit, ReportedRead, Stage, State, TypedKey, bucket_hash, bucket_of,
     record::{BoundTo, DeletedRecord},
-    root_of_buckets,
+    state_root_of_buckets,
 };
 use types::{ClusterId, Comment, ConsumerRef, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, Version};
 
@@ -381,7 +381,7 @@ proptest! {
         let world = run(&steps);
         let state = world.state.propagated();
         let hashes = state.bucket_hashes();
-        prop_assert_eq!(root_of_buckets(&hashes), Some(state.state_root()));
+        prop_assert_eq!(state_root_of_buckets(&hashes), Some(state.state_root()));
         let mut seen = 0;
         for bucket in 0..state::BUCKETS {
             let records: Vec<_> = state.bucket_records(bucket..bucket + 1).collect();
@@ -413,8 +413,8 @@ proptest! {
         prop_assert!(follower.records().eq(before.records()));
         follower.accept(last).unwrap();
         let cluster = ClusterId::from_bytes(id("cluster"));
-        let seal: SealStatement = follower.seal_statement(cluster);
-        prop_assert_eq!(seal, world.state.seal_statement(cluster));
+        let statement: BatchStatement = follower.batch_statement(cluster);
+        prop_assert_eq!(statement, world.state.batch_statement(cluster));
     }
 }
 

@@ -209,13 +209,13 @@ fn load_of_records_that_are_no_state_is_refused() {
     let head = TypedKey::Head.encode();
     let without = |left_out: &Key| State::from_records(world.state.records().filter(|(key, _)| key != left_out));
     assert!(matches!(without(&head), Err(LoadError::NoHead { .. })));
-    assert!(matches!(without(&TypedKey::Store { store: store("main") }.encode()), Err(LoadError::Root { .. })));
-    // The root also differs if a record has moved to another key.
+    assert!(matches!(without(&TypedKey::Store { store: store("main") }.encode()), Err(LoadError::StateRoot { .. })));
+    // The state root also differs if a record has moved to another key.
     let moved = world.state.records().map(|(key, value)| {
         let from = TypedKey::Store { store: store("main") }.encode();
         if key == from { (TypedKey::Store { store: store("gone") }.encode(), value) } else { (key, value) }
     });
-    assert!(matches!(State::from_records(moved), Err(LoadError::Root { .. })));
+    assert!(matches!(State::from_records(moved), Err(LoadError::StateRoot { .. })));
     let unknown = (Key::from_bytes(Bytes::from_static(&[0x70, 1])), Bytes::new());
     assert!(matches!(State::from_records(world.state.records().chain([unknown])), Err(LoadError::Key(_))));
     let torn = world.state.records().map(|(key, value)| if key == head { (key, value.slice(..5)) } else { (key, value) });

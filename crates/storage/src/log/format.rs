@@ -107,7 +107,7 @@ impl BlockHeader {
     }
 }
 
-/// Builds a block: push the records, then call `seal` with the block's place.
+/// Builds a block: push the records, then call `finish` with the block's place.
 #[derive(Default)]
 pub(super) struct BlockBuilder {
     bytes: Vec<u8>,
@@ -171,7 +171,7 @@ impl BlockBuilder {
     }
 
     /// Fills in the header and the padding. Returns the bytes to write, and the chain for the next block.
-    pub(super) fn seal(&mut self, segment: u64, offset: u64, chain: u32) -> (&[u8], u32) {
+    pub(super) fn finish(&mut self, segment: u64, offset: u64, chain: u32) -> (&[u8], u32) {
         let payload = self.bytes.len() - BLOCK_HEADER_BYTES;
         self.bytes.resize(block_len(payload as u64) as usize, 0);
         let payload_crc = crc32c::crc32c(&self.bytes[BLOCK_HEADER_BYTES..]);

@@ -1,4 +1,4 @@
-//! The marks file says up to where the log is known to be durable, and holds the slots. It has two places. Only one of them is written
+//! The marks file says up to where the log is known to be durable, and holds the slots. It has two pages. Only one of them is written
 //! between two syncs, so that the other one is always complete.
 
 use std::path::{Path, PathBuf};
@@ -13,7 +13,7 @@ use super::{
 
 const MAGIC: &[u8; 4] = b"CNBM";
 const FORMAT: u32 = 1;
-const PLACE_BYTES: usize = 4096;
+const PAGE_BYTES: usize = 4096;
 const NAME: &str = "marks";
 
 /// A slot's value, and how many times the slot was written. 0 means that it has no value.
@@ -24,16 +24,16 @@ pub(super) struct SlotValue {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct HighWaterMark {
     pub(super) segment: u64,
     pub(super) offset: u64,
     pub(super) chain: u32,
     pub(super) slots: [SlotValue; 2],
 }
 
-impl Mark {
-    pub(super) fn encode(&self, sequence: u64, place: u64) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(PLACE_BYTES);
+impl HighWaterMark {
+    pub(super) fn encode(&self, sequence: u64, page: u64) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(PAGE_BYTES);
         bytes.extend_from_slice(MAGIC);
         bytes.extend_from_slice(&FORMAT.to_le_bytes());
         bytes.extend_from_slice(&sequence.to_le_bytes());
@@ -44,16 +44,16 @@ impl Mark {
             bytes.extend_from_slice(&slot.sequence.to_le_bytes());
             put_small(&mut bytes, &slot.bytes);
         }
-        bytes.resize(PLACE_BYTES - 4, 0);
-        let crc = place_crc(place, &bytes);
+        bytes.resize(PAGE_BYTES - 4, 0);
+        let crc = page_crc(page, &bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
         bytes
     }
 
-    /// Returns the sequence and the mark of a valid place, `Ok(None)` for invalid bytes, and the format as the error if it is newer.
-    pub(super) fn decode(bytes: &[u8], place: u64) -> Result<Option<(u64, Self)>, u32> {
-        let Some((body, crc)) = bytes.split_at_checked(PLACE_BYTES - 4) else { return Ok(None) };
-        if !crc.starts_with(&place_crc(place, body).to_le_bytes()) || !body.starts_with(MAGIC) {
+    /// Returns the sequence and the mark of a valid page, `Ok(None)` for invalid bytes, and the format as the error if it is newer.
+    pub(super) fn decode(bytes: &[u8], page: u64) -> Result<Option<(u64, Self)>, u32> {
+        let Some((body, crc)) = bytes.split_at_checked(PAGE_BYTES - 4) else { return Ok(None) };
+        if !crc.starts_with(&page_crc(page, body).to_le_bytes()) || !body.starts_with(MAGIC) {
             return Ok(None);
         }
         let mut fields = &body[4..];
@@ -75,61 +75,62 @@ impl Mark {
     }
 }
 
-fn place_crc(place: u64, body: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(&place.to_le_bytes()), body)
+fn page_crc(page: u64, body: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&page.to_le_bytes()), body)
 }
 
-/// The open marks file. One place is synced, and is not written again before the other place is synced. So at least one is always whole.
-pub(super) struct Marks {
+/// The open marks file. One page is synced, and is not written again before the other page is synced. So at least one is always whole.
+pub(super) struct MarkFile {
     path: PathBuf,
     file: Box<dyn DiskFile>,
     sequence: u64,
-    /// The place for the next write. The other place is durable.
-    place: u64,
-    /// True if that place was written and not synced yet.
+    /// The page for the next write. The other page is durable.
+    page: u64,
+    /// True if that page was written and not synced yet.
     pending: bool,
 }
 
-impl Marks {
+impl MarkFile {
     /// Creates the file in a new log, or opens it, and returns the newest mark.
-    pub(super) fn open(disk: &dyn Disk, folder: &Path, exists: bool) -> Result<(Self, Mark), LogError> {
+    pub(super) fn open(disk: &dyn Disk, folder: &Path, exists: bool) -> Result<(Self, HighWaterMark), LogError> {
         let path = folder.join(NAME);
         if !exists {
-            let bytes = [Mark::default().encode(1, 0), Mark::default().encode(2, 1)].concat();
+            let bytes = [HighWaterMark::default().encode(1, 0), HighWaterMark::default().encode(2, 1)].concat();
             disk.replace(&path, &bytes).map_err(LogError::io("create", &path))?;
         }
         let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
         let damaged = |detail: &str| LogError::damaged(&path, 0, detail);
-        if file.len().map_err(LogError::io("measure", &path))? != 2 * PLACE_BYTES as u64 {
+        if file.len().map_err(LogError::io("measure", &path))? != 2 * PAGE_BYTES as u64 {
             return Err(damaged("not 8,192 bytes long"));
         }
-        let (mut newest, mut whole): (Option<(u64, u64, Mark)>, _) = (None, 0);
-        for place in 0..2 {
-            let mut bytes = vec![0; PLACE_BYTES];
-            file.read_exact_at(&mut bytes, place * PLACE_BYTES as u64).map_err(LogError::io("read", &path))?;
-            let decoded = Mark::decode(&bytes, place).map_err(|found| LogError::Newer { file: path.clone(), found, known: FORMAT })?;
+        let (mut newest, mut whole): (Option<(u64, u64, HighWaterMark)>, _) = (None, 0);
+        for page in 0..2 {
+            let mut bytes = vec![0; PAGE_BYTES];
+            file.read_exact_at(&mut bytes, page * PAGE_BYTES as u64).map_err(LogError::io("read", &path))?;
+            let decoded =
+                HighWaterMark::decode(&bytes, page).map_err(|found| LogError::Newer { file: path.clone(), found, known: FORMAT })?;
             let Some((sequence, mark)) = decoded else { continue };
             whole += 1;
             if newest.as_ref().is_none_or(|(best, ..)| sequence > *best) {
-                newest = Some((sequence, place, mark));
+                newest = Some((sequence, page, mark));
             }
         }
-        let (sequence, place, mark) = newest.ok_or_else(|| damaged("neither of the two marks is intact"))?;
-        // The newest mark may have come from the page cache only. Make it durable before the other place is overwritten. If an earlier sync
+        let (sequence, page, mark) = newest.ok_or_else(|| damaged("neither of the two marks is intact"))?;
+        // The newest mark may have come from the page cache only. Make it durable before the other page is overwritten. If an earlier sync
         // has failed, the next one skips the mark, unless it is written again. If the other mark is not whole, this one was durable before
         // that was written, and must not be touched.
         if whole == 2 {
-            file.write_all_at(&mark.encode(sequence, place), place * PLACE_BYTES as u64).map_err(LogError::io("write", &path))?;
+            file.write_all_at(&mark.encode(sequence, page), page * PAGE_BYTES as u64).map_err(LogError::io("write", &path))?;
         }
         file.sync_data().map_err(LogError::io("sync", &path))?;
-        Ok((Self { path, file, sequence, place: 1 - place, pending: false }, mark))
+        Ok((Self { path, file, sequence, page: 1 - page, pending: false }, mark))
     }
 
     /// Writes a mark without a sync. The mark survives the end of the process, but possibly not a power loss.
-    pub(super) fn write(&mut self, mark: &Mark) -> Result<(), LogError> {
+    pub(super) fn write(&mut self, mark: &HighWaterMark) -> Result<(), LogError> {
         self.sequence += 1;
-        let bytes = mark.encode(self.sequence, self.place);
-        self.file.write_all_at(&bytes, self.place * PLACE_BYTES as u64).map_err(LogError::io("write", &self.path))?;
+        let bytes = mark.encode(self.sequence, self.page);
+        self.file.write_all_at(&bytes, self.page * PAGE_BYTES as u64).map_err(LogError::io("write", &self.path))?;
         self.pending = true;
         Ok(())
     }
@@ -137,7 +138,7 @@ impl Marks {
     pub(super) fn sync(&mut self) -> Result<(), LogError> {
         self.file.sync_data().map_err(LogError::io("sync", &self.path))?;
         if self.pending {
-            self.place = 1 - self.place;
+            self.page = 1 - self.page;
             self.pending = false;
         }
         Ok(())

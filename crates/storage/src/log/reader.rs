@@ -8,7 +8,7 @@ use super::{
     LogError, Slot,
     format::entry_crc,
     segments::{EntryLocation, Segment},
-    view::Place,
+    view::Location,
     writer::Shared,
 };
 
@@ -60,35 +60,35 @@ impl LogReader {
     /// # Errors
     /// [`LogError::Stopped`] if the log has failed. [`LogError::Damaged`] or [`LogError::Io`] if the disk has.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
-        let (start, places) = self.places(range, bytes_max)?;
-        fetch(start, places).map_err(Arc::new)
+        let (start, locations) = self.locations(range, bytes_max)?;
+        fetch(start, locations).map_err(Arc::new)
     }
 
     /// Like [`LogReader::read`], but returns `None` instead of reading the disk. It never blocks.
     pub fn read_cached(&self, range: Range<u64>, bytes_max: usize) -> Result<Option<Vec<(u64, Bytes)>>, Arc<LogError>> {
-        let (start, places) = self.places(range, bytes_max)?;
-        let memory = places.into_iter().map(|place| match place {
-            Place::Memory(entry) => Some(entry),
-            Place::Disk(..) => None,
+        let (start, locations) = self.locations(range, bytes_max)?;
+        let memory = locations.into_iter().map(|location| match location {
+            Location::Memory(entry) => Some(entry),
+            Location::Disk(..) => None,
         });
         Ok((start..).zip(memory).map(|(index, entry)| Some((index, entry?))).collect())
     }
 
-    fn places(&self, range: Range<u64>, bytes_max: usize) -> Result<(u64, Vec<Place>), Arc<LogError>> {
+    fn locations(&self, range: Range<u64>, bytes_max: usize) -> Result<(u64, Vec<Location>), Arc<LogError>> {
         let inner = self.shared.lock();
         inner.check_running()?;
-        Ok(inner.view.places(range, bytes_max))
+        Ok(inner.view.locations(range, bytes_max))
     }
 }
 
 /// Collects the entries. Entries that are close to each other in a file are fetched with one read.
-fn fetch(start: u64, places: Vec<Place>) -> Result<Vec<(u64, Bytes)>, LogError> {
-    let mut entries = Vec::with_capacity(places.len());
+fn fetch(start: u64, locations: Vec<Location>) -> Result<Vec<(u64, Bytes)>, LogError> {
+    let mut entries = Vec::with_capacity(locations.len());
     let mut run: Vec<(u64, EntryLocation)> = Vec::new();
     let mut run_file: Option<Segment> = None;
-    for (index, place) in (start..).zip(places) {
-        let joins = match (&place, run.first()) {
-            (Place::Disk(_, located), Some((_, first))) => {
+    for (index, location) in (start..).zip(locations) {
+        let joins = match (&location, run.first()) {
+            (Location::Disk(_, located), Some((_, first))) => {
                 located.segment == first.segment
                     && u64::from(located.offset) + u64::from(located.len) <= u64::from(first.offset) + READ_BYTES_MAX
             }
@@ -98,9 +98,9 @@ fn fetch(start: u64, places: Vec<Place>) -> Result<Vec<(u64, Bytes)>, LogError> 
             read_run(&file, &run, &mut entries)?;
             run.clear();
         }
-        match place {
-            Place::Memory(entry) => entries.push((index, entry)),
-            Place::Disk(file, located) => {
+        match location {
+            Location::Memory(entry) => entries.push((index, entry)),
+            Location::Disk(file, located) => {
                 run.push((index, located));
                 run_file.get_or_insert(file);
             }

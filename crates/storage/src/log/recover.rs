@@ -15,7 +15,7 @@ use seams::{
 use super::{
     LogError, LogOptions, Slot,
     format::{ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader, block_len},
-    marks::{Mark, Marks},
+    marks::{HighWaterMark, MarkFile},
     segments::{EntryLocation, Segment, SegmentLog, Summary, segment_name},
 };
 
@@ -50,7 +50,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     if !has_marks && let Some(parent) = folder.parent() {
         disk.sync_dir(parent).map_err(LogError::io("sync", parent))?;
     }
-    let (marks, mark) = Marks::open(&*disk, folder, has_marks)?;
+    let (marks, mark) = MarkFile::open(&*disk, folder, has_marks)?;
     // The last process may have died before it synced the name of a segment. Sync the folder now, before anything is written to that
     // segment.
     disk.sync_dir(folder).map_err(LogError::io("sync", folder))?;
@@ -116,7 +116,7 @@ fn write_again(segment: &Segment, from: u64, end: u64) -> Result<(), LogError> {
 impl SegmentLog {
     /// Takes the committed hint from the marks if it is newer than the one in the blocks. A vote must not be newer in the marks, because it
     /// is written to a block first.
-    fn adopt_hint(&mut self, mark: Mark) -> Result<(), LogError> {
+    fn adopt_hint(&mut self, mark: HighWaterMark) -> Result<(), LogError> {
         let [vote, hint] = mark.slots;
         if vote.sequence > self.summary.slots[Slot::Vote as usize].sequence {
             return Err(LogError::damaged(self.folder.join(segment_name(mark.segment)), self.offset, "the last vote is missing"));
@@ -153,7 +153,7 @@ fn list_files(disk: &dyn Disk, folder: &Path) -> Result<(Vec<u64>, bool), LogErr
 #[derive(Default)]
 struct Replay {
     folder: PathBuf,
-    mark: Mark,
+    mark: HighWaterMark,
     mark_seen: bool,
     /// True after the first carry record, which holds the state before the first segment.
     begun: bool,

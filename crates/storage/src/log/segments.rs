@@ -8,7 +8,7 @@ use seams::{Disk, DiskFile, OpenMode};
 use super::{
     LogError, Slot,
     format::{ALIGN, BlockBuilder, ENTRY_HEADER_BYTES, SEGMENT_HEADER_BYTES, SegmentHeader, block_len},
-    marks::{Mark, Marks, SlotValue},
+    marks::{HighWaterMark, MarkFile, SlotValue},
 };
 
 /// The log preallocates a segment in parts of this size.
@@ -76,7 +76,7 @@ pub(super) struct SegmentLog {
     pub(super) segments: VecDeque<Segment>,
     pub(super) offset: u64,
     pub(super) chain: u32,
-    pub(super) marks: Marks,
+    pub(super) marks: MarkFile,
     pub(super) summary: Summary,
     /// True if the committed hint is newer than the last block.
     pub(super) hint_pending: bool,
@@ -209,7 +209,7 @@ impl SegmentLog {
 
     fn write_block(&mut self) -> Result<(), LogError> {
         let Some(segment) = self.segments.back() else { return Err(LogError::Closed) };
-        let (bytes, chain) = self.block.seal(segment.number, self.offset, self.chain);
+        let (bytes, chain) = self.block.finish(segment.number, self.offset, self.chain);
         segment.file.write_all_at(bytes, self.offset).map_err(LogError::io("write", &segment.path))?;
         segment.file.sync_data().map_err(LogError::io("sync", &segment.path))?;
         metrics::counter!("cinnabar_log_groups_total", "log" => self.name).increment(1);
@@ -218,9 +218,9 @@ impl SegmentLog {
         Ok(())
     }
 
-    fn mark(&self) -> Mark {
+    fn mark(&self) -> HighWaterMark {
         let segment = self.active().map_or(0, |segment| segment.number);
-        Mark { segment, offset: self.offset, chain: self.chain, slots: self.summary.slots.clone() }
+        HighWaterMark { segment, offset: self.offset, chain: self.chain, slots: self.summary.slots.clone() }
     }
 
     fn active(&self) -> Option<&Segment> {

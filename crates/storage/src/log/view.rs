@@ -12,7 +12,7 @@ use super::{
     segments::{EntryLocation, Operation, Segment, SegmentLog, Summary},
 };
 
-pub(super) enum Place {
+pub(super) enum Location {
     Memory(Bytes),
     Disk(Segment, EntryLocation),
 }
@@ -102,13 +102,13 @@ impl View {
         }
     }
 
-    /// Records the places of the entries of a durable append, as far as these entries are still visible.
+    /// Records the locations of the entries of a durable append, as far as these entries are still visible.
     pub(super) fn mark_durable(&mut self, id: u64, first: u64, located: &[EntryLocation]) {
-        for (index, place) in (first..).zip(located) {
+        for (index, location) in (first..).zip(located) {
             if index == self.durable()
                 && let Some((_, entry)) = self.pending.pop_front_if(|(owner, _)| *owner == id)
             {
-                self.located.push_back(*place);
+                self.located.push_back(*location);
                 self.cache_bytes += entry.len();
                 self.cache.push_back(entry);
             }
@@ -120,33 +120,34 @@ impl View {
         }
     }
 
-    /// Returns the first index, and the places of the entries in `range`, up to `bytes_max` bytes but at least one entry if there is one.
-    pub(super) fn places(&self, range: Range<u64>, bytes_max: usize) -> (u64, Vec<Place>) {
+    /// Returns the first index, and the locations of the entries in `range`, up to `bytes_max` bytes but at least one entry if there is
+    /// one.
+    pub(super) fn locations(&self, range: Range<u64>, bytes_max: usize) -> (u64, Vec<Location>) {
         let start = range.start.max(self.first);
-        let (mut places, mut bytes) = (Vec::new(), 0usize);
+        let (mut locations, mut bytes) = (Vec::new(), 0usize);
         for index in start..range.end.min(self.next()) {
-            let Some((place, len)) = self.place((index - self.first) as usize) else { break };
+            let Some((location, len)) = self.location((index - self.first) as usize) else { break };
             bytes = bytes.saturating_add(len);
-            if bytes > bytes_max && !places.is_empty() {
+            if bytes > bytes_max && !locations.is_empty() {
                 break;
             }
-            places.push(place);
+            locations.push(location);
         }
-        (start, places)
+        (start, locations)
     }
 
-    fn place(&self, at: usize) -> Option<(Place, usize)> {
+    fn location(&self, at: usize) -> Option<(Location, usize)> {
         let cached_from = self.located.len() - self.cache.len();
         if at >= self.located.len() {
             let (_, entry) = self.pending.get(at - self.located.len())?;
-            return Some((Place::Memory(entry.clone()), entry.len()));
+            return Some((Location::Memory(entry.clone()), entry.len()));
         }
         if at >= cached_from {
             let entry = self.cache.get(at - cached_from)?;
-            return Some((Place::Memory(entry.clone()), entry.len()));
+            return Some((Location::Memory(entry.clone()), entry.len()));
         }
         let located = *self.located.get(at)?;
         let file = self.files.get(&located.segment)?;
-        Some((Place::Disk(file.clone(), located), located.len as usize))
+        Some((Location::Disk(file.clone(), located), located.len as usize))
     }
 }

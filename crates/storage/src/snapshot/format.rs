@@ -78,7 +78,7 @@ impl ChunkBuilder {
         self.bytes.len() >= CHUNK_HEADER_BYTES + CHUNK_BYTES
     }
 
-    pub(super) fn seal(&mut self, number: u32) -> &[u8] {
+    pub(super) fn finish(&mut self, number: u32) -> &[u8] {
         let payload = (self.bytes.len() - CHUNK_HEADER_BYTES) as u32;
         self.bytes[..4].copy_from_slice(CHUNK_MAGIC);
         self.bytes[4..8].copy_from_slice(&number.to_le_bytes());

@@ -69,7 +69,7 @@ impl SnapshotWriter {
 
     fn end_chunk(&mut self) -> Result<(), SnapshotError> {
         let mut chunk = std::mem::replace(&mut self.chunk, ChunkBuilder::new());
-        self.write(chunk.seal(self.chunks))?;
+        self.write(chunk.finish(self.chunks))?;
         chunk.clear();
         self.chunk = chunk;
         self.chunks += 1;

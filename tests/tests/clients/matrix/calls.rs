@@ -9,7 +9,7 @@ use prost::Message;
 use tests::process::Fleet;
 use wire::v1;
 
-use super::{GONE, Place, TAKEN, grant};
+use super::{GONE, TAKEN, Tenant, grant};
 
 /// The object that is created before each call, because an allowed call uses it up.
 #[derive(Clone, Copy, Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Call {
     pub(super) name: &'static str,
     pub(super) fresh: Fresh,
     /// Builds the message for a place. The text is the name or id of the fresh object.
-    pub(super) message: fn(&Place, &str) -> Vec<u8>,
+    pub(super) message: fn(&Tenant, &str) -> Vec<u8>,
 }
 
 impl Call {
@@ -35,11 +35,11 @@ impl Call {
     }
 }
 
-const fn call(name: &'static str, message: fn(&Place, &str) -> Vec<u8>) -> Call {
+const fn call(name: &'static str, message: fn(&Tenant, &str) -> Vec<u8>) -> Call {
     Call { name, fresh: Fresh::Nothing, message }
 }
 
-const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Place, &str) -> Vec<u8>) -> Call {
+const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -> Vec<u8>) -> Call {
     Call { name, fresh, message }
 }
 
@@ -57,20 +57,20 @@ pub(super) fn declared() -> BTreeSet<String> {
 }
 
 /// Creates the object that a call uses up, and returns its name or id.
-pub(super) async fn fresh(fleet: &Fleet, place: &Place, what: Fresh) -> String {
+pub(super) async fn fresh(fleet: &Fleet, tenant: &Tenant, what: Fresh) -> String {
     static MADE: AtomicU64 = AtomicU64::new(0);
     match what {
         Fresh::Nothing => String::new(),
         Fresh::Binding => {
             let name = format!("FRESH_{}", MADE.fetch_add(1, Ordering::Relaxed));
-            place.bind(fleet, &name).await;
+            tenant.bind(fleet, &name).await;
             name
         }
-        Fresh::Deleted => place.delete_one(fleet, &format!("FRESH_{}", MADE.fetch_add(1, Ordering::Relaxed))).await,
-        Fresh::Token => place.make_token(fleet).await,
+        Fresh::Deleted => tenant.delete_one(fleet, &format!("FRESH_{}", MADE.fetch_add(1, Ordering::Relaxed))).await,
+        Fresh::Token => tenant.make_token(fleet).await,
         Fresh::Worker => {
             let name = format!("fresh-{}", MADE.fetch_add(1, Ordering::Relaxed));
-            place.upload(fleet, &name).await;
+            tenant.upload(fleet, &name).await;
             name
         }
     }
@@ -84,26 +84,28 @@ fn accounts() -> Vec<Call> {
     vec![
         call("Accounts.Create", |_, _| v1::CreateAccountRequest { name: "own".into(), ..Default::default() }.encode_to_vec()),
         call("Accounts.List", |_, _| v1::ListAccountsRequest::default().encode_to_vec()),
-        call("Accounts.Show", |place, _| v1::ShowAccountRequest { account: place.account.clone() }.encode_to_vec()),
-        call("Accounts.ShowQuota", |place, _| v1::ShowQuotaRequest { account: place.account.clone() }.encode_to_vec()),
-        call("Accounts.SetQuota", |place, _| {
-            v1::SetQuotaRequest { account: place.account.clone(), secrets_max: Some(100), ..Default::default() }.encode_to_vec()
+        call("Accounts.Show", |tenant, _| v1::ShowAccountRequest { account: tenant.account.clone() }.encode_to_vec()),
+        call("Accounts.ShowQuota", |tenant, _| v1::ShowQuotaRequest { account: tenant.account.clone() }.encode_to_vec()),
+        call("Accounts.SetQuota", |tenant, _| {
+            v1::SetQuotaRequest { account: tenant.account.clone(), secrets_max: Some(100), ..Default::default() }.encode_to_vec()
         }),
-        call("Stores.Create", |place, _| {
-            v1::CreateStoreRequest { account: place.account.clone(), name: "store".into(), ..Default::default() }.encode_to_vec()
+        call("Stores.Create", |tenant, _| {
+            v1::CreateStoreRequest { account: tenant.account.clone(), name: "store".into(), ..Default::default() }.encode_to_vec()
         }),
-        call("Stores.List", |place, _| v1::ListStoresRequest { account: place.account.clone(), page: None }.encode_to_vec()),
-        call("Stores.Show", |place, _| v1::ShowStoreRequest { store: place.store() }.encode_to_vec()),
-        call("Stores.Edit", |place, _| {
-            v1::EditStoreRequest { store: place.store(), scopes: vec!["workers".into()], ..Default::default() }.encode_to_vec()
+        call("Stores.List", |tenant, _| v1::ListStoresRequest { account: tenant.account.clone(), page: None }.encode_to_vec()),
+        call("Stores.Show", |tenant, _| v1::ShowStoreRequest { store: tenant.store() }.encode_to_vec()),
+        call("Stores.Edit", |tenant, _| {
+            v1::EditStoreRequest { store: tenant.store(), scopes: vec!["workers".into()], ..Default::default() }.encode_to_vec()
         }),
         // Refused, because the store holds secrets.
-        call("Stores.Delete", |place, _| v1::DeleteStoreRequest { store: place.store(), ..Default::default() }.encode_to_vec()),
-        call("Stores.PreviewDelete", |place, _| v1::PreviewDeleteRequest { store: place.store(), secrets: Vec::new() }.encode_to_vec()),
-        call("Stores.ListDeleted", |place, _| v1::ListDeletedStoresRequest { account: place.account.clone(), page: None }.encode_to_vec()),
+        call("Stores.Delete", |tenant, _| v1::DeleteStoreRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()),
+        call("Stores.PreviewDelete", |tenant, _| v1::PreviewDeleteRequest { store: tenant.store(), secrets: Vec::new() }.encode_to_vec()),
+        call("Stores.ListDeleted", |tenant, _| {
+            v1::ListDeletedStoresRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
+        }),
         // Refused, because the name `store` is taken.
-        call("Stores.Undelete", |place, _| {
-            let store = place.store().map(|store| v1::StoreRef { store: GONE.into(), ..store });
+        call("Stores.Undelete", |tenant, _| {
+            let store = tenant.store().map(|store| v1::StoreRef { store: GONE.into(), ..store });
             v1::UndeleteStoreRequest { store, name: "store".into(), ..Default::default() }.encode_to_vec()
         }),
     ]
@@ -111,76 +113,80 @@ fn accounts() -> Vec<Call> {
 
 fn secrets() -> Vec<Call> {
     vec![
-        call("Secrets.Create", |place, _| {
+        call("Secrets.Create", |tenant, _| {
             let (name, value, scopes) = (TAKEN.into(), b"v".to_vec(), vec!["workers".into()]);
             let new = v1::NewSecret { name, value, scopes, ..Default::default() };
-            v1::CreateSecretsRequest { store: place.store(), secrets: vec![new], ..Default::default() }.encode_to_vec()
+            v1::CreateSecretsRequest { store: tenant.store(), secrets: vec![new], ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.SetValue", |place, _| {
-            let (secret, value) = (place.secret(), b"other".to_vec());
+        call("Secrets.SetValue", |tenant, _| {
+            let (secret, value) = (tenant.secret(), b"other".to_vec());
             v1::SetValueRequest { secret, value, expect_version: Some(999), ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.SetValues", |place, _| {
+        call("Secrets.SetValues", |tenant, _| {
             let new = v1::NewValue { secret: TAKEN.into(), value: b"other".to_vec(), expect_version: Some(999), ..Default::default() };
-            v1::SetValuesRequest { store: place.store(), values: vec![new], ..Default::default() }.encode_to_vec()
+            v1::SetValuesRequest { store: tenant.store(), values: vec![new], ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.Edit", |place, _| {
-            v1::EditSecretRequest { secret: place.secret(), comment: Some("the same".into()), ..Default::default() }.encode_to_vec()
+        call("Secrets.Edit", |tenant, _| {
+            v1::EditSecretRequest { secret: tenant.secret(), comment: Some("the same".into()), ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.List", |place, _| v1::ListSecretsRequest { store: place.store(), page: None }.encode_to_vec()),
-        call("Secrets.Show", |place, _| v1::ShowSecretRequest { secret: place.secret() }.encode_to_vec()),
-        call("Secrets.Versions", |place, _| v1::ListVersionsRequest { secret: place.secret() }.encode_to_vec()),
-        call("Secrets.Readers", |place, _| v1::ListReadersRequest { secret: place.secret() }.encode_to_vec()),
+        call("Secrets.List", |tenant, _| v1::ListSecretsRequest { store: tenant.store(), page: None }.encode_to_vec()),
+        call("Secrets.Show", |tenant, _| v1::ShowSecretRequest { secret: tenant.secret() }.encode_to_vec()),
+        call("Secrets.Versions", |tenant, _| v1::ListVersionsRequest { secret: tenant.secret() }.encode_to_vec()),
+        call("Secrets.Readers", |tenant, _| v1::ListReadersRequest { secret: tenant.secret() }.encode_to_vec()),
         // Refused, because the secret is bound.
-        call("Secrets.Delete", |place, _| {
-            v1::DeleteSecretsRequest { store: place.store(), secrets: vec![place.secret.clone()], ..Default::default() }.encode_to_vec()
+        call("Secrets.Delete", |tenant, _| {
+            v1::DeleteSecretsRequest { store: tenant.store(), secrets: vec![tenant.secret.clone()], ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.ListDeleted", |place, _| v1::ListDeletedSecretsRequest { store: place.store(), page: None }.encode_to_vec()),
-        using_up(Fresh::Deleted, "Secrets.Undelete", |place, fresh| {
-            let secret = place.secret().map(|secret| v1::SecretRef { secret: fresh.into(), ..secret });
+        call("Secrets.ListDeleted", |tenant, _| v1::ListDeletedSecretsRequest { store: tenant.store(), page: None }.encode_to_vec()),
+        using_up(Fresh::Deleted, "Secrets.Undelete", |tenant, fresh| {
+            let secret = tenant.secret().map(|secret| v1::SecretRef { secret: fresh.into(), ..secret });
             v1::UndeleteSecretRequest { secret, ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.Destroy", |place, _| {
-            v1::DestroySecretRequest { secret: place.secret(), version: 999, ..Default::default() }.encode_to_vec()
+        call("Secrets.Destroy", |tenant, _| {
+            v1::DestroySecretRequest { secret: tenant.secret(), version: 999, ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.Duplicate", |place, _| {
-            v1::DuplicateSecretRequest { source: place.secret(), name: TAKEN.into(), ..Default::default() }.encode_to_vec()
+        call("Secrets.Duplicate", |tenant, _| {
+            v1::DuplicateSecretRequest { source: tenant.secret(), name: TAKEN.into(), ..Default::default() }.encode_to_vec()
         }),
         // Refused, because there is no candidate.
-        call("Secrets.MovePointer", |place, _| {
+        call("Secrets.MovePointer", |tenant, _| {
             let promote = v1::PointerMove::Promote.into();
-            v1::MovePointerRequest { secret: place.secret(), r#move: promote, ..Default::default() }.encode_to_vec()
+            v1::MovePointerRequest { secret: tenant.secret(), r#move: promote, ..Default::default() }.encode_to_vec()
         }),
     ]
 }
 
 fn consumers() -> Vec<Call> {
     vec![
-        call("Bindings.Bind", |place, _| {
-            let target = place.secret().map(v1::bind_request::Target::Secret);
-            v1::BindRequest { consumer: place.consumer(), name: place.binding.into(), target, ..Default::default() }.encode_to_vec()
+        call("Bindings.Bind", |tenant, _| {
+            let target = tenant.secret().map(v1::bind_request::Target::Secret);
+            v1::BindRequest { consumer: tenant.consumer(), name: tenant.binding.into(), target, ..Default::default() }.encode_to_vec()
         }),
-        using_up(Fresh::Binding, "Bindings.Unbind", |place, fresh| {
-            v1::UnbindRequest { consumer: place.consumer(), name: fresh.into(), ..Default::default() }.encode_to_vec()
+        using_up(Fresh::Binding, "Bindings.Unbind", |tenant, fresh| {
+            v1::UnbindRequest { consumer: tenant.consumer(), name: fresh.into(), ..Default::default() }.encode_to_vec()
         }),
-        call("Bindings.List", |place, _| v1::ListBindingsRequest { account: place.account.clone(), ..Default::default() }.encode_to_vec()),
-        call("Consumers.Create", |place, _| v1::CreateConsumerRequest { consumer: place.consumer(), ..Default::default() }.encode_to_vec()),
-        call("Consumers.List", |place, _| v1::ListConsumersRequest { account: place.account.clone(), page: None }.encode_to_vec()),
-        call("Consumers.Delete", |place, _| {
-            let consumer = place.consumer().map(|consumer| v1::ConsumerRef { name: NONE.into(), ..consumer });
+        call("Bindings.List", |tenant, _| {
+            v1::ListBindingsRequest { account: tenant.account.clone(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Consumers.Create", |tenant, _| {
+            v1::CreateConsumerRequest { consumer: tenant.consumer(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Consumers.List", |tenant, _| v1::ListConsumersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()),
+        call("Consumers.Delete", |tenant, _| {
+            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: NONE.into(), ..consumer });
             v1::DeleteConsumerRequest { consumer, ..Default::default() }.encode_to_vec()
         }),
-        call("Consumers.CreateToken", |place, _| {
-            let consumer = place.consumer().map(|consumer| v1::ConsumerRef { name: NONE.into(), ..consumer });
+        call("Consumers.CreateToken", |tenant, _| {
+            let consumer = tenant.consumer().map(|consumer| v1::ConsumerRef { name: NONE.into(), ..consumer });
             v1::CreateConsumerTokenRequest { consumer, ..Default::default() }.encode_to_vec()
         }),
-        call("Consumers.RollToken", |place, _| {
-            v1::RollConsumerTokenRequest { consumer: place.consumer(), token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()
+        call("Consumers.RollToken", |tenant, _| {
+            v1::RollConsumerTokenRequest { consumer: tenant.consumer(), token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()
         }),
-        call("Consumers.RevokeToken", |place, _| {
-            v1::RevokeConsumerTokenRequest { consumer: place.consumer(), token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()
+        call("Consumers.RevokeToken", |tenant, _| {
+            v1::RevokeConsumerTokenRequest { consumer: tenant.consumer(), token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()
         }),
-        call("Consumers.ListTokens", |place, _| v1::ListConsumerTokensRequest { consumer: place.consumer() }.encode_to_vec()),
+        call("Consumers.ListTokens", |tenant, _| v1::ListConsumerTokensRequest { consumer: tenant.consumer() }.encode_to_vec()),
         call("Receipts.WaitLive", |_, _| {
             let position = Some(v1::Position { generation: 1, revision: 1 });
             v1::WaitLiveRequest { position, deadline_ms: 1000 }.encode_to_vec()
@@ -190,46 +196,48 @@ fn consumers() -> Vec<Call> {
 
 fn workers() -> Vec<Call> {
     vec![
-        call("Workers.List", |place, _| v1::ListWorkersRequest { account: place.account.clone() }.encode_to_vec()),
-        call("Workers.Show", |place, _| v1::ShowWorkerRequest { worker: place.worker(place.worker) }.encode_to_vec()),
-        call("Workers.Versions", |place, _| v1::ListWorkerVersionsRequest { worker: place.worker(place.worker) }.encode_to_vec()),
+        call("Workers.List", |tenant, _| v1::ListWorkersRequest { account: tenant.account.clone() }.encode_to_vec()),
+        call("Workers.Show", |tenant, _| v1::ShowWorkerRequest { worker: tenant.worker(tenant.worker) }.encode_to_vec()),
+        call("Workers.Versions", |tenant, _| v1::ListWorkerVersionsRequest { worker: tenant.worker(tenant.worker) }.encode_to_vec()),
         // The worker exists already, with the same script.
-        call("Workers.Upload", |place, _| {
-            let (worker, script) = (place.worker(place.worker), Some(super::script()));
+        call("Workers.Upload", |tenant, _| {
+            let (worker, script) = (tenant.worker(tenant.worker), Some(super::script()));
             v1::UploadWorkerRequest { worker, script, ..Default::default() }.encode_to_vec()
         }),
         // Refused, because there is no such version.
-        call("Workers.Deploy", |place, _| {
+        call("Workers.Deploy", |tenant, _| {
             let shares = vec![v1::WorkerShare { version_id: "0".repeat(32), basis_points: 10_000 }];
-            v1::DeployWorkerRequest { worker: place.worker(place.worker), shares, ..Default::default() }.encode_to_vec()
+            v1::DeployWorkerRequest { worker: tenant.worker(tenant.worker), shares, ..Default::default() }.encode_to_vec()
         }),
-        call("Workers.Edit", |place, _| v1::EditWorkerRequest { worker: place.worker(place.worker), ..Default::default() }.encode_to_vec()),
-        using_up(Fresh::Worker, "Workers.Delete", |place, fresh| {
-            v1::DeleteWorkerRequest { worker: place.worker(fresh), ..Default::default() }.encode_to_vec()
+        call("Workers.Edit", |tenant, _| {
+            v1::EditWorkerRequest { worker: tenant.worker(tenant.worker), ..Default::default() }.encode_to_vec()
         }),
-        call("Workers.EditLimits", |place, _| {
-            v1::EditWorkerLimitsRequest { account: place.account.clone(), versions: Some(100), ..Default::default() }.encode_to_vec()
+        using_up(Fresh::Worker, "Workers.Delete", |tenant, fresh| {
+            v1::DeleteWorkerRequest { worker: tenant.worker(fresh), ..Default::default() }.encode_to_vec()
+        }),
+        call("Workers.EditLimits", |tenant, _| {
+            v1::EditWorkerLimitsRequest { account: tenant.account.clone(), versions: Some(100), ..Default::default() }.encode_to_vec()
         }),
     ]
 }
 
 fn people() -> Vec<Call> {
     vec![
-        call("Members.Create", |place, _| {
-            v1::CreateMemberRequest { member: place.member(place.member), ..Default::default() }.encode_to_vec()
+        call("Members.Create", |tenant, _| {
+            v1::CreateMemberRequest { member: tenant.member(tenant.member), ..Default::default() }.encode_to_vec()
         }),
-        call("Members.List", |place, _| v1::ListMembersRequest { account: place.account.clone(), page: None }.encode_to_vec()),
-        call("Members.Show", |place, _| v1::ShowMemberRequest { member: place.member(place.member) }.encode_to_vec()),
-        call("Members.Grant", |place, _| {
-            let role = Some(grant("reporter", &place.account));
-            v1::GrantRoleRequest { member: place.member(place.member), role, ..Default::default() }.encode_to_vec()
+        call("Members.List", |tenant, _| v1::ListMembersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()),
+        call("Members.Show", |tenant, _| v1::ShowMemberRequest { member: tenant.member(tenant.member) }.encode_to_vec()),
+        call("Members.Grant", |tenant, _| {
+            let role = Some(grant("reporter", &tenant.account));
+            v1::GrantRoleRequest { member: tenant.member(tenant.member), role, ..Default::default() }.encode_to_vec()
         }),
-        call("Members.Revoke", |place, _| {
-            let role = Some(grant("deployer", &place.account));
-            v1::RevokeRoleRequest { member: place.member(place.member), role, ..Default::default() }.encode_to_vec()
+        call("Members.Revoke", |tenant, _| {
+            let role = Some(grant("deployer", &tenant.account));
+            v1::RevokeRoleRequest { member: tenant.member(tenant.member), role, ..Default::default() }.encode_to_vec()
         }),
-        call("Members.Delete", |place, _| v1::DeleteMemberRequest { member: place.member(NONE), ..Default::default() }.encode_to_vec()),
-        call("Tokens.Create", |place, _| v1::CreateTokenRequest { member: place.member(NONE), ..Default::default() }.encode_to_vec()),
+        call("Members.Delete", |tenant, _| v1::DeleteMemberRequest { member: tenant.member(NONE), ..Default::default() }.encode_to_vec()),
+        call("Tokens.Create", |tenant, _| v1::CreateTokenRequest { member: tenant.member(NONE), ..Default::default() }.encode_to_vec()),
         call("Tokens.List", |_, _| v1::ListTokensRequest::default().encode_to_vec()),
         using_up(Fresh::Token, "Tokens.Roll", |_, fresh| {
             v1::RollTokenRequest { token_id: fresh.into(), keep_id: true, ..Default::default() }.encode_to_vec()

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use state::Operation;
 use tests::clients::{Answer, Rest};
 
-use super::{Place, TAKEN, Verdict, calls::Fresh};
+use super::{TAKEN, Tenant, Verdict, calls::Fresh};
 
 pub(super) struct Route {
     pub(super) method: &'static str,
@@ -17,7 +17,7 @@ pub(super) struct Route {
     query: &'static str,
     pub(super) fresh: Fresh,
     /// The JSON body. A string is sent as `multipart/form-data`.
-    body: fn(&Place) -> Value,
+    body: fn(&Tenant) -> Value,
     /// Another operation that the caller also needs for this request.
     pub(super) also: Option<Operation>,
 }
@@ -33,8 +33,8 @@ impl Route {
         found.unwrap_or_else(|| panic!("{} {} is in no table", self.method, self.path))
     }
 
-    pub(super) async fn ask(&self, rest: &mut Rest, path: &str, place: &Place) -> Answer {
-        match (self.body)(place) {
+    pub(super) async fn ask(&self, rest: &mut Rest, path: &str, tenant: &Tenant) -> Answer {
+        match (self.body)(tenant) {
             Value::String(parts) => {
                 let kind = [("Content-Type", &*format!("multipart/form-data; boundary={BOUNDARY}"))];
                 rest.send(self.method, path, &kind, parts.as_bytes()).await.unwrap()
@@ -43,19 +43,19 @@ impl Route {
         }
     }
 
-    /// The path with the ids of `place`, and with the name or id of the fresh object.
-    pub(super) fn path(&self, place: &Place, fresh: &str) -> String {
-        let secret = if matches!(self.fresh, Fresh::Deleted) { fresh } else { &place.secret };
+    /// The path with the ids of `tenant`, and with the name or id of the fresh object.
+    pub(super) fn path(&self, tenant: &Tenant, fresh: &str) -> String {
+        let secret = if matches!(self.fresh, Fresh::Deleted) { fresh } else { &tenant.secret };
         let ids = [
-            ("{account_id}", place.account.as_str()),
-            ("{store_id}", &place.store),
+            ("{account_id}", tenant.account.as_str()),
+            ("{store_id}", &tenant.store),
             ("{secret_id}", secret),
             ("{kind}", "worker"),
-            ("{consumer}", place.consumer),
+            ("{consumer}", tenant.consumer),
             ("{name}", fresh),
             ("{audit_log_id}", "999999999"),
             ("{position}", "1.1"),
-            ("{worker}", if matches!(self.fresh, Fresh::Worker) { fresh } else { place.worker }),
+            ("{worker}", if matches!(self.fresh, Fresh::Worker) { fresh } else { tenant.worker }),
             ("{version}", "00000000-0000-0000-0000-000000000000"),
         ];
         let path = ids.iter().fold(self.path.to_owned(), |path, (name, id)| path.replace(name, id));
@@ -63,7 +63,7 @@ impl Route {
     }
 }
 
-const fn route(method: &'static str, path: &'static str, body: fn(&Place) -> Value) -> Route {
+const fn route(method: &'static str, path: &'static str, body: fn(&Tenant) -> Value) -> Route {
     Route { method, path, query: "", fresh: Fresh::Nothing, body, also: None }
 }
 
@@ -72,7 +72,7 @@ const fn read(path: &'static str) -> Route {
 }
 
 pub(super) fn all() -> Vec<Route> {
-    let nothing: fn(&Place) -> Value = |_| Value::Null;
+    let nothing: fn(&Tenant) -> Value = |_| Value::Null;
     let stores = "/accounts/{account_id}/secrets_store/stores";
     let store = "/accounts/{account_id}/secrets_store/stores/{store_id}";
     let secrets = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets";
@@ -96,7 +96,7 @@ pub(super) fn all() -> Vec<Route> {
         read(secrets),
         route("POST", secrets, |_| json!([{ "name": TAKEN, "value": "v", "scopes": ["workers"] }])),
         // Refused, because the secret is bound.
-        route("DELETE", secrets, |place| json!({ "ids": [place.secret] })),
+        route("DELETE", secrets, |tenant| json!({ "ids": [tenant.secret] })),
         read(secret),
         route("PATCH", secret, |_| json!({ "comment": "the same" })),
         route("DELETE", secret, nothing),
@@ -110,9 +110,9 @@ pub(super) fn all() -> Vec<Route> {
         },
         route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy", |_| json!({ "version": 999 })),
         read(bindings),
-        route("POST", bindings, |place| {
-            let consumer = json!({ "kind": "worker", "name": place.consumer });
-            json!({ "consumer": consumer, "name": place.binding, "store_id": place.store, "secret_name": "KEPT" })
+        route("POST", bindings, |tenant| {
+            let consumer = json!({ "kind": "worker", "name": tenant.consumer });
+            json!({ "consumer": consumer, "name": tenant.binding, "store_id": tenant.store, "secret_name": "KEPT" })
         }),
         Route {
             fresh: Fresh::Binding,
@@ -138,8 +138,8 @@ fn parts(parts: &[(&str, &str, &str)]) -> Value {
 }
 
 fn workers() -> Vec<Route> {
-    let nothing: fn(&Place) -> Value = |_| Value::Null;
-    let script: fn(&Place) -> Value = |_| {
+    let nothing: fn(&Tenant) -> Value = |_| Value::Null;
+    let script: fn(&Tenant) -> Value = |_| {
         let metadata = r#"{"main_module":"index.js","compatibility_date":"2025-09-01"}"#;
         parts(&[("metadata", "application/json", metadata), ("index.js", "application/javascript+module", "export default {}")])
     };

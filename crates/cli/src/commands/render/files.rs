@@ -98,9 +98,9 @@ pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], folder: &Path) -> 
 
 /// Renames the files of one set. If one rename fails, the files before it get their old content back.
 pub(super) fn put_in_place(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>, Failure> {
-    // Mark first. After a crash between two renames, the next start completes the set and then runs its commands.
+    // Write the marker first. After a crash between two renames, the next start completes the set and then runs its commands.
     for Prepared { target, .. } in files.iter().filter(|file| file.is_new_content && !file.target.on_change.is_empty()) {
-        disk::replace_file(&name_mark(target), &[], None).map_err(|error| explain_write(&target.path, &error))?;
+        disk::replace_file(&name_marker(target), &[], None).map_err(|error| explain_write(&target.path, &error))?;
     }
     let mut replaced = Vec::new();
     for Prepared { target, file, is_new_content, old } in files {
@@ -135,24 +135,24 @@ impl Replaced<'_> {
 }
 
 /// Names the empty file that exists while the command of `target` is due.
-pub(super) fn name_mark(target: &Target) -> PathBuf {
+pub(super) fn name_marker(target: &Target) -> PathBuf {
     name_hidden(&target.path, "due")
 }
 
-/// Locks the mark while its command runs. The command may start `render` again, as a unit's `ExecStartPre=` does, and that one must not
+/// Locks the marker while its command runs. The command may start `render` again, as a unit's `ExecStartPre=` does, and that one must not
 /// run the command once more.
-pub(super) fn lock_mark(target: &Target) -> Option<File> {
-    open_mark(target).filter(|mark| mark.try_lock_shared().is_ok())
+pub(super) fn lock_marker(target: &Target) -> Option<File> {
+    open_marker(target).filter(|marker| marker.try_lock_shared().is_ok())
 }
 
 /// Tells if the command of `target` is due, and no process is running it.
-pub(super) fn is_mark_left_over(target: &Target) -> bool {
-    name_mark(target).exists() && !open_mark(target).is_some_and(|mark| matches!(mark.try_lock(), Err(TryLockError::WouldBlock)))
+pub(super) fn is_marker_left_over(target: &Target) -> bool {
+    name_marker(target).exists() && !open_marker(target).is_some_and(|marker| matches!(marker.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
-fn open_mark(target: &Target) -> Option<File> {
+fn open_marker(target: &Target) -> Option<File> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
-    rustix::fs::open(name_mark(target), flags, Mode::empty()).ok().map(File::from)
+    rustix::fs::open(name_marker(target), flags, Mode::empty()).ok().map(File::from)
 }
 
 /// Names a file beside `path`. It is hidden, because services include whole folders with `*`.

@@ -179,7 +179,7 @@ impl<'a> Sets<'a> {
         }
         for reload in self.reloads.iter_mut().filter(|reload| reload.set == number) {
             let is_changed = replaced.iter().any(|file| file.is_new_content && file.target.on_change == reload.words);
-            let is_left_over = reload.due_since.is_none() && reload.files.iter().any(|target| files::is_mark_left_over(target));
+            let is_left_over = reload.due_since.is_none() && reload.files.iter().any(|target| files::is_marker_left_over(target));
             if is_changed || is_left_over {
                 (reload.due_since, reload.problem.retry_at) = (Some(self.passes), None);
             }
@@ -195,7 +195,7 @@ impl<'a> Sets<'a> {
             if is_due && !must_wait && self.sets[reload.set].problem.failure.is_none() {
                 let (words, limit) = (reload.words, Target::choose_time_limit(&reload.files));
                 let keeps_terminal = !self.is_watching && io::stdin().is_terminal();
-                let locks: Vec<_> = reload.files.iter().filter_map(|target| files::lock_mark(target)).collect();
+                let locks: Vec<_> = reload.files.iter().filter_map(|target| files::lock_marker(target)).collect();
                 self.running.push(Box::pin(async move {
                     let ended = run_command(words, limit, keeps_terminal).await;
                     drop(locks);
@@ -217,8 +217,8 @@ impl<'a> Sets<'a> {
             return reload.problem.note(Failure::failed(format!("the command of {names} is still due: {reason}")));
         }
         reload.due_since = None;
-        // A mark that cannot be removed only costs another run.
-        reload.files.iter().for_each(|target| drop(fs::remove_file(files::name_mark(target))));
+        // A marker that cannot be removed only costs another run.
+        reload.files.iter().for_each(|target| drop(fs::remove_file(files::name_marker(target))));
         if reload.problem.clear() {
             self.out.warn(&format!("the command of {names} has succeeded"));
         }

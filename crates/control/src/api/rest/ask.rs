@@ -183,7 +183,7 @@ impl Ask {
         door::check_caller(core, &call, &parts.extensions).map_err(labelled)?;
         if let Some(peer) = parts.extensions.get::<Peer>() {
             let token = parts.headers.get("authorization").or_else(|| parts.headers.get("x-auth-key"));
-            peer.keep_place_of(token.map(|token| token.as_bytes()));
+            peer.keep_slot_of(token.map(|token| token.as_bytes()));
         }
         let no_route = Failure::no_route(parts.uri.path());
         let params = RawPathParams::from_request_parts(&mut parts, core).await.map_err(|_| no_route)?;

@@ -17,16 +17,22 @@ use super::{
 };
 use crate::core::Core;
 
-/// Sets up the renewal of this node's certificate, for its server and for its calls to other nodes. `told` lists the control nodes that it
-/// knew when it joined.
-pub(crate) fn renewal(core: &Arc<Core>, config: &ControlConfig, door: ServerTls, told: Peers, readiness: Readiness) -> Renewal {
+/// Sets up the renewal of this node's certificate, for its server and for its calls to other nodes. `peers_at_join` lists the control nodes
+/// that it knew when it joined.
+pub(crate) fn set_up_renewal(
+    core: &Arc<Core>,
+    config: &ControlConfig,
+    server_tls: ServerTls,
+    peers_at_join: Peers,
+    readiness: Readiness,
+) -> Renewal {
     let asking = core.clone();
     let others = Remote::over(
         move || {
             let mut known = Vec::new();
             let state = control_nodes(&asking.consensus.local_state()).unwrap_or_default();
             known.extend(state.into_iter().map(|node| (types::NodeId::new(node.node), node.address)));
-            known.extend(told.0.iter().map(|peer| (peer.node, peer.address.clone())));
+            known.extend(peers_at_join.0.iter().map(|peer| (peer.node, peer.address.clone())));
             known.retain(|(node, address)| *node != asking.node && !address.is_empty());
             known.sort_unstable();
             known.dedup();
@@ -37,7 +43,7 @@ pub(crate) fn renewal(core: &Arc<Core>, config: &ControlConfig, door: ServerTls,
     );
     let calling = core.transport.clone();
     let users: Vec<Reload> = vec![
-        Box::new(move |files| door.reload(files)),
+        Box::new(move |files| server_tls.reload(files)),
         Box::new(move |_| {
             calling.reload();
             Ok(())

@@ -2,7 +2,7 @@
 
 use std::{error::Error, time::Duration};
 
-use feed::Sight;
+use feed::LastSeen;
 use futures::future::BoxFuture;
 use seams::{DialError, LinkClosed, RecvHalf};
 use tonic::{Streaming, transport::Channel};
@@ -28,7 +28,7 @@ impl PeerCalls for Core {
         })
     }
 
-    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>> {
+    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>> {
         Box::pin(async move {
             let (cluster, asked) = (self.cluster.as_bytes().to_vec().into(), edges.len());
             let nodes = edges.into_iter().map(NodeId::get).collect();
@@ -38,7 +38,7 @@ impl PeerCalls for Core {
             if sights.len() != asked {
                 return Err(failed(node, format!("it answered for {} of {asked} nodes", sights.len())));
             }
-            Ok(sights.iter().map(|sight| Sight { ago: sight.ms_ago.map(Duration::from_millis), unsure: sight.unsure }).collect())
+            Ok(sights.iter().map(|sight| LastSeen { ago: sight.ms_ago.map(Duration::from_millis), unsure: sight.unsure }).collect())
         })
     }
 }

@@ -12,7 +12,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use feed::Sight;
+use feed::LastSeen;
 use seams::timeout;
 use types::NodeId;
 
@@ -46,25 +46,25 @@ pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
 
 /// Asks all running control nodes about these edges.
 async fn ask_about_edges(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[NodeId]) {
-    let mut known = vec![Sight { ago: None, unsure: true }; nodes.len()];
+    let mut known = vec![LastSeen { ago: None, unsure: true }; nodes.len()];
     for other in calls.other_members().into_iter().filter(|other| exchange.standings.is_heard(*other)) {
         let told = timeout(&*exchange.clock, ANSWER_WITHIN, calls.ask_last_seen(other, nodes.to_vec())).await;
         let told = told.ok_or_else(|| "no answer".to_owned()).and_then(|told| told.map_err(|error| types::with_causes(&error)));
         match told {
-            Ok(sights) => known.iter_mut().zip(sights).for_each(|(known, told)| *known = latest_sight(*known, told)),
+            Ok(sights) => known.iter_mut().zip(sights).for_each(|(known, told)| *known = more_recent(*known, told)),
             Err(reason) => {
                 tracing::debug!(node = %other, reason, "a control node did not report when edges were last seen; will ask again");
                 return;
             }
         }
     }
-    for (node, sight) in nodes.iter().zip(known).filter(|(_, sight)| !sight.unsure) {
-        exchange.acks.record_last_seen(*node, sight.ago);
+    for (node, last_seen) in nodes.iter().zip(known).filter(|(_, last_seen)| !last_seen.unsure) {
+        exchange.acks.record_last_seen(*node, last_seen.ago);
     }
 }
 
 /// Combines the answers of two nodes: the latest sighting counts.
-fn latest_sight(one: Sight, other: Sight) -> Sight {
+fn more_recent(one: LastSeen, other: LastSeen) -> LastSeen {
     let ago = one.ago.into_iter().chain(other.ago).min();
-    Sight { ago, unsure: one.unsure && other.unsure }
+    LastSeen { ago, unsure: one.unsure && other.unsure }
 }

@@ -54,7 +54,7 @@ impl PeerCalls for Calls {
         Box::pin(async move { Ok(Box::new(Stream { plane, node, listener, reporter }) as Box<dyn RecvHalf<_>>) })
     }
 
-    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<Sight>, DialError>> {
+    fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>> {
         Box::pin(async move { Ok(self.plane.get().unwrap().acks(node).list_last_seen(edges)) })
     }
 }

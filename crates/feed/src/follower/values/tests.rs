@@ -193,8 +193,8 @@ fn set(state: &Propagated, changes: &BTreeMap<u8, Option<Vec<u8>>>) -> ChangeSet
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
-    /// A state that stores its large values elsewhere equals a state that holds all of them. It has the same roots and the same records,
-    /// whenever values are written and however long old states are read.
+    /// A state that stores its large values elsewhere equals a state that holds all of them. It has the same state roots and the same
+    /// records, whenever values are written and however long old states are read.
     #[test]
     fn states_with_values_inline_and_elsewhere_are_the_same(
         steps in proptest::collection::vec(
@@ -209,7 +209,7 @@ proptest! {
             let fill = |len: &usize| vec![at as u8; *len];
             let changes = lengths.iter().map(|(number, len)| (*number, len.as_ref().map(fill))).collect();
             let set = set(&inline, &changes);
-            // A change set may be refused later, because its seal does not verify. It must leave no trace.
+            // A change set may be refused later, because its signed statement does not verify. It must leave no trace.
             elsewhere.clone().accept(&set).unwrap();
             inline.accept(&set).unwrap();
             elsewhere.accept(&set).unwrap();

@@ -14,7 +14,7 @@ use seams::{
     Clock, Disk, Entropy, Table, TableBatch, TableError, TableRead,
     sim::{ManualClock, SimDisk},
 };
-use state::Root;
+use state::ServedState;
 use storage::{Drive, SplitTable, ValueFiles, table::Visit};
 use types::Position;
 use wire::internal::SubscribeDown;
@@ -24,29 +24,29 @@ use super::{CLUSTER, anchor};
 /// Sees the same as readers, and fails the test if a position or time goes back.
 #[derive(Default)]
 pub struct Seen {
-    roots: Mutex<Vec<Arc<Root>>>,
+    states: Mutex<Vec<Arc<ServedState>>>,
     checkpoints: Mutex<Vec<VerifiedCheckpoint>>,
 }
 
 impl Seen {
     pub fn position(&self) -> Option<Position> {
-        self.root().map(|root| root.state.position())
+        self.served().map(|served| served.state.position())
     }
 
-    pub fn root(&self) -> Option<Arc<Root>> {
-        self.roots.lock().unwrap().last().cloned()
+    pub fn served(&self) -> Option<Arc<ServedState>> {
+        self.states.lock().unwrap().last().cloned()
     }
 
-    /// Drops all roots but the newest.
+    /// Drops all states but the newest.
     pub fn forget(&self) {
-        let mut roots = self.roots.lock().unwrap();
-        let old = roots.len().saturating_sub(1);
-        roots.drain(..old);
+        let mut states = self.states.lock().unwrap();
+        let old = states.len().saturating_sub(1);
+        states.drain(..old);
     }
 
     /// All positions that were shown, oldest first.
     pub fn positions(&self) -> Vec<Position> {
-        self.roots.lock().unwrap().iter().map(|root| root.state.position()).collect()
+        self.states.lock().unwrap().iter().map(|served| served.state.position()).collect()
     }
 
     pub fn checkpoints(&self) -> Vec<VerifiedCheckpoint> {
@@ -59,20 +59,20 @@ impl Seen {
 }
 
 impl Publish for Seen {
-    fn publish(&self, root: Arc<Root>) {
-        for (key, content) in root.state.records() {
-            assert!(content.bytes(key).is_ok(), "{key:?} of {} cannot be read as it is shown", root.state.position());
+    fn publish(&self, served: Arc<ServedState>) {
+        for (key, content) in served.state.records() {
+            assert!(content.bytes(key).is_ok(), "{key:?} of {} cannot be read as it is shown", served.state.position());
         }
-        let mut roots = self.roots.lock().unwrap();
-        if let Some(last) = roots.last() {
+        let mut states = self.states.lock().unwrap();
+        if let Some(last) = states.last() {
             assert!(
-                root.state.position() >= last.state.position(),
+                served.state.position() >= last.state.position(),
                 "readers saw {} and then {}",
                 last.state.position(),
-                root.state.position()
+                served.state.position()
             );
         }
-        roots.push(root);
+        states.push(served);
     }
 
     fn checkpoint(&self, seen: VerifiedCheckpoint) {
@@ -302,7 +302,7 @@ impl Edge {
         let mut options = CoreOptions::new(CLUSTER, self.anchor, PathBuf::from("edge"));
         options.index_bytes_max = index_bytes_max;
         options.inline_bytes_max = self.inline_bytes_max;
-        options.mark_every = 4;
+        options.chain_point_every = 4;
         options.drive = drive;
         options.segment_bytes = self.segment_bytes;
         options.snapshot_every_bytes = self.snapshot_every_bytes;

@@ -11,7 +11,7 @@ use feed::{
 };
 use seams::sim::{ManualClock, SimEntropy};
 use state::{
-    Change, ChangeSet, CheckpointStatement, GenerationPlan, Key, NewNode, Propagated, SealStatement, Signed, SignedGeneration, State,
+    BatchStatement, Change, ChangeSet, CheckpointStatement, GenerationPlan, Key, NewNode, Propagated, Signed, SignedGeneration, State,
     TypedKey, begin_generation,
     record::{HeadRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SettingsRecord, SignerSetRecord},
 };
@@ -122,7 +122,7 @@ pub struct Plane {
 pub fn options() -> PublisherOptions {
     let mut options = PublisherOptions::new(CLUSTER, CONTROL);
     options.window.sets_max = 16;
-    options.window.mark_every = 4;
+    options.window.chain_point_every = 4;
     options.batch_bytes_max = 2000;
     options.chunk_bytes = 2000;
     options
@@ -307,26 +307,26 @@ impl Plane {
         self.publisher.ticked(&self.state, UnixMillis::new(self.clock_ms()));
     }
 
-    pub fn seal(&self) -> Signed<SealStatement> {
+    pub fn sign(&self) -> Signed<BatchStatement> {
         let set = self.propagated().settings().unwrap().unwrap().signer_set;
-        key_of(self.node).sign(self.propagated().seal_statement(CLUSTER), self.node, set)
+        key_of(self.node).sign(self.propagated().batch_statement(CLUSTER), self.node, set)
     }
 
-    pub fn seal_by(&self, key: &SigningKey, set: u32) -> Signed<SealStatement> {
-        key.sign(self.propagated().seal_statement(CLUSTER), CONTROL, set)
+    pub fn sign_with(&self, key: &SigningKey, set: u32) -> Signed<BatchStatement> {
+        key.sign(self.propagated().batch_statement(CLUSTER), CONTROL, set)
     }
 
     pub fn checkpoint(&self, time: u64) -> Signed<CheckpointStatement> {
         self.checkpoint_of(self.position().revision.get(), time)
     }
 
-    /// The seal of an earlier revision, as a lagging node signs it.
-    pub fn seal_of(&self, revision: u64) -> Signed<SealStatement> {
-        signing_key().sign(self.history[revision as usize].seal_statement(CLUSTER), CONTROL, 1)
+    /// The signed statement of an earlier revision, as a lagging node signs it.
+    pub fn sign_at(&self, revision: u64) -> Signed<BatchStatement> {
+        signing_key().sign(self.history[revision as usize].batch_statement(CLUSTER), CONTROL, 1)
     }
 
     pub fn checkpoint_of(&self, revision: u64, time: u64) -> Signed<CheckpointStatement> {
-        let SealStatement { cluster, chain, position, chain_hash, state_root } = self.seal_of(revision).statement;
+        let BatchStatement { cluster, chain, position, chain_hash, state_root } = self.sign_at(revision).statement;
         let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time: UnixMillis::new(time) };
         signing_key().sign(statement, CONTROL, 1)
     }
@@ -369,10 +369,10 @@ pub fn down(message: Message) -> SubscribeDown {
     SubscribeDown { message: Some(message) }
 }
 
-pub fn batch(sets: &[Arc<ChangeSet>], seal: Option<&Signed<SealStatement>>) -> SubscribeDown {
+pub fn batch(sets: &[Arc<ChangeSet>], signed: Option<&Signed<BatchStatement>>) -> SubscribeDown {
     down(Message::Batch(proto::Batch {
         change_sets_encoded: sets.iter().map(|set| set.encoded().clone()).collect(),
-        seal_encoded: seal.map(Signed::encode).unwrap_or_default(),
+        seal_encoded: signed.map(Signed::encode).unwrap_or_default(),
     }))
 }
 
@@ -380,8 +380,8 @@ pub fn checkpoint(signed: &Signed<CheckpointStatement>) -> SubscribeDown {
     down(Message::Checkpoint(proto::Checkpoint { checkpoint_encoded: signed.encode() }))
 }
 
-pub fn root_of(root: &state::Root) -> (Position, Hash) {
-    (root.state.position(), root.state.state_root())
+pub fn position_and_state_root(served: &state::ServedState) -> (Position, Hash) {
+    (served.state.position(), served.state.state_root())
 }
 
 /// Runs all tasks until each of them waits for time to pass.

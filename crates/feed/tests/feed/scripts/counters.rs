@@ -48,8 +48,8 @@ impl Counters {
     /// The signatures and snapshots that were made since the last call.
     pub(super) fn signed(&self) -> String {
         let by = |name| self.moved(name).iter().map(|(_, by)| by).sum::<u64>();
-        let (seals, checkpoints) = (by("seals_signed_total"), by("checkpoints_signed_total"));
-        format!("signed since: seals {seals}, checkpoints {checkpoints}; snapshots cut {}", by("snapshots_cut_total"))
+        let (statements, checkpoints) = (by("seals_signed_total"), by("checkpoints_signed_total"));
+        format!("signed since: batches {statements}, checkpoints {checkpoints}; snapshots cut {}", by("snapshots_cut_total"))
     }
 
     pub(super) fn tell(&self, out: &mut String) -> Result<(), Failure> {

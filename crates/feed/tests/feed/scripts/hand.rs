@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use feed::Cut;
-use state::{ChangeSet, CheckpointStatement, SealStatement, Signed, SignedGeneration, Statement};
+use state::{BatchStatement, ChangeSet, CheckpointStatement, Signed, SignedGeneration, Statement};
 use types::{ChainId, ClusterId, Hash, NodeId, Position, Revision, UnixMillis};
 use wire::internal::{GenerationBegun, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
@@ -31,9 +31,9 @@ pub(super) fn make(plane: &Plane, held: u64, what: &str, args: &mut Args<'_>) ->
 fn batch_of(plane: &Plane, held: usize, what: &str) -> Result<SubscribeDown, Failure> {
     let rest = plane.sets.get(held..).filter(|rest| !rest.is_empty()).ok_or("control has nothing new")?;
     let first = &rest[0];
-    let good = plane.seal();
+    let good = plane.sign();
     let with = |changed: ChangeSet| [&[Arc::new(changed)], &rest[1..]].concat();
-    let resealed = |change: fn(&mut SealStatement)| {
+    let signed_again = |change: fn(&mut BatchStatement)| {
         let mut statement = good.statement;
         change(&mut statement);
         batch(rest, Some(&signing_key().sign(statement, CONTROL, 1)))
@@ -54,18 +54,18 @@ fn batch_of(plane: &Plane, held: usize, what: &str) -> Result<SubscribeDown, Fai
             batch(&with(ChangeSet::new(ChainId::new(3), header.position, header.time, header.previous, first.changes.clone())), Some(&good))
         }
         "flipped-signature" => {
-            let mut seal = good;
-            seal.signature[10] ^= 1;
-            batch(rest, Some(&seal))
+            let mut signed = good;
+            signed.signature[10] ^= 1;
+            batch(rest, Some(&signed))
         }
         "other-key" => batch(rest, Some(&other_key().sign(good.statement, CONTROL, 1))),
         "stranger" => batch(rest, Some(&other_key().sign(good.statement, NodeId::new(99), 1))),
         "removed-signer" => batch(rest, Some(&signing_key().sign(good.statement, CONTROL, good.signer_set))),
         "other-signer-set" => batch(rest, Some(&signing_key().sign(good.statement, CONTROL, 2))),
-        "other-cluster" => resealed(|statement| statement.cluster = ClusterId::from_bytes([1; 16])),
-        "other-chain-hash" => resealed(|statement| statement.chain_hash = WRONG),
-        "other-root" => resealed(|statement| statement.state_root = WRONG),
-        "seal-of-later" => batch(&rest[..1], Some(&good)),
+        "other-cluster" => signed_again(|statement| statement.cluster = ClusterId::from_bytes([1; 16])),
+        "other-chain-hash" => signed_again(|statement| statement.chain_hash = WRONG),
+        "other-state-root" => signed_again(|statement| statement.state_root = WRONG),
+        "signature-of-later" => batch(&rest[..1], Some(&good)),
         "cut-off" => {
             let mut message = batch(rest, Some(&good));
             if let Some(Message::Batch(batch)) = &mut message.message {
@@ -122,7 +122,7 @@ fn checkpoint_of(plane: &Plane, held: u64, args: &mut Args<'_>) -> Result<Signed
         }
         Some("by-other-key") => other_key().sign(good.statement, CONTROL, 1),
         Some("by-stranger") => other_key().sign(good.statement, NodeId::new(99), 1),
-        Some("of-other-root") => resigned(|statement| statement.state_root = WRONG),
+        Some("of-other-state-root") => resigned(|statement| statement.state_root = WRONG),
         Some("of-other-cluster") => resigned(|statement| statement.cluster = ClusterId::from_bytes([1; 16])),
         Some(other) => return Err(format!("no such checkpoint: {other}").into()),
     })
@@ -132,12 +132,12 @@ fn checkpoint_of(plane: &Plane, held: u64, args: &mut Args<'_>) -> Result<Signed
 fn snapshot_of(plane: &Plane, held: u64, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
     let of = args.key("of")?.unwrap_or(plane.position().revision.get());
     let (before, state) = (&plane.history[held as usize], &plane.history[of as usize]);
-    let mut seal = plane.seal_of(of);
+    let mut signed = plane.sign_at(of);
     let wrong = args.0.next_pos().map(|argument| argument.value.as_str());
     if wrong == Some("by-other-key") {
-        seal = other_key().sign(seal.statement, CONTROL, 1);
+        signed = other_key().sign(signed.statement, CONTROL, 1);
     }
-    let cut = Cut::new(state.clone(), seal.encode(), None, 300);
+    let cut = Cut::new(state.clone(), signed.encode(), None, 300);
     let mut begin = cut.begin(0);
     let mut chunks: Vec<SnapshotChunk> = (0..cut.chunks()).filter_map(|index| cut.make_chunk(index)).collect();
     // The edge rightly takes over unchanged buckets that it already has, so the missing bucket must be one that has changed.

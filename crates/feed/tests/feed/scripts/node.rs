@@ -53,7 +53,7 @@ struct Stream {
 /// Remembers how much of the edge's output the script has printed.
 #[derive(Default)]
 struct Told {
-    roots: usize,
+    states: usize,
     checkpoints: usize,
     snapshots: Vec<String>,
     /// The newest checkpoint, with both clocks at the moment when it was shown.
@@ -302,10 +302,10 @@ impl Node {
     fn tell(&mut self, name: &str, out: &mut String) -> Result<bool, Failure> {
         let before = out.len();
         let positions = self.machine.seen.positions();
-        for position in &positions[self.told.roots..] {
+        for position in &positions[self.told.states..] {
             writeln!(out, "{name} shows {position}")?;
         }
-        self.told.roots = positions.len();
+        self.told.states = positions.len();
         let checkpoints = self.machine.seen.checkpoints();
         for seen in &checkpoints[self.told.checkpoints..] {
             let restored =

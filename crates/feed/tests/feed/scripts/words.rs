@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use state::{CheckpointStatement, SealStatement, Signed};
+use state::{BatchStatement, CheckpointStatement, Signed};
 use types::{Generation, Position, Revision, UnixMillis};
 use wire::internal::{FeedPosition, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
@@ -33,7 +33,7 @@ pub(super) fn up(message: &SubscribeUp) -> String {
                 let at = position(resume.position);
                 format!(", and of the snapshot of {at} the chunks before {}", resume.next_chunk)
             });
-            let passed = hello.marks.last().map(|mark| format!(", passed {}", position(mark.position)));
+            let passed = hello.marks.last().map(|point| format!(", passed {}", position(point.position)));
             format!("hello, holds {holds}{}{}", passed.unwrap_or_default(), resumes.unwrap_or_default())
         }
         Some(Up::Ack(ack)) => format!("ack {}", position(ack.position)),
@@ -51,15 +51,15 @@ pub(super) fn down(message: &SubscribeDown) -> String {
                 .filter_map(|set| state::ChangeSet::decode(set.clone()).ok())
                 .map(|set| set.header.position)
                 .collect();
-            let seal = match Signed::<SealStatement>::decode(&batch.seal_encoded) {
-                Ok(seal) => format!("seal of {} by node {}", seal.statement.position, seal.signer),
-                Err(_) if batch.seal_encoded.is_empty() => "no seal".into(),
-                Err(_) => "a seal that is none".into(),
+            let signed = match Signed::<BatchStatement>::decode(&batch.seal_encoded) {
+                Ok(signed) => format!("signature of {} by node {}", signed.statement.position, signed.signer),
+                Err(_) if batch.seal_encoded.is_empty() => "no signature".into(),
+                Err(_) => "a signature that is none".into(),
             };
             match &sets[..] {
-                [] => format!("batch of nothing, {seal}"),
-                [one] => format!("batch {one}, 1 set, {seal}"),
-                [first, .., last] => format!("batch {first} to {last}, {} sets, {seal}", sets.len()),
+                [] => format!("batch of nothing, {signed}"),
+                [one] => format!("batch {one}, 1 set, {signed}"),
+                [first, .., last] => format!("batch {first} to {last}, {} sets, {signed}", sets.len()),
             }
         }
         Some(Message::Checkpoint(checkpoint)) => match Signed::<CheckpointStatement>::decode(&checkpoint.checkpoint_encoded) {
@@ -67,8 +67,8 @@ pub(super) fn down(message: &SubscribeDown) -> String {
             Err(_) => "a checkpoint that is none".into(),
         },
         Some(Message::SnapshotBegin(begin)) => {
-            let marks = begin.marks.last().map(|mark| format!(", after {}", position(mark.position))).unwrap_or_default();
-            format!("snapshot of {}{marks}, chunks {} to {}", position(begin.position), begin.first_chunk, begin.chunks.saturating_sub(1))
+            let after = begin.marks.last().map(|point| format!(", after {}", position(point.position))).unwrap_or_default();
+            format!("snapshot of {}{after}, chunks {} to {}", position(begin.position), begin.first_chunk, begin.chunks.saturating_sub(1))
         }
         Some(Message::SnapshotChunk(chunk)) => format!("chunk {}, {} buckets", chunk.index, chunk.proof.len() / 2),
         Some(Message::SnapshotEnd(_)) => "end of the snapshot".into(),

@@ -298,7 +298,7 @@ proptest! {
                 _ => block.put_carry(*number, 7, bytes),
             }
         }
-        let (bytes, crc) = block.seal(segment, offset, chain);
+        let (bytes, crc) = block.finish(segment, offset, chain);
         prop_assert_eq!(bytes.len() % 512, 0);
         let header = BlockHeader::decode(bytes, segment, offset).unwrap();
         prop_assert_eq!((header.crc, header.chain, header.records as usize), (crc, chain, records.len()));

@@ -4,7 +4,7 @@ use seams::{
 };
 
 use super::{
-    super::marks::{Mark, Marks},
+    super::marks::{HighWaterMark, MarkFile},
     *,
 };
 
@@ -123,14 +123,14 @@ fn log_spare_that_does_not_fit_is_no_failure_yet() {
 #[test]
 fn mark_whose_sync_failed_is_made_durable_by_the_next_start() {
     let (disk, folder) = (SimDisk::new(), Path::new(FOLDER));
-    let (mut marks, _) = Marks::open(&disk, folder, false).unwrap();
-    let newest = Mark { segment: 1, offset: 512, ..Mark::default() };
+    let (mut marks, _) = MarkFile::open(&disk, folder, false).unwrap();
+    let newest = HighWaterMark { segment: 1, offset: 512, ..HighWaterMark::default() };
     marks.write(&newest).unwrap();
     disk.set_faults(DiskFaults { sync_fails: true, ..DiskFaults::default() });
     assert!(marks.sync().is_err());
     disk.set_faults(DiskFaults::default());
     // The mark is still in the page cache, where the next process finds it. From then on it counts as durable.
-    let found = || Marks::open(&disk, folder, true).unwrap().1;
+    let found = || MarkFile::open(&disk, folder, true).unwrap().1;
     assert_eq!(found(), newest);
     disk.crash_losing(&SimEntropy::new(1), seams::sim::Loss::Suffix);
     assert_eq!(found(), newest);

@@ -1,4 +1,4 @@
-//! Places limit a resource for the whole node and for each caller, so that one caller cannot take it away from all others.
+//! Permits limit a resource for the whole node and for each caller, so that one caller cannot take it away from all others.
 
 use std::{
     collections::HashMap,
@@ -15,10 +15,10 @@ use types::ConsumerRef;
 
 use crate::LookupError;
 
-/// One caller gets at most one in four places, so it takes four greedy callers to fill a node.
+/// One caller gets at most one in four permits, so it takes four greedy callers to fill a node.
 const SHARE: usize = 4;
-/// One in so many places of a share is free for all. That saves a lock and the name of the caller at nearly every lookup, and lets one caller
-/// have this much more than its share.
+/// One in so many permits of a share is free for all. That saves a lock and the name of the caller at nearly every lookup, and lets one
+/// caller have this much more than its share.
 const FREE_FOR_ALL: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -29,41 +29,41 @@ pub(super) enum Holder {
     Uid(u32),
 }
 
-/// The places of one resource.
-pub(super) struct Places {
+/// The permits of one resource.
+pub(super) struct Permits {
     what: &'static str,
     max: usize,
     each_max: usize,
-    /// While all callers together hold no more than this, places are not counted by holder.
+    /// While all callers together hold no more than this, permits are not counted by holder.
     free_for_all: usize,
     taken: AtomicUsize,
-    /// The places of each holder. Only holders with at least one place are in the map.
+    /// The permits of each holder. Only holders with at least one permit are in the map.
     holders: Mutex<HashMap<Holder, usize>>,
 }
 
-/// A number of places, which are free again when this is dropped.
-pub(super) struct Place {
-    places: Arc<Places>,
-    /// None if the places were free for all.
+/// A number of permits, which are free again when this is dropped.
+pub(super) struct Permit {
+    permits: Arc<Permits>,
+    /// None if the permits were free for all.
     holder: Option<Holder>,
     weight: usize,
 }
 
-impl Places {
-    /// Creates `max` places. Errors call them `what`.
+impl Permits {
+    /// Creates `max` permits. Errors call them `what`.
     pub(super) fn new(what: &'static str, max: usize) -> Arc<Self> {
         let each_max = max.div_ceil(SHARE);
         let free_for_all = each_max / FREE_FOR_ALL;
         Arc::new(Self { what, max, each_max, free_for_all, taken: AtomicUsize::new(0), holders: Mutex::default() })
     }
 
-    /// Takes `weight` places for the holder.
-    pub(super) fn take(self: &Arc<Self>, holder: impl FnOnce() -> Holder, weight: usize) -> Result<Place, LookupError> {
+    /// Takes `weight` permits for the holder.
+    pub(super) fn take(self: &Arc<Self>, holder: impl FnOnce() -> Holder, weight: usize) -> Result<Permit, LookupError> {
         let busy = |whose, max| LookupError::Busy { what: self.what, whose, max };
         let sum = |taken: usize| taken.checked_add(weight).filter(|sum| *sum <= self.max);
         let before = self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, sum).map_err(|_| busy("on this edge", self.max))?;
         if before + weight <= self.free_for_all {
-            return Ok(Place { places: Arc::clone(self), holder: None, weight });
+            return Ok(Permit { permits: Arc::clone(self), holder: None, weight });
         }
         let holder = holder();
         let mut holders = self.lock_holders();
@@ -74,7 +74,7 @@ impl Places {
         }
         holders.insert(holder.clone(), mine);
         drop(holders);
-        Ok(Place { places: Arc::clone(self), holder: Some(holder), weight })
+        Ok(Permit { permits: Arc::clone(self), holder: Some(holder), weight })
     }
 
     fn lock_holders(&self) -> MutexGuard<'_, HashMap<Holder, usize>> {
@@ -82,20 +82,20 @@ impl Places {
     }
 }
 
-/// Returns a body that holds `place` until it is dropped, which is after its last frame was sent, or when the call is cancelled.
-pub(super) fn hold_until_sent(body: Body, place: Arc<Place>) -> Body {
-    // The closure only owns the place. Unlike `map_frame`, `map_err` passes on the length of the body.
+/// Returns a body that holds `permit` until it is dropped, which is after its last frame was sent, or when the call is cancelled.
+pub(super) fn hold_until_sent(body: Body, permit: Arc<Permit>) -> Body {
+    // The closure only owns the permit. Unlike `map_frame`, `map_err` passes on the length of the body.
     Body::new(body.map_err(move |error| {
-        let _held = &place;
+        let _held = &permit;
         error
     }))
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
-        self.places.taken.fetch_sub(self.weight, Ordering::Relaxed);
+        self.permits.taken.fetch_sub(self.weight, Ordering::Relaxed);
         let Some(holder) = &self.holder else { return };
-        let mut holders = self.places.lock_holders();
+        let mut holders = self.permits.lock_holders();
         if let Some(mine) = holders.get_mut(holder) {
             *mine = mine.saturating_sub(self.weight);
             if *mine == 0 {
@@ -110,9 +110,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_of_one_holder_end_before_those_of_all_and_come_back() {
-        let places = Places::new("watches", 8);
-        let take = |uid, weight| places.take(|| Holder::Uid(uid), weight);
+    fn permits_of_one_holder_end_before_those_of_all_and_come_back() {
+        let permits = Permits::new("watches", 8);
+        let take = |uid, weight| permits.take(|| Holder::Uid(uid), weight);
         let first = take(1, 2).unwrap();
         assert_eq!(take(1, 1).err(), Some(LookupError::Busy { what: "watches", whose: "for one caller", max: 2 }));
         let others: Vec<_> = (2..5).map(|uid| take(uid, 2).unwrap()).collect();
@@ -120,18 +120,18 @@ mod tests {
         drop(first);
         take(1, 2).unwrap();
         drop(others);
-        assert!(places.lock_holders().is_empty() && places.taken.load(Ordering::Relaxed) == 0);
+        assert!(permits.lock_holders().is_empty() && permits.taken.load(Ordering::Relaxed) == 0);
         assert!(take(1, usize::MAX).is_err());
     }
 
     #[test]
     fn little_is_free_for_all_and_counts_for_all() {
-        let places = Places::new("bytes", 320);
-        let free: Vec<_> = (0..10).map(|_| places.take(|| unreachable!("nobody asks"), 1).unwrap()).collect();
-        let own = places.take(|| Holder::Uid(1), 80).unwrap();
-        assert!(places.take(|| Holder::Uid(1), 1).is_err() && places.lock_holders().len() == 1);
-        assert!(places.take(|| Holder::Uid(2), 231).is_err(), "more than there is");
+        let permits = Permits::new("bytes", 320);
+        let free: Vec<_> = (0..10).map(|_| permits.take(|| unreachable!("nobody asks"), 1).unwrap()).collect();
+        let own = permits.take(|| Holder::Uid(1), 80).unwrap();
+        assert!(permits.take(|| Holder::Uid(1), 1).is_err() && permits.lock_holders().len() == 1);
+        assert!(permits.take(|| Holder::Uid(2), 231).is_err(), "more than there is");
         drop((free, own));
-        assert!(places.lock_holders().is_empty() && places.taken.load(Ordering::Relaxed) == 0);
+        assert!(permits.lock_holders().is_empty() && permits.taken.load(Ordering::Relaxed) == 0);
     }
 }

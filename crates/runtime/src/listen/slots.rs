@@ -1,21 +1,21 @@
-//! The places of a listener, and the rules for who loses one when all are taken.
+//! The slots of a listener, and the rules for who loses one when all are taken.
 //!
-//! Anyone may connect. So a client keeps its place only after it has proved useful. Until it has made a successful call, it is a
-//! *stranger*. A [`Peer`](super::Peer) that [made one](PlaceHandle::keep_place) keeps its place. When all places are taken, the stranger that has waited
-//! longest loses its place to the newcomer, but not before it has had [`GRACE`]. So an attacker who opens thousands of silent connections
-//! only displaces itself. An honest client only has to be faster than that.
+//! Anyone may connect. So a client keeps its slot only after it has proved useful. Until it has made a successful call, it is a
+//! *stranger*. A [`Peer`](super::Peer) that [made one](SlotHandle::keep_slot) keeps its slot. When all slots are taken, the stranger that
+//! has waited longest loses its slot to the newcomer, but not before it has had [`GRACE`]. So an attacker who opens thousands of silent
+//! connections only displaces itself. An honest client only has to be faster than that.
 //!
-//! If there are no strangers, the newcomer gets a place of whoever holds the most. That is an address (on a UNIX socket, a user), or a
-//! caller, identified by its token or certificate. It loses its oldest place if it holds more than a [share](SHARES) of all places. So a
+//! If there are no strangers, the newcomer gets a slot of whoever holds the most. That is an address (on a UNIX socket, a user), or a
+//! caller, identified by its token or certificate. It loses its oldest slot if it holds more than a [share](SHARES) of all slots. So a
 //! service that leaks connections locks out nobody, not even itself, because its old connections make room for its new ones. While there
-//! are free places, there is no limit per client.
+//! are free slots, there is no limit per client.
 //!
 //! **Invariants**
 //! 1. There are never more than `connections_max` rows, nor more than `handshakes_max` handshakes.
-//! 2. A client that has made a successful call keeps its place while neither its address nor its caller holds more than a share.
+//! 2. A client that has made a successful call keeps its slot while neither its address nor its caller holds more than a share.
 //! 3. A connection from an address with more than a share can displace strangers and connections of that address, but no other clients.
 //!
-//! **Concurrency**: one lock protects the table, and is held only briefly. Dropping a place frees it.
+//! **Concurrency**: one lock protects the table, and is held only briefly. Dropping a slot frees it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,7 +42,7 @@ const GRACE_IN_A_CROWD: Duration = Duration::from_millis(GRACE.as_millis() as u6
 /// How long `/readyz` reports that callers were turned away. While they are, the log mentions one of them in each such time.
 const REPORT_FOR: Duration = Duration::from_secs(60);
 
-/// An address or caller may hold one in this many places. Above that share, it has to give one up when all places are taken.
+/// An address or caller may hold one in this many slots. Above that share, it has to give one up when all slots are taken.
 const SHARES: usize = 4;
 
 /// The number of file descriptors that connections must leave for files and for the node's own calls.
@@ -110,7 +110,7 @@ impl Entrance {
 }
 
 #[derive(Clone)]
-pub(super) struct Places(Arc<Shared>);
+pub(super) struct Slots(Arc<Shared>);
 
 struct Shared {
     connections_max: usize,
@@ -120,7 +120,7 @@ struct Shared {
     entrance: Entrance,
 }
 
-/// The owner of a place, for counting shares. A caller is stored as a hash, so that nothing here can be used as a credential.
+/// The owner of a slot, for counting shares. A caller is stored as a hash, so that nothing here can be used as a credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Holder {
     /// The address from which the client connects. For IPv6, this is the network of 64 bits, because anyone with one address in it can use
@@ -161,7 +161,7 @@ struct Occupant {
     /// Ends the connection when it is cancelled.
     cut: CancellationToken,
     from: Holder,
-    /// The caller whose successful call kept the place.
+    /// The caller whose successful call kept the slot.
     caller: Option<Holder>,
 }
 
@@ -172,11 +172,11 @@ struct Table {
     rows: BTreeMap<u64, Occupant>,
     handshakes: BTreeSet<u64>,
     strangers: BTreeSet<u64>,
-    /// The kept places of each address, user and caller.
+    /// The kept slots of each address, user and caller.
     kept: BTreeMap<Holder, BTreeSet<u64>>,
 }
 
-impl Places {
+impl Slots {
     pub(super) fn new(limits: &AcceptLimits) -> Self {
         let files = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
         let connections_max = limit_to_descriptors(limits.connections_max, files);
@@ -197,14 +197,14 @@ impl Places {
         }))
     }
 
-    /// Returns a place for a new connection, or `None` if all places are taken by clients that may keep them. It waits if the strangers
+    /// Returns a slot for a new connection, or `None` if all slots are taken by clients that may keep them. It waits if the strangers
     /// have only just come.
-    pub(super) async fn admit(&self, from: Holder) -> Option<Place> {
+    pub(super) async fn admit(&self, from: Holder) -> Option<Slot> {
         loop {
-            // Create this future before looking. Then it also completes if a place is freed in between.
+            // Create this future before looking. Then it also completes if a slot is freed in between.
             let freed = self.0.freed.notified();
             match self.look_for_room(from) {
-                Ok(place) => return place,
+                Ok(slot) => return slot,
                 // Look again in either case.
                 Err(then) => drop(tokio::time::timeout_at(then, freed).await),
             }
@@ -212,7 +212,7 @@ impl Places {
     }
 
     /// Returns none if nobody may be displaced. An error has the moment from which somebody may.
-    fn look_for_room(&self, from: Holder) -> Result<Option<Place>, Instant> {
+    fn look_for_room(&self, from: Holder) -> Result<Option<Slot>, Instant> {
         let mut table = self.0.lock();
         if table.rows.len() >= self.0.connections_max {
             match table.strangers.first().copied() {
@@ -237,7 +237,7 @@ impl Places {
         let (number, since, cut) = (table.next, Instant::now(), CancellationToken::new());
         table.rows.insert(number, Occupant { since, cut: cut.clone(), from, caller: None });
         table.strangers.insert(number);
-        Ok(Some(Place(Arc::new(PlaceState { shared: self.0.clone(), number, since, cut, kept: AtomicBool::new(false) }))))
+        Ok(Some(Slot(Arc::new(SlotState { shared: self.0.clone(), number, since, cut, kept: AtomicBool::new(false) }))))
     }
 
     /// Called when the process has no free file descriptor. The oldest stranger loses its connection.
@@ -264,7 +264,7 @@ impl Shared {
 }
 
 impl Table {
-    /// The time that a stranger from this address gets before it may lose its place.
+    /// The time that a stranger from this address gets before it may lose its slot.
     fn grace(&self, from: Holder) -> Duration {
         let rows = self.strangers.iter().filter_map(|stranger| self.rows.get(stranger));
         let is_crowd = rows.filter(|row| row.from == from).count() > (self.strangers.len() / SHARES).max(1);
@@ -282,16 +282,16 @@ impl Table {
         }
     }
 
-    /// Finds somebody with more than `share` places: the newcomer's own address, or else whoever holds the most. Returns the owner and its
-    /// oldest place, or `None` if nobody has that many.
+    /// Finds somebody with more than `share` slots: the newcomer's own address, or else whoever holds the most. Returns the owner and its
+    /// oldest slot, or `None` if nobody has that many.
     fn find_largest_holder(&self, share: usize, newcomer: Holder) -> Option<(Holder, u64)> {
-        let too_many = |(_, places): &(&Holder, &BTreeSet<u64>)| places.len() > share;
+        let too_many = |(_, slots): &(&Holder, &BTreeSet<u64>)| slots.len() > share;
         let own = self.kept.get_key_value(&newcomer).filter(too_many);
-        let (holder, places) = own.or_else(|| self.kept.iter().max_by_key(|(_, places)| places.len()).filter(too_many))?;
-        Some((*holder, places.first().copied()?))
+        let (holder, slots) = own.or_else(|| self.kept.iter().max_by_key(|(_, slots)| slots.len()).filter(too_many))?;
+        Some((*holder, slots.first().copied()?))
     }
 
-    fn keep_place(&mut self, number: u64, caller: Option<Holder>) {
+    fn keep_slot(&mut self, number: u64, caller: Option<Holder>) {
         let Some(row) = self.rows.get_mut(&number) else { return };
         row.caller = caller;
         for holder in [Some(row.from), caller].into_iter().flatten() {
@@ -312,9 +312,9 @@ impl Table {
         self.strangers.remove(&number);
         let row = self.rows.remove(&number)?;
         for holder in [Some(row.from), row.caller].into_iter().flatten() {
-            if let Some(places) = self.kept.get_mut(&holder) {
-                places.remove(&number);
-                if places.is_empty() {
+            if let Some(slots) = self.kept.get_mut(&holder) {
+                slots.remove(&number);
+                if slots.is_empty() {
                     self.kept.remove(&holder);
                 }
             }
@@ -323,10 +323,10 @@ impl Table {
     }
 }
 
-/// The place of a connection. Dropping it frees the place.
-pub(super) struct Place(Arc<PlaceState>);
+/// The slot of a connection. Dropping it frees the slot.
+pub(super) struct Slot(Arc<SlotState>);
 
-struct PlaceState {
+struct SlotState {
     shared: Arc<Shared>,
     number: u64,
     since: Instant,
@@ -334,8 +334,8 @@ struct PlaceState {
     kept: AtomicBool,
 }
 
-impl Place {
-    /// Cancelled when the connection has lost its place and must end.
+impl Slot {
+    /// Cancelled when the connection has lost its slot and must end.
     pub(super) fn cut(&self) -> &CancellationToken {
         &self.0.cut
     }
@@ -370,24 +370,24 @@ impl Place {
         self.0.shared.freed.notify_waiters();
     }
 
-    /// Returns a handle that lets the client keep the place.
-    pub(super) fn handle(&self) -> PlaceHandle {
-        PlaceHandle(self.0.clone())
+    /// Returns a handle that lets the client keep the slot.
+    pub(super) fn handle(&self) -> SlotHandle {
+        SlotHandle(self.0.clone())
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.0.shared.lock().remove(self.0.number);
         self.0.shared.freed.notify_waiters();
     }
 }
 
-/// Lets a client keep its place. It does not hold the place itself.
+/// Lets a client keep its slot. It does not hold the slot itself.
 #[derive(Clone)]
-pub(super) struct PlaceHandle(Arc<PlaceState>);
+pub(super) struct SlotHandle(Arc<SlotState>);
 
-impl PlaceHandle {
+impl SlotHandle {
     pub(super) fn age(&self) -> Duration {
         self.0.since.elapsed()
     }
@@ -396,18 +396,18 @@ impl PlaceHandle {
         self.0.kept.load(Ordering::Relaxed)
     }
 
-    /// Keeps the place, so that it can be lost only for holding more than a share. The first successful call decides who the caller is, so
+    /// Keeps the slot, so that it can be lost only for holding more than a share. The first successful call decides who the caller is, so
     /// `caller` runs only for that one.
-    pub(super) fn keep_place(&self, caller: impl FnOnce() -> Option<[u8; 32]>) {
+    pub(super) fn keep_slot(&self, caller: impl FnOnce() -> Option<[u8; 32]>) {
         if !self.0.kept.swap(true, Ordering::Relaxed) {
-            self.0.shared.lock().keep_place(self.0.number, caller().map(Holder::Caller));
+            self.0.shared.lock().keep_slot(self.0.number, caller().map(Holder::Caller));
         }
     }
 }
 
-impl std::fmt::Debug for PlaceHandle {
+impl std::fmt::Debug for SlotHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "PlaceHandle({})", self.0.number)
+        write!(f, "SlotHandle({})", self.0.number)
     }
 }
 
@@ -418,134 +418,134 @@ mod tests {
     /// The tolerance of the tests: the first connection came a little before the clock was read.
     const TICK: Duration = Duration::from_millis(50);
 
-    fn places(connections_max: usize, handshakes_max: usize) -> Places {
-        Places::new(&AcceptLimits { connections_max, handshakes_max, ..AcceptLimits::from(&crate::config::ConnectionLimits::default()) })
+    fn slots(connections_max: usize, handshakes_max: usize) -> Slots {
+        Slots::new(&AcceptLimits { connections_max, handshakes_max, ..AcceptLimits::from(&crate::config::ConnectionLimits::default()) })
     }
 
     /// Each call uses another address.
-    async fn admit(places: &Places) -> Option<Place> {
-        let number = u32::try_from(places.0.lock().next).unwrap();
-        admit_from(places, number).await
+    async fn admit(slots: &Slots) -> Option<Slot> {
+        let number = u32::try_from(slots.0.lock().next).unwrap();
+        admit_from(slots, number).await
     }
 
-    async fn admit_from(places: &Places, number: u32) -> Option<Place> {
-        places.admit(Holder::Network(IpAddr::V4(number.into()))).await
+    async fn admit_from(slots: &Slots, number: u32) -> Option<Slot> {
+        slots.admit(Holder::Network(IpAddr::V4(number.into()))).await
     }
 
     /// A connection that has made a successful call.
-    async fn caller(places: &Places, from: u32, caller: u8) -> Option<Place> {
-        let place = admit_from(places, from).await?;
-        place.finish_handshake();
-        place.handle().keep_place(|| Some([caller; 32]));
-        Some(place)
+    async fn caller(slots: &Slots, from: u32, caller: u8) -> Option<Slot> {
+        let slot = admit_from(slots, from).await?;
+        slot.finish_handshake();
+        slot.handle().keep_slot(|| Some([caller; 32]));
+        Some(slot)
     }
 
     #[tokio::test]
-    async fn place_of_the_oldest_stranger_is_given_to_the_next_after_its_grace() {
-        let places = places(2, 2);
-        let (first, second) = (admit(&places).await.unwrap(), admit(&places).await.unwrap());
+    async fn slot_of_the_oldest_stranger_is_given_to_the_next_after_its_grace() {
+        let slots = slots(2, 2);
+        let (first, second) = (admit(&slots).await.unwrap(), admit(&slots).await.unwrap());
         first.finish_handshake();
         let began = Instant::now();
-        let third = admit(&places).await.unwrap();
+        let third = admit(&slots).await.unwrap();
         assert!(began.elapsed() + TICK >= GRACE, "the grace of the first");
         assert!(first.cut().is_cancelled() && !second.cut().is_cancelled() && !third.cut().is_cancelled());
         drop(first);
         drop(second);
-        let fourth = admit(&places).await.unwrap();
+        let fourth = admit(&slots).await.unwrap();
         assert!(!third.cut().is_cancelled() && !fourth.cut().is_cancelled(), "there was room");
     }
 
     #[tokio::test]
-    async fn place_of_one_of_many_strangers_from_one_address_is_given_away_sooner() {
-        let places = places(8, 8);
+    async fn slot_of_one_of_many_strangers_from_one_address_is_given_away_sooner() {
+        let slots = slots(8, 8);
         let mut crowd = Vec::new();
         for _ in 0..7 {
-            crowd.push(admit_from(&places, 1).await.unwrap());
+            crowd.push(admit_from(&slots, 1).await.unwrap());
         }
-        let alone = admit_from(&places, 2).await.unwrap();
-        let grace = |from: u32| places.0.lock().grace(Holder::Network(IpAddr::V4(from.into())));
+        let alone = admit_from(&slots, 2).await.unwrap();
+        let grace = |from: u32| slots.0.lock().grace(Holder::Network(IpAddr::V4(from.into())));
         assert_eq!([grace(1), grace(2)], [GRACE_IN_A_CROWD, GRACE]);
-        assert!(admit_from(&places, 3).await.is_some());
+        assert!(admit_from(&slots, 3).await.is_some());
         assert!(crowd[0].cut().is_cancelled() && !crowd[1].cut().is_cancelled() && !alone.cut().is_cancelled());
     }
 
     #[tokio::test]
-    async fn place_of_who_made_a_call_is_kept_and_the_next_is_refused_when_all_are() {
-        let places = places(2, 2);
-        let held = [admit(&places).await.unwrap(), admit(&places).await.unwrap()];
-        for place in &held {
-            place.finish_handshake();
-            place.handle().keep_place(|| None);
+    async fn slot_of_who_made_a_call_is_kept_and_the_next_is_refused_when_all_are() {
+        let slots = slots(2, 2);
+        let held = [admit(&slots).await.unwrap(), admit(&slots).await.unwrap()];
+        for slot in &held {
+            slot.finish_handshake();
+            slot.handle().keep_slot(|| None);
         }
-        assert!(admit(&places).await.is_none());
+        assert!(admit(&slots).await.is_none());
         let [first, second] = held;
         drop(first);
-        assert!(admit(&places).await.is_some());
+        assert!(admit(&slots).await.is_some());
         assert!(!second.cut().is_cancelled());
     }
 
     #[tokio::test]
-    async fn place_of_an_address_with_more_than_its_share_is_given_to_the_next_and_nobody_else_s_is() {
-        let places = places(8, 8);
+    async fn slot_of_an_address_with_more_than_its_share_is_given_to_the_next_and_nobody_else_s_is() {
+        let slots = slots(8, 8);
         let mut held = Vec::new();
         for number in 0..8 {
-            held.push(caller(&places, 1, number).await.unwrap());
+            held.push(caller(&slots, 1, number).await.unwrap());
         }
-        assert_eq!(places.0.entrance.describe_recent_refusals(), None);
+        assert_eq!(slots.0.entrance.describe_recent_refusals(), None);
         // An address that leaks connections can continue, because it gives up its oldest ones.
-        held.push(caller(&places, 1, 100).await.unwrap());
-        assert!(places.0.entrance.describe_recent_refusals().is_some());
-        // It loses places until it has only its share, a quarter. Clients with less lose none.
+        held.push(caller(&slots, 1, 100).await.unwrap());
+        assert!(slots.0.entrance.describe_recent_refusals().is_some());
+        // It loses slots until it has only its share, a quarter. Clients with less lose none.
         for number in 2..8 {
-            held.push(caller(&places, number, 100 + number as u8).await.unwrap());
+            held.push(caller(&slots, number, 100 + number as u8).await.unwrap());
         }
-        let cut = |place: &Place| place.cut().is_cancelled();
+        let cut = |slot: &Slot| slot.cut().is_cancelled();
         assert!(held[..7].iter().all(cut) && !held[7..].iter().any(cut));
-        assert!(caller(&places, 9, 200).await.is_none(), "nobody has more than a share");
+        assert!(caller(&slots, 9, 200).await.is_none(), "nobody has more than a share");
         drop(held);
-        assert!(places.0.lock().kept.is_empty());
+        assert!(slots.0.lock().kept.is_empty());
     }
 
     #[tokio::test]
-    async fn place_of_a_caller_with_more_than_its_share_is_given_to_others_wherever_it_comes_from() {
-        let places = places(8, 8);
+    async fn slot_of_a_caller_with_more_than_its_share_is_given_to_others_wherever_it_comes_from() {
+        let slots = slots(8, 8);
         let mut thief = Vec::new();
         for number in 0..8 {
-            thief.push(caller(&places, number, 1).await.unwrap());
+            thief.push(caller(&slots, number, 1).await.unwrap());
         }
         let mut others = Vec::new();
         for number in 0..6 {
-            others.push(caller(&places, 100 + number, 2 + number as u8).await.unwrap());
+            others.push(caller(&slots, 100 + number, 2 + number as u8).await.unwrap());
         }
-        assert!(!others.iter().any(|place| place.cut().is_cancelled()));
-        assert_eq!(thief.iter().filter(|place| !place.cut().is_cancelled()).count(), 2);
-        assert!(caller(&places, 200, 1).await.is_none(), "nobody has more than a share");
+        assert!(!others.iter().any(|slot| slot.cut().is_cancelled()));
+        assert_eq!(thief.iter().filter(|slot| !slot.cut().is_cancelled()).count(), 2);
+        assert!(caller(&slots, 200, 1).await.is_none(), "nobody has more than a share");
     }
 
     #[tokio::test]
-    async fn handshake_that_goes_on_loses_its_place_to_the_next_but_who_is_silent_or_has_ended_it_does_not() {
-        let places = places(100, 1);
-        let (greeted, silent) = (admit(&places).await.unwrap(), admit(&places).await.unwrap());
+    async fn handshake_that_goes_on_loses_its_slot_to_the_next_but_who_is_silent_or_has_ended_it_does_not() {
+        let slots = slots(100, 1);
+        let (greeted, silent) = (admit(&slots).await.unwrap(), admit(&slots).await.unwrap());
         greeted.begin_handshake().await;
         greeted.finish_handshake();
-        let slow = admit(&places).await.unwrap();
+        let slow = admit(&slots).await.unwrap();
         slow.begin_handshake().await;
         let began = Instant::now();
-        let next = admit(&places).await.unwrap();
+        let next = admit(&slots).await.unwrap();
         next.begin_handshake().await;
         assert!(began.elapsed() + TICK >= GRACE);
         assert!(slow.cut().is_cancelled());
-        assert!([&greeted, &silent, &next].iter().all(|place| !place.cut().is_cancelled()));
+        assert!([&greeted, &silent, &next].iter().all(|slot| !slot.cut().is_cancelled()));
     }
 
     #[tokio::test]
     async fn stranger_gives_its_descriptor_at_once_when_the_process_has_none() {
-        let places = places(100, 100);
-        let (kept, stranger) = (admit(&places).await.unwrap(), admit(&places).await.unwrap());
-        kept.handle().keep_place(|| None);
-        places.make_room();
+        let slots = slots(100, 100);
+        let (kept, stranger) = (admit(&slots).await.unwrap(), admit(&slots).await.unwrap());
+        kept.handle().keep_slot(|| None);
+        slots.make_room();
         assert!(stranger.cut().is_cancelled() && !kept.cut().is_cancelled());
-        places.make_room();
+        slots.make_room();
         assert!(!kept.cut().is_cancelled());
     }
 

@@ -1,4 +1,4 @@
-//! Keeps sparse marks of the chain in a file. With them the node notices an edge whose history differs from its own (a fork), even after a
+//! Keeps sparse chain points in a file. With them the node notices an edge whose history differs from its own (a fork), even after a
 //! restart, or if the edge is too old for the window of recent changes.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -7,35 +7,35 @@ use feed::Publisher;
 
 use crate::core::Core;
 
-/// New marks are written this often. A crash loses the newest ones, and the replayed log makes them again.
+/// New chain points are written this often. A crash loses the newest ones, and the replayed log makes them again.
 const EVERY: Duration = Duration::from_secs(60);
 
-/// Gives the publisher the marks from before the restart. A damaged file does not stop the node: the log names it, and new marks replace
-/// it.
+/// Gives the publisher the chain points from before the restart. A damaged file does not stop the node: the log names it, and new chain
+/// points replace it.
 pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
     let bytes = match std::fs::read(file) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return,
         Err(error) => return tracing::error!(file = %file.display(), %error, "the chain's marks cannot be read; old forks may go unseen"),
     };
-    match feed::decode_marks(&bytes) {
-        Ok(marks) => publisher.restore_marks(marks),
+    match feed::decode_chain_points(&bytes) {
+        Ok(chain_points) => publisher.restore_chain_points(chain_points),
         Err(error) => {
             tracing::error!(file = %file.display(), %error, "the saved marks of the change chain are damaged; an edge with another history may go unnoticed until there are new ones")
         }
     }
 }
 
-/// Writes new marks until the node stops.
+/// Writes new chain points until the node stops.
 pub(crate) async fn save_periodically(core: Arc<Core>, file: PathBuf) {
     let mut written = None;
     while core.pause(EVERY).await {
-        let marks = core.publisher.marks();
-        let newest = marks.last().copied();
+        let chain_points = core.publisher.chain_points();
+        let newest = chain_points.last().copied();
         if newest == written {
             continue;
         }
-        let (bytes, to) = (feed::encode_marks(&marks), file.clone());
+        let (bytes, to) = (feed::encode_chain_points(&chain_points), file.clone());
         match tokio::task::spawn_blocking(move || runtime::write_secret_file(&to, &bytes)).await {
             Ok(Ok(())) => written = newest,
             Ok(Err(error)) => {
