@@ -12,7 +12,6 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt};
-use lookup::Service;
 use runtime::{
     TokioSpawn,
     config::{ConsumerPattern, UnitRule},
@@ -22,6 +21,8 @@ use seams::Spawn;
 use tokio::io::AsyncWriteExt;
 use types::ConsumerRef;
 use wire::parse::{self, LookupTarget, VersionChoice};
+
+use crate::service::Service;
 
 /// systemd accepts credentials of up to 1 MiB. A refusal is one byte longer.
 const REFUSAL_BYTES: usize = (1 << 20) + 1;

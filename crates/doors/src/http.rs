@@ -5,8 +5,9 @@ use axum::{
     body::Body,
     http::{HeaderValue, Request, Response, header},
 };
-use lookup::Service;
 use runtime::listen::Peer;
+
+use crate::service::Service;
 
 /// Answers all requests that are not calls of a known gRPC service.
 pub(crate) fn router(service: Service) -> Router {

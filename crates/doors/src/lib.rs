@@ -4,7 +4,7 @@
 //!
 //! [`Doors::bind`] reserves the addresses before anything is served. [`Offer`] lists the services, and [`Doors::open`] serves them. A layer
 //! turns the identity that the transport has proved ([`runtime::listen::Peer`]) into a [`lookup::ProvenPeer`]. The services check the
-//! tokens.
+//! tokens. `service.rs` and its folder hold the three protocols, and the crate `lookup` decides each lookup.
 //!
 //! **Invariants**
 //! 1. The identity of a caller comes from the transport: the kernel reports a uid, or a certificate was verified. Nothing that a caller
@@ -21,8 +21,10 @@ mod http;
 mod http2;
 mod offer;
 mod rules;
+mod service;
 mod socket;
 
 pub use bind::{BindError, Doors, bind_tcp};
 pub use offer::{HEALTH_REQUEST_BYTES_MAX, LookupLimits, Offer};
 pub use rules::authenticator;
+pub use service::{Credential, build_error_response};

@@ -3,13 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::Router;
-use lookup::{Authenticator, Lookup, Service, ServiceOptions};
+use lookup::{Authenticator, Lookup};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use types::NodeName;
 use wire::v1::lookup_server::LookupServer;
 
-use crate::http;
+use crate::{
+    http,
+    service::{Service, ServiceOptions},
+};
 
 /// The largest request for health. Anyone may send one, and it has only the name of a service.
 pub const HEALTH_REQUEST_BYTES_MAX: usize = 1024;

@@ -4,7 +4,6 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt};
-use lookup::{FrameLimits, Service};
 use runtime::{TokioSpawn, config::ConnectionLimits, listen::UnixConnection};
 use seams::{Clock, Spawn, timeout};
 use tokio::{io::AsyncReadExt, sync::mpsc};
@@ -14,6 +13,7 @@ use wire::frames;
 use crate::{
     grpc::{convert_peer, wait_for_cutoff},
     http2::AnyAuthority,
+    service::{FrameLimits, Service},
 };
 
 /// The number of connections that may wait for the gRPC server. The server takes them at once, so any limit is enough.

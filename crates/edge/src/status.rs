@@ -8,7 +8,8 @@ use std::{
     time::Duration,
 };
 
-use lookup::{Authenticator, Credential, Lookup, LookupError};
+use doors::Credential;
+use lookup::{Authenticator, Lookup, LookupError};
 use runtime::{
     health::{Check, Readiness},
     listen::{Entrance, Peer},

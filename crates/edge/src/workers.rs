@@ -153,7 +153,7 @@ impl From<PublicError> for Refused {
 
 impl IntoResponse for Refused {
     fn into_response(self) -> Response {
-        lookup::build_error_response(&self.0).map(Body::new)
+        doors::build_error_response(&self.0).map(Body::new)
     }
 }
 

@@ -148,7 +148,7 @@ impl Authenticator {
     }
 
     /// Returns the accounts in which processes of `uid` may act as consumers.
-    pub(crate) fn list_accounts(&self, uid: u32) -> BTreeSet<AccountId> {
+    pub fn list_accounts(&self, uid: u32) -> BTreeSet<AccountId> {
         self.rules_for_uid(uid).map(|rule| rule.account).collect()
     }
 
@@ -159,7 +159,7 @@ impl Authenticator {
     }
 
     /// Tells if a rule lets processes of `uid` act as `consumer`.
-    pub(crate) fn may_act_as(&self, uid: u32, consumer: &ConsumerRef) -> bool {
+    pub fn may_act_as(&self, uid: u32, consumer: &ConsumerRef) -> bool {
         let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
         self.rules_for_uid(uid).any(|rule| rule.account == consumer.account && rule.pattern.matches(&wanted))
     }

@@ -19,32 +19,32 @@ use crate::{
 const LISTED_MAX: usize = 10_000;
 
 /// A name under which a consumer reads a secret.
-pub(crate) struct BoundName {
-    pub(crate) binding: BindingName,
+pub struct BoundName {
+    pub binding: BindingName,
     /// The name of the secret in the store, if the binding is to a store.
-    pub(crate) secret: Option<SecretName>,
+    pub secret: Option<SecretName>,
     /// The current version of the secret.
-    pub(crate) version: Version,
-    pub(crate) tag: Tag,
+    pub version: Version,
+    pub tag: Tag,
 }
 
 /// A binding that cannot be read, and the reason.
-pub(crate) type Unreadable = (BindingName, LookupError);
+pub type Unreadable = (BindingName, LookupError);
 
 /// The names under which a consumer reads secrets.
-pub(crate) struct Listing {
-    pub(crate) consumer: ConsumerRef,
+pub struct Listing {
+    pub consumer: ConsumerRef,
     /// Sorted by binding, then by secret.
-    pub(crate) bound: Vec<BoundName>,
+    pub bound: Vec<BoundName>,
     /// The bindings to single secrets that cannot be read.
-    pub(crate) unreadable: Vec<Unreadable>,
+    pub unreadable: Vec<Unreadable>,
     /// The position of the state that had these names.
-    pub(crate) position: Position,
+    pub position: Position,
 }
 
 impl Listing {
     /// Returns about how many bytes the names take in a reply.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let name = |bound: &BoundName| bound.binding.as_str().len() + bound.secret.as_ref().map_or(0, |secret| secret.as_str().len());
         self.bound.iter().map(|bound| name(bound) + size_of::<BoundName>()).sum()
     }
@@ -52,7 +52,7 @@ impl Listing {
 
 impl Lookup {
     /// Lists the secrets that `caller` may read now, without values.
-    pub(crate) fn list(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<Listing, LookupError> {
+    pub fn list(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<Listing, LookupError> {
         let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         if self.serving().is_revoked() {
@@ -66,7 +66,7 @@ impl Lookup {
 
     /// Lists the consumers that `may` accepts and that have the given binding, or any binding. This reads all bindings of the accounts,
     /// which is slow. Only users who may act as several consumers need it.
-    pub(crate) fn list_readers(
+    pub fn list_readers(
         &self,
         accounts: &BTreeSet<AccountId>,
         binding: Option<&BindingName>,

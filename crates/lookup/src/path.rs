@@ -56,6 +56,7 @@ impl Lookup {
         Self { serving, served, counters: Counters::new(node), disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)) }
     }
 
+    #[inline]
     pub fn serving(&self) -> &Arc<Serving> {
         &self.serving
     }
@@ -83,7 +84,7 @@ impl Lookup {
     }
 
     /// Decides one lookup in the current state, and reads a large value on another thread.
-    pub(crate) async fn allow(self: &Arc<Self>, query: &Query<'_>) -> Result<Allowed, LookupError> {
+    pub async fn allow(self: &Arc<Self>, query: &Query<'_>) -> Result<Allowed, LookupError> {
         if let Some(outcome) = self.allow_in_memory(self.serving.view().as_deref(), query) {
             return outcome;
         }
@@ -94,8 +95,17 @@ impl Lookup {
         self.run_blocking(1, allow).await?
     }
 
+    /// Decides a lookup that has nothing to wait for. Returns none, and counts nothing, if it needs a later position or the disk.
+    #[inline]
+    pub fn allow_at_once(&self, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
+        if query.freshness.min_position.is_some_and(|position| !self.serving.can_answer_at(position)) {
+            return None;
+        }
+        self.allow_in_memory(self.serving.view().as_deref(), query)
+    }
+
     /// Returns none, and counts nothing, if the value is on the disk.
-    pub(crate) fn allow_in_memory(&self, view: Option<&View>, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
+    fn allow_in_memory(&self, view: Option<&View>, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
         self.decide(view, query, Disk::MayNot, |_| ()).map_err(|error| self.count_refusal(error)).transpose()
     }
 
@@ -134,7 +144,7 @@ impl Lookup {
 
     /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be refused: [`Lookup::allow`]
     /// says why.
-    pub(crate) fn allow_again(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Allowed> {
+    pub fn allow_again(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Allowed> {
         let (serving, view) = (&*self.serving, self.serving.view());
         let view = view.as_deref().filter(|_| !serving.is_revoked())?;
         let prepared = serving.prepared().find(serving, view, caller, target)?;
@@ -179,15 +189,16 @@ impl Lookup {
     }
 
     /// Opens the value of a lookup that was allowed.
-    pub(crate) fn open(&self, allowed: &Allowed) -> Result<OpenedValue, LookupError> {
+    pub fn open(&self, allowed: &Allowed) -> Result<OpenedValue, LookupError> {
         let Allowed { prepared, position, age } = allowed;
         let value = self.count_opened(prepared, prepared.value.open())?;
         let (version, tag, secret) = (prepared.version, prepared.tag, prepared.read.secret);
         Ok(OpenedValue { value, version, position: *position, age: *age, tag, secret })
     }
 
-    /// Opens the value into its place in a reply, which has [`Allowed::value_bytes`].
-    pub(crate) fn open_into(&self, allowed: &Allowed, target: &mut [u8]) -> Result<(), LookupError> {
+    /// Opens the value straight into a reply. `target` must be as long as [`Allowed::value_bytes`].
+    #[inline]
+    pub fn open_into(&self, allowed: &Allowed, target: &mut [u8]) -> Result<(), LookupError> {
         self.count_opened(&allowed.prepared, allowed.prepared.value.open_into(target))
     }
 
@@ -201,7 +212,8 @@ impl Lookup {
         Ok(value)
     }
 
-    pub(crate) fn count_refusal(&self, error: impl Into<LookupError>) -> LookupError {
+    /// Counts a refusal in the metrics, and hands the error back.
+    pub fn count_refusal(&self, error: impl Into<LookupError>) -> LookupError {
         let error = error.into();
         self.counters.count_refusal(error.kind());
         error
@@ -219,7 +231,7 @@ impl Lookup {
     /// # Errors
     /// Returns [`LookupError`] if the caller stands for nobody. If that may be because this node has not reached the position that
     /// `freshness` demands, the error is [`LookupError::NotSynced`].
-    pub(crate) fn identify_reader(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
+    pub fn identify_reader(&self, caller: &Caller, freshness: FreshnessTarget) -> Result<ConsumerRef, LookupError> {
         let view = self.serving.view();
         identify_caller(&self.serving, view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
     }
@@ -250,7 +262,7 @@ impl Lookup {
     ///
     /// # Errors
     /// Returns the errors of [`Lookup::get`], except those that only opening the value can show.
-    pub(crate) fn peek(&self, query: &Query<'_>) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
+    pub fn peek(&self, query: &Query<'_>) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
         let view = self.serving.view();
         let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), query)?, query)?;
         let (version, value) = choose_version(&permitted, query.wanted)?;
@@ -277,23 +289,26 @@ impl Lookup {
 }
 
 /// A lookup that was allowed. Its value is still sealed.
-pub(crate) struct Allowed {
+pub struct Allowed {
     prepared: Arc<Prepared>,
     position: Position,
     age: Age,
 }
 
 impl Allowed {
-    pub(crate) fn reader(&self) -> &ConsumerRef {
+    #[inline]
+    pub fn reader(&self) -> &ConsumerRef {
         &self.prepared.read.reader
     }
 
-    pub(crate) fn value_bytes(&self) -> usize {
+    #[inline]
+    pub fn value_bytes(&self) -> usize {
         self.prepared.value.plaintext_len()
     }
 
     /// Writes everything but the value and the node's name into a reply.
-    pub(crate) fn describe(&self, reply: &mut v1::Found) {
+    #[inline]
+    pub fn describe(&self, reply: &mut v1::Found) {
         reply.version = self.prepared.version.get();
         reply.position = Some(self.position.into());
         reply.age_ms = self.age.millis();

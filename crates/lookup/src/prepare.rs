@@ -23,10 +23,10 @@ use crate::{
 };
 
 /// The arguments of one lookup.
-pub(crate) struct Query<'a> {
-    pub(crate) caller: &'a Caller,
-    pub(crate) wanted: &'a LookupTarget,
-    pub(crate) freshness: FreshnessTarget,
+pub struct Query<'a> {
+    pub caller: &'a Caller,
+    pub wanted: &'a LookupTarget,
+    pub freshness: FreshnessTarget,
 }
 
 /// Says if a lookup may wait for the disk.

@@ -80,11 +80,11 @@ impl Prepared {
 
 /// The target of a lookup with its names as they were sent. They may be invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct RawTarget<'a> {
-    pub(crate) binding: &'a [u8],
+pub struct RawTarget<'a> {
+    pub binding: &'a [u8],
     /// Empty if the request names none.
-    pub(crate) secret: &'a [u8],
-    pub(crate) which: VersionChoice,
+    pub secret: &'a [u8],
+    pub which: VersionChoice,
 }
 
 impl<'a> From<&'a LookupTarget> for RawTarget<'a> {

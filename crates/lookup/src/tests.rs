@@ -1,13 +1,9 @@
 //! These tests run lookups against states that are built by hand. So they can contain records that `apply` would never write.
 
 mod callers;
-mod frames;
-mod grpc;
-mod http;
 mod large;
 mod lookups;
 mod mutations;
 mod prepared;
 mod stress;
 mod watches;
-mod world;

@@ -125,21 +125,9 @@ impl Call {
 /// The node keeps a tenth of the caller's time for sending the answer, but no more than this.
 const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(100);
 
-/// Reads how long the caller waits from the `grpc-timeout` header, which has up to eight digits and a unit. The time for the answer is
-/// subtracted.
+/// Reads how long the caller waits, and subtracts the time for sending the answer.
 fn read_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let number: u64 = Some(digits).filter(|digits| digits.len() <= 8 && digits.bytes().all(|byte| byte.is_ascii_digit()))?.parse().ok()?;
-    let told = match unit {
-        "H" => Duration::from_secs(number.checked_mul(3600)?),
-        "M" => Duration::from_secs(number.checked_mul(60)?),
-        "S" => Duration::from_secs(number),
-        "m" => Duration::from_millis(number),
-        "u" => Duration::from_micros(number),
-        "n" => Duration::from_nanos(number),
-        _ => return None,
-    };
+    let told = wire::read_grpc_timeout(headers)?;
     Some(told - (told / 10).min(ANSWER_MARGIN_MAX))
 }
 
@@ -193,9 +181,6 @@ mod tests {
             [("1S", ms(900)), ("500m", ms(450)), ("2M", ms(119_900)), ("1H", ms(3_599_900)), ("99999999n", ms(90)), ("0m", ms(0))]
         {
             assert_eq!(told(text).map(|told| told.as_millis()), expected.map(|expected| expected.as_millis()), "{text}");
-        }
-        for text in ["", "S", "1", "1s", "-1S", "+1S", "123456789S", "1 S"] {
-            assert_eq!(told(text), None, "{text:?}");
         }
         assert_eq!(read_timeout(&HeaderMap::new()), None);
     }

@@ -5,8 +5,7 @@ use state::TypedKey;
 use types::AccountName;
 use wire::{ErrorKind, parse::IdOrName};
 
-use super::world::*;
-use crate::{Authenticator, Caller, ConsumerTarget, FreshnessTarget, LocalUserRule, LookupError, PeerPattern, ProvenPeer};
+use crate::{Authenticator, Caller, ConsumerTarget, FreshnessTarget, LocalUserRule, LookupError, PeerPattern, ProvenPeer, world::*};
 
 fn get(world: &World, caller: &Caller) -> Result<(String, u64), LookupError> {
     opened(world.lookup.get(caller, &wanted("API_KEY"), unbounded()))

@@ -5,8 +5,7 @@ use state::{TypedKey, record::SettingsRecord};
 use types::{Scope, SecretId, Version};
 use wire::ErrorKind;
 
-use super::world::*;
-use crate::{Age, FreshnessTarget, LookupError, LookupTarget, Serving, Stage, VersionChoice};
+use crate::{Age, FreshnessTarget, LookupError, LookupTarget, Serving, Stage, VersionChoice, world::*};
 
 #[test]
 fn lookup_finds_the_current_value_with_version_position_and_age() {
@@ -84,7 +83,7 @@ fn lookup_refusals_are_distinct() {
         ),
         (
             "consumer deleted, its binding forgotten",
-            |world| world.remove(TypedKey::Consumer { consumer: super::world::consumer("worker/web") }),
+            |world| world.remove(TypedKey::Consumer { consumer: consumer("worker/web") }),
             LookupError::Revoked { what: format!("worker/web does not exist in account {}", consumer.account), position: at(2) },
             ErrorKind::Revoked,
         ),

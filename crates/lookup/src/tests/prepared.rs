@@ -3,7 +3,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
-use super::world::*;
+use crate::world::*;
 
 impl World {
     fn is_prepared(&self) -> bool {

@@ -6,8 +6,7 @@ use std::{
 use futures::FutureExt;
 use proptest::prelude::*;
 
-use super::world::*;
-use crate::LookupError;
+use crate::{LookupError, world::*};
 
 /// Both secrets have the same value in each state. Readers look them up while states are replaced.
 #[test]

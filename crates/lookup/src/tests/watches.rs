@@ -4,8 +4,7 @@ use futures::{FutureExt, task::noop_waker_ref};
 use state::TypedKey;
 use types::Scope;
 
-use super::world::*;
-use crate::{LookupError, OpenedValue, Watch};
+use crate::{LookupError, OpenedValue, Watch, world::*};
 
 fn watch(world: &World) -> Watch {
     Watch::new(world.lookup.clone(), certified("worker/web"), wanted("API_KEY"), unbounded())

@@ -43,7 +43,7 @@ const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -
     Call { name, fresh, message }
 }
 
-/// Consumers make these calls, at edges. The tests of the crate `lookup` cover them.
+/// Consumers make these calls, at edges. The tests of the crate `doors` cover them.
 pub(super) const ELSEWHERE: [&str; 5] = ["Lookup.Get", "Lookup.GetMany", "Lookup.List", "Lookup.Watch", "Lookup.Stream"];
 
 /// A name that nobody and nothing has.

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use lookup::{LookupError, OpenedValue, ProvenPeer, Query};
 use types::ConsumerRef;
 use wire::parse::{FreshnessTarget, LookupTarget};
 
 use super::Service;
-use crate::{LookupError, OpenedValue, ProvenPeer, prepare::Query};
 
 /// The time between two attempts without a new state. A key may have arrived, or the clock may be right again.
 const TRY_EVERY: Duration = Duration::from_secs(1);
 
 impl Service {
     /// Returns the current value for a consumer that the transport has proved. It waits at most `patience` while the error is temporary.
-    pub async fn fetch_patiently(
+    pub(crate) async fn fetch_patiently(
         &self,
         consumer: ConsumerRef,
         wanted: &LookupTarget,

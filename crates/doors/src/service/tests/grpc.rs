@@ -4,6 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use hyper_util::rt::TokioIo;
+use lookup::{Authenticator, LocalUserRule, PeerPattern, ProvenPeer, world::*};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
@@ -16,8 +17,7 @@ use wire::{
     v1::{self, lookup_client::LookupClient},
 };
 
-use super::world::*;
-use crate::{Authenticator, LocalUserRule, PeerPattern, ProvenPeer, Service, ServiceOptions};
+use crate::service::{Service, ServiceOptions};
 
 pub(super) struct Grpc {
     pub(super) world: World,

@@ -9,6 +9,7 @@ use std::{io, time::Duration};
 
 use bytes::{Buf, BytesMut};
 use futures::StreamExt;
+use lookup::{LookupError, ProvenPeer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use wire::{
     frames::{self, BorrowedRequest, FrameError},
@@ -18,9 +19,9 @@ use zeroize::Zeroize;
 
 use super::{
     Service,
+    credential::Credential,
     pipeline::{Decided, StreamLookups},
 };
-use crate::{Credential, LookupError, ProvenPeer};
 
 /// The buffer space for one read.
 const READ_BYTES: usize = 16 << 10;
@@ -29,13 +30,13 @@ const WRITE_AT: usize = 128 << 10;
 
 /// The time limits of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FrameLimits {
+pub(crate) struct FrameLimits {
     /// The time from the start of the connection until its first frame is complete.
-    pub hello_timeout: Duration,
+    pub(crate) hello_timeout: Duration,
     /// The time that a caller may leave replies unread.
-    pub write_timeout: Duration,
+    pub(crate) write_timeout: Duration,
     /// The maximum age of a connection. After that, the caller has to connect again.
-    pub age_max: Duration,
+    pub(crate) age_max: Duration,
 }
 
 /// The reason why a connection ends.
@@ -61,7 +62,7 @@ impl From<FrameError> for End {
 impl Service {
     /// Serves a connection until it ends. The preface was read before. `connection` has the identity that the transport has proved. `known`
     /// is called once the caller is identified.
-    pub async fn serve_frames<S: AsyncRead + AsyncWrite + Unpin>(
+    pub(crate) async fn serve_frames<S: AsyncRead + AsyncWrite + Unpin>(
         self,
         mut io: S,
         connection: ProvenPeer,

@@ -9,11 +9,10 @@ use std::{
 };
 
 use http_body_util::BodyExt;
+use lookup::LookupError;
 use parking_lot::{Mutex, MutexGuard};
 use tonic::body::Body;
 use types::ConsumerRef;
-
-use crate::LookupError;
 
 /// One caller gets at most one in four permits, so it takes four greedy callers to fill a node.
 const SHARE: usize = 4;

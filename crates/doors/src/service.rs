@@ -1,7 +1,7 @@
 //! This service offers lookups over gRPC: `Get`, `GetMany`, `List`, `Watch` and the pipelined `Stream`. It also answers lookups in frames
 //! (`frames.rs`) and over plain HTTP (`http.rs`).
 //!
-//! The server that mounts [`Service`] puts a [`ProvenPeer`](crate::ProvenPeer) into the extensions of each request. The other part of a
+//! The server that mounts [`Service`] puts a [`ProvenPeer`](lookup::ProvenPeer) into the extensions of each request. The other part of a
 //! credential is the `authorization` metadata. `Stream` has no task and no channel of its own. Its reply stream pulls the request stream,
 //! so the flow control of HTTP/2 limits the work in progress, and replies that are ready together leave in one frame. A unary reply has no
 //! such limit: it is in memory until its reader has taken it. So the bytes of replies with values are counted (`bounds.rs`).
@@ -13,11 +13,14 @@
 //! with "unavailable".
 
 mod bounds;
+mod credential;
 mod frames;
 mod http;
 mod patient;
 mod permits;
 mod pipeline;
+#[cfg(test)]
+mod tests;
 
 use std::{
     pin::Pin,
@@ -29,6 +32,7 @@ use std::{
 };
 
 use futures::{Stream, stream};
+use lookup::{Authenticator, Caller, Lookup, LookupError, OpenedValue, Query, Watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 use types::{ConsumerRef, NodeName};
@@ -38,31 +42,33 @@ use wire::{
     v1,
 };
 
-pub use self::{bounds::BoundedRequests, frames::FrameLimits, http::build_error_response};
+pub(crate) use self::frames::FrameLimits;
 use self::{
+    bounds::BoundedRequests,
+    credential::CallId,
     permits::{Holder, Permit, Permits},
     pipeline::{Pipeline, StreamLookups},
 };
-use crate::{Authenticator, Caller, Credential, Lookup, LookupError, OpenedValue, Watch, credential::CallId, prepare::Query};
+pub use self::{credential::Credential, http::build_error_response};
 
 /// The bytes that a reply counts in addition to its values.
 const REPLY_WEIGHT: usize = 1024;
 
 /// The limits of the service. One caller gets at most a quarter of the watches, streams and reply bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ServiceOptions {
+pub(crate) struct ServiceOptions {
     /// The most open watches. Another one fails with "busy".
-    pub watches_max: usize,
+    pub(crate) watches_max: usize,
     /// The most open lookup streams. Another one fails with "busy".
-    pub streams_max: usize,
+    pub(crate) streams_max: usize,
     /// The most bytes of unary replies that their readers have not taken yet. Another reply fails with "busy".
-    pub reply_bytes_max: usize,
+    pub(crate) reply_bytes_max: usize,
     /// The most lookups of one stream that may wait for a position. While there are that many, the stream is not read.
-    pub stream_waiting_max: usize,
+    pub(crate) stream_waiting_max: usize,
     /// The time that a lookup waits for its `min_position` if the call has no deadline.
-    pub patience: Duration,
+    pub(crate) patience: Duration,
     /// The longest time that a lookup waits, even if the deadline of the call is later. A request over plain HTTP ends after this time.
-    pub patience_max: Duration,
+    pub(crate) patience_max: Duration,
 }
 
 impl Default for ServiceOptions {
@@ -81,7 +87,7 @@ impl Default for ServiceOptions {
 
 /// The gRPC service. Clones share all of its state.
 #[derive(Clone)]
-pub struct Service {
+pub(crate) struct Service {
     lookup: Arc<Lookup>,
     authenticator: Arc<Authenticator>,
     node: NodeName,
@@ -96,7 +102,7 @@ pub struct Service {
 
 impl Service {
     /// Serves `lookup` on the node `node`, until `stop` is cancelled.
-    pub fn new(
+    pub(crate) fn new(
         lookup: Arc<Lookup>,
         authenticator: Authenticator,
         node: NodeName,
@@ -117,7 +123,7 @@ impl Service {
     }
 
     /// Returns the service for tonic's router.
-    pub fn into_server(self) -> BoundedRequests {
+    pub(crate) fn into_server(self) -> BoundedRequests {
         BoundedRequests::new(self)
     }
 

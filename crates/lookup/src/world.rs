@@ -1,4 +1,7 @@
-//! This world is a cluster with one account, built from records.
+//! A cluster with one account, built from records, for the tests of this crate and of `doors`.
+#![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is for tests: it fails where it stands, and says so")]
+
+mod disk;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,85 +27,92 @@ use types::{
     SecretId, StoreId, TokenId, UnixMillis, ValueId, Version,
 };
 
+pub use self::disk::{Disk, DiskInner, on_disk};
 use crate::{
     Authenticator, Caller, Checkpoint, ConsumerTarget, FreshnessTarget, Lookup, LookupError, LookupTarget, OpenedValue, ProvenPeer,
     ReaderTable, Serving, VersionChoice,
 };
 
-pub(super) const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
-pub(super) const ACCOUNT: AccountId = AccountId::from_bytes([2; 16]);
-pub(super) const OTHER_ACCOUNT: AccountId = AccountId::from_bytes([3; 16]);
-pub(super) const STORE: StoreId = StoreId::from_bytes([4; 16]);
+pub const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
+pub const ACCOUNT: AccountId = AccountId::from_bytes([2; 16]);
+pub const OTHER_ACCOUNT: AccountId = AccountId::from_bytes([3; 16]);
+pub const STORE: StoreId = StoreId::from_bytes([4; 16]);
 /// 22 November 2026.
-pub(super) const START: UnixMillis = UnixMillis::new(1_795_305_600_000);
+pub const START: UnixMillis = UnixMillis::new(1_795_305_600_000);
 
-pub(super) struct World {
-    pub(super) clock: Arc<ManualClock>,
-    pub(super) serving: Arc<Serving>,
-    pub(super) lookup: Arc<Lookup>,
-    pub(super) records: BTreeMap<Key, Bytes>,
-    /// The place for large values of the next states. None keeps them in memory.
-    pub(super) place: Option<Arc<dyn LargeValues>>,
+pub struct World {
+    pub clock: Arc<ManualClock>,
+    pub serving: Arc<Serving>,
+    pub lookup: Arc<Lookup>,
+    pub records: BTreeMap<Key, Bytes>,
+    /// The backend for large values of the next states. None keeps them in memory.
+    pub backend: Option<Arc<dyn LargeValues>>,
     /// The last published state, and its records.
     shown: Option<(Propagated, BTreeMap<Key, Bytes>)>,
     entropy: SimEntropy,
     dek: MintedDek,
     revision: u64,
     /// Restoring a backup starts a new generation.
-    pub(super) generation: Generation,
+    pub generation: Generation,
 }
 
-pub(super) fn domain() -> KeyDomain {
+pub fn domain() -> KeyDomain {
     KeyDomain::new("global").unwrap()
 }
 
-pub(super) fn epoch() -> KekEpoch {
+pub fn epoch() -> KekEpoch {
     KekEpoch::new(1)
 }
 
-pub(super) fn binding(name: &str) -> BindingName {
+pub fn binding(name: &str) -> BindingName {
     BindingName::new(name).unwrap()
 }
 
-pub(super) fn consumer(text: &str) -> ConsumerRef {
+pub fn consumer(text: &str) -> ConsumerRef {
     ConsumerRef::parse(ACCOUNT, text).unwrap()
 }
 
-pub(super) fn target(text: &str) -> ConsumerTarget {
+pub fn target(text: &str) -> ConsumerTarget {
     let consumer = consumer(text);
     ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name }
 }
 
-pub(super) fn wanted(name: &str) -> LookupTarget {
+pub fn wanted(name: &str) -> LookupTarget {
     LookupTarget { binding: binding(name), secret: None, which: VersionChoice::Current }
 }
 
-pub(super) fn unbounded() -> FreshnessTarget {
+pub fn unbounded() -> FreshnessTarget {
     FreshnessTarget::default()
 }
 
-pub(super) fn at(revision: u64) -> Position {
+pub fn at(revision: u64) -> Position {
     Position::new(Generation::new(1), Revision::new(revision))
 }
 
 /// Returns the caller for a certificate.
-pub(super) fn certified(text: &str) -> Caller {
+pub fn certified(text: &str) -> Caller {
     let connection = ProvenPeer { identity: Some(consumer(text)), not_after: None, uid: None, has_called: false };
     Authenticator::default().verify_caller(&connection, None, None).unwrap()
 }
 
-pub(super) fn bearer(token: &ConsumerToken) -> Caller {
+pub fn bearer(token: &ConsumerToken) -> Caller {
     Authenticator::default().verify_caller(&ProvenPeer::default(), Some(token.text().expose()), None).unwrap()
 }
 
 /// Returns the plaintext, so that outcomes can be compared and printed.
-pub(super) fn opened(outcome: Result<OpenedValue, LookupError>) -> Result<(String, u64), LookupError> {
+pub fn opened(outcome: Result<OpenedValue, LookupError>) -> Result<(String, u64), LookupError> {
     outcome.map(|found| (String::from_utf8(found.value.expose().to_vec()).unwrap(), found.version.get()))
+}
+
+impl Default for World {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl World {
     /// Creates a world where `worker/web` has bound `API_KEY` to a secret with the scope `workers` and the value "first".
-    pub(super) fn new() -> Self {
+    pub fn new() -> Self {
         let entropy = SimEntropy::new(7);
         let keys = Arc::new(KeyRing::new(CLUSTER));
         let kek = Kek::generate(&entropy);
@@ -118,7 +128,7 @@ impl World {
             lookup,
             records: BTreeMap::new(),
             shown: None,
-            place: None,
+            backend: None,
             entropy,
             dek,
             revision: 0,
@@ -141,17 +151,17 @@ impl World {
         self.checkpoint();
     }
 
-    pub(super) fn put(&mut self, key: TypedKey, bytes: Bytes) {
+    pub fn put(&mut self, key: TypedKey, bytes: Bytes) {
         self.records.insert(key.encode(), bytes);
     }
 
-    pub(super) fn remove(&mut self, key: TypedKey) {
+    pub fn remove(&mut self, key: TypedKey) {
         self.records.remove(&key.encode()).expect("there is such a record");
     }
 
     /// Builds a state out of nothing, as an edge does from a snapshot.
     fn loaded(&self, position: Position) -> Propagated {
-        let mut loading = self.place.clone().map_or_else(Propagated::empty, Propagated::empty_with).load();
+        let mut loading = self.backend.clone().map_or_else(Propagated::empty, Propagated::empty_with).load();
         for (key, bytes) in &self.records {
             loading.put(key.clone(), bytes.clone().into());
         }
@@ -160,8 +170,8 @@ impl World {
 
     /// Builds a state out of the one before, as an edge does with each change set. Returns none if no set holds all changes.
     fn grown(&self, position: Position) -> Option<Propagated> {
-        // Large values have a place that tests exchange.
-        let (state, before) = self.shown.as_ref().filter(|_| self.place.is_none())?;
+        // Large values have a backend that tests exchange.
+        let (state, before) = self.shown.as_ref().filter(|_| self.backend.is_none())?;
         let keys: BTreeSet<_> = before.keys().chain(self.records.keys()).filter(|key| before.get(*key) != self.records.get(*key)).collect();
         let changes = keys.into_iter().map(|key| Change { key: key.clone(), value: self.records.get(key).cloned() }).collect();
         let mut state = state.clone();
@@ -170,7 +180,7 @@ impl World {
     }
 
     /// Puts the records into a state with the next revision.
-    pub(super) fn served(&mut self) -> Arc<ServedState> {
+    pub fn served(&mut self) -> Arc<ServedState> {
         self.revision += 1;
         let position = Position::new(self.generation, Revision::new(self.revision));
         let state = self.grown(position).unwrap_or_else(|| self.loaded(position));
@@ -179,27 +189,27 @@ impl World {
         Arc::new(ServedState { state, signed })
     }
 
-    pub(super) fn publish(&mut self) -> Position {
+    pub fn publish(&mut self) -> Position {
         let served = self.served();
         self.serving.publish(served);
         at(self.revision)
     }
 
-    pub(super) fn checkpoint(&self) {
+    pub fn checkpoint(&self) {
         use seams::Clock;
         self.serving.record_checkpoint(Checkpoint::received(self.clock.wall(), &*self.clock));
     }
 
-    pub(super) fn store(&mut self, store: StoreId, name: &str, account: AccountId) {
+    pub fn store(&mut self, store: StoreId, name: &str, account: AccountId) {
         let name: types::StoreName = name.parse().unwrap();
         self.put(TypedKey::Store { store }, StoreRecord { account, name, created: START, modified: START, deleting: false }.encode());
     }
 
-    pub(super) fn consumer(&mut self, text: &str) {
+    pub fn consumer(&mut self, text: &str) {
         self.put(TypedKey::Consumer { consumer: consumer(text) }, ConsumerRecord { created: START }.encode());
     }
 
-    pub(super) fn token(&mut self, text: &str, expires: Option<UnixMillis>) -> ConsumerToken {
+    pub fn token(&mut self, text: &str, expires: Option<UnixMillis>) -> ConsumerToken {
         let token = ConsumerToken::generate(&self.entropy);
         let token_id = TokenId::from_bytes(self.entropy.id());
         let record = ConsumerTokenRecord { consumer: consumer(text), token_id, created: START, expires };
@@ -207,7 +217,7 @@ impl World {
         token
     }
 
-    pub(super) fn secret(&mut self, name: &str, scopes: &str, value: &str) -> SecretId {
+    pub fn secret(&mut self, name: &str, scopes: &str, value: &str) -> SecretId {
         let id = SecretId::from_bytes(self.entropy.id());
         let scopes = scopes.split(',').map(|scope| scope.parse::<Scope>().unwrap()).collect();
         let record = SecretRecord {
@@ -231,7 +241,7 @@ impl World {
         id
     }
 
-    pub(super) fn edit(&mut self, id: SecretId, change: impl FnOnce(&mut SecretRecord)) {
+    pub fn edit(&mut self, id: SecretId, change: impl FnOnce(&mut SecretRecord)) {
         let key = TypedKey::Secret { store: STORE, secret: id };
         let mut record = SecretRecord::decode(&self.records[&key.clone().encode()]).unwrap();
         change(&mut record);
@@ -239,7 +249,7 @@ impl World {
     }
 
     /// Adds a version and makes it current.
-    pub(super) fn set(&mut self, id: SecretId, value: &str) -> Version {
+    pub fn set(&mut self, id: SecretId, value: &str) -> Version {
         let value_id = ValueId::from_bytes(self.entropy.id());
         let mut newest = Version::new(0);
         let mut name = None;
@@ -259,25 +269,25 @@ impl World {
         newest
     }
 
-    pub(super) fn to_secret(&self, id: SecretId) -> BindingTarget {
+    pub fn to_secret(&self, id: SecretId) -> BindingTarget {
         BindingTarget::Secret { store: STORE, secret: id, name: "SECRET".parse().unwrap() }
     }
 
-    pub(super) fn to_store(&self) -> BindingTarget {
+    pub fn to_store(&self) -> BindingTarget {
         BindingTarget::Store { store: STORE, name: "default".parse().unwrap() }
     }
 
-    pub(super) fn bind(&mut self, text: &str, name: &str, target: BindingTarget) {
+    pub fn bind(&mut self, text: &str, name: &str, target: BindingTarget) {
         let key = TypedKey::Binding { consumer: consumer(text), name: binding(name) };
         self.put(key, BindingRecord { target, created: START }.encode());
     }
 
-    pub(super) fn unbind(&mut self, text: &str, name: &str) {
+    pub fn unbind(&mut self, text: &str, name: &str) {
         self.remove(TypedKey::Binding { consumer: consumer(text), name: binding(name) });
     }
 
     /// Returns the secret that `worker/web` has bound as `API_KEY`.
-    pub(super) fn first(&self) -> SecretId {
+    pub fn first(&self) -> SecretId {
         let key = TypedKey::Binding { consumer: consumer("worker/web"), name: binding("API_KEY") };
         match BindingRecord::decode(&self.records[&key.encode()]).unwrap().target {
             BindingTarget::Secret { secret, .. } => secret,
@@ -286,11 +296,11 @@ impl World {
     }
 
     /// Looks up `API_KEY` as `worker/web`.
-    pub(super) fn get(&self) -> Result<(String, u64), LookupError> {
+    pub fn get(&self) -> Result<(String, u64), LookupError> {
         opened(self.lookup.get(&certified("worker/web"), &wanted("API_KEY"), unbounded()))
     }
 
-    pub(super) fn advance(&self, by: Duration) {
+    pub fn advance(&self, by: Duration) {
         self.clock.advance(by);
     }
 }

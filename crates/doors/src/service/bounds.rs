@@ -18,6 +18,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use lookup::{LookupError, ProvenPeer};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{
     body::Body,
@@ -28,9 +29,9 @@ use wire::v1::lookup_server::LookupServer;
 
 use super::{
     Service,
+    credential::{CallId, Credential},
     permits::{Permit, hold_until_sent},
 };
-use crate::{Credential, LookupError, ProvenPeer, credential::CallId};
 
 /// This is enough for 256 of the longest names.
 const MANY_NAMES_BYTES_MAX: usize = 256 << 10;
@@ -46,7 +47,7 @@ const MANY_NAMES: [&str; 2] = ["/GetMany", "/Stream"];
 
 /// The service for tonic's router. It limits the size of each request by its sender.
 #[derive(Clone)]
-pub struct BoundedRequests(Arc<Bounded>);
+pub(crate) struct BoundedRequests(Arc<Bounded>);
 
 struct Bounded {
     service: Service,

@@ -1,6 +1,7 @@
 //! The pipelined stream receives lookups and sends each outcome as soon as it is ready, in any order.
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use lookup::{Allowed, Caller, LookupError, Query, RawTarget};
 use tonic::{Status, Streaming};
 use wire::{
     frames::BorrowedRequest,
@@ -8,8 +9,7 @@ use wire::{
     v1,
 };
 
-use super::{Service, permits::Permit};
-use crate::{Caller, Credential, LookupError, path::Allowed, prepare::Query, prepared::RawTarget};
+use super::{Service, credential::Credential, permits::Permit};
 
 pub(super) struct Pipeline {
     pub(super) lookups: StreamLookups,
@@ -90,9 +90,7 @@ impl StreamLookups {
             Err(error) => return Some((tag, Err(service.lookup.count_refusal(error)))),
         };
         let lookup = &service.lookup;
-        if freshness.min_position.is_none_or(|position| lookup.serving().can_answer_at(position))
-            && let Some(outcome) = lookup.allow_in_memory(lookup.serving().view().as_deref(), &Query { caller, wanted: &wanted, freshness })
-        {
+        if let Some(outcome) = lookup.allow_at_once(&Query { caller, wanted: &wanted, freshness }) {
             return Some((tag, outcome));
         }
         let (lookup, caller, patience) = (lookup.clone(), caller.clone(), service.options.patience);

@@ -1,13 +1,14 @@
 //! These tests use plain HTTP. They check the headers and errors of answers, and waiting for another value.
 
 use http_body_util::BodyExt;
-use tonic::codegen::http::{Request, Response, StatusCode};
-
-use super::{
-    grpc::{Grpc, grpc},
+use lookup::{
+    Authenticator, LocalUserRule, PeerPattern, ProvenPeer,
     world::{ACCOUNT, at},
 };
-use crate::{Authenticator, LocalUserRule, PeerPattern, ProvenPeer, Service, ServiceOptions};
+use tonic::codegen::http::{Request, Response, StatusCode};
+
+use super::grpc::{Grpc, grpc};
+use crate::service::{Service, ServiceOptions};
 
 struct Http {
     grpc: Grpc,

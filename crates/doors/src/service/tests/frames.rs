@@ -2,15 +2,16 @@
 
 use std::time::Duration;
 
+use lookup::{
+    Authenticator, LocalUserRule, PeerPattern, ProvenPeer,
+    world::{ACCOUNT, World, at, consumer},
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_util::sync::CancellationToken;
 use wire::{ErrorKind, frames, v1};
 
-use super::{
-    grpc::get,
-    world::{ACCOUNT, World, at, consumer},
-};
-use crate::{Authenticator, FrameLimits, LocalUserRule, PeerPattern, ProvenPeer, Service, ServiceOptions};
+use super::grpc::get;
+use crate::service::{FrameLimits, Service, ServiceOptions};
 
 const LIMITS: FrameLimits =
     FrameLimits { hello_timeout: Duration::from_secs(5), write_timeout: Duration::from_secs(30), age_max: Duration::from_secs(3600) };

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
+use lookup::{BoundName, Caller, LookupError, OpenedValue, Query, Tag};
 use percent_encoding::percent_decode_str;
 use tonic::{
     body::Body,
@@ -34,9 +35,9 @@ use wire::{
 
 use super::{
     Service,
+    credential::{CallId, Credential},
     permits::{Holder, Permit, hold_until_sent},
 };
-use crate::{Caller, Credential, LookupError, OpenedValue, Tag, credential::CallId, listing::BoundName, prepare::Query};
 
 /// The longest time that a request may wait for another value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
@@ -66,7 +67,7 @@ impl UrlTarget {
 
 impl Service {
     /// Answers a request. It does not read the body. `proven` is called when a known caller begins to wait for another value.
-    pub async fn answer_http<B>(&self, request: &http::Request<B>, proven: &(dyn Fn() + Sync)) -> http::Response<Body> {
+    pub(crate) async fn answer_http<B>(&self, request: &http::Request<B>, proven: &(dyn Fn() + Sync)) -> http::Response<Body> {
         let credential = Credential::from_head(request.headers(), request.extensions());
         let call_id = CallId::from_headers(request.headers()).text();
         let limit = self.options.patience_max;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use lookup::{Authenticator, Caller, LookupError, ProvenPeer};
 use tonic::{
     Request,
     codegen::http::{Extensions, HeaderMap, HeaderValue},
 };
 use wire::parse::ConsumerTarget;
 
-use crate::{Authenticator, Caller, LookupError, ProvenPeer, ServiceOptions};
+use super::ServiceOptions;
 
 /// The longest `authorization` metadata that is read. No token is nearly as long.
 const AUTHORIZATION_BYTES_MAX: usize = 512;
@@ -31,7 +32,7 @@ impl Credential {
         Self {
             connection: extensions.get::<ProvenPeer>().cloned().unwrap_or_default(),
             bearer: headers.get("authorization").map(|value| parse_bearer(value.as_bytes())),
-            timeout: parse_timeout(headers),
+            timeout: wire::read_grpc_timeout(headers),
         }
     }
 
@@ -85,43 +86,9 @@ fn parse_bearer(value: &[u8]) -> Result<zeroize::Zeroizing<String>, LookupError>
     Ok(zeroize::Zeroizing::new(token.trim().to_owned()))
 }
 
-/// Reads the deadline in the format of gRPC: at most eight digits and a unit.
-fn parse_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get("grpc-timeout")?.to_str().ok()?;
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let number = digits.parse::<u64>().ok().filter(|_| digits.len() <= 8)?;
-    Some(match unit {
-        "H" => Duration::from_secs(number * 3600),
-        "M" => Duration::from_secs(number * 60),
-        "S" => Duration::from_secs(number),
-        "m" => Duration::from_millis(number),
-        "u" => Duration::from_micros(number),
-        "n" => Duration::from_nanos(number),
-        _ => return None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn timeout_of_a_call_is_read_in_all_units_and_nonsense_ignored() {
-        let read = |text: &str| {
-            let mut headers = HeaderMap::new();
-            headers.insert("grpc-timeout", text.parse().unwrap());
-            parse_timeout(&headers)
-        };
-        assert_eq!(read("2H"), Some(Duration::from_secs(7200)));
-        assert_eq!(read("3M"), Some(Duration::from_secs(180)));
-        assert_eq!(read("4S"), Some(Duration::from_secs(4)));
-        assert_eq!(read("250m"), Some(Duration::from_millis(250)));
-        assert_eq!(read("5u"), Some(Duration::from_micros(5)));
-        assert_eq!(read("6n"), Some(Duration::from_nanos(6)));
-        for bad in ["", "S", "-1S", "123456789S", "1x", "1.5S"] {
-            assert_eq!(read(bad), None, "{bad}");
-        }
-    }
 
     #[test]
     fn bearer_other_schemes_and_endless_texts_are_refused_without_repeating_them() {
