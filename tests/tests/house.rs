@@ -43,6 +43,29 @@ const PLAN: &[(&str, &[&str])] = &[
     ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "enrol", "feed", "lookup", "doors", "workers"]),
     ("client", &["types", "disk", "wire"]),
     ("cli", &["types", "disk", "wire", "runtime", "client"]),
+    // Commands that need keys or the formats of the state, which `cli` must not have.
+    ("offline", &["types", "seams", "seal", "state", "wire", "runtime", "enrol", "feed", "consensus", "archive", "control", "cli"]),
+    // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
+    ("launch", &["types", "seams", "seal", "state", "wire", "runtime", "enrol", "feed", "control", "edge", "client", "cli", "offline"]),
+    (
+        "bench",
+        &[
+            "types",
+            "seams",
+            "seal",
+            "state",
+            "wire",
+            "runtime",
+            "feed",
+            "lookup",
+            "consensus",
+            "control",
+            "edge",
+            "client",
+            "cli",
+            "launch",
+        ],
+    ),
     ("cinnabar", EVERYTHING),
     ("simulation", EVERYTHING),
     ("tests", EVERYTHING),
@@ -73,6 +96,9 @@ const EVERYTHING: &[&str] = &[
     "edge",
     "client",
     "cli",
+    "offline",
+    "launch",
+    "bench",
 ];
 
 /// Licences that ask for no more than a notice.
@@ -166,6 +192,15 @@ fn crates_depend_only_on_what_the_plan_allows() {
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// `lookup` decides, and `doors` speaks the protocols. `wire` still brings tonic with it, because it holds the generated services.
+#[test]
+fn lookup_names_no_library_of_a_protocol() {
+    let lookup = members().into_iter().find(|package| package.name.as_str() == "lookup").expect("lookup is a member");
+    let is_protocol = |name: &&str| ["tonic", "http", "hyper", "h2", "axum", "tower"].iter().any(|family| name.starts_with(family));
+    let found: Vec<_> = lookup.dependencies.iter().map(|dependency| dependency.name.as_str()).filter(is_protocol).collect();
+    assert!(found.is_empty(), "code that needs {found:?} belongs into `doors`");
 }
 
 #[test]

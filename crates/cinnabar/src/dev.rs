@@ -7,7 +7,11 @@ use std::{
     time::Duration,
 };
 
-use cli::{Context, Contexts, DevArgs, EdgeContext, Failure, Global, Keyboard, Output};
+use cli::{Context, Contexts, DevArgs, EdgeContext, Failure, Global, Keyboard, Output, failed};
+use launch::{
+    cluster::Cluster,
+    prepare::{self, Admission, Ports},
+};
 use runtime::{
     RealClock,
     config::{LogConfig, LogFormat},
@@ -16,13 +20,7 @@ use runtime::{
 use seams::Clock;
 use types::Position;
 
-use crate::{
-    cluster::Cluster,
-    failure::failed,
-    prepare::{self, Admission, Ports},
-    proof,
-    servers::start_telemetry,
-};
+use crate::{proof, servers::start_telemetry};
 
 /// The context that `dev` writes.
 const CONTEXT: &str = "dev";

@@ -1,4 +1,4 @@
-//! The `cinnabar` binary, with the servers, the development cluster, the benches, and the operator's commands.
+//! The `cinnabar` binary, which hands each command to the crate that has it. It runs the servers, the workers and `dev` itself.
 //!
 //! `main` parses the arguments and runs the command. A server loads its configuration, starts, runs until a signal comes, and drains.
 //!
@@ -6,25 +6,16 @@
 //! 1. The allocator zeroes freed memory, so no copy of a value stays in memory that a library has freed (P2).
 //! 2. No command leaves a core dump, and a panic prints nothing that could hold a value.
 
-mod audit;
-mod bench;
-mod cluster;
 mod dev;
-mod failure;
-mod identity;
-mod init;
-mod joining;
-mod prepare;
 mod proof;
-mod recover;
 mod servers;
-mod snapshot;
 mod workers;
 
 use std::{io::Write, process::ExitCode};
 
 use clap::CommandFactory;
 use cli::{Cli, ClusterCommand, Command, Failure, Output, TokenCommand, WorkerCommand};
+use offline::{audit, init, recover, snapshot};
 
 #[global_allocator]
 static ZEROING: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);

@@ -4,15 +4,12 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use bench::human_us;
 use client::Client;
+use launch::cluster::{self, Cluster};
 use seams::Clock;
 use types::Position;
 use wire::{ErrorKind, v1};
-
-use crate::{
-    bench::human_us,
-    cluster::{self, Cluster},
-};
 
 /// The name of the store that `dev` creates.
 pub(crate) const STORE: &str = "default";

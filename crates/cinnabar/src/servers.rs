@@ -2,18 +2,14 @@
 
 use std::path::Path;
 
-use cli::{ConfigCommand, Failure, Global, Output, ServerArgs};
+use cli::{ConfigCommand, Failure, Global, Output, ServerArgs, failed, misused};
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
+use launch::joining;
 use runtime::{
     config::{self, Checks, ControlConfig, EdgeConfig, LogConfig, WorkersConfig},
     process::{self, Hangup},
     telemetry::{self, Metrics},
-};
-
-use crate::{
-    failure::{failed, misused},
-    joining,
 };
 
 /// Runs a control node until a signal comes or its voter stops.

@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use cli::{Failure, Global, Output, WorkerRun};
+use cli::{Failure, Global, Output, WorkerRun, failed, misused};
 use runtime::{
     RealClock,
     config::{self, WorkersConfig},
@@ -10,10 +10,7 @@ use runtime::{
 };
 use workers::EdgeSocket;
 
-use crate::{
-    failure::{failed, misused},
-    servers::start_telemetry,
-};
+use crate::servers::start_telemetry;
 
 /// Runs workers until a signal comes.
 pub(crate) async fn run(arguments: WorkerRun) -> Result<(), Failure> {

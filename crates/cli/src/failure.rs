@@ -1,6 +1,6 @@
 //! The failure of a command: its message and its exit code.
 
-use std::io;
+use std::{error::Error, io};
 
 use wire::ErrorKind;
 
@@ -83,4 +83,14 @@ impl From<crate::ContextError> for Failure {
         let advice = if is_write { "\n  The variable CINNABAR_CONFIG can name another file." } else { "" };
         Self::usage(format!("{}{advice}", types::with_causes(&error)))
     }
+}
+
+/// Turns an error with all its causes into a failure with exit code 1.
+pub fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> Failure {
+    Failure::failed(types::with_causes(&*error.into()))
+}
+
+/// Turns an error with all its causes into a failure with exit code 2: the arguments, or the files that they name, are wrong.
+pub fn misused(error: impl Into<Box<dyn Error + Send + Sync>>) -> Failure {
+    Failure::usage(types::with_causes(&*error.into()))
 }

@@ -30,7 +30,7 @@ pub use arguments::explain_unreadable;
 pub use commands::{read_command_line, recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use destination::{Destination, OpenDestination};
-pub use failure::Failure;
+pub use failure::{Failure, failed, misused};
 pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
     BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand, ClusterInit, Command,

@@ -7,18 +7,14 @@ use std::sync::OnceLock;
 use cli::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use consensus::{AuditCut, audit_head_signing_bytes};
 use feed::SigningKey;
+use offline::audit::{Checked, Checker};
 use seams::sim::SimEntropy;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{Hash, LogIndex, NodeId, Position, UnixMillis};
 
-use self::check::{Checked, Checker};
 use super::{Seen, Target, hex, replicated::CLUSTER};
 
-// `cinnabar` is a binary, so other crates cannot import its modules. This compiles the file a second time.
-#[path = "../../../crates/cinnabar/src/audit/check.rs"]
-mod check;
-
-pub(super) const TARGETS: &[Target] = &[Target::new("audit_export", &["cinnabar/src/audit/check.rs"], exports, export)
+pub(super) const TARGETS: &[Target] = &[Target::new("audit_export", &["offline/src/audit/check.rs"], exports, export)
     .with_words(WORDS)
     // Every line may have a fault, and each fault gets a sentence.
     .up_to(8 << 10, 8 << 20)];

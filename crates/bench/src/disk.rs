@@ -1,0 +1,202 @@
+//! Wraps the machine's disk, to count and time the fdatasyncs of the nodes in this process.
+//!
+//! The folder of a file shows what the file is for: the Raft log, the audit log, an edge's log, or something else. sled opens its own
+//! files, so the syncs of its tables are not counted, although they use the same disk.
+
+use std::{io, path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result};
+use parking_lot::{Mutex, MutexGuard};
+use runtime::{RealClock, RealDisk};
+use seams::{Clock, Disk, DiskFile, OpenMode};
+
+use crate::report::{Latencies, Measurement};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FilePurpose {
+    /// The control node's Raft log. Writes wait for its syncs.
+    RaftLog,
+    /// The audit log of the control node. Nobody waits for its syncs.
+    AuditLog,
+    /// An edge's log. Acknowledgements wait for its syncs.
+    EdgeLog,
+    /// Marks, snapshots and envelopes.
+    Other,
+}
+
+impl FilePurpose {
+    const ALL: [Self; 4] = [Self::RaftLog, Self::AuditLog, Self::EdgeLog, Self::Other];
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::RaftLog => "fdatasync of the Raft log",
+            Self::AuditLog => "fdatasync of the audit log",
+            Self::EdgeLog => "fdatasync of an edge's log",
+            Self::Other => "fdatasync of marks and snapshots",
+        }
+    }
+
+    /// Returns the purpose of a file, according to the names of its folders. A new segment ends in `.new` until it is renamed.
+    fn from_path(path: &Path) -> Self {
+        let segment = path.extension().is_some_and(|extension| extension == "seg" || extension == "new");
+        let below = |folder: &str| path.components().any(|part| part.as_os_str() == folder);
+        match () {
+            () if segment && below("audit") => Self::AuditLog,
+            () if segment && below("raft") => Self::RaftLog,
+            () if segment && below("feed") => Self::EdgeLog,
+            () => Self::Other,
+        }
+    }
+}
+
+/// A disk that counts syncs. Clones share the counts.
+#[derive(Clone)]
+pub(crate) struct CountingDisk {
+    clock: RealClock,
+    syncs: Arc<[Mutex<Latencies>; FilePurpose::ALL.len()]>,
+}
+
+impl CountingDisk {
+    pub(crate) fn new(clock: RealClock) -> Result<Self> {
+        let none = || Latencies::new().map(Mutex::new);
+        Ok(Self { clock, syncs: Arc::new([none()?, none()?, none()?, none()?]) })
+    }
+
+    /// Returns the syncs since the last call, by purpose.
+    pub(crate) fn take(&self) -> Result<Vec<(FilePurpose, Latencies)>> {
+        FilePurpose::ALL.into_iter().map(|what| Ok((what, std::mem::replace(&mut *self.lock(what), Latencies::new()?)))).collect()
+    }
+
+    fn lock(&self, what: FilePurpose) -> MutexGuard<'_, Latencies> {
+        self.syncs[what as usize].lock()
+    }
+}
+
+/// Makes a row for each purpose that had syncs.
+pub(crate) fn rows(syncs: &[(FilePurpose, Latencies)], elapsed: Duration) -> Vec<Measurement> {
+    let there = syncs.iter().filter(|(_, latencies)| latencies.count() > 0);
+    there.map(|(what, latencies)| Measurement::new(what.name(), 1, latencies, Some(elapsed))).collect()
+}
+
+/// Measures how long a small write takes to become durable on the disk of `folder` while nothing else happens. Each write puts 4 KiB into a
+/// file that already has its length, and is followed by an fdatasync.
+pub(crate) fn probe(folder: &Path, clock: &RealClock) -> Result<Measurement> {
+    const WRITES: u32 = 300;
+    let path = folder.join("probe");
+    let file = RealDisk.open(&path, OpenMode::CreateNew).context("cannot make a file to probe the disk with")?;
+    let block = [7; 4096];
+    for at in 0..256 {
+        file.write_all_at(&block, at * 4096)?;
+    }
+    file.sync_data()?;
+    let (mut latencies, started) = (Latencies::new()?, clock.monotonic());
+    for at in 0..u64::from(WRITES) {
+        let began = clock.monotonic();
+        file.write_all_at(&block, at % 256 * 4096)?;
+        file.sync_data()?;
+        latencies.record(clock.monotonic() - began);
+    }
+    let elapsed = clock.monotonic() - started;
+    drop(file);
+    RealDisk.remove_file(&path)?;
+    Ok(Measurement::new("the disk alone: write 4 KiB, fdatasync", 1, &latencies, Some(elapsed)))
+}
+
+impl Disk for CountingDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        Ok(Box::new(CountingFile { file: RealDisk.open(path, mode)?, what: FilePurpose::from_path(path), disk: self.clone() }))
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
+        RealDisk.list(folder)
+    }
+
+    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
+        RealDisk.create_dir_all(folder)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealDisk.rename(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        RealDisk.remove_file(path)
+    }
+
+    fn remove_dir(&self, folder: &Path) -> io::Result<()> {
+        RealDisk.remove_dir(folder)
+    }
+
+    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
+        RealDisk.sync_dir(folder)
+    }
+}
+
+struct CountingFile {
+    file: Box<dyn DiskFile>,
+    what: FilePurpose,
+    disk: CountingDisk,
+}
+
+impl DiskFile for CountingFile {
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+
+    fn is_private(&self) -> io::Result<bool> {
+        self.file.is_private()
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buffer, offset)
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_all_at(bytes, offset)
+    }
+
+    fn set_len(&self, bytes: u64) -> io::Result<()> {
+        self.file.set_len(bytes)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        let began = self.disk.clock.monotonic();
+        let synced = self.file.sync_data();
+        let took = self.disk.clock.monotonic() - began;
+        self.disk.lock(self.what).record(took);
+        synced
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn use_of_a_file_is_told_by_its_folders() {
+        for (path, what) in [
+            ("/d/control-1/raft/log/0000000000000001.seg", FilePurpose::RaftLog),
+            ("/d/control-1/raft/log/0000000000000002.new", FilePurpose::RaftLog),
+            ("/d/control-1/raft/snapshots/1.snap", FilePurpose::Other),
+            ("/d/control-1/audit/from-1/0000000000000001.seg", FilePurpose::AuditLog),
+            ("/d/edge-1/feed/log/0000000000000001.seg", FilePurpose::EdgeLog),
+            ("/d/edge-1/feed/mark", FilePurpose::Other),
+        ] {
+            assert_eq!(FilePurpose::from_path(Path::new(path)), what, "{path}");
+        }
+    }
+
+    #[test]
+    fn disk_counts_each_sync_under_its_use_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let disk = CountingDisk::new(RealClock::new()).unwrap();
+        let log = folder.path().join("feed");
+        disk.create_dir_all(&log).unwrap();
+        let file = disk.open(&log.join("1.new"), OpenMode::CreateNew).unwrap();
+        file.write_all_at(b"x", 0).unwrap();
+        file.sync_data().unwrap();
+        let counts = |disk: &CountingDisk| disk.take().unwrap().iter().map(|(_, syncs)| syncs.count()).collect::<Vec<_>>();
+        assert_eq!(counts(&disk), [0, 0, 1, 0]);
+        assert_eq!(counts(&disk), [0, 0, 0, 0]);
+    }
+}

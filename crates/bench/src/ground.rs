@@ -1,0 +1,227 @@
+//! The base of every bench: a temporary folder on a real disk, and whole nodes with real sockets and TLS. Callers have threads of their
+//! own, so that a call goes from thread to thread as it would go from process to process.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result};
+use cli::{BenchCommon, Global};
+use client::Client;
+use indicatif::{ProgressBar, ProgressStyle};
+use launch::{
+    cluster::{Cluster, Watchers},
+    prepare::{self, Admission, Ports},
+};
+use runtime::{RealClock, telemetry::Metrics};
+use seams::Clock;
+use tempfile::TempDir;
+
+use crate::{
+    disk::{self, CountingDisk},
+    machine,
+    report::{Latencies, Report},
+};
+
+/// Try this often to remove the folder of an interrupted bench, with this pause between attempts.
+const ABANDON_TRIES: u32 = 20;
+const ABANDON_PAUSE: Duration = Duration::from_millis(50);
+
+/// The folder, the disk, the clock and the callers of a bench.
+pub(crate) struct Ground {
+    pub(crate) clock: RealClock,
+    pub(crate) disk: CountingDisk,
+    pub(crate) rounds: u32,
+    folder: TempDir,
+    metrics: Metrics,
+    quiet: bool,
+    callers: Callers,
+}
+
+impl Ground {
+    /// Creates the temporary folder. The process must have its logs and metrics already.
+    pub(crate) fn new(global: &Global, common: &BenchCommon, metrics: Metrics) -> Result<Self> {
+        let within = common.data.canonicalize().with_context(|| format!("cannot find {}: make the folder first", common.data.display()))?;
+        let folder = tempfile::Builder::new().prefix(".cinnabar-bench-").tempdir_in(&within);
+        let folder =
+            folder.with_context(|| format!("cannot make a temporary folder in {}: choose another with --data", within.display()))?;
+        let clock = RealClock::new();
+        Ok(Self {
+            disk: CountingDisk::new(clock)?,
+            clock,
+            rounds: common.rounds,
+            folder,
+            metrics,
+            quiet: global.quiet,
+            callers: Callers::new()?,
+        })
+    }
+
+    pub(crate) fn folder(&self) -> &Path {
+        self.folder.path()
+    }
+
+    /// Starts a report with the facts that all benches share, and with the speed of the bare disk.
+    pub(crate) fn report(&self, setup: impl IntoIterator<Item = (&'static str, String)>) -> Result<Report> {
+        let mut report = Report::new([
+            ("disk", format!("{}, one disk under every node of this bench", machine::file_system(self.folder.path()))),
+            ("durability", "on: fdatasync before every acknowledgement; at an edge before a value is shown".to_owned()),
+        ]);
+        setup.into_iter().for_each(|(name, fact)| report.fact(name, fact));
+        report.fact("rounds", format!("{}; each figure is the median over the rounds, counts are their sum", self.rounds));
+        report.rows.push(disk::probe(self.folder.path(), &self.clock)?);
+        Ok(report)
+    }
+
+    /// Starts a control node and edges in a folder of their own.
+    pub(crate) async fn cluster(&self, edges: u16, watchers: Watchers) -> Result<Cluster> {
+        let bar = self.bar("starting edges", u64::from(edges));
+        let prepared = prepare::prepare(&self.folder.path().join(format!("e{edges}")), edges, Ports::EachStart, Admission::Registered)?;
+        let watchers = Watchers { disk: Some(Arc::new(self.disk.clone())), ..watchers };
+        let cluster = Cluster::start_watched(prepared, self.metrics.clone(), watchers, |running| bar.set_position(running as u64)).await;
+        bar.finish_and_clear();
+        cluster
+    }
+
+    /// Ends a cluster and removes its files.
+    pub(crate) async fn end(&self, cluster: Cluster) -> Result<()> {
+        let folder = cluster.prepared().control.parent().map(Path::to_owned);
+        cluster.stop().await;
+        match folder {
+            Some(folder) => std::fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display())),
+            None => Ok(()),
+        }
+    }
+
+    /// Removes the folder while nodes still run in it. They may go on writing, so this can take several attempts.
+    pub(crate) async fn abandon(self) {
+        for _ in 0..ABANDON_TRIES {
+            if !self.folder.path().exists() || std::fs::remove_dir_all(self.folder.path()).is_ok() {
+                return;
+            }
+            self.clock.sleep(ABANDON_PAUSE).await;
+        }
+    }
+
+    /// Makes a progress bar on stderr. It is hidden with `--quiet`, or without a terminal.
+    pub(crate) fn bar(&self, what: impl Into<String>, length: u64) -> ProgressBar {
+        let bar = if self.quiet { ProgressBar::hidden() } else { ProgressBar::new(length) };
+        // This cannot fail, because the template is a valid constant.
+        if let Ok(style) = ProgressStyle::with_template("{msg:40} {bar:32} {pos}/{len} {elapsed}") {
+            bar.set_style(style);
+        }
+        bar.with_message(what.into())
+    }
+
+    pub(crate) fn callers(&self) -> &Callers {
+        &self.callers
+    }
+}
+
+/// The threads of the callers. The nodes run on the process's own threads.
+pub(crate) struct Callers(Option<tokio::runtime::Runtime>);
+
+impl Callers {
+    fn new() -> Result<Self> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().thread_name("callers").enable_all().build();
+        Ok(Self(Some(runtime.context("cannot start the caller threads")?)))
+    }
+
+    /// Makes a client whose connections run on these threads.
+    pub(crate) fn client(&self, make: impl FnOnce() -> Result<Client>) -> Result<Client> {
+        let _inside = self.handle()?.enter();
+        make()
+    }
+
+    /// Runs `count` callers at the same time, and returns what each of them returned.
+    pub(crate) async fn run<T, F>(&self, count: u32, caller: impl Fn(u32) -> F) -> Result<Vec<T>>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T>> + Send + 'static,
+    {
+        let handle = self.handle()?;
+        let running: Vec<_> = (0..count).map(|number| handle.spawn(caller(number))).collect();
+        let mut said = Vec::with_capacity(running.len());
+        for caller in running {
+            said.push(caller.await.context("a caller ended early")??);
+        }
+        Ok(said)
+    }
+
+    /// Runs callers that each return a [`Tally`], and adds them up.
+    pub(crate) async fn tally<F>(&self, count: u32, caller: impl Fn(u32) -> F) -> Result<Tallies>
+    where
+        F: Future<Output = Result<Tally>> + Send + 'static,
+    {
+        let worked = machine::processor_time();
+        let said = self.run(count, caller).await?;
+        let worked = machine::processor_time() - worked;
+        let mut latencies = Latencies::new()?;
+        said.iter().for_each(|one| latencies.add(&one.latencies));
+        let all: u64 = said.iter().map(|one| one.all).sum();
+        Ok(Tallies { latencies, all, processor_us: worked.as_secs_f64() * 1e6 / all.max(1) as f64 })
+    }
+
+    fn handle(&self) -> Result<&tokio::runtime::Handle> {
+        self.0.as_ref().map(tokio::runtime::Runtime::handle).context("the callers have ended")
+    }
+}
+
+impl Drop for Callers {
+    fn drop(&mut self) {
+        // Do not wait for this runtime to end, because that panics within another runtime.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// The work of one caller: the latencies of the operations within the span, and the number of all operations.
+pub(crate) struct Tally {
+    span: Span,
+    clock: RealClock,
+    latencies: Latencies,
+    all: u64,
+}
+
+impl Tally {
+    pub(crate) fn new(span: Span, clock: RealClock) -> Result<Self> {
+        Ok(Self { span, clock, latencies: Latencies::new()?, all: 0 })
+    }
+
+    /// Records an operation that began at `began` and has ended now. Returns false when the span is over.
+    pub(crate) fn ended(&mut self, began: Duration) -> bool {
+        let now = self.clock.monotonic();
+        self.all += 1;
+        if began >= self.span.from && now <= self.span.to {
+            self.latencies.record(now - began);
+        }
+        now <= self.span.to
+    }
+}
+
+/// The work of all callers in one span.
+pub(crate) struct Tallies {
+    pub(crate) latencies: Latencies,
+    /// The number of all operations, including those of the warm-up.
+    pub(crate) all: u64,
+    /// The processor time that this process has spent on each operation.
+    pub(crate) processor_us: f64,
+}
+
+/// The time of a measurement, which begins after its warm-up.
+#[derive(Clone, Copy)]
+pub(crate) struct Span {
+    pub(crate) from: Duration,
+    pub(crate) to: Duration,
+}
+
+impl Span {
+    /// Makes a span of `length`. The warm-up before it takes a tenth of that, but at most a second.
+    pub(crate) fn starting(now: Duration, length: Duration) -> Self {
+        let from = now + (length / 10).min(Duration::from_secs(1));
+        Self { from, to: from + length }
+    }
+
+    pub(crate) fn length(&self) -> Duration {
+        self.to - self.from
+    }
+}

@@ -1,0 +1,78 @@
+//! Runs `cinnabar bench`, which measures this machine and prints the figures with their set-up.
+//!
+//! Each bench starts whole nodes with real sockets, TLS and disks, in this process or as separate processes. Their data is in a temporary
+//! folder. The bench measures, prints a [`Report`](report::Report), and removes the folder. `docs/bench.md` explains each figure.
+//!
+//! **Invariants**
+//! 1. Benches measure the production path. Hooks only take the time, on the thread where something happens.
+//! 2. Every report says what shares the machine and the disk. A debug build says that nobody should quote its figures.
+
+mod bare;
+mod disk;
+mod fleet;
+mod ground;
+mod lookup;
+mod machine;
+mod milestones;
+mod node;
+mod propagate;
+mod records;
+mod report;
+mod scale;
+mod voters;
+mod write;
+
+use cli::{BenchCommand, Failure, Global, Output};
+use runtime::{
+    config::{LogConfig, LogFormat},
+    process, telemetry,
+};
+
+pub use report::human_us;
+
+use ground::Ground;
+
+pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> {
+    let failed = |error: &dyn std::error::Error| Failure::failed(types::with_causes(error));
+    process::harden().map_err(|error| Failure::failed(format!("cannot harden the process: {error}")))?;
+    let filter = runtime::text_variable("CINNABAR_LOG").unwrap_or_else(|| "error".to_owned());
+    telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter }).map_err(|error| failed(&error))?;
+    let metrics = telemetry::init_metrics().map_err(|error| failed(&error))?;
+    let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(|error| failed(&error))?;
+
+    let common = match &command {
+        BenchCommand::Lookup(arguments) => &arguments.common,
+        BenchCommand::Write(arguments) => &arguments.common,
+        BenchCommand::Propagate(arguments) => &arguments.common,
+        BenchCommand::Scale(arguments) => &arguments.common,
+    };
+    let ground = Ground::new(global, common, metrics).map_err(anyhow)?;
+    let measured = async {
+        match &command {
+            BenchCommand::Lookup(arguments) => lookup::run(&ground, arguments).await,
+            BenchCommand::Write(arguments) => match arguments.voters {
+                Some(voters) => voters::run(&ground, arguments, voters).await,
+                None => write::run(&ground, arguments).await,
+            },
+            BenchCommand::Propagate(arguments) => propagate::run(&ground, arguments).await,
+            BenchCommand::Scale(arguments) => scale::run(&ground, arguments).await,
+        }
+    };
+    let measured = tokio::select! {
+        biased;
+        () = signals.cancelled() => None,
+        report = measured => Some(report),
+    };
+    match measured {
+        // This drops `ground`, which removes its folder.
+        Some(report) => report.map_err(anyhow)?.print(Output::new(global)),
+        None => {
+            ground.abandon().await;
+            Err(Failure::failed("interrupted: no measurement was completed"))
+        }
+    }
+}
+
+fn anyhow(error: anyhow::Error) -> Failure {
+    Failure::failed(format!("{error:#}"))
+}

@@ -1,0 +1,361 @@
+//! Runs `cinnabar bench lookup`, which measures lookups at one edge, through its UNIX socket and inside it.
+//!
+//! Through the socket, callers make one lookup at a time over gRPC, over plain HTTP and in frames. They also use a pipelined stream each,
+//! and calls for several lookups at once. Inside the edge, one thread of this process calls the lookup path without any transport. This
+//! measures the whole path and each of its stages.
+
+use std::{collections::VecDeque, path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, anyhow, ensure};
+use bytes::Bytes;
+use cli::BenchLookup;
+use client::{Client, Frames};
+use http_body_util::{BodyExt, Empty};
+use hyper::{Request, client::conn::http1, header::HOST};
+use hyper_util::rt::TokioIo;
+use launch::cluster::{self, Watchers};
+use lookup::{Authenticator, Caller, LocalUserRule, Lookup, PeerPattern, ProvenPeer, Stage};
+use runtime::RealClock;
+use seams::Clock;
+use tokio::net::UnixStream;
+use wire::{
+    parse::{ConsumerTarget, FreshnessTarget, LookupTarget},
+    v1,
+};
+
+use crate::{
+    ground::{Ground, Span, Tally},
+    records::Records,
+    report::{Latencies, Measurement, Report},
+};
+
+/// Make this many lookups inside the edge in each round.
+const INSIDE: u32 = 100_000;
+
+pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Report> {
+    ensure!(arguments.secrets <= 1000 * arguments.consumers, "a consumer has room for 1,000 bindings: raise `--consumers`");
+    let mut report = ground.report([
+        ("nodes", "1 voter, 1 edge, all in this process".to_owned()),
+        (
+            "callers",
+            "on threads of their own in this process, through the edge's UNIX socket (no TLS); the peer's uid identifies the caller"
+                .to_owned(),
+        ),
+        (
+            "records",
+            format!(
+                "{} secrets of {} bytes with {} versions each, bound one by one to {} consumers; {} of them change each second",
+                arguments.secrets, arguments.value_bytes, arguments.versions, arguments.consumers, arguments.changes
+            ),
+        ),
+        ("connections", format!("{}, or as many as there are callers", arguments.connections)),
+        ("stream depth", format!("{} lookups in flight for each caller", arguments.depth)),
+        ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
+    ])?;
+    let cluster = ground.cluster(1, Watchers::default()).await?;
+    let bar = ground.bar("making records", u64::from(arguments.secrets) * u64::from(arguments.versions + 1));
+    let mut records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
+    for _ in 1..arguments.versions {
+        records.rewrite(arguments.secrets, &bar).await?;
+    }
+    let token = records.bind(arguments.secrets, arguments.consumers, &bar).await?;
+    records.wait_live(cluster.control.position()).await?;
+    bar.finish_and_clear();
+
+    let (_, socket) = cluster.sockets()?.into_iter().next().context("there is no edge")?;
+    let changing = (arguments.changes > 0).then(|| {
+        let (records, secrets, changes) = (records.clone(), arguments.secrets, arguments.changes);
+        tokio::spawn(async move { records.change_steadily(secrets, changes).await })
+    });
+    let mut measured = Vec::new();
+    let bar = ground.bar("looking up", u64::from(ground.rounds) * (TRANSPORTS.len() * arguments.callers.len() + 1) as u64);
+    for _ in 0..ground.rounds {
+        let mut rows = Vec::new();
+        for &callers in &arguments.callers {
+            let connections = callers.min(arguments.connections) as usize;
+            let client = ground.callers().client(|| cluster::consumer(&socket, connections))?;
+            wait_for_first_answer(ground, &client, &records, cluster.control.position()).await?;
+            for transport in TRANSPORTS {
+                rows.push(measure_transport(ground, arguments, (&client, &socket), &records, (transport, callers)).await?);
+                bar.inc(1);
+            }
+        }
+        let edge = cluster.edges.first().and_then(Option::as_ref).context("the edge is down")?;
+        let inside = DirectLookups::new(edge.lookup(), &records, arguments.secrets, &token, cluster.prepared().account, ground.clock)?;
+        rows.extend(tokio::task::spawn_blocking(move || inside.measure()).await??);
+        bar.inc(1);
+        measured.push(rows);
+    }
+    bar.finish_and_clear();
+    if let Some(changing) = changing {
+        ensure!(!changing.is_finished(), "the secrets were not updated throughout the measurement");
+        changing.abort();
+    }
+    report.rounds(&measured);
+    report.fact(
+        "inside",
+        format!("{INSIDE} lookups a round on one thread, each secret in turn; each stage's time includes one reading of the clock"),
+    );
+    ground.end(cluster).await?;
+    Ok(report)
+}
+
+/// The transport that a caller uses.
+#[derive(Clone, Copy)]
+enum Transport {
+    Unary,
+    Http,
+    Frames,
+    Stream,
+    Many,
+}
+
+const TRANSPORTS: [Transport; 5] = [Transport::Unary, Transport::Http, Transport::Frames, Transport::Stream, Transport::Many];
+/// A lookup in frames fails if it gets no answer for this long.
+const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Opens the connections, and waits for the edge's first checkpoint, before which the edge does not know how old its copy is. A lookup that
+/// demands a position waits for that.
+async fn wait_for_first_answer(ground: &Ground, client: &Client, records: &Records, position: types::Position) -> Result<()> {
+    let (client, records) = (client.clone(), records.clone());
+    let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
+    let ask = move |_| {
+        let (client, request) = (client.clone(), v1::GetRequest { freshness: Some(freshness), ..request(&records, 0) });
+        async move { client.get(request).await.map(drop).context("the first lookup failed") }
+    };
+    ground.callers().run(64, ask).await.map(drop)
+}
+
+fn request(records: &Records, number: u32) -> v1::GetRequest {
+    v1::GetRequest { consumer: Some(records.reader(number)), wanted: Some(records.wanted(number)), freshness: None }
+}
+
+/// Runs all callers for one span.
+async fn measure_transport(
+    ground: &Ground,
+    arguments: &BenchLookup,
+    (client, socket): (&Client, &Path),
+    records: &Records,
+    (transport, callers): (Transport, u32),
+) -> Result<Measurement> {
+    let requests: Arc<[v1::GetRequest]> = (0..arguments.secrets).map(|number| request(records, number)).collect();
+    let span = Span::starting(ground.clock.monotonic(), arguments.duration);
+    let asking = |number: u32| SocketCaller {
+        client: client.clone(),
+        socket: socket.into(),
+        requests: requests.clone(),
+        consumers: arguments.consumers as usize,
+        // Spread the callers over the secrets, so that no two ask for the same one at the same time.
+        next: (u64::from(number) * u64::from(arguments.secrets) / u64::from(callers)) as usize,
+        clock: ground.clock,
+        span,
+    };
+    let (depth, batch) = (arguments.depth as usize, arguments.batch as usize);
+    let all = match transport {
+        Transport::Unary => ground.callers().tally(callers, |number| asking(number).unary()).await?,
+        Transport::Http => ground.callers().tally(callers, |number| asking(number).http()).await?,
+        Transport::Frames => ground.callers().tally(callers, |number| asking(number).frames()).await?,
+        Transport::Stream => ground.callers().tally(callers, |number| asking(number).stream(depth)).await?,
+        Transport::Many => ground.callers().tally(callers, |number| asking(number).many(batch)).await?,
+    };
+    let (what, each) = match transport {
+        Transport::Unary => ("a call each".to_owned(), 1),
+        Transport::Http => ("plain HTTP, a connection each".to_owned(), 1),
+        Transport::Frames => ("in frames, a connection each".to_owned(), 1),
+        Transport::Stream => (format!("pipelined stream, depth {depth}"), 1),
+        Transport::Many => (format!("a call for {batch}; times of the call"), batch as u64),
+    };
+    let row = Measurement::from_calls(what, callers, &all.latencies, each, span.length());
+    Ok(row.with_figure("cpu us", all.processor_us / each as f64))
+}
+
+/// A caller and its requests, which it repeats in turn.
+struct SocketCaller {
+    client: Client,
+    socket: Arc<Path>,
+    requests: Arc<[v1::GetRequest]>,
+    /// Every so many requests, it is the same consumer's turn.
+    consumers: usize,
+    next: usize,
+    clock: RealClock,
+    span: Span,
+}
+
+impl SocketCaller {
+    fn next_request(&mut self) -> v1::GetRequest {
+        self.next = (self.next + 1) % self.requests.len();
+        self.requests[self.next].clone()
+    }
+
+    async fn unary(mut self) -> Result<Tally> {
+        let mut tally = Tally::new(self.span, self.clock)?;
+        loop {
+            let request = self.next_request();
+            let began = self.clock.monotonic();
+            self.client.get(request).await.context("a lookup failed")?;
+            if !tally.ended(began) {
+                return Ok(tally);
+            }
+        }
+    }
+
+    async fn http(mut self) -> Result<Tally> {
+        let mut tally = Tally::new(self.span, self.clock)?;
+        let stream = UnixStream::connect(&self.socket).await?;
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        loop {
+            let request = self.next_request();
+            let (reader, wanted) = (request.consumer.unwrap_or_default(), request.wanted.unwrap_or_default());
+            let path = format!("/v1/consumers/worker/{}/secrets/{}", reader.name, wanted.binding);
+            let request = Request::get(path).header(HOST, "edge").body(Empty::<Bytes>::new())?;
+            let began = self.clock.monotonic();
+            let answer = sender.send_request(request).await?;
+            ensure!(answer.status().is_success(), "a lookup was answered with {}", answer.status());
+            answer.into_body().collect().await?;
+            if !tally.ended(began) {
+                return Ok(tally);
+            }
+        }
+    }
+
+    async fn frames(mut self) -> Result<Tally> {
+        let mut tally = Tally::new(self.span, self.clock)?;
+        let mut frames = Frames::open(&self.socket, None, FRAME_TIMEOUT).await?;
+        loop {
+            let request = self.next_request();
+            let began = self.clock.monotonic();
+            frames.get(request).await.context("a lookup in frames failed")?;
+            if !tally.ended(began) {
+                return Ok(tally);
+            }
+        }
+    }
+
+    async fn many(mut self, batch: usize) -> Result<Tally> {
+        let mut tally = Tally::new(self.span, self.clock)?;
+        loop {
+            let consumer = self.next_request().consumer;
+            let of_consumer = self.requests.iter().skip(self.next % self.consumers).step_by(self.consumers).cycle();
+            let wanted = of_consumer.skip(self.next / self.consumers).take(batch).filter_map(|request| request.wanted.clone()).collect();
+            self.next = (self.next + batch) % self.requests.len();
+            let request = v1::GetManyRequest { consumer, wanted, freshness: None };
+            let began = self.clock.monotonic();
+            let outcomes = self.client.get_many(request).await.context("lookups failed")?;
+            ensure!(outcomes.len() == batch && outcomes.iter().all(Result::is_ok), "a batch lookup was refused");
+            if !tally.ended(began) {
+                return Ok(tally);
+            }
+        }
+    }
+
+    /// Keeps `depth` lookups under way. Each reply lets the next request go.
+    async fn stream(mut self, depth: usize) -> Result<Tally> {
+        let mut tally = Tally::new(self.span, self.clock)?;
+        let (requests, mut replies) = self.client.stream(depth).await.context("no stream was opened")?;
+        // Lookups that need not wait are answered in the order of their requests. The tag checks that.
+        let mut sent = VecDeque::with_capacity(depth);
+        let mut tag = 0;
+        loop {
+            while sent.len() < depth {
+                sent.push_back((tag, self.clock.monotonic()));
+                requests.send(tag, self.next_request()).await?;
+                tag += 1;
+            }
+            let (answered, outcome) = replies.next().await?.context("the stream ended early")?;
+            outcome.map_err(|error| anyhow!("a lookup was refused: {error}"))?;
+            let (expected, began) = sent.pop_front().context("a reply that nobody asked for")?;
+            ensure!(answered == expected, "replies came out of order: {answered} instead of {expected}");
+            if !tally.ended(began) {
+                return Ok(tally);
+            }
+        }
+    }
+}
+
+/// The names of the stages in the report, in the order of [`Stage`].
+const STAGES: [&str; 4] = ["find the prepared lookup", "prepare it, if there is none", "check position and age", "open"];
+
+/// The lookup path without a transport.
+struct DirectLookups {
+    lookup: Arc<Lookup>,
+    /// Each secret with the caller who reads it.
+    by_uid: Vec<(Caller, LookupTarget)>,
+    /// The secrets of the first consumer, which has a token.
+    by_token: Vec<(Caller, LookupTarget)>,
+    clock: RealClock,
+}
+
+impl DirectLookups {
+    fn new(
+        lookup: &Arc<Lookup>,
+        records: &Records,
+        secrets: u32,
+        token: &str,
+        account: types::AccountId,
+        clock: RealClock,
+    ) -> Result<Self> {
+        // Identify the caller as the edge does, by rules like those in its configuration.
+        let uid = rustix::process::getuid().as_raw();
+        let authenticator = Authenticator::new(vec![LocalUserRule { uid, account, pattern: PeerPattern::Any }]);
+        let connection = ProvenPeer { uid: Some(uid), ..ProvenPeer::default() };
+        let with_token = authenticator.verify_caller(&ProvenPeer::default(), Some(token), None)?;
+        let (mut by_uid, mut by_token) = (Vec::new(), Vec::new());
+        for number in 0..secrets {
+            let (reader, wanted) = (records.reader(number), LookupTarget::try_from(records.wanted(number))?);
+            if reader == records.reader(0) {
+                by_token.push((with_token.clone(), wanted.clone()));
+            }
+            by_uid.push((authenticator.verify_caller(&connection, None, Some(ConsumerTarget::try_from(reader)?))?, wanted));
+        }
+        Ok(Self { lookup: lookup.clone(), by_uid, by_token, clock })
+    }
+
+    fn measure(&self) -> Result<Vec<Measurement>> {
+        let mut rows = vec![self.measure_clock()?, self.measure_lookups("inside: a lookup, by uid", &self.by_uid)?];
+        rows.push(self.measure_lookups("inside: a lookup, by token", &self.by_token)?);
+        rows.extend(self.measure_stages()?);
+        Ok(rows)
+    }
+
+    /// Measures a reading of the clock. Every other figure from inside the edge contains one.
+    fn measure_clock(&self) -> Result<Measurement> {
+        let mut latencies = Latencies::new()?;
+        for _ in 0..INSIDE {
+            let began = self.clock.monotonic();
+            latencies.record(self.clock.monotonic() - began);
+        }
+        Ok(Measurement::new("inside: reading the clock", 1, &latencies, None))
+    }
+
+    /// Times each of many lookups, one after the other. The rate comes from a second run without these readings of the clock.
+    fn measure_lookups(&self, what: &str, lookups: &[(Caller, LookupTarget)]) -> Result<Measurement> {
+        let freshness = FreshnessTarget::default();
+        let mut latencies = Latencies::new()?;
+        for (caller, wanted) in lookups.iter().cycle().take(INSIDE as usize) {
+            let began = self.clock.monotonic();
+            let found = self.lookup.get(caller, wanted, freshness)?;
+            latencies.record(self.clock.monotonic() - began);
+            drop(found);
+        }
+        let began = self.clock.monotonic();
+        for (caller, wanted) in lookups.iter().cycle().take(INSIDE as usize) {
+            self.lookup.get(caller, wanted, freshness)?;
+        }
+        Ok(Measurement::new(what, 1, &latencies, Some(self.clock.monotonic() - began)))
+    }
+
+    fn measure_stages(&self) -> Result<Vec<Measurement>> {
+        let mut all = STAGES.iter().map(|_| Latencies::new()).collect::<Result<Vec<_>, _>>()?;
+        for (caller, wanted) in self.by_uid.iter().cycle().take(INSIDE as usize) {
+            // The first moment is the start of the lookup, and the others are the ends of its stages.
+            let mut moments = [self.clock.monotonic(); STAGES.len() + 1];
+            let mut end_stage = |stage: Stage| moments[stage as usize + 1] = self.clock.monotonic();
+            drop(self.lookup.get_staged(caller, wanted, FreshnessTarget::default(), &mut end_stage)?);
+            for (pair, latencies) in moments.windows(2).zip(&mut all) {
+                latencies.record(pair[1].saturating_sub(pair[0]));
+            }
+        }
+        Ok(STAGES.iter().zip(&all).map(|(name, latencies)| Measurement::new(format!("stage: {name}"), 1, latencies, None)).collect())
+    }
+}

@@ -1,0 +1,37 @@
+//! Asks Linux about the machine and about this process.
+
+use std::{path::Path, time::Duration};
+
+use rustix::time::{ClockId, clock_gettime};
+
+/// Returns the processor's name.
+pub(crate) fn processor() -> String {
+    let text = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let name = text.lines().find_map(|line| line.strip_prefix("model name")?.split_once(':'));
+    name.map_or_else(|| "unknown processor".to_owned(), |(_, name)| name.trim().to_owned())
+}
+
+/// Returns the type of the file system that holds a folder, and its device.
+pub(crate) fn file_system(folder: &Path) -> String {
+    let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    let place = |line: &str| {
+        let mut parts = line.split(' ');
+        let (device, at, kind) = (parts.next()?, parts.next()?, parts.next()?);
+        folder.starts_with(at).then(|| (at.len(), format!("{kind} on {device}")))
+    };
+    // The longest mount point that matches holds the folder. If several are equal, the last one mounted lies on top.
+    mounts.lines().filter_map(place).max_by_key(|(length, _)| *length).map_or_else(|| "unknown".to_owned(), |(_, text)| text)
+}
+
+/// Returns the resident memory of this process, in bytes.
+pub(crate) fn resident_bytes() -> u64 {
+    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
+    pages * rustix::param::page_size() as u64
+}
+
+/// Returns the time that all cores have spent in this process.
+pub(crate) fn processor_time() -> Duration {
+    let time = clock_gettime(ClockId::ProcessCPUTime);
+    Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
+}

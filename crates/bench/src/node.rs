@@ -1,0 +1,199 @@
+//! Runs a node as a separate process of this binary, and reads its readiness, its metrics and what it uses of the machine.
+
+use std::{
+    fs::{self, OpenOptions},
+    io,
+    net::SocketAddr,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    process::{Child, Command, Output, Stdio},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, bail, ensure};
+use runtime::RealClock;
+use rustix::process::{Pid, Signal, kill_process};
+use seams::Clock;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+/// All metrics begin with this.
+const PREFIX: &str = "cinnabar";
+/// Ask a node this often whether it is ready. Start-up times are no more exact than this.
+const POLL: Duration = Duration::from_millis(5);
+/// A health port on this machine must answer within this time.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+/// A node must be ready within this time, and must end within it.
+const PATIENCE: Duration = Duration::from_secs(300);
+/// Read at most this many bytes of an answer.
+const ANSWER_BYTES_MAX: u64 = 4 << 20;
+/// Show this many lines of a node's log if the node fails.
+const TAIL_LINES: usize = 8;
+
+/// A running node. Dropping it kills it.
+pub(crate) struct Process {
+    child: Child,
+    log: PathBuf,
+    health: SocketAddr,
+    clock: RealClock,
+    started: Duration,
+}
+
+impl Process {
+    /// Starts `cinnabar ARGUMENTS`, and appends what it prints to `log`.
+    pub(crate) fn start(arguments: &[&str], log: &Path, health: SocketAddr, clock: RealClock) -> Result<Self> {
+        let output = OpenOptions::new().create(true).append(true).open(log)?;
+        let started = clock.monotonic();
+        let child = command(arguments)?.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn();
+        Ok(Self { child: child.context("cannot start a node")?, log: log.to_owned(), health, clock, started })
+    }
+
+    /// Waits until a path of the node's health port answers 200. Returns how long that was after the start.
+    pub(crate) async fn wait_for_ok(&mut self, path: &str) -> Result<Duration> {
+        let deadline = self.clock.monotonic() + PATIENCE;
+        loop {
+            let answer = self.health(path).await;
+            let now = self.clock.monotonic();
+            if let Some(status) = self.child.try_wait()? {
+                bail!("a node exited with {status}:\n{}", self.tail());
+            }
+            match answer {
+                Ok((200, _)) => return Ok(now - self.started),
+                Ok((_, body)) if now > deadline => bail!("a node did not become ready:\n{body}\n{}", self.tail()),
+                Err(error) if now > deadline => bail!("a node does not answer: {error}\n{}", self.tail()),
+                _ => self.clock.sleep(POLL).await,
+            }
+        }
+    }
+
+    /// Sends SIGTERM, and waits until the node has ended.
+    pub(crate) async fn stop(mut self) -> Result<()> {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).context("cannot signal a node")?;
+        let deadline = self.clock.monotonic() + PATIENCE;
+        while self.child.try_wait()?.is_none() {
+            ensure!(self.clock.monotonic() < deadline, "a node did not exit:\n{}", self.tail());
+            self.clock.sleep(POLL).await;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn metrics(&self) -> Result<Metrics> {
+        let (status, text) = self.health("/metrics").await.context("cannot ask a node for its metrics")?;
+        ensure!(status == 200, "a node answers {status} when asked for its metrics");
+        Ok(Metrics(text))
+    }
+
+    /// Returns the node's resident memory in bytes, now and at its peak.
+    pub(crate) fn memory(&self) -> (u64, u64) {
+        let text = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap_or_default();
+        let kib = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim_end_matches("kB").trim().parse::<u64>().ok());
+        (kib("VmRSS:").unwrap_or_default() << 10, kib("VmHWM:").unwrap_or_default() << 10)
+    }
+
+    /// Returns the time that all cores have spent in the node.
+    pub(crate) fn processor_time(&self) -> Duration {
+        let text = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).unwrap_or_default();
+        // The 2nd field is the name, in parentheses, and may hold anything. User time and system time are the 14th and 15th fields.
+        let ticks = text.rsplit_once(") ").map_or(0, |(_, rest)| rest.split(' ').skip(11).take(2).flat_map(str::parse::<u64>).sum());
+        Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second().max(1) as f64)
+    }
+
+    async fn health(&self, path: &str) -> io::Result<(u16, String)> {
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+        tokio::time::timeout(ANSWERS_WITHIN, http(self.health, path)).await.map_err(late)?
+    }
+
+    fn tail(&self) -> String {
+        let text = fs::read_to_string(&self.log).unwrap_or_default();
+        let lines: Vec<_> = text.lines().collect();
+        lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Ignore errors: the node may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// The text of a `/metrics` page.
+pub(crate) struct Metrics(String);
+
+impl Metrics {
+    /// Returns a metric's value, or 0 if the page does not have it yet. `name` is what follows `cinnabar_` on the page, including labels.
+    pub(crate) fn value(&self, name: &str) -> f64 {
+        self.0
+            .lines()
+            .find_map(|line| line.strip_prefix(PREFIX)?.strip_prefix('_')?.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
+            .unwrap_or_default()
+    }
+}
+
+/// Runs `cinnabar ARGUMENTS` with `contexts` as its context file, and waits until it ends.
+pub(crate) async fn run(arguments: &[&str], contexts: &Path) -> Result<()> {
+    let mut command = command(arguments)?;
+    command.env("CINNABAR_CONFIG", contexts).stdin(Stdio::null());
+    let what = arguments.iter().take(2).copied().collect::<Vec<_>>().join(" ");
+    let ended = tokio::task::spawn_blocking(move || command.output()).await?;
+    let Output { status, stderr, .. } = ended.with_context(|| format!("cannot run `cinnabar {what}`"))?;
+    ensure!(status.success(), "`cinnabar {what}` ended with {status}: {}", String::from_utf8_lossy(&stderr).trim());
+    Ok(())
+}
+
+/// Makes a command that runs this binary with an empty environment, so that the user's settings have no effect.
+fn command(arguments: &[&str]) -> Result<Command> {
+    let mut command = Command::new(std::env::current_exe().context("cannot find the path of this binary")?);
+    command.args(arguments).env_clear();
+    Ok(command)
+}
+
+async fn http(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n").as_bytes()).await?;
+    let mut answer = String::new();
+    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await?;
+    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
+    let status = status.ok_or_else(|| io::Error::other("no HTTP answer"))?;
+    Ok((status, answer.split_once("\r\n\r\n").map_or_else(String::new, |(_, body)| body.to_owned())))
+}
+
+/// Returns how many bytes are allocated for a folder on its disk. Files that vanish meanwhile do not count.
+pub(crate) fn disk_bytes(folder: &Path) -> u64 {
+    /// `st_blocks` has this unit on every file system.
+    const BLOCK: u64 = 512;
+    let Ok(entries) = fs::read_dir(folder) else { return 0 };
+    let sizes = entries.flatten().filter_map(|entry| {
+        let metadata = entry.metadata().ok()?;
+        Some(if metadata.is_dir() { disk_bytes(&entry.path()) } else { metadata.blocks() * BLOCK })
+    });
+    sizes.sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metric_is_found_by_its_whole_name_and_labels() {
+        let page = ["# TYPE a_total counter", "a_total_more 9", "a_total{log=\"raft\"} 7", "b_seconds_sum 0.25"]
+            .map(|line| format!("{PREFIX}_{line}"))
+            .join("\n");
+        let metrics = Metrics(page);
+        assert_eq!(["a_total{log=\"raft\"}", "b_seconds_sum", "a_total", "c"].map(|name| metrics.value(name)), [7.0, 0.25, 0.0, 0.0]);
+    }
+
+    #[test]
+    fn disk_bytes_counts_what_is_allocated_in_all_folders_below() {
+        let folder = tempfile::tempdir().unwrap();
+        fs::create_dir(folder.path().join("below")).unwrap();
+        let before = disk_bytes(folder.path());
+        fs::write(folder.path().join("below/file"), vec![7; 10_000]).unwrap();
+        fs::File::open(folder.path().join("below/file")).unwrap().sync_all().unwrap();
+        assert!(disk_bytes(folder.path()) >= before + 10_000);
+        assert_eq!(disk_bytes(&folder.path().join("absent")), 0);
+    }
+}

@@ -1,0 +1,224 @@
+//! Runs `cinnabar bench propagate`, which measures how long a write takes to reach every edge.
+//!
+//! The edges run in this process, each with its own connection, log and table. They share the cores and the disk, which real edges do not.
+//! The times are taken where things happen: at the control node when a change is committed and applied, at each edge when the change is
+//! verified in memory and when it is readable, and at the control node when the edge's acknowledgement arrives. A readable change is
+//! already durable at the edge.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use cli::BenchPropagate;
+use client::Client;
+use launch::cluster::Watchers;
+use seams::Clock;
+
+use crate::{
+    disk,
+    ground::Ground,
+    machine,
+    milestones::{Milestone, Milestones},
+    records::Records,
+    report::{Latencies, Measurement, Report},
+};
+
+/// Make this many writes before the measured ones, so that connections, caches and files are warm.
+const WARM_UP: u32 = 20;
+/// At a fixed rate, let at most this many writes be under way.
+const AT_ONCE: usize = 256;
+/// At the end of each round, make this many writes and wait for the receipt of each.
+const RECEIPTS: u32 = 20;
+/// A write must be live at every edge within this time.
+const LIVE_WITHIN: Duration = Duration::from_secs(30);
+
+pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<Report> {
+    let pace = arguments.rate.map_or_else(
+        || "one at a time: the next is sent when every edge has acknowledged the one before".to_owned(),
+        |rate| format!("{rate} a second, whether or not the ones before have arrived"),
+    );
+    let mut report = ground.report([
+        ("nodes", "1 voter and the edges, all in this process; gRPC streams over TLS 1.3".to_owned()),
+        ("records", format!("{} secrets of {} bytes", arguments.secrets, arguments.value_bytes)),
+        ("writes", format!("{} in a round; {pace}", arguments.writes)),
+        ("receipts", format!("{RECEIPTS} in a round, each after the one before; their processor time is not counted")),
+        ("readable", "the edge's new root is published; by then the change is durable in the edge's log".to_owned()),
+    ])?;
+    for &edges in &arguments.edges {
+        measure_cluster(ground, arguments, edges, &mut report).await.with_context(|| format!("with {edges} edges"))?;
+    }
+    Ok(report)
+}
+
+/// The times of a write, and the number of its change.
+struct Write {
+    sent: Duration,
+    answered: Duration,
+    number: u64,
+}
+
+async fn measure_cluster(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &mut Report) -> Result<()> {
+    let changes = (ground.rounds * (arguments.writes + RECEIPTS) + WARM_UP) as usize;
+    let milestones = Milestones::new(ground.clock, edges, changes);
+    let before = machine::resident_bytes();
+    let watchers = Watchers { control: Some(milestones.control()), edges: milestones.edges(), ..Watchers::default() };
+    let cluster = ground.cluster(edges, watchers).await?;
+    let bar = ground.bar("making records", u64::from(arguments.secrets));
+    let records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
+    records.wait_live(cluster.control.position()).await?;
+    bar.finish_and_clear();
+    let resident = machine::resident_bytes().saturating_sub(before);
+
+    let client = ground.callers().client(|| cluster.operator(1))?;
+    milestones.begin(cluster.control.position());
+    let bar = ground.bar(format!("writing, {edges} edges"), changes as u64);
+    let writer = Writer { ground, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };
+    writer.one_by_one(0..WARM_UP).await?;
+    bar.inc(u64::from(WARM_UP));
+    let mut measured = Vec::new();
+    let mut processor = Duration::ZERO;
+    for round in 0..ground.rounds {
+        let from = WARM_UP + round * (arguments.writes + RECEIPTS);
+        let numbers = from..from + arguments.writes;
+        let receipts = numbers.end..numbers.end + RECEIPTS;
+        ground.disk.take()?;
+        let (started, worked) = (ground.clock.monotonic(), machine::processor_time());
+        let writes = match arguments.rate {
+            None => writer.one_by_one(numbers).await?,
+            Some(rate) => writer.at_rate(numbers, rate).await?,
+        };
+        processor += machine::processor_time() - worked;
+        let elapsed = ground.clock.monotonic() - started;
+        let syncs = disk::rows(&ground.disk.take()?, elapsed);
+        let mut rows = summarise_round(edges, &writes, &milestones)?;
+        rows.push(Measurement::new(
+            "sent to receipt: live on every edge",
+            u32::from(edges),
+            &writer.measure_receipts(receipts).await?,
+            None,
+        ));
+        rows.extend(syncs.into_iter().map(|row| row.part_of(u32::from(edges))));
+        measured.push(rows);
+        bar.inc(u64::from(arguments.writes + RECEIPTS));
+    }
+    bar.finish_and_clear();
+    report.rounds(&measured);
+    let per_write = processor.as_secs_f64() * 1e6 / f64::from(ground.rounds * arguments.writes);
+    report.fact(
+        format!("{edges} edges"),
+        format!(
+            "{:.1} MiB of memory for all nodes; {per_write:.0} us of processor time a write, all nodes and the writer together",
+            resident as f64 / f64::from(1 << 20)
+        ),
+    );
+    ground.end(cluster).await
+}
+
+struct Writer<'a> {
+    ground: &'a Ground,
+    records: &'a Records,
+    client: &'a Client,
+    milestones: &'a std::sync::Arc<Milestones>,
+    secrets: u32,
+}
+
+impl Writer<'_> {
+    /// Sends each write only after every edge has acknowledged the one before.
+    async fn one_by_one(&self, numbers: std::ops::Range<u32>) -> Result<Vec<Write>> {
+        let mut writes = Vec::new();
+        for number in numbers {
+            let write = self.ground.callers().run(1, |_| self.write(number)).await?.pop().context("the writer reported no result")?;
+            self.milestones.everywhere(write.number).await?;
+            writes.push(write);
+        }
+        Ok(writes)
+    }
+
+    /// Sends the writes at fixed moments, whether or not the ones before have arrived.
+    async fn at_rate(&self, numbers: std::ops::Range<u32>, rate: u32) -> Result<Vec<Write>> {
+        let (clock, started) = (self.ground.clock, self.ground.clock.monotonic());
+        let room = std::sync::Arc::new(tokio::sync::Semaphore::new(AT_ONCE));
+        let first = numbers.start;
+        let writes = self.ground.callers().run(numbers.end - first, |place| {
+            let due = started + Duration::from_secs(1) * place / rate;
+            let (write, room) = (self.write(first + place), room.clone());
+            async move {
+                clock.sleep(due.saturating_sub(clock.monotonic())).await;
+                let _place = room.acquire().await?;
+                write.await
+            }
+        });
+        let writes = writes.await?;
+        for write in &writes {
+            self.milestones.everywhere(write.number).await?;
+        }
+        Ok(writes)
+    }
+
+    /// Times each write with the wait for its receipt. Like `--wait`, this makes two calls.
+    async fn measure_receipts(&self, numbers: std::ops::Range<u32>) -> Result<Latencies> {
+        let mut latencies = Latencies::new()?;
+        for number in numbers {
+            let secret = number % self.secrets;
+            let waited = self.ground.callers().run(1, |_| {
+                let (records, client, clock) = (self.records.clone(), self.client.clone(), self.ground.clock);
+                async move {
+                    let sent = clock.monotonic();
+                    let position = records.set_through(&client, secret).await?;
+                    let live = client.wait_live(position, LIVE_WITHIN).await.context("waiting for a receipt failed")?;
+                    ensure!(live.edges_live == live.edges_known, "a write did not reach every edge in time");
+                    Ok(clock.monotonic() - sent)
+                }
+            });
+            waited.await?.into_iter().for_each(|took| latencies.record(took));
+        }
+        Ok(latencies)
+    }
+
+    fn write(&self, number: u32) -> impl Future<Output = Result<Write>> + Send + 'static {
+        let (records, client, milestones, clock) = (self.records.clone(), self.client.clone(), self.milestones.clone(), self.ground.clock);
+        let secret = number % self.secrets;
+        async move {
+            let sent = clock.monotonic();
+            let position = records.set_through(&client, secret).await?;
+            let answered = clock.monotonic();
+            let number = milestones.number(position).context("a write before the measurement")?;
+            Ok(Write { sent, answered, number })
+        }
+    }
+}
+
+/// Makes the rows of one round.
+fn summarise_round(edges: u16, writes: &[Write], milestones: &Milestones) -> Result<Vec<Measurement>> {
+    let mut answered = Latencies::new()?;
+    let mut committed = Latencies::new()?;
+    let mut each = [Latencies::new()?, Latencies::new()?, Latencies::new()?];
+    let mut last = [Latencies::new()?, Latencies::new()?, Latencies::new()?];
+    let mut from_sent = Latencies::new()?;
+    for write in writes {
+        let number = write.number as usize;
+        let applied = milestones.applied(number)?;
+        answered.record(write.answered - write.sent);
+        committed.record(applied.saturating_sub(write.sent));
+        for milestone in Milestone::ALL {
+            let reached = milestones.reached(milestone, number)?;
+            reached.iter().for_each(|moment| each[milestone as usize].record(moment.saturating_sub(applied)));
+            let latest = reached.into_iter().max().context("there is no edge")?;
+            last[milestone as usize].record(latest.saturating_sub(applied));
+            if milestone == Milestone::Readable {
+                from_sent.record(latest.saturating_sub(write.sent));
+            }
+        }
+    }
+    ensure!(answered.count() == writes.len() as u64, "writes were lost");
+    let row = |what: &str, latencies: &Latencies| Measurement::new(what, u32::from(edges), latencies, None);
+    Ok(vec![
+        row("write: sent to answered", &answered),
+        row("write: sent to committed", &committed),
+        row("committed to verified, each edge", &each[Milestone::Verified as usize]),
+        row("committed to readable, each edge", &each[Milestone::Readable as usize]),
+        row("committed to acknowledged, each edge", &each[Milestone::Acknowledged as usize]),
+        row("committed to readable, last edge", &last[Milestone::Readable as usize]),
+        row("committed to acknowledged, last edge", &last[Milestone::Acknowledged as usize]),
+        row("sent to readable, last edge", &from_sent),
+    ])
+}

@@ -1,0 +1,187 @@
+//! Creates the records of a bench: an account, a store, secrets, and a consumer with a binding to each secret.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, ensure};
+use client::Client;
+use indicatif::ProgressBar;
+use launch::cluster::Cluster;
+use runtime::OsEntropy;
+use seams::Entropy;
+use types::Position;
+use wire::v1;
+
+const STORE: &str = "bench";
+const READER: &str = "bench";
+/// Create the records over this many connections.
+const CONNECTIONS: usize = 4;
+/// Make this many calls at the same time.
+const AT_ONCE: usize = 64;
+/// Create this many secrets with one call.
+pub(crate) const SECRETS_A_CALL: u32 = 200;
+/// All edges must hold the records within this time.
+const LIVE_WITHIN: Duration = Duration::from_secs(300);
+
+/// The records, and a client that can change them.
+#[derive(Clone)]
+pub(crate) struct Records {
+    operator: Client,
+    account: Arc<str>,
+    value_bytes: u32,
+    /// The secrets are bound to so many consumers, in turn.
+    consumers: u32,
+}
+
+impl Records {
+    /// Creates `secrets` secrets with values of `value_bytes` random bytes.
+    pub(crate) async fn make(cluster: &Cluster, secrets: u32, value_bytes: u32, bar: &ProgressBar) -> Result<Self> {
+        let account = cluster.prepared().account.to_string();
+        let records = Self::begin(cluster.operator(CONNECTIONS)?, account, secrets, value_bytes).await?;
+        for numbers in parts(secrets) {
+            bar.inc(u64::from(numbers.end - numbers.start));
+            records.create(&records.operator, numbers).await?;
+        }
+        Ok(records)
+    }
+
+    /// Creates an account with room for `secrets` secrets, and a store. The client's token needs the role Super Administrator.
+    pub(crate) async fn begin(operator: Client, account: String, secrets: u32, value_bytes: u32) -> Result<Self> {
+        let records = Self { operator: operator.timeout(LIVE_WITHIN), account: account.into(), value_bytes, consumers: 1 };
+        let operator = &records.operator;
+        let account = &records.account;
+        let request = v1::CreateAccountRequest { name: "bench".into(), id: account.to_string(), ..Default::default() };
+        operator.create_account(request).await.context("cannot create the account")?;
+        let quota = v1::SetQuotaRequest { account: account.to_string(), secrets_max: Some(u64::from(secrets)), ..Default::default() };
+        operator.set_quota(quota).await.context("cannot raise the quota")?;
+        let store = v1::CreateStoreRequest { account: account.to_string(), name: STORE.into(), ..Default::default() };
+        operator.create_store(store).await.context("cannot create the store")?;
+        Ok(records)
+    }
+
+    /// Creates secrets with one call. Returns the position of the change.
+    pub(crate) async fn create(&self, client: &Client, numbers: Range<u32>) -> Result<Position> {
+        let created = numbers.map(|number| v1::NewSecret {
+            name: name(number),
+            value: random_bytes(self.value_bytes as usize),
+            scopes: vec!["workers".into()],
+            comment: "made by cinnabar bench".into(),
+        });
+        let store = Some(v1::StoreRef { account: self.account.to_string(), store: STORE.into() });
+        let request = v1::CreateSecretsRequest { store, secrets: created.collect(), ..Default::default() };
+        let reply = client.create_secrets(request).await.context("cannot create the secrets")?;
+        reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the reply names no position")
+    }
+
+    /// Gives a new value to each of the first `secrets` secrets.
+    pub(crate) async fn rewrite(&self, secrets: u32, bar: &ProgressBar) -> Result<()> {
+        self.run_for_each(secrets, bar, |records, number| async move { records.set(number).await.map(drop) }).await
+    }
+
+    /// Binds the first `secrets` secrets to `consumers` consumers in turn, each under its own name. Returns the first consumer's token.
+    pub(crate) async fn bind(&mut self, secrets: u32, consumers: u32, bar: &ProgressBar) -> Result<zeroize::Zeroizing<String>> {
+        self.consumers = consumers;
+        self.run_for_each(consumers, &ProgressBar::hidden(), |records, number| async move {
+            let request = v1::CreateConsumerRequest { consumer: Some(records.reader(number)), ..Default::default() };
+            records.operator.create_consumer(request).await.map(drop).context("cannot create a consumer")
+        })
+        .await?;
+        self.run_for_each(secrets, bar, |records, number| async move {
+            let target = Some(v1::bind_request::Target::Secret(records.secret(number)));
+            let request = v1::BindRequest { consumer: Some(records.reader(number)), name: name(number), target, ..Default::default() };
+            records.operator.bind(request).await.map(drop).context("cannot bind")
+        })
+        .await?;
+        let request = v1::CreateConsumerTokenRequest { consumer: Some(self.reader(0)), ..Default::default() };
+        let token = self.operator.create_consumer_token(request).await.context("cannot create the consumer's token")?.token;
+        Ok(zeroize::Zeroizing::new(token))
+    }
+
+    /// Waits until every edge holds `position`.
+    pub(crate) async fn wait_live(&self, position: Position) -> Result<()> {
+        let live = self.operator.wait_live(position, LIVE_WITHIN).await.context("waiting for the edges failed")?;
+        ensure!(live.edges_live == live.edges_known, "only {} of {} edges hold the records", live.edges_live, live.edges_known);
+        Ok(())
+    }
+
+    /// Gives a secret a new value. Returns the position of the change.
+    pub(crate) async fn set(&self, number: u32) -> Result<Position> {
+        self.set_through(&self.operator, number).await
+    }
+
+    /// Gives a secret a new value as [`Records::set`] does, but through another client.
+    pub(crate) async fn set_through(&self, client: &Client, number: u32) -> Result<Position> {
+        let request =
+            v1::SetValueRequest { secret: Some(self.secret(number)), value: random_bytes(self.value_bytes as usize), ..Default::default() };
+        let reply = client.set_value(request).await.context("a write failed")?;
+        reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the reply names no position")
+    }
+
+    /// Returns the part of a request that asks for a secret by its binding.
+    pub(crate) fn wanted(&self, number: u32) -> v1::Wanted {
+        v1::Wanted { binding: name(number), ..Default::default() }
+    }
+
+    /// Returns the consumer that reads a secret.
+    pub(crate) fn reader(&self, number: u32) -> v1::ConsumerRef {
+        let name = format!("{READER}-{}", number % self.consumers);
+        v1::ConsumerRef { account: self.account.to_string(), kind: v1::ConsumerKind::Worker.into(), name }
+    }
+
+    /// Gives secrets new values at a steady rate, until this is dropped.
+    pub(crate) async fn change_steadily(&self, secrets: u32, a_second: u32) -> Result<()> {
+        let mut ticks = tokio::time::interval(Duration::from_secs(1) / a_second);
+        let mut running = tokio::task::JoinSet::new();
+        // A step of 7,919, which is a prime, reaches all secrets, and none twice in a row.
+        for number in (0..u64::MAX).map(|turn| (turn * 7919 % u64::from(secrets)) as u32) {
+            ticks.tick().await;
+            let records = self.clone();
+            running.spawn(async move { records.set(number).await });
+            while let Some(written) = running.try_join_next() {
+                written??;
+            }
+        }
+        Ok(())
+    }
+
+    fn secret(&self, number: u32) -> v1::SecretRef {
+        v1::SecretRef { account: self.account.to_string(), store: STORE.into(), secret: name(number) }
+    }
+
+    /// Runs `work` for each of the first `secrets` secrets, several at the same time.
+    async fn run_for_each<F>(&self, secrets: u32, bar: &ProgressBar, work: impl Fn(Self, u32) -> F) -> Result<()>
+    where
+        F: Future<Output = Result<()>> + Send + 'static,
+    {
+        let mut running = tokio::task::JoinSet::new();
+        for number in 0..secrets {
+            running.spawn(work(self.clone(), number));
+            if running.len() >= AT_ONCE
+                && let Some(done) = running.join_next().await
+            {
+                done??;
+                bar.inc(1);
+            }
+        }
+        while let Some(done) = running.join_next().await {
+            done??;
+            bar.inc(1);
+        }
+        Ok(())
+    }
+}
+
+/// Splits the numbers of the secrets into a range for each call that creates some.
+pub(crate) fn parts(secrets: u32) -> impl Iterator<Item = Range<u32>> {
+    (0..secrets).step_by(SECRETS_A_CALL as usize).map(move |first| first..secrets.min(first + SECRETS_A_CALL))
+}
+
+/// Returns the name of a secret, which is also the name of its binding.
+fn name(number: u32) -> String {
+    format!("SECRET_{number}")
+}
+
+pub(crate) fn random_bytes(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    OsEntropy.fill(&mut bytes);
+    bytes
+}

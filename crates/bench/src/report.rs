@@ -1,0 +1,287 @@
+//! The report of a bench. Each row summarises a histogram. The report is printed as a table or as JSON, with the set-up beside it.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use cli::{Failure, Output};
+use hdrhistogram::Histogram;
+use serde::Serialize;
+
+use crate::machine;
+
+/// Latencies are kept from 1 ns to one minute, with three digits.
+const HIGHEST_NS: u64 = 60_000_000_000;
+
+/// Latencies of one measurement.
+pub(crate) struct Latencies(Histogram<u64>);
+
+impl Latencies {
+    pub(crate) fn new() -> Result<Self, Failure> {
+        let histogram =
+            Histogram::new_with_bounds(1, HIGHEST_NS, 3).map_err(|error| Failure::failed(format!("cannot make a histogram: {error}")))?;
+        Ok(Self(histogram))
+    }
+
+    /// Adds a latency. One above a minute counts as a minute.
+    pub(crate) fn record(&mut self, took: Duration) {
+        self.0.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(HIGHEST_NS).max(1));
+    }
+
+    /// Adds the latencies of another measurement.
+    pub(crate) fn add(&mut self, other: &Self) {
+        // Both have the same bounds, so nothing can be out of range.
+        let _ = self.0.add(&other.0);
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.0.len()
+    }
+
+    /// Returns the latency, in microseconds, that this share of the operations did not exceed.
+    fn us_at(&self, quantile: f64) -> f64 {
+        self.0.value_at_quantile(quantile) as f64 / 1000.0
+    }
+}
+
+/// One line of a report.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct Measurement {
+    /// The name of the measurement.
+    pub(crate) what: String,
+    /// The number of operations at the same time.
+    pub(crate) concurrency: u32,
+    /// The number of all operations.
+    pub(crate) count: u64,
+    /// The number of operations in a second. It is absent if the bench itself set the pace.
+    pub(crate) per_second: Option<f64>,
+    pub(crate) p50_us: f64,
+    pub(crate) p99_us: f64,
+    pub(crate) p99_9_us: f64,
+    pub(crate) max_us: f64,
+    /// This row is a part of the nearest row above it that is not a part itself.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) part: bool,
+    /// Further figures, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) also: BTreeMap<&'static str, f64>,
+}
+
+impl Measurement {
+    /// Makes a row of these latencies, which took `elapsed` in all.
+    pub(crate) fn new(what: impl Into<String>, concurrency: u32, latencies: &Latencies, elapsed: Option<Duration>) -> Self {
+        Self {
+            what: what.into(),
+            concurrency,
+            count: latencies.count(),
+            per_second: elapsed.map(|elapsed| latencies.count() as f64 / elapsed.as_secs_f64()),
+            p50_us: latencies.us_at(0.50),
+            p99_us: latencies.us_at(0.99),
+            p99_9_us: latencies.us_at(0.999),
+            max_us: latencies.us_at(1.0),
+            part: false,
+            also: BTreeMap::new(),
+        }
+    }
+
+    /// Makes a row for calls that each did `each` operations. It counts the operations, but the times are those of a call.
+    pub(crate) fn from_calls(what: impl Into<String>, concurrency: u32, latencies: &Latencies, each: u64, elapsed: Duration) -> Self {
+        let row = Self::new(what, concurrency, latencies, Some(elapsed));
+        Self { count: row.count * each, per_second: row.per_second.map(|rate| rate * each as f64), ..row }
+    }
+
+    /// Makes a row without latencies. All its figures are in [`Measurement::also`].
+    pub(crate) fn state(what: impl Into<String>) -> Result<Self, Failure> {
+        Ok(Self::new(what, 1, &Latencies::new()?, None))
+    }
+
+    /// Marks this row as a part of the row above, and says how many operations there were at the same time.
+    #[must_use]
+    pub(crate) fn part_of(self, concurrency: u32) -> Self {
+        Self { part: true, concurrency, ..self }
+    }
+
+    #[must_use]
+    pub(crate) fn with_figure(mut self, name: &'static str, value: f64) -> Self {
+        self.also.insert(name, value);
+        self
+    }
+
+    /// Makes one row from the rounds of a measurement. Each figure is the median, but counts are summed. Returns `None` without rounds.
+    pub(crate) fn median(rounds: &[Self]) -> Option<Self> {
+        let first = rounds.first()?;
+        let median_of = |figure: &dyn Fn(&Self) -> f64| median(rounds.iter().map(figure).collect());
+        let also = |name: &'static str| (name, median_of(&|row| row.also.get(name).copied().unwrap_or_default()));
+        Some(Self {
+            what: first.what.clone(),
+            concurrency: first.concurrency,
+            count: rounds.iter().map(|row| row.count).sum(),
+            per_second: first.per_second.map(|_| median_of(&|row| row.per_second.unwrap_or_default())),
+            p50_us: median_of(&|row| row.p50_us),
+            p99_us: median_of(&|row| row.p99_us),
+            p99_9_us: median_of(&|row| row.p99_9_us),
+            max_us: median_of(&|row| row.max_us),
+            part: first.part,
+            also: first.also.keys().map(|name| also(name)).collect(),
+        })
+    }
+}
+
+/// Returns the median. For an even number of figures, this is the mean of the two in the middle.
+fn median(mut figures: Vec<f64>) -> f64 {
+    figures.sort_by(f64::total_cmp);
+    let at = figures.len() / 2;
+    match (figures.get(at.wrapping_sub(1)), figures.get(at)) {
+        (Some(below), Some(above)) if figures.len().is_multiple_of(2) => f64::midpoint(*below, *above),
+        (_, Some(above)) => *above,
+        _ => 0.0,
+    }
+}
+
+/// A fact about the set-up.
+#[derive(Debug, Serialize)]
+pub(crate) struct Fact {
+    pub(crate) name: String,
+    pub(crate) fact: String,
+}
+
+/// The report of a whole bench.
+#[derive(Debug, Serialize)]
+pub(crate) struct Report {
+    /// The facts about the machine and the bench.
+    pub(crate) setup: Vec<Fact>,
+    pub(crate) rows: Vec<Measurement>,
+}
+
+impl Report {
+    /// Starts a report with the facts that are true of every bench: the machine and the build.
+    pub(crate) fn new(setup: impl IntoIterator<Item = (&'static str, String)>) -> Self {
+        let cores = std::thread::available_parallelism().map_or(0, usize::from);
+        let build = if cfg!(debug_assertions) { "debug: do not quote these figures" } else { "release" };
+        let machine = [
+            ("machine", format!("{cores} cores ({}), shared by callers and servers", machine::processor())),
+            ("build", format!("cinnabar {}, {build}", env!("CARGO_PKG_VERSION"))),
+        ];
+        let mut report = Self { setup: Vec::new(), rows: Vec::new() };
+        machine.into_iter().chain(setup).for_each(|(name, fact)| report.fact(name, fact));
+        report
+    }
+
+    /// Adds a fact about the set-up.
+    pub(crate) fn fact(&mut self, name: impl Into<String>, fact: impl Into<String>) {
+        self.setup.push(Fact { name: name.into(), fact: fact.into() });
+    }
+
+    /// Adds the rows of a measurement. Rows from different rounds become one if they have the same name and the same concurrency. They keep
+    /// the order of the rounds. A row may be missing in a round in which nothing of its kind happened.
+    pub(crate) fn rounds(&mut self, rounds: &[Vec<Measurement>]) {
+        let mut measured: Vec<Vec<Measurement>> = Vec::new();
+        for round in rounds {
+            let mut at = 0;
+            for row in round {
+                let same =
+                    |others: &Vec<Measurement>| others.iter().any(|other| (&other.what, other.concurrency) == (&row.what, row.concurrency));
+                match measured.iter().position(same) {
+                    Some(place) => {
+                        measured[place].push(row.clone());
+                        at = place + 1;
+                    }
+                    None => {
+                        measured.insert(at, vec![row.clone()]);
+                        at += 1;
+                    }
+                }
+            }
+        }
+        self.rows.extend(measured.iter().filter_map(|rows| Measurement::median(rows)));
+    }
+
+    pub(crate) fn print(&self, output: Output) -> Result<(), Failure> {
+        if output.is_json() {
+            return output.json(self);
+        }
+        let width = self.setup.iter().map(|Fact { name, .. }| name.len()).max().unwrap_or(0);
+        for Fact { name, fact } in &self.setup {
+            output.line(&format!("{name:width$}  {fact}"))?;
+        }
+        output.line("")?;
+        let headers = ["what", "at once", "count", "per second", "p50", "p99", "p99.9", "max", ""];
+        output.rows(&headers, &self.rows, |row| {
+            let rate = row.per_second.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}"));
+            let times = [row.p50_us, row.p99_us, row.p99_9_us, row.max_us];
+            let times = times.map(|us| if row.count == 0 { "-".to_owned() } else { human_us(us) });
+            let also = row
+                .also
+                .iter()
+                .map(|(name, value)| format!("{name} {value:.*}", if *value < 1.0 { 3 } else { 1 }))
+                .collect::<Vec<_>>()
+                .join("  ");
+            let what = if row.part { format!("  {}", row.what) } else { row.what.clone() };
+            let facts = [what, row.concurrency.to_string(), row.count.to_string(), rate];
+            facts.into_iter().chain(times).chain([also]).collect()
+        })
+    }
+}
+
+/// Microseconds with a unit that keeps three digits readable.
+pub fn human_us(us: f64) -> String {
+    match us {
+        us if us < 1.0 => format!("{:.0} ns", us * 1000.0),
+        us if us < 1000.0 => format!("{us:.1} us"),
+        us if us < 1_000_000.0 => format!("{:.2} ms", us / 1000.0),
+        us => format!("{:.2} s", us / 1_000_000.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn human_times_keep_their_unit() {
+        assert_eq!([0.5, 12.34, 1234.5, 2_500_000.0].map(human_us), ["500 ns", "12.3 us", "1.23 ms", "2.50 s"]);
+    }
+
+    #[test]
+    fn latencies_row_has_the_quantiles_of_what_was_recorded() {
+        let mut latencies = Latencies::new().unwrap();
+        for us in 1..=1000 {
+            latencies.record(Duration::from_micros(us));
+        }
+        let row = Measurement::new("x", 1, &latencies, Some(Duration::from_secs(2)));
+        assert_eq!(row.per_second, Some(500.0));
+        assert!((row.p50_us - 500.0).abs() < 2.0 && (row.p99_us - 990.0).abs() < 2.0, "{row:?}");
+    }
+
+    #[test]
+    fn row_of_several_rounds_has_the_median_of_each_figure() {
+        let round = |us: u64, also: f64| {
+            let mut latencies = Latencies::new().unwrap();
+            latencies.record(Duration::from_micros(us));
+            Measurement::new("x", 1, &latencies, Some(Duration::from_micros(us))).with_figure("entries/fsync", also)
+        };
+        let row = Measurement::median(&[round(100, 3.0), round(900, 1.0), round(200, 2.0)]).unwrap();
+        assert_eq!((row.count, row.also["entries/fsync"]), (3, 2.0));
+        assert!((row.p50_us - 200.0).abs() < 1.0 && (row.max_us - 200.0).abs() < 1.0, "{row:?}");
+        assert_eq!(row.per_second, Some(5000.0));
+        assert_eq!([vec![], vec![4.0], vec![1.0, 2.0]].map(median), [0.0, 4.0, 1.5]);
+        assert!(Measurement::median(&[]).is_none());
+    }
+
+    #[test]
+    fn report_joins_rows_of_rounds_by_what_they_are_also_when_one_is_missing() {
+        let mut latencies = Latencies::new().unwrap();
+        latencies.record(Duration::from_micros(10));
+        let row = |what: &str, concurrency| Measurement::new(what, concurrency, &latencies, None);
+        let mut report = Report { setup: Vec::new(), rows: Vec::new() };
+        report.rounds(&[vec![row("a", 1), row("a", 2)], vec![row("a", 1), row("b", 1), row("a", 2)]]);
+        let rows: Vec<_> = report.rows.iter().map(|row| (row.what.as_str(), row.concurrency, row.count)).collect();
+        assert_eq!(rows, [("a", 1, 2), ("b", 1, 1), ("a", 2, 2)]);
+    }
+
+    #[test]
+    fn row_of_calls_counts_what_each_call_did() {
+        let mut latencies = Latencies::new().unwrap();
+        (0..10).for_each(|_| latencies.record(Duration::from_millis(1)));
+        let row = Measurement::from_calls("x", 1, &latencies, 64, Duration::from_secs(1));
+        assert_eq!((row.count, row.per_second), (640, Some(640.0)));
+    }
+}

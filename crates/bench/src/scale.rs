@@ -1,0 +1,187 @@
+//! Runs `cinnabar bench scale`, which measures what many secrets cost a control node and an edge: the time to fill, start and bootstrap
+//! them, their memory and their disk.
+//!
+//! Every node is a process of its own. With more than one voter, the bench measures and restarts a control node that does not lead. A
+//! single voter must elect itself first, and that time counts. An edge with an empty disk still has its keys and its certificate.
+
+use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result};
+use cli::BenchScale;
+use runtime::OsEntropy;
+use seams::{Clock, Entropy};
+use types::{AccountId, Position};
+
+use crate::{
+    fleet::Fleet,
+    ground::Ground,
+    node::disk_bytes,
+    records::{self, Records, SECRETS_A_CALL},
+    report::{Latencies, Measurement, Report},
+};
+
+/// Make this many calls at the same time while filling.
+const FILLERS: u32 = 4;
+const EDGE: &str = "edge-1";
+const MIB: f64 = (1 << 20) as f64;
+/// This metric counts the bytes of snapshots that a control node has sent.
+const SENT: &str = "feed_snapshot_sent_bytes_total";
+
+pub(crate) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Report> {
+    let &BenchScale { secrets, value_bytes, voters, .. } = arguments;
+    let mut report = ground.report([
+        ("nodes", format!("{voters} voters and 1 edge, each a process with its own data folder; all on this machine and its one disk")),
+        ("secrets", format!("{secrets} in one account and store, one value of {value_bytes} random bytes each, not bound")),
+        (
+            "start",
+            "from the start of the process to its first yes at /readyz, asked every 5 ms; its files are in the system's cache".to_owned(),
+        ),
+        ("memory", "resident, and its peak; the peak includes memory that a node has freed again".to_owned()),
+        (
+            "disk",
+            "allocated space: logs with their preallocation, snapshots, an edge's table; it means little for 10,000 secrets or fewer"
+                .to_owned(),
+        ),
+    ])?;
+    let mut fleet = Fleet::start(ground, voters).await?;
+    fleet.grow_edges(ground, 1).await?;
+    let control = find_follower(&fleet).await?;
+    let empty = [&control, EDGE].map(|name| Footprint::measure(&fleet, name));
+
+    let (row, records, last) = fill(ground, &fleet, arguments).await?;
+    let began = ground.clock.monotonic();
+    records.wait_live(last).await?;
+    let behind = ground.clock.monotonic() - began;
+    report.rows.push(row.with_figure("s until the edge has it", behind.as_secs_f64()));
+    for ((what, name), empty) in [("control node, filled", control.as_str()), ("edge, filled", EDGE)].into_iter().zip(empty) {
+        report.rows.push(Footprint::measure(&fleet, name)?.add_to(Measurement::state(what)?, secrets, Some(&empty?)));
+    }
+
+    let bar = ground.bar("starting", u64::from(ground.rounds) * 3);
+    let mut measured = Vec::new();
+    for _ in 0..ground.rounds {
+        let mut rows = Vec::new();
+        let restarted = find_follower(&fleet).await?;
+        for (what, name) in [("control node: start to ready", restarted.as_str()), ("edge: start to ready", EDGE)] {
+            fleet.stop_node(name).await?;
+            rows.push(measure_start(&mut fleet, what, name, secrets).await?);
+            bar.inc(1);
+        }
+        fleet.stop_node(EDGE).await?;
+        fleet.wipe_data(EDGE)?;
+        // A control node keeps recent changes in memory for edges that lag, and those could be all changes. After a restart it has none,
+        // and must send a snapshot.
+        for name in fleet.leader_first().await?.into_iter().filter(|name| *name != restarted) {
+            fleet.stop_node(&name).await?;
+            fleet.start_node(&name).await?;
+        }
+        let sent = count_snapshot_bytes(&fleet).await?;
+        let row = measure_start(&mut fleet, "edge with an empty disk: start to ready", EDGE, secrets).await?;
+        rows.push(row.with_figure("MiB received", (count_snapshot_bytes(&fleet).await? - sent) / MIB));
+        bar.inc(1);
+        measured.push(rows);
+    }
+    bar.finish_and_clear();
+    report.rounds(&measured);
+    for (what, name) in [("control node's disk", control.as_str()), ("edge's disk", EDGE)] {
+        report.fact(what, describe_folders(&fleet.data(name))?);
+    }
+    Ok(report)
+}
+
+/// Returns a voter that does not lead, unless there is only one.
+async fn find_follower(fleet: &Fleet) -> Result<String> {
+    fleet.leader_first().await?.pop().context("there is no voter")
+}
+
+/// Creates the secrets. Returns the figures, the records, and the position of the last change.
+async fn fill(ground: &Ground, fleet: &Fleet, arguments: &BenchScale) -> Result<(Measurement, Records, Position)> {
+    let names = fleet.leader_first().await?;
+    let client = ground.callers().client(|| fleet.client(&names, FILLERS as usize))?;
+    let account = AccountId::from_bytes(OsEntropy.id()).to_string();
+    let records = Records::begin(client.clone(), account, arguments.secrets, arguments.value_bytes).await?;
+    let parts: Arc<Vec<_>> = Arc::new(records::parts(arguments.secrets).collect());
+    let bar = ground.bar("filling", u64::from(arguments.secrets));
+    let (clock, began) = (ground.clock, ground.clock.monotonic());
+    let filled = ground.callers().run(FILLERS, |number| {
+        let (records, client, parts, bar) = (records.clone(), client.clone(), parts.clone(), bar.clone());
+        async move {
+            let (mut latencies, mut last) = (Latencies::new()?, None);
+            for numbers in parts.iter().skip(number as usize).step_by(FILLERS as usize) {
+                let began = clock.monotonic();
+                last = Some(records.create(&client, numbers.clone()).await?);
+                latencies.record(clock.monotonic() - began);
+                bar.inc(u64::from(numbers.end - numbers.start));
+            }
+            Ok((latencies, last))
+        }
+    });
+    let filled = filled.await?;
+    let took = clock.monotonic() - began;
+    bar.finish_and_clear();
+    let mut latencies = Latencies::new()?;
+    filled.iter().for_each(|(one, _)| latencies.add(one));
+    let last = filled.into_iter().filter_map(|(_, last)| last).max_by_key(|position| position.revision);
+    let row = Measurement::new(format!("fill, {SECRETS_A_CALL} secrets a call"), FILLERS, &latencies, None);
+    let rate = f64::from(arguments.secrets) / took.as_secs_f64();
+    let row = Measurement { count: u64::from(arguments.secrets), per_second: Some(rate), ..row };
+    Ok((row.with_figure("s", took.as_secs_f64()), records, last.context("nothing was filled")?))
+}
+
+/// Starts a stopped node, and measures it when it is ready.
+async fn measure_start(fleet: &mut Fleet, what: &str, name: &str, secrets: u32) -> Result<Measurement> {
+    let took: Duration = fleet.start_node(name).await?;
+    let mut latencies = Latencies::new()?;
+    latencies.record(took);
+    Ok(Footprint::measure(fleet, name)?.add_to(Measurement::new(what, 1, &latencies, None), secrets, None))
+}
+
+async fn count_snapshot_bytes(fleet: &Fleet) -> Result<f64> {
+    let mut sum = 0.0;
+    for name in fleet.leader_first().await? {
+        sum += fleet.process(&name)?.metrics().await?.value(SENT);
+    }
+    Ok(sum)
+}
+
+/// The memory and the disk that a node uses, in bytes.
+struct Footprint {
+    resident: u64,
+    peak: u64,
+    disk: u64,
+}
+
+impl Footprint {
+    fn measure(fleet: &Fleet, name: &str) -> Result<Self> {
+        let (resident, peak) = fleet.process(name)?.memory();
+        Ok(Self { resident, peak, disk: disk_bytes(&fleet.data(name)) })
+    }
+
+    /// Adds these figures to a row. If those of an empty node are given, it also adds the difference for each secret.
+    fn add_to(&self, row: Measurement, secrets: u32, empty: Option<&Self>) -> Measurement {
+        let row = row
+            .with_figure("MiB resident", self.resident as f64 / MIB)
+            .with_figure("MiB at most", self.peak as f64 / MIB)
+            .with_figure("MiB on disk", self.disk as f64 / MIB);
+        let each = |now: u64, before: u64| now.saturating_sub(before) as f64 / f64::from(secrets.max(1));
+        match empty {
+            None => row,
+            Some(empty) => row
+                .with_figure("B resident/secret", each(self.resident, empty.resident))
+                .with_figure("B on disk/secret", each(self.disk, empty.disk)),
+        }
+    }
+}
+
+/// Describes how much each folder of a node's data takes.
+fn describe_folders(data: &Path) -> Result<String> {
+    let mut sizes = BTreeMap::new();
+    for entry in fs::read_dir(data)? {
+        let entry = entry?;
+        if entry.path().is_dir() {
+            sizes.insert(entry.file_name().to_string_lossy().into_owned(), disk_bytes(&entry.path()) as f64 / MIB);
+        }
+    }
+    let sizes = sizes.into_iter().filter(|(_, mib)| *mib >= 0.1).map(|(name, mib)| format!("{name} {mib:.1} MiB"));
+    Ok(sizes.collect::<Vec<_>>().join(", "))
+}

@@ -1,0 +1,128 @@
+//! Runs `cinnabar bench write`, which measures writes to one control node. Each write is durable before it is answered.
+//!
+//! The whole path has gRPC over TLS, sealing, one voter with fdatasync, and the reply with the secret's new metadata. The bare path
+//! proposes the same kind of command to a voter of its own, without transport, checks of the request, and sealing.
+
+use std::sync::Arc;
+
+use anyhow::Result;
+use cli::BenchWrite;
+use client::Client;
+use launch::cluster::Watchers;
+use runtime::RealClock;
+use seams::Clock;
+
+use crate::{
+    bare::BareVoter,
+    disk::{self, FilePurpose},
+    ground::{Ground, Span, Tally},
+    records::Records,
+    report::{Measurement, Report},
+};
+
+pub(crate) async fn run(ground: &Ground, arguments: &BenchWrite) -> Result<Report> {
+    let most = arguments.writers.iter().copied().max().unwrap_or(1);
+    let counts = arguments.edges.iter().map(u16::to_string).collect::<Vec<_>>().join(", then ");
+    let mut report = ground.report([
+        ("nodes", format!("1 voter, {counts} edges, all in this process; for the bare path a voter of its own")),
+        (
+            "writers",
+            "on threads of their own in this process, over gRPC with TLS 1.3, by token; each writes its own secret, one write at a time"
+                .to_owned(),
+        ),
+        ("values", format!("{} random bytes", arguments.value_bytes)),
+        ("connections", format!("{}, or as many as there are writers", arguments.connections)),
+        ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
+    ])?;
+    for &edges in &arguments.edges {
+        let cluster = ground.cluster(edges, Watchers::default()).await?;
+        let bar = ground.bar("making records", u64::from(most));
+        let records = Records::make(&cluster, most, arguments.value_bytes, &bar).await?;
+        bar.finish_and_clear();
+
+        let what = with_edges("write over TLS", edges);
+        let measure = async |writers: u32| {
+            let client = ground.callers().client(|| cluster.operator(writers.min(arguments.connections) as usize))?;
+            let writer = |number, span| write_over_tls(client.clone(), records.clone(), number, ground.clock, span);
+            measure_span(ground, &what, arguments, writers, writer).await
+        };
+        report.rounds(&run_rounds(ground, arguments, "writing", measure).await?);
+        ground.end(cluster).await?;
+    }
+
+    let bare = BareVoter::start(ground, most, arguments.value_bytes).await?;
+    let writer = |number, span| write_bare(bare.clone(), number, ground.clock, span);
+    let measure = async |writers| measure_span(ground, "bare: propose, apply", arguments, writers, writer).await;
+    report.rounds(&run_rounds(ground, arguments, "writing to the log alone", measure).await?);
+    bare.stop().await;
+    Ok(report)
+}
+
+/// Calls `measure` with each number of writers in each round. Returns the rows of each round.
+pub(crate) async fn run_rounds(
+    ground: &Ground,
+    arguments: &BenchWrite,
+    title: &str,
+    measure: impl AsyncFn(u32) -> Result<Vec<Measurement>>,
+) -> Result<Vec<Vec<Measurement>>> {
+    let bar = ground.bar(title, u64::from(ground.rounds) * arguments.writers.len() as u64);
+    let mut rounds = vec![Vec::new(); ground.rounds as usize];
+    for rows in &mut rounds {
+        for &writers in &arguments.writers {
+            rows.extend(measure(writers).await?);
+            bar.inc(1);
+        }
+    }
+    bar.finish_and_clear();
+    Ok(rounds)
+}
+
+/// Runs all writers for one span, and counts the fdatasyncs meanwhile.
+async fn measure_span<F>(
+    ground: &Ground,
+    what: &str,
+    arguments: &BenchWrite,
+    writers: u32,
+    writer: impl Fn(u32, Span) -> F,
+) -> Result<Vec<Measurement>>
+where
+    F: Future<Output = Result<Tally>> + Send + 'static,
+{
+    let started = ground.clock.monotonic();
+    let span = Span::starting(started, arguments.duration);
+    ground.disk.take()?;
+    let all = ground.callers().tally(writers, |number| writer(number, span)).await?;
+    let syncs = ground.disk.take()?;
+    let elapsed = ground.clock.monotonic() - started;
+    let groups = syncs.iter().find(|(what, _)| *what == FilePurpose::RaftLog).map_or(0, |(_, latencies)| latencies.count());
+    let row = Measurement::new(what, writers, &all.latencies, Some(span.length()));
+    let row = row.with_figure("entries/fsync", all.all as f64 / groups.max(1) as f64).with_figure("cpu us", all.processor_us);
+    let mut rows = vec![row];
+    rows.extend(disk::rows(&syncs, elapsed).into_iter().map(|row| row.part_of(writers)));
+    Ok(rows)
+}
+
+/// Adds the number of edges to the name of a measurement, if there are any.
+pub(crate) fn with_edges(what: &str, edges: u16) -> String {
+    if edges == 0 { what.to_owned() } else { format!("{what}, {edges} edges") }
+}
+
+pub(crate) async fn write_over_tls(client: Client, records: Records, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
+    repeat_writes(clock, span, || async { records.set_through(&client, number).await.map(drop) }).await
+}
+
+async fn write_bare(bare: Arc<BareVoter>, number: u32, clock: RealClock, span: Span) -> Result<Tally> {
+    repeat_writes(clock, span, || bare.set(number)).await
+}
+
+/// Writes until the span is over.
+async fn repeat_writes<F: Future<Output = Result<()>>>(clock: RealClock, span: Span, write: impl Fn() -> F) -> Result<Tally> {
+    let mut tally = Tally::new(span, clock)?;
+    loop {
+        let began = clock.monotonic();
+        write().await?;
+        if !tally.ended(began) {
+            return Ok(tally);
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Runs a control node and edges in this process, from the files that `prepare` makes.
+
+use std::{path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result};
+use client::{Client, Config, Tls, Token};
+use control::{Control, ControlOptions};
+use edge::{Edge, EdgeOptions};
+use enrol::Layout;
+use runtime::{
+    RealClock,
+    config::{self, EdgeConfig},
+    telemetry::Metrics,
+};
+use seal::JoinToken;
+use seams::{Clock, Disk};
+use wire::v1;
+use zeroize::Zeroizing;
+
+use crate::{joining, prepare::Prepared};
+
+/// A node gets this much time to finish its work when it is stopped.
+const DRAIN: Duration = Duration::from_secs(10);
+/// The control node must answer this soon after its start. It is asked again after each pause.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Hooks with which a bench measures a cluster from within. By default there are none.
+#[derive(Clone, Default)]
+pub struct Watchers {
+    /// Used in place of the machine's disk.
+    pub disk: Option<Arc<dyn Disk>>,
+    pub control: Option<Arc<dyn control::ControlObserver>>,
+    /// The observers of the edges, by number.
+    pub edges: Vec<Arc<dyn edge::EdgeObserver>>,
+}
+
+pub struct Cluster {
+    prepared: Prepared,
+    metrics: Metrics,
+    watchers: Watchers,
+    pub control: Control,
+    /// An edge that is down is `None`.
+    pub edges: Vec<Option<Edge>>,
+}
+
+impl Cluster {
+    /// Starts the control node, then the edges.
+    pub async fn start(prepared: Prepared, metrics: Metrics) -> Result<Self> {
+        Self::start_watched(prepared, metrics, Watchers::default(), |_| ()).await
+    }
+
+    /// Starts a cluster like [`Cluster::start`], with watchers. It calls `started` with the number of running edges after each start.
+    pub async fn start_watched(prepared: Prepared, metrics: Metrics, watchers: Watchers, started: impl Fn(usize)) -> Result<Self> {
+        let mut options = ControlOptions::new(config::load(&prepared.control)?, metrics.clone());
+        options.disk = watchers.disk.clone().unwrap_or(options.disk);
+        options.observer.clone_from(&watchers.control);
+        // The future that starts a node is large and would be part of many others, so it is boxed.
+        let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
+        let mut cluster = Self { prepared, metrics, watchers, control, edges: Vec::new() };
+        cluster.wait_for_control().await?;
+        for number in 0..cluster.prepared.edges.len() {
+            cluster.edges.push(None);
+            cluster.start_edge(number).await?;
+            started(number + 1);
+        }
+        Ok(cluster)
+    }
+
+    /// Waits until clients can connect. After a long sleep, the control node first has to renew its certificate.
+    async fn wait_for_control(&self) -> Result<()> {
+        let (clock, operator) = (RealClock::new(), self.operator(1)?);
+        let deadline = clock.monotonic() + ANSWERS_WITHIN;
+        loop {
+            match operator.who_am_i(v1::WhoAmIRequest::default()).await {
+                Err(error) if error.kind().retryable() && clock.monotonic() < deadline => clock.sleep(PAUSE).await,
+                answer => return answer.map(drop).context("the control node does not answer"),
+            }
+        }
+    }
+
+    /// Makes a join token as an operator would, and lets the edge join with it. The token stays in a file, because the control node
+    /// recognises an interrupted join only by its token.
+    async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
+        let file = config.keys.signers.with_extension("join.token");
+        if let Ok(earlier) = enrol::read_token(&file)
+            && joining::edge_with_token(config, &earlier).await.is_ok()
+        {
+            return Ok(());
+        }
+        let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
+        let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
+        runtime::write_secret_file(&file, token.as_bytes())?;
+        Ok(joining::edge_with_token(config, &JoinToken::parse(&token)?).await?)
+    }
+
+    /// The files that the cluster was started from.
+    pub fn prepared(&self) -> &Prepared {
+        &self.prepared
+    }
+
+    /// Starts an edge that is down. A new edge joins first.
+    pub async fn start_edge(&mut self, number: usize) -> Result<()> {
+        let config = self.edge_config(number)?;
+        if !Layout::edge(&config).is_enrolled() {
+            self.join_edge(&config).await.with_context(|| format!("{} could not join", config.node.name))?;
+        }
+        let mut options = EdgeOptions::new(config, self.metrics.clone());
+        options.disk = self.watchers.disk.clone().unwrap_or(options.disk);
+        options.observer = self.watchers.edges.get(number).cloned();
+        let edge = Edge::start(options).await.with_context(|| format!("edge-{} did not start", number + 1))?;
+        self.edges[number] = Some(edge);
+        Ok(())
+    }
+
+    /// Stops an edge and leaves its disk as it is. Returns false if it was down already.
+    pub async fn stop_edge(&mut self, number: usize) -> bool {
+        match self.edges[number].take() {
+            Some(edge) => {
+                let _ = edge.shutdown(DRAIN).await;
+                true
+            }
+            None => false,
+        }
+    }
+
+    fn edge_config(&self, number: usize) -> Result<EdgeConfig> {
+        let path = self.prepared.edges.get(number).context("no such edge")?;
+        config::load(path).with_context(|| format!("cannot load {}", path.display()))
+    }
+
+    /// The names of the edges and their sockets.
+    pub fn sockets(&self) -> Result<Vec<(String, std::path::PathBuf)>> {
+        (0..self.prepared.edges.len())
+            .map(|number| self.edge_config(number).map(|config| (config.node.name.to_string(), config.listen.unix.path)))
+            .collect()
+    }
+
+    pub fn operator_token(&self) -> Result<Zeroizing<String>> {
+        let bytes = Zeroizing::new(runtime::read_secret_file(&self.prepared.operator_token)?);
+        Ok(Zeroizing::new(std::str::from_utf8(&bytes).context("the operator's token file is damaged")?.trim().to_owned()))
+    }
+
+    /// The CA certificate as PEM text.
+    pub fn ca_pem(&self) -> Result<String> {
+        let pem = runtime::read_checked_file(&self.prepared.ca).with_context(|| format!("cannot read {}", self.prepared.ca.display()))?;
+        Ok(String::from_utf8(pem)?)
+    }
+
+    /// A client for the control node with the first operator's token.
+    pub fn operator(&self, connections: usize) -> Result<Client> {
+        let tls = Tls { ca_pem: self.ca_pem()?, ..Tls::default() };
+        let config =
+            Config::tls([self.control.address().to_string()], tls).token(Token::new(self.operator_token()?)?).connections(connections);
+        Ok(Client::new(config)?)
+    }
+
+    /// Stops the edges, and then the control node.
+    pub async fn stop(mut self) {
+        for number in 0..self.edges.len() {
+            self.stop_edge(number).await;
+        }
+        self.control.shutdown(DRAIN).await;
+    }
+}
+
+/// A client for an edge's socket. The edge knows the caller by its uid.
+pub fn consumer(socket: &Path, connections: usize) -> Result<Client> {
+    Ok(Client::new(Config::unix(socket).connections(connections))?)
+}

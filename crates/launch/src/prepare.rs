@@ -1,0 +1,286 @@
+//! The folder of a development cluster, with its keys, certificates and configuration files. They are made once and kept.
+//!
+//! `dev` runs the cluster from the same files that `cinnabar control --config` and `cinnabar edge --config` read. So a cluster that was
+//! tried in one process can be split into several. It is founded like any other cluster, and its nodes renew their own certificates.
+
+use std::{
+    cell::RefCell,
+    fmt::Display,
+    io::ErrorKind,
+    net::{Ipv4Addr, SocketAddr, TcpListener},
+    path::{Path, PathBuf},
+    str::FromStr,
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Layout, Leaf, NodeKey, Validity, certificates_pem};
+use offline::identity::{FIRST_NODE, found_cluster};
+use runtime::{
+    OsEntropy, RealClock, RealDisk,
+    config::{
+        self, Checks, ConsumerPattern, ControlConfig, EdgeConfig, FileMode, LogConfig, LogFormat, PeerRule, Registered, RegisteredRole,
+        TlsFiles,
+    },
+    tls::{PeerIdentity, first_certificate},
+    write_checked_file, write_secret_file,
+};
+use seams::{Clock, Disk, Entropy};
+use types::{AccountId, ClusterId, NodeId, ParseIdError};
+
+/// Distance between the usual ports of an edge and those of the next one.
+const PORTS_PER_EDGE: u16 = 10;
+/// The numbers of registered edges begin here. An edge that joins gets its number from the control node.
+pub const FIRST_EDGE: u64 = 101;
+/// With certificates of this lifetime, a cluster that was stopped for weeks starts without having to renew them first.
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
+const CA: &str = "tls/ca.pem";
+/// DEVELOPMENT: the CA's key stays in a file, so that certificates can be made while no control node runs.
+const CA_KEY: &str = "tls/ca.key";
+const OPERATOR_TOKEN: &str = "keys/operator.token";
+
+/// The files of a prepared cluster.
+pub struct Prepared {
+    /// The account that the development context uses.
+    pub account: AccountId,
+    pub control: PathBuf,
+    pub edges: Vec<PathBuf>,
+    pub ca: PathBuf,
+    /// The first operator's token is in this file once the cluster was founded.
+    pub operator_token: PathBuf,
+}
+
+/// The choice of ports for a new cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Ports {
+    /// Takes the usual ports if they are free, or else others. They are kept.
+    Usual,
+    /// Lets the system choose at each start. This is for clusters that come and go beside others. Only the gRPC port of the control node is
+    /// chosen here, because edges have to know it.
+    EachStart,
+}
+
+/// The way in which new edges get into the cluster.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    /// They join with a token once the control node runs.
+    JoinToken,
+    /// They get their certificates now, and the control node's configuration names them under `[[register]]`. This is for `--prepare`,
+    /// which starts no node, and for benches, which start edges faster than one address may join.
+    Registered,
+}
+
+/// Creates everything that is missing in `folder`. All paths are written anew, because the folder may have moved.
+pub fn prepare(folder: &Path, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
+    RealDisk.create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    // Configuration files contain absolute paths, because a server may be started from any folder.
+    let path = folder.canonicalize().with_context(|| format!("cannot find {}", folder.display()))?;
+    let cluster = read_or_make_id(&path.join("cluster"), || ClusterId::from_bytes(OsEntropy.id()))?;
+    let account = read_or_make_id(&path.join("account"), || AccountId::from_bytes(OsEntropy.id()))?;
+    let folder = Folder { path: &path, cluster, account, chooser: PortChooser { ports, held: RefCell::default() } };
+
+    let control_file = path.join("control.toml");
+    let mut control = folder.configure_control(&control_file)?;
+    folder.found_once(&control)?;
+    folder.prolong_old_authority()?;
+    control.register.clear();
+    let edges = (0..edges).map(|number| folder.prepare_edge(&mut control, number, admission)).collect::<Result<_>>()?;
+    write_config(&control_file, &control)?;
+    Ok(Prepared { account, control: control_file, edges, ca: path.join(CA), operator_token: path.join(OPERATOR_TOKEN) })
+}
+
+struct Folder<'a> {
+    path: &'a Path,
+    cluster: ClusterId,
+    account: AccountId,
+    chooser: PortChooser,
+}
+
+impl Folder<'_> {
+    fn configure_control(&self, file: &Path) -> Result<ControlConfig> {
+        let mut control = ControlConfig { log: quiet_log(), ..ControlConfig::default() };
+        if file.exists() {
+            control = config::load(file)?;
+        } else {
+            // A developer's machine has only one user, so there is nobody to be fair to. The bench also needs it without limits, to measure
+            // how much a node can take.
+            control.rates.writes_per_second = 0;
+            control.certificates.lifetime = CERTIFICATE_LIFETIME;
+            control.listen.grpc = self.chooser.choose_fixed_port(control.listen.grpc)?;
+            control.listen.health = self.chooser.choose_private_port(control.listen.health)?;
+        }
+        control.node.id = Some(FIRST_NODE);
+        control.node.cluster = Some(self.cluster);
+        control.node.data_dir = self.path.join("control-1");
+        control.tls = self.tls_files(&format!("node-{FIRST_NODE}"), CA);
+        control.keys.root = self.path.join("keys/root.key");
+        control.keys.signing = self.path.join("keys/signing.key");
+        control.keys.node = self.path.join("keys/control-1.node.key");
+        Ok(control)
+    }
+
+    /// Founds the cluster, and keeps in files what `cluster init` gives to the operator. The token is written last. So if there is neither
+    /// a token nor a log, this was interrupted and starts over.
+    fn found_once(&self, control: &ControlConfig) -> Result<()> {
+        if self.path.join(OPERATOR_TOKEN).exists() || control.node.data_dir.join("raft").exists() {
+            return Ok(());
+        }
+        let new = found_cluster(control)?;
+        let write_line = |name: &str, text: &str| write_secret_file(&self.path.join(name), format!("{}\n", text.trim_end()).as_bytes());
+        write_line(CA_KEY, &pem::encode(&pem::Pem::new("PRIVATE KEY", new.founding.authority_key.as_slice())))?;
+        write_line("keys/signers", &new.signers.to_string())?;
+        write_line("keys/recovery.key", new.recovery.text().expose())?;
+        new.founding.write(&control.node.data_dir)?;
+        Ok(write_line(OPERATOR_TOKEN, new.operator.text().expose())?)
+    }
+
+    /// Older versions made the CA's certificate for 90 days, after which curl and Node refuse it. This signs it again with the same key.
+    /// Only those versions wrote the file without a checksum in its first line.
+    fn prolong_old_authority(&self) -> Result<()> {
+        let file = self.path.join(CA);
+        if std::fs::read(&file).is_ok_and(|text| text.starts_with(b"-----BEGIN")) {
+            let issuer = self.open_authority()?;
+            let prolonged = issuer.cross_sign(&issuer, Validity::lease(RealClock::new().wall(), AUTHORITY_LIFETIME))?;
+            write_checked_file(&file, certificates_pem([prolonged.as_slice()]).as_bytes())?;
+        }
+        Ok(())
+    }
+
+    fn open_authority(&self) -> Result<Issuer> {
+        let file = self.path.join(CA_KEY);
+        let open = || -> Result<Issuer> {
+            let key = pem::parse(runtime::read_secret_file(&file)?)?;
+            Ok(Issuer::open(&first_certificate(&self.path.join(CA))?, key.contents())?)
+        };
+        open().with_context(|| format!("cannot make a certificate with {}", file.display()))
+    }
+
+    /// Writes the configuration of an edge, and returns its file.
+    fn prepare_edge(&self, control: &mut ControlConfig, number: u16, admission: Admission) -> Result<PathBuf> {
+        let name = format!("edge-{}", number + 1);
+        let file = self.path.join(format!("{name}.toml"));
+        let mut edge = EdgeConfig { log: quiet_log(), ..EdgeConfig::default() };
+        if file.exists() {
+            edge = config::load(&file)?;
+        } else {
+            let nth = |usual: SocketAddr| SocketAddr::new(usual.ip(), usual.port() + number * PORTS_PER_EDGE);
+            edge.listen.grpc = self.chooser.choose_private_port(nth(edge.listen.grpc))?;
+            edge.listen.health = self.chooser.choose_private_port(nth(edge.listen.health))?;
+        }
+        edge.node.name = name.parse()?;
+        edge.node.cluster = Some(self.cluster);
+        edge.node.data_dir = self.path.join(&name);
+        edge.control.endpoints = vec![control.listen.grpc.into()];
+        edge.listen.unix.path = self.path.join(format!("{name}.sock"));
+        edge.listen.unix.mode = FileMode::new(0o600);
+        edge.tls = self.tls_files(&name, &format!("tls/{name}.ca.pem"));
+        edge.keys.node = self.path.join(format!("keys/{name}.node.key"));
+        edge.keys.signers = self.path.join(format!("keys/{name}.signers"));
+        // DEVELOPMENT: this machine's user may read as every consumer of the account.
+        edge.peer =
+            vec![PeerRule { uid: rustix::process::getuid().as_raw(), account: self.account, consumers: vec![ConsumerPattern::Any] }];
+
+        // An edge that has a key keeps the way in which it was admitted.
+        let id = NodeId::new(FIRST_EDGE + u64::from(number));
+        let registered = self.tls_files(&format!("node-{id}"), CA);
+        if registered.key.exists() || admission == Admission::Registered && !edge.tls.key.exists() {
+            (edge.node.id, edge.tls, edge.keys.signers) = (Some(id), registered, self.path.join("keys/signers"));
+            control.register.push(self.register_edge(&edge, id)?);
+        }
+        write_config(&file, &edge)?;
+        Ok(file)
+    }
+
+    /// Makes the keys and the certificate of an edge if it has none, and returns its row under `[[register]]`.
+    fn register_edge(&self, edge: &EdgeConfig, id: NodeId) -> Result<Registered> {
+        let public = edge.keys.node.with_extension("pub");
+        if !Layout::edge(edge).is_enrolled() {
+            write_secret_file(&public, &enrol::envelope_key(&edge.keys.node, &OsEntropy)?.public().encode())?;
+            let advice = "if the CA was replaced, run `cinnabar dev` without --prepare, which lets new edges join";
+            let issuer = self.open_authority().map_err(|error| anyhow::anyhow!("{error:#}; {advice}"))?;
+            let certificate = issuer.issue(&Leaf {
+                identity: &PeerIdentity::Node { cluster: self.cluster, node: id },
+                role: Some(CertifiedRole::Edge),
+                public_key: &NodeKey::read_or_create(&edge.tls.key)?.public_key(),
+                names: &edge.certificate_names(),
+                validity: Validity::lease(RealClock::new().wall(), CERTIFICATE_LIFETIME),
+            })?;
+            write_checked_file(&edge.tls.cert, certificates_pem([certificate.as_slice()]).as_bytes())?;
+        }
+        let (name, certificate) = (edge.node.name.clone(), edge.tls.cert.clone());
+        Ok(Registered { id, name, role: RegisteredRole::Edge, certificate, envelope_key: Some(public) })
+    }
+
+    fn tls_files(&self, stem: &str, ca: &str) -> TlsFiles {
+        TlsFiles { cert: self.path.join(format!("tls/{stem}.pem")), key: self.path.join(format!("tls/{stem}.key")), ca: self.path.join(ca) }
+    }
+}
+
+fn quiet_log() -> LogConfig {
+    LogConfig { format: LogFormat::Pretty, filter: "warn".to_owned() }
+}
+
+/// Reads an id from its file, or chooses one if there is no file. A damaged file is an error. A new id would make another cluster.
+fn read_or_make_id<T: FromStr<Err = ParseIdError> + Display>(path: &Path, make: impl FnOnce() -> T) -> Result<T> {
+    match std::fs::read_to_string(path) {
+        Ok(text) => text.trim().parse().with_context(|| format!("{} is damaged: move the folder away to start over", path.display())),
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            let id = make();
+            write_secret_file(path, format!("{id}\n").as_bytes())?;
+            Ok(id)
+        }
+        Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+    }
+}
+
+/// Chooses ports, and holds each one until all are chosen. Otherwise the system could give the same port twice.
+struct PortChooser {
+    ports: Ports,
+    held: RefCell<Vec<TcpListener>>,
+}
+
+impl PortChooser {
+    /// Chooses a port that no other node has to know.
+    fn choose_private_port(&self, usual: SocketAddr) -> Result<SocketAddr> {
+        match self.ports {
+            Ports::Usual => self.choose_fixed_port(usual),
+            Ports::EachStart => Ok((Ipv4Addr::LOCALHOST, 0).into()),
+        }
+    }
+
+    /// Returns the usual port if it is wanted and free, or else one that the system chooses. It is kept in the configuration file.
+    fn choose_fixed_port(&self, usual: SocketAddr) -> Result<SocketAddr> {
+        let listen = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+        // Tests prepare several clusters at once, and these would fight over the usual ports.
+        let any = self.ports == Ports::EachStart || runtime::variable("CINNABAR_ANY_PORT").is_some();
+        let port = if any { 0 } else { usual.port() };
+        let listener = listen(port).or_else(|_| listen(0)).context("no free port on loopback")?;
+        let address = listener.local_addr().context("no free port on loopback")?;
+        self.held.borrow_mut().push(listener);
+        Ok(address)
+    }
+}
+
+fn write_config<C: Checks>(path: &Path, config: &C) -> Result<()> {
+    config.check().map_err(|(key, message)| anyhow::anyhow!("{key}: {message}"))?;
+    let text = config::render(config)?;
+    if std::fs::read_to_string(path).is_ok_and(|present| present == text) {
+        return Ok(());
+    }
+    Ok(write_secret_file(path, text.as_bytes())?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn ports_that_are_chosen_together_are_all_different() {
+        let chooser = PortChooser { ports: Ports::EachStart, held: RefCell::default() };
+        let usual = (Ipv4Addr::LOCALHOST, 0).into();
+        let chosen: BTreeSet<SocketAddr> = (0..500).map(|_| chooser.choose_fixed_port(usual).unwrap()).collect();
+        assert_eq!(chosen.len(), 500);
+    }
+}

@@ -1,0 +1,360 @@
+//! Checks the lines of an export, one after the other, against their own stored bytes and against the lines around them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
+use bytes::Bytes;
+use cli::{
+    Failure,
+    audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditEnd, AuditEntryLine, AuditLine},
+};
+use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
+use state::AuditEntry;
+use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
+
+/// Remember at most this many gaps. A missing entry may turn up later in the file, and was then moved.
+const GAPS_MAX: usize = 10_000;
+/// Keep the text of at most this many faults, and only count the others.
+const FAULTS_SHOWN: usize = 100;
+/// Remember at most this many entries for which a fault was reported. If a file has more, an entry may be reported twice.
+const NAMED_MAX: usize = 10_000;
+
+/// The result of a check.
+pub struct Checked {
+    pub begin: AuditBegin,
+    pub entries: u64,
+    pub first: u64,
+    pub last: Option<(u64, Hash)>,
+    pub signed_by: Option<String>,
+    pub checked: Vec<String>,
+    pub not_checked: Vec<String>,
+    pub faults: Vec<String>,
+    /// There are this many faults beyond those in `faults`.
+    pub faults_more: u64,
+}
+
+/// The faults that were found so far. A damaged file may have millions.
+#[derive(Default)]
+struct Faults {
+    shown: Vec<String>,
+    more: u64,
+}
+
+impl Faults {
+    fn push(&mut self, fault: String) {
+        if self.shown.len() < FAULTS_SHOWN { self.shown.push(fault) } else { self.more += 1 }
+    }
+}
+
+/// The place of an entry in the chain of hashes.
+#[derive(Clone, Copy)]
+struct Link {
+    sequence: u64,
+    previous: Hash,
+    hash: Hash,
+}
+
+/// Checks the lines in the order of the file.
+pub struct Checker {
+    /// The operator has noted that this entry has this hash.
+    noted: Option<(u64, Hash)>,
+    /// The operator trusts only these keys. If there are none, the keys in the file count.
+    pinned: Vec<(NodeId, [u8; 32])>,
+    begin: Option<AuditBegin>,
+    end: Option<AuditEnd>,
+    lines: u64,
+    entries: u64,
+    /// The first entry of the file.
+    first: Option<Link>,
+    /// The entry with the highest number so far.
+    last: Option<Link>,
+    /// This entry does not continue the one before it. The next entry will show which of the two was changed.
+    broken: Option<Link>,
+    /// The stored bytes of the last entry could not be decoded. Its hash is unknown, so the next entry cannot be checked against it.
+    unread: bool,
+    /// The ranges of numbers that are missing so far, from the first to the last.
+    gaps: BTreeMap<u64, u64>,
+    /// The entries for which a fault was reported. A changed entry also breaks the chain, and must not be reported twice.
+    named: BTreeSet<u64>,
+    noted_seen: Option<Hash>,
+    faults: Faults,
+}
+
+impl Checker {
+    pub fn new(noted: Option<(u64, Hash)>, pinned: Vec<(NodeId, [u8; 32])>) -> Self {
+        Self {
+            noted,
+            pinned,
+            begin: None,
+            end: None,
+            lines: 0,
+            entries: 0,
+            first: None,
+            last: None,
+            broken: None,
+            unread: false,
+            gaps: BTreeMap::new(),
+            named: BTreeSet::new(),
+            noted_seen: None,
+            faults: Faults::default(),
+        }
+    }
+
+    fn fault(&mut self, text: impl Into<String>) {
+        let line = self.lines;
+        self.faults.push(format!("line {line}: {}", text.into()));
+    }
+
+    fn name(&mut self, sequence: u64, text: impl Into<String>) {
+        if self.named.insert(sequence) {
+            self.fault(text);
+        }
+        if self.named.len() > NAMED_MAX {
+            self.named.pop_first();
+        }
+    }
+
+    /// Checks the next line.
+    pub fn check_line(&mut self, line: &[u8]) -> Result<(), Failure> {
+        self.lines += 1;
+        let parsed: Result<AuditLine, _> = serde_json::from_slice(line);
+        match parsed {
+            Ok(AuditLine::Begin(begin)) if self.lines == 1 => {
+                if begin.format != AUDIT_EXPORT_FORMAT {
+                    return Err(Failure::usage(format!(
+                        "the file has format {}, but this version of cinnabar reads {AUDIT_EXPORT_FORMAT}: use the version that wrote it",
+                        begin.format
+                    )));
+                }
+                if !begin.whole {
+                    return Err(Failure::usage(
+                        "this file cannot be verified, because a filter or missing rights left out some entries. Export the whole log with a Super Administrator's token",
+                    ));
+                }
+                self.begin = Some(begin);
+            }
+            _ if self.begin.is_none() => {
+                return Err(Failure::usage("this is not a file from `cinnabar audit export`: its first line cannot be parsed"));
+            }
+            Ok(AuditLine::Entry(entry)) => self.check_entry(entry),
+            Ok(AuditLine::End(end)) if self.end.is_none() => self.end = Some(end),
+            Ok(AuditLine::Begin(_) | AuditLine::End(_)) => self.fault("the export has a second opening or closing line"),
+            Err(_) => self.fault("this line cannot be parsed: it was changed or cut off"),
+        }
+        Ok(())
+    }
+
+    fn check_entry(&mut self, line: AuditEntryLine) {
+        self.entries += 1;
+        let at = line.sequence;
+        if self.end.is_some() {
+            self.fault(format!("entry {at} comes after the export's closing line"));
+        }
+        let stored = line.stored.as_ref().and_then(|text| BASE64.decode(text).ok()).map(Bytes::from);
+        let read = stored.and_then(|stored| Some((AuditEntry::decode(&stored).ok()?, stored)));
+        let Some((entry, stored)) = read else {
+            self.name(at, format!("entry {at} was changed: its stored bytes cannot be decoded"));
+            if let Some(last) = self.last.filter(|last| last.sequence + 1 == at) {
+                self.report_broken_entry(None);
+                (self.last, self.unread) = (Some(Link { sequence: at, ..last }), true);
+            }
+            return;
+        };
+        let shown = control::exported_audit_entry(&stored).ok().map(AuditEntryLine::from);
+        let link = Link { sequence: entry.sequence, previous: entry.previous, hash: AuditEntry::hash_of(&stored) };
+        if entry.sequence != at {
+            self.name(at, format!("entry {at} was changed: its stored bytes belong to entry {}", entry.sequence));
+        } else if shown.as_ref() != Some(&line) {
+            self.name(at, format!("entry {at} was changed: its readable fields do not match its stored bytes"));
+        }
+        self.check_link(link);
+    }
+
+    /// Checks the entry's place in the chain.
+    fn check_link(&mut self, link: Link) {
+        let Link { sequence, previous, hash } = link;
+        if self.noted.is_some_and(|(noted, _)| noted == sequence) {
+            self.noted_seen = Some(hash);
+        }
+        let Some(last) = self.last else {
+            self.first = Some(link);
+            self.last = Some(link);
+            return self.check_first_link(link);
+        };
+        if sequence <= last.sequence {
+            match self.take_gap(sequence) {
+                true => self.fault(format!("entry {sequence} was moved: it comes after entry {}", last.sequence)),
+                false => self.fault(format!("entry {sequence} appears again: it was duplicated or inserted")),
+            }
+            return;
+        }
+        let unread = std::mem::take(&mut self.unread);
+        if sequence > last.sequence + 1 {
+            if self.gaps.len() < GAPS_MAX {
+                self.gaps.insert(last.sequence + 1, sequence - 1);
+            } else {
+                self.fault(format!("entries {} to {} are missing", last.sequence + 1, sequence - 1));
+            }
+            self.report_broken_entry(None);
+        } else if unread || previous == last.hash {
+            self.report_broken_entry(Some(true));
+        } else {
+            // If the entry before this one is broken too, then that one was changed. Otherwise the next entry will tell.
+            let settled = self.report_broken_entry(Some(false));
+            if !settled {
+                self.broken = Some(link);
+            }
+        }
+        self.last = Some(link);
+    }
+
+    /// Reports a broken entry, one that did not continue the entry before it. `goes_on` says whether the entry behind it continues it, or
+    /// is `None` if nobody can tell. Returns whether there was a broken entry.
+    fn report_broken_entry(&mut self, goes_on: Option<bool>) -> bool {
+        let Some(Link { sequence, .. }) = self.broken.take() else { return false };
+        match goes_on {
+            // The next entry confirms this one, so the one before it was changed.
+            Some(true) => self.name(sequence - 1, format!("entry {} was changed: entry {sequence} does not link to it", sequence - 1)),
+            Some(false) => self.name(sequence, format!("entry {sequence} was changed: the hash chain breaks before and after it")),
+            None => self.name(sequence, format!("entry {sequence} does not link to entry {}: one of them was changed", sequence - 1)),
+        }
+        true
+    }
+
+    /// Removes a number from the gaps, because its entry has turned up. Returns whether the number was missing.
+    fn take_gap(&mut self, sequence: u64) -> bool {
+        let Some((&from, &to)) = self.gaps.range(..=sequence).next_back().filter(|(_, to)| **to >= sequence) else { return false };
+        self.gaps.remove(&from);
+        if from < sequence {
+            self.gaps.insert(from, sequence - 1);
+        }
+        if sequence < to {
+            self.gaps.insert(sequence + 1, to);
+        }
+        true
+    }
+
+    /// Checks the first entry against the first line, which says where the log begins.
+    fn check_first_link(&mut self, link: Link) {
+        let Some(begin) = &self.begin else { return };
+        let Link { sequence, previous, .. } = link;
+        let held = begin.held_from;
+        match &begin.cut {
+            Some(cut) if cut.sequence + 1 == sequence && cut.hash != previous.to_string() => {
+                self.name(sequence, format!("entry {sequence} or the record of the cut before it was changed: their hashes do not match"));
+            }
+            _ if sequence == 1 && previous != Hash::ZERO => {
+                self.name(1, "entry 1 was changed: it links to an earlier entry, but it is the first");
+            }
+            _ => {}
+        }
+        if sequence > held && held > 0 {
+            self.gaps.insert(held, sequence - 1);
+        }
+    }
+
+    /// Finishes the check after the last line.
+    pub fn end(mut self) -> Result<Checked, Failure> {
+        let Some(begin) = self.begin.take() else {
+            return Err(Failure::usage("the file is empty: `cinnabar audit export` writes at least two lines"));
+        };
+        self.report_broken_entry(None);
+        for (from, to) in std::mem::take(&mut self.gaps) {
+            self.faults.push(match from == to {
+                true => format!("entry {from} is missing: it was removed"),
+                false => format!("entries {from} to {to} are missing: they were removed"),
+            });
+        }
+        let (mut checked, mut not_checked) =
+            (vec!["each entry against its stored bytes".to_owned(), "the chain of hashes".to_owned()], Vec::new());
+        let last = self.last.map(|last| (last.sequence, last.hash));
+        let reached = last.map_or(0, |(sequence, _)| sequence);
+        self.check_noted(reached, &mut checked, &mut not_checked);
+        let signed_by = match self.end.take() {
+            None => {
+                self.faults.push(format!("the file ends after entry {reached}, without its closing line: it was cut off"));
+                None
+            }
+            Some(end) => self.check_end(&begin, &end, last, &mut checked, &mut not_checked),
+        };
+        self.check_cut(&begin, &mut checked, &mut not_checked);
+        let first = self.first.map_or(0, |first| first.sequence);
+        let Faults { shown: faults, more: faults_more } = self.faults;
+        Ok(Checked { begin, entries: self.entries, first, last, signed_by, checked, not_checked, faults, faults_more })
+    }
+
+    fn check_noted(&mut self, reached: u64, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
+        match (self.noted, self.noted_seen) {
+            (None, _) => not_checked.push("the end of the log against a head that you recorded earlier (--head)".to_owned()),
+            (Some((sequence, hash)), Some(seen)) if seen == hash => checked.push(format!("entry {sequence} matches --head")),
+            (Some((sequence, _)), Some(_)) => self.faults.push(format!("entry {sequence} does not match --head: this is a different log")),
+            (Some((sequence, _)), None) if sequence > reached => {
+                self.faults.push(format!("entries {} to {sequence} are missing at the end: the log was cut short", reached + 1));
+            }
+            (Some((sequence, _)), None) => {
+                self.faults.push(format!("entry {sequence}, which --head names, is not in the file"));
+            }
+        }
+    }
+
+    /// Verifies a node's signature. If it is valid, returns the node and its key as text.
+    fn verify_signature(&self, begin: &AuditBegin, node: NodeId, bytes: &[u8], signature: &[u8; 64]) -> Option<String> {
+        let from_file = begin.signers.iter().filter_map(|one| Some((NodeId::new(one.node), from_hex(&one.key)?)));
+        let keys: Vec<(NodeId, [u8; 32])> = if self.pinned.is_empty() { from_file.collect() } else { self.pinned.clone() };
+        let (_, key) = keys.into_iter().find(|(of, key)| *of == node && feed::is_valid_signature(key, bytes, signature))?;
+        Some(format!("{node}:{}", to_hex(&key)))
+    }
+
+    fn check_end(
+        &mut self,
+        begin: &AuditBegin,
+        end: &AuditEnd,
+        last: Option<(u64, Hash)>,
+        checked: &mut Vec<String>,
+        not_checked: &mut Vec<String>,
+    ) -> Option<String> {
+        let last = last.unwrap_or((0, Hash::ZERO));
+        if end.sequence > last.0 {
+            self.faults.push(format!("entries {} to {} are missing at the end: they were removed", last.0 + 1, end.sequence));
+        } else if (end.sequence, end.hash.as_str()) != (last.0, last.1.to_string().as_str()) {
+            self.faults.push(format!("the last entry, {}, does not match the closing line: it was changed or inserted", last.0));
+        }
+        let (Ok(cluster), Some(signature)) = (begin.cluster.parse::<ClusterId>(), from_hex::<[u8; 64]>(&end.signature)) else {
+            self.faults.push("the signature in the closing line cannot be parsed".to_owned());
+            return None;
+        };
+        let first = self.first.map_or((0, Hash::ZERO), |first| (first.sequence, first.previous));
+        let node = NodeId::new(begin.node);
+        let said = (end.sequence, end.hash.parse().unwrap_or(Hash::ZERO));
+        let by = self.verify_signature(begin, node, &audit_head_signing_bytes(cluster, node, first, said), &signature);
+        match &by {
+            None => self.faults.push(format!("the range of entries does not have a valid signature from node {node}")),
+            Some(_) => checked.push(format!("the range of entries is signed by node {node}")),
+        }
+        if self.pinned.is_empty() {
+            not_checked.push("whether the signer's key belongs to the cluster: the key comes from the file itself (--signer)".to_owned());
+        }
+        by
+    }
+
+    fn check_cut(&mut self, begin: &AuditBegin, checked: &mut Vec<String>, not_checked: &mut Vec<String>) {
+        let first = self.first.map_or(0, |first| first.sequence);
+        let Some(cut) = &begin.cut else {
+            if first > 1 {
+                not_checked
+                    .push(format!("what came before entry {first}: the node became a member later, or the export was limited by time"));
+            }
+            return;
+        };
+        let signature = from_hex(&cut.signature).map(|signature| CutSignature { node: NodeId::new(cut.node), signature });
+        let (Ok(hash), Ok(cluster)) = (cut.hash.parse(), begin.cluster.parse::<ClusterId>()) else {
+            return self.faults.push("the record of the cut cannot be parsed: it was changed".to_owned());
+        };
+        let record =
+            AuditCut { sequence: cut.sequence, hash, index: LogIndex::new(cut.index), time: UnixMillis::new(cut.time_ms), signature };
+        match record.verify(cluster, |node, bytes, signature| self.verify_signature(begin, node, bytes, signature).is_some()) {
+            Ok(()) => checked.push(format!("the record of the cut at entry {} is signed by node {}", cut.sequence, cut.node)),
+            Err(fault) => self.faults.push(fault.to_string()),
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Runs `cluster init`, which makes the keys and the identity of a new cluster's first control node before anything runs.
+//!
+//! The founding ([`enrol::Founding`]) is written last, when the operator has the recovery key and the context. The first start needs it, so
+//! no cluster can begin whose keys nobody has. After an interruption, empty the data folder and start over.
+
+use std::io::{self, IsTerminal};
+
+use anyhow::{Context as _, Result, bail};
+use cli::{ClusterInit, Context, Contexts, Destination, Failure, Global, Output, misused};
+use enrol::{Layout, certificates_pem};
+use runtime::config::{self, ControlConfig};
+use seal::{OperatorToken, RecoveryKey};
+
+use crate::identity::{NewCluster, found_cluster};
+
+/// The name of the context if the operator gives none.
+const CONTEXT: &str = "default";
+
+pub fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
+    let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
+    let name = global.context.clone().unwrap_or_else(|| CONTEXT.to_owned());
+    let mut plan = Plan { config: &config, arguments, recovery_file: None, name: &name, account: global.account.clone() };
+    plan.check().map_err(misused)?;
+    plan.recovery_file = arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
+    let out = plan.recovery_file.as_ref().map_or(Output::new(global), |file| file.choose_output(Output::new(global)));
+    plan.carry_out(out)
+        .map_err(|error| Failure::failed(format!("{error:#}; nothing was founded: empty {} and try again", config.node.data_dir.display())))
+}
+
+struct Plan<'a> {
+    config: &'a ControlConfig,
+    arguments: &'a ClusterInit,
+    recovery_file: Option<Destination>,
+    name: &'a str,
+    account: Option<String>,
+}
+
+impl Plan<'_> {
+    /// Looks for everything that can be known to be wrong before anything is made.
+    fn check(&self) -> Result<()> {
+        let data = &self.config.node.data_dir;
+        let entry = runtime::first_entry(data).with_context(|| format!("cannot read {}", data.display()))?;
+        if let Some(entry) = entry {
+            bail!(
+                "{} is not empty: it contains {}. Choose another node.data_dir, or move these files away",
+                data.display(),
+                entry.display()
+            );
+        }
+        let layout = Layout::control(self.config);
+        let own = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key, &layout.signers];
+        if let Some(there) = own.into_iter().chain(&layout.signing_key).find(|file| file.exists()) {
+            bail!("{} already exists: move it away, or name other files in [tls] and [keys]", there.display());
+        }
+        if self.arguments.recovery_key_file.is_none() && !io::stdout().is_terminal() {
+            bail!(
+                "the recovery key is shown once, on a terminal: run this command in a terminal, or name a file for it with --recovery-key-file"
+            );
+        }
+        if self.config.listen.grpc.port() == 0 && self.config.listen.advertise.is_none() {
+            bail!("listen.grpc has port 0: choose a fixed port, because other nodes need to know it");
+        }
+        if Contexts::load(&Contexts::path()?)?.contexts.contains_key(self.name) {
+            bail!(
+                "context {:?} already exists: choose another name with --context, or remove it with `cinnabar context remove`",
+                self.name
+            );
+        }
+        Ok(())
+    }
+
+    fn carry_out(&self, out: Output) -> Result<()> {
+        let root_made = !self.config.keys.root.exists();
+        let new = found_cluster(self.config)?;
+        self.hand_out_recovery_key(&new.recovery, out)?;
+        let in_force = self.save_context(&new.operator, certificates_pem([new.founding.authority_certificate.as_slice()]))?;
+        if let Err(error) = new.founding.write(&self.config.node.data_dir) {
+            // Remove the context again. It belongs to no cluster, and would block the next attempt.
+            let _ = self.forget_context();
+            return Err(error.into());
+        }
+        // The cluster is founded now. A reader who has gone away must not turn this into a failure.
+        let _ = self.print_summary(out, &new, root_made, in_force);
+        Ok(())
+    }
+
+    /// Gives the recovery key to the operator. This happens only once.
+    fn hand_out_recovery_key(&self, recovery: &RecoveryKey, out: Output) -> Result<()> {
+        let text = recovery.text();
+        if let Some(destination) = &self.recovery_file {
+            let mut file = destination.open()?;
+            file.write(format!("{}\n", text.expose()).as_bytes())?;
+            return Ok(file.finish()?);
+        }
+        out.line("Recovery key, shown this once. Write it down and keep it offline: only this key can restore a lost cluster.\n")?;
+        out.line(&format!("    {}\n", text.expose()))?;
+        Ok(())
+    }
+
+    /// Saves a context with the operator's token in a file that only the operator can read. Returns true if it is now the current context.
+    fn save_context(&self, token: &OperatorToken, ca: String) -> Result<bool> {
+        let context = Context {
+            control: self.config.advertise().to_string(),
+            ca,
+            token: token.text().expose().to_owned(),
+            account: self.account.clone(),
+            edges: Vec::new(),
+            members: Vec::new(),
+        };
+        Contexts::change(&Contexts::path()?, |contexts| {
+            contexts.contexts.insert(self.name.to_owned(), context);
+            Ok(contexts.current.get_or_insert_with(|| self.name.to_owned()) == self.name)
+        })
+    }
+
+    fn forget_context(&self) -> Result<()> {
+        Contexts::change(&Contexts::path()?, |contexts| {
+            contexts.contexts.remove(self.name);
+            contexts.current.take_if(|current| current == self.name);
+            Ok(())
+        })
+    }
+
+    fn print_summary(&self, out: Output, new: &NewCluster, root_made: bool, in_force: bool) -> Result<()> {
+        let (config, cluster, node) = (self.config, new.founding.cluster, new.node);
+        let root = config.keys.root.display();
+        out.line(&format!("cluster    {cluster}"))?;
+        out.line(&format!("node       {node} ({}), reached at {}", config.node.name, config.advertise()))?;
+        out.line(&format!(
+            "root key   {root}{}",
+            if root_made { ": keep a copy offline, separate from your backups" } else { " (already existed)" }
+        ))?;
+        if let Some(file) = &self.recovery_file {
+            out.line(&format!("recovery   {file}: move it offline. Only this key can restore a lost cluster"))?;
+        }
+        out.line(&format!(
+            "signers    {}: store it with your backups. `snapshot verify --signers` uses it to prove that a backup is from this cluster",
+            new.signers
+        ))?;
+        out.line(&format!("operator   context {:?}{}", self.name, if in_force { ", now current" } else { "" }))?;
+        let context = if in_force { String::new() } else { format!("-c {} ", self.name) };
+        out.line(&format!(
+            "\nNext:\n  cinnabar control --config {}\n  cinnabar {context}status\n  cinnabar {context}node token create edge --out edge-1.token   # then start the edge with [join]",
+            self.arguments.config.display()
+        ))?;
+        Ok(())
+    }
+}

@@ -1,0 +1,17 @@
+//! These commands work on keys and files where no cluster runs, or where nobody can log in to it. They are not part of `cli`, because they
+//! need keys and the formats of the state, and `cli` is only a client.
+//!
+//! | command | module |
+//! |---|---|
+//! | `cluster init` | [`init`], with the keys and certificates of [`identity`] |
+//! | `snapshot verify`, `snapshot restore` | [`snapshot`] |
+//! | `audit verify` | [`audit`] |
+//! | `token recover` | [`recover`] |
+//!
+//! **Invariant**: the recovery key never leaves the machine on which the command runs.
+
+pub mod audit;
+pub mod identity;
+pub mod init;
+pub mod recover;
+pub mod snapshot;

@@ -1,0 +1,275 @@
+//! Runs `snapshot verify` and `snapshot restore`, which work on an archive without a cluster.
+
+mod restore;
+mod way_in;
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal, Read},
+    path::Path,
+};
+
+use archive::{ArchiveError, CheckedArchive, OpenedArchive, Origin};
+use cli::{Command, Failure, Global, Output, SnapshotCommand, SnapshotVerify};
+use runtime::SecretFileError;
+use seal::{NodeKeyPair, RecoveryKey};
+use serde::Serialize;
+use types::Hash;
+use zeroize::Zeroizing;
+
+/// Runs `snapshot`. Work on an archive blocks, so it gets a thread of its own.
+pub async fn run(global: &Global, command: SnapshotCommand) -> Result<(), Failure> {
+    let global = global.clone();
+    match command {
+        SnapshotCommand::Save { .. } => cli::run(&global, Command::Snapshot(command)).await,
+        SnapshotCommand::Verify(arguments) => off_the_async_threads(move || verify(&global, &arguments)).await,
+        SnapshotCommand::Restore(arguments) => off_the_async_threads(move || restore::run(&global, &arguments)).await,
+    }
+}
+
+async fn off_the_async_threads(work: impl FnOnce() -> Result<(), Failure> + Send + 'static) -> Result<(), Failure> {
+    tokio::task::spawn_blocking(work)
+        .await
+        .unwrap_or_else(|_| Err(Failure::failed("the thread that works on the archive stopped unexpectedly")))
+}
+
+/// `snapshot verify` prints this.
+#[derive(Serialize)]
+struct Report {
+    file: String,
+    cluster: String,
+    position: String,
+    saved: String,
+    saved_by: u64,
+    software: String,
+    feature_level: u32,
+    bytes: u64,
+    records: u64,
+    opens_with: Vec<String>,
+    contents: Option<ContentsReport>,
+    checked: Vec<&'static str>,
+    not_checked: Vec<&'static str>,
+    origin: &'static str,
+}
+
+/// These facts are known only with a key.
+#[derive(Serialize)]
+struct ContentsReport {
+    accounts: u64,
+    stores: u64,
+    secrets: u64,
+    values: u64,
+    bindings: u64,
+    nodes: u64,
+    operator_tokens: u64,
+    key_epochs: u64,
+    key_epochs_opened: u64,
+    opened_as: String,
+    signers: String,
+}
+
+fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
+    let path = &arguments.file;
+    check_stdin_is_used_once([Some(path), arguments.recovery_key_file.as_ref(), arguments.key_file.as_ref()].into_iter().flatten())?;
+    let key = match (&arguments.recovery_key_file, &arguments.key_file) {
+        (Some(file), _) => Some(OpeningKey::Recovery(read_recovery_key(Some(file), global)?.into())),
+        (None, Some(file)) => Some(OpeningKey::Node(node_key(file, global)?.into())),
+        (None, None) if arguments.signers.is_some() => {
+            return Err(Failure::usage("--signers needs a key that opens the archive: add --recovery-key-file or --key-file"));
+        }
+        (None, None) => None,
+    };
+    let out = Output::new(global);
+    let Some(key) = key else {
+        let checked = archive::check(open_archive(path)?).map_err(|error| explain_refusal(path, &error))?;
+        return print(out, &report(path, checked, None, Origin::Unproven));
+    };
+    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery())?;
+    let opened = archive::open(open_archive(path)?, key.pair(), origin).map_err(|error| explain_refusal(path, &error))?;
+    let epochs = archive::key_epochs(&opened, key.pair()).map_err(|error| explain_refusal(path, &error))?;
+    let OpenedArchive { checked, contents, opened_as, anchor, .. } = opened;
+    let contents = ContentsReport {
+        accounts: contents.accounts,
+        stores: contents.stores,
+        secrets: contents.secrets,
+        values: contents.values,
+        bindings: contents.bindings,
+        nodes: contents.nodes,
+        operator_tokens: contents.operator_tokens,
+        key_epochs: epochs.there,
+        key_epochs_opened: epochs.opened,
+        opened_as: opened_as.to_string(),
+        signers: anchor.first_signer_set.to_string(),
+    };
+    print(out, &report(path, checked, Some(contents), origin))?;
+    if epochs.opened < epochs.there {
+        return Err(Failure::failed(format!(
+            "the archive is complete, but {} of its {} key epochs do not open with this key, so their secrets could not be restored with it",
+            epochs.there - epochs.opened,
+            epochs.there
+        )));
+    }
+    Ok(())
+}
+
+fn report(path: &Path, checked: CheckedArchive, contents: Option<ContentsReport>, origin: Origin) -> Report {
+    let CheckedArchive { header, length, .. } = checked;
+    let (done, left): (&[_], &[_]) = match &contents {
+        None => (
+            &["every checksum, and the SHA-256 over the whole file"],
+            &[
+                "what is sealed inside, and who signed it: that needs --recovery-key-file or --key-file",
+                "that the header matches the contents",
+            ],
+        ),
+        Some(_) => (
+            &[
+                "every checksum, and the SHA-256 over the whole file",
+                "the seal of every chunk, and every record",
+                "state root and signature, by the signer sets inside",
+                "that the key epochs open with this key",
+            ],
+            &["that no value was changed before it was saved: the values themselves are not opened"],
+        ),
+    };
+    let origin = match origin {
+        Origin::RecoveryKey(_) => "proven by the recovery key",
+        Origin::Signers(_) => "proven by --signers",
+        Origin::Unproven if contents.is_some() => "NOT proven: consistent, but it may be forged; give --signers HASH, or the recovery key",
+        Origin::Unproven => "NOT proven: nothing inside was read",
+    };
+    Report {
+        file: path.display().to_string(),
+        cluster: header.cluster.to_string(),
+        position: header.position.to_string(),
+        saved: runtime::date(header.created.get()),
+        saved_by: header.saved_by.get(),
+        opens_with: header.recipients().iter().map(ToString::to_string).collect(),
+        software: header.software,
+        feature_level: header.level.get(),
+        bytes: length,
+        records: header.records,
+        contents,
+        checked: done.to_vec(),
+        not_checked: left.to_vec(),
+        origin,
+    }
+}
+
+fn print(out: Output, report: &Report) -> Result<(), Failure> {
+    let mut fields = vec![
+        ("file", report.file.clone()),
+        ("cluster", report.cluster.clone()),
+        ("position", report.position.clone()),
+        ("saved", format!("{} by node {}, {}", report.saved, report.saved_by, report.software)),
+        ("bytes", report.bytes.to_string()),
+        ("records", report.records.to_string()),
+        ("opens with", report.opens_with.join(", ")),
+    ];
+    if let Some(contents) = &report.contents {
+        fields.push(("accounts", contents.accounts.to_string()));
+        fields.push(("stores", contents.stores.to_string()));
+        fields.push(("secrets", format!("{} with {} sealed values", contents.secrets, contents.values)));
+        fields.push(("bindings", contents.bindings.to_string()));
+        fields.push(("nodes", contents.nodes.to_string()));
+        fields.push(("tokens", format!("{} of operators", contents.operator_tokens)));
+        fields.push(("key epochs", format!("{} of {} open with this key", contents.key_epochs_opened, contents.key_epochs)));
+        fields.push(("signers", contents.signers.clone()));
+    }
+    fields.push(("origin", report.origin.to_owned()));
+    fields.extend(report.checked.iter().map(|text| ("checked", (*text).to_owned())));
+    fields.extend(report.not_checked.iter().map(|text| ("NOT checked", (*text).to_owned())));
+    out.record(report, &fields)
+}
+
+/// A key that may open an archive.
+enum OpeningKey {
+    Recovery(Box<RecoveryKey>),
+    Node(Box<NodeKeyPair>),
+}
+
+impl OpeningKey {
+    /// Returns the public half of the recovery key's signing key, if this is the recovery key. It can prove whose archive this is.
+    fn recovery(&self) -> Option<[u8; 32]> {
+        match self {
+            Self::Recovery(key) => Some(key.public().signing),
+            Self::Node(_) => None,
+        }
+    }
+
+    fn pair(&self) -> &NodeKeyPair {
+        match self {
+            Self::Recovery(key) => key.opening(),
+            Self::Node(key) => key,
+        }
+    }
+}
+
+fn is_stdin(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+fn check_stdin_is_used_once(files: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<(), Failure> {
+    if files.into_iter().filter(|file| is_stdin(file.as_ref())).count() > 1 {
+        return Err(Failure::usage("only one file can come from stdin: name the others, such as the key with --recovery-key-file FILE"));
+    }
+    Ok(())
+}
+
+/// Opens the archive for reading. It is read once from start to end, so it may come from a pipe.
+fn open_archive(path: &Path) -> Result<impl Read, Failure> {
+    let source: Box<dyn Read> = match is_stdin(path) {
+        true if io::stdin().is_terminal() => return Err(Failure::usage("stdin is a terminal: pipe the archive in, or name its file")),
+        true => Box::new(io::stdin()),
+        false => Box::new(File::open(path).map_err(|error| Failure::usage(format!("cannot open {}: {error}", path.display())))?),
+    };
+    Ok(io::BufReader::with_capacity(1 << 20, source))
+}
+
+fn explain_refusal(path: &Path, error: &ArchiveError) -> Failure {
+    let hint = match error {
+        ArchiveError::Origin(_) => {
+            ". Add --signers with the hash that `cluster init` or `snapshot save` showed. If you do not have it, but trust the file, add --trust-archive"
+        }
+        _ => "",
+    };
+    let name = if is_stdin(path) { Path::new("stdin") } else { path };
+    Failure::failed(format!("{}: {}{hint}", name.display(), types::with_causes(error)))
+}
+
+/// Reads the recovery key from a file of mode 0600, from stdin, or from a hidden prompt.
+pub(crate) fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
+    let text = match file.filter(|file| !is_stdin(file)) {
+        Some(file) => key_file("the recovery key", file)?,
+        None => cli::value::read(None, "recovery key", global.timeout)?,
+    };
+    let text = std::str::from_utf8(&text).map_err(|_| Failure::usage("the recovery key is not text"))?;
+    RecoveryKey::parse(text.trim()).map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Reads a file that only its owner may read.
+fn key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let read = runtime::read_secret_file(file).map_err(|error| match &error {
+        SecretFileError::Io { source, .. } => cli::explain_unreadable(what, file, source),
+        _ => Failure::usage(types::with_causes(&error)),
+    });
+    read.map(Zeroizing::new)
+}
+
+fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
+    let bytes =
+        if is_stdin(file) { cli::value::read(Some(file), "node's key", global.timeout)? } else { key_file("the node's key", file)? };
+    NodeKeyPair::from_file_bytes(&bytes).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
+}
+
+/// Chooses what must prove whose archive this is. It is the hash of the first signer set if that was given, or else the recovery key. No
+/// proof is needed if the caller trusts the file, or if there is nothing to prove it with.
+fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
+    let bad = |_| Failure::usage("--signers: not a hash of 64 hex digits, as `cluster init` and `snapshot save` show it");
+    match (signers, recovery) {
+        // Trust nothing else in this case, and above all no recovery key that the file itself names.
+        (Some(text), _) => Ok(Origin::Signers(feed::Anchor { first_signer_set: text.parse::<Hash>().map_err(bad)?, recovery: None })),
+        (None, Some(recovery)) if !trusted => Ok(Origin::RecoveryKey(recovery)),
+        (None, _) => Ok(Origin::Unproven),
+    }
+}

@@ -1,0 +1,434 @@
+//! Runs `snapshot restore`, which makes the data folder of a new control node from an archive and the recovery key. That node then
+//! continues the cluster without the former ones.
+//!
+//! The restored state moves into the next generation, above any revision that an edge may hold. The recovery key signs a statement about
+//! this, and edges leave the chain that they hold only for such a statement. The new node is the only voter and the only signer. The former
+//! control nodes are marked as revoked: whatever becomes of their machines, they must neither vote nor sign.
+//!
+//! The recovery key opens the key epochs, and they are sealed again for the new node. In the same cluster, this is also done with the key
+//! of the certificate authority. Everything that is written from then on is sealed under new epochs, which no former control node can open.
+//! If there are already as many open epochs as a node can hold, the new ones come only with the next revocation.
+//!
+//! `--new-cluster` makes a separate copy of a cluster that may still run. The copy has another certificate authority and none of the former
+//! nodes. It keeps the cluster's id, because all wrapped data keys and all commitments are bound to it. The former edges can neither reach
+//! nor trust the new control plane.
+//!
+//! **Order**: First, everything is opened and verified. Then the root key's file is made, if it does not exist. Then follow the node's
+//! keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data folder and run
+//! the command again.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use anyhow::{Context, Result, ensure};
+use archive::{OpenedArchive, Origin};
+use cli::{Failure, Global, Output, SnapshotRestore, failed, misused};
+use consensus::{AuditLog, AuditOptions, AuditSink};
+use enrol::{Issuer, Layout, NodeKey, Peers};
+use feed::SigningKey;
+use runtime::{
+    OsEntropy, RealClock, RealDisk,
+    config::{self, ControlConfig},
+    write_checked_file, write_secret_file,
+};
+use seal::{FileRoot, KekName, NodeKeyPair, NodePublicKey, RecoveryKey, RootProvider};
+use seams::{Clock, Disk, Entropy as _};
+use serde::Serialize;
+use state::{
+    EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode, REVISIONS_SPARED, State, TypedKey, Write,
+    limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
+    record::{AuthorityRecord, EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, NodeRole, TrustRecord},
+};
+use types::{ClusterId, KekEpoch, NodeId, Revision, UnixMillis};
+
+use super::{
+    check_stdin_is_used_once, choose_origin, explain_refusal, open_archive, read_recovery_key,
+    way_in::{self, WayIn},
+};
+use crate::identity::{Authority, open_or_create_root_key};
+
+/// Seal the new key epochs for at most this many edges here, because each takes a tenth of a millisecond.
+const EDGES_AT_ONCE: usize = 3000;
+
+/// `snapshot restore` prints this.
+#[derive(Serialize)]
+struct Restored {
+    cluster: String,
+    node: u64,
+    name: String,
+    restored: String,
+    begins: String,
+    data: String,
+    address: String,
+    secrets: u64,
+    root_key: String,
+    signers: String,
+    new_cluster: bool,
+    operator_token_file: String,
+}
+
+pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Failure> {
+    let out = Output::new(global);
+    // Without a file, the recovery key comes from stdin, too.
+    let key_file = arguments.recovery_key_file.as_deref().unwrap_or(Path::new("-"));
+    check_stdin_is_used_once([arguments.file.as_path(), &arguments.config, key_file])?;
+    let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
+    let layout = Layout::control(&config);
+    check_nothing_is_overwritten(&config, &layout)?;
+    let recovery = read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
+    let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
+    out.say("opening and verifying the archive");
+    let opened = archive::open(open_archive(&arguments.file)?, recovery.opening(), origin)
+        .map_err(|error| explain_refusal(&arguments.file, &error))?;
+    check_recovery_key(&opened.state, &recovery).map_err(failed)?;
+    let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
+    let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, cluster, now };
+    let made = make_node(&plan, &opened).map_err(failed)?;
+    write_node(&config, &layout, &made).map_err(|error| {
+        Failure::failed(format!("{error:#}. The data in {} is incomplete: remove it and restore again", config.node.data_dir.display()))
+    })?;
+    let restored = Restored {
+        cluster: opened.checked.header.cluster.to_string(),
+        node: made.node.get(),
+        name: config.node.name.to_string(),
+        restored: opened.checked.header.position.to_string(),
+        begins: made.begun.signed.statement.begins.to_string(),
+        data: config.node.data_dir.display().to_string(),
+        address: config.advertise().to_string(),
+        secrets: opened.contents.secrets,
+        root_key: config.keys.root.display().to_string(),
+        signers: made.begun.signed.statement.signer_set_hash.to_string(),
+        new_cluster: arguments.new_cluster,
+        operator_token_file: config.node.data_dir.join(way_in::FILE).display().to_string(),
+    };
+    out.record(
+        &restored,
+        &[
+            ("cluster", restored.cluster.clone()),
+            ("node", format!("{} ({}), the only control node", restored.node, restored.name)),
+            ("restored", format!("{} with {} secrets", restored.restored, restored.secrets)),
+            ("goes on at", restored.begins.clone()),
+            ("data", restored.data.clone()),
+            ("root key", restored.root_key.clone()),
+            ("signers", restored.signers.clone()),
+            (
+                "operator",
+                format!("a new token, valid until {}, in {}", runtime::date(made.way_in.ends.get()), restored.operator_token_file),
+            ),
+        ],
+    )?;
+    if opened.origin == Origin::Unproven {
+        // The public half of the recovery key is not secret. Anybody who has it can forge an archive that opens with the key.
+        out.say(&format!(
+            "nothing proves that this archive is from your cluster. Its first signer set is {}: compare that with what `cluster init` or `snapshot save` showed",
+            opened.anchor.first_signer_set
+        ));
+    }
+    out.say(&format!("start it: cinnabar control --config {}", arguments.config.display()));
+    let administrators = way_in::administrators(&opened.state, now).map_err(failed)?.into_iter().map(|(name, ends)| match ends {
+        Some(ends) => format!("{name} (until {})", runtime::date(ends.get())),
+        None => format!("{name} (never expires)"),
+    });
+    let known = administrators.collect::<Vec<_>>().join(", ");
+    let known = if known.is_empty() {
+        "no Super Administrator's token from the archive is still valid".to_owned()
+    } else {
+        format!("these Super Administrator tokens from the archive are also valid: {known}")
+    };
+    out.say(&format!("then log in with the new operator's token: `cinnabar login < {}`; {known}", restored.operator_token_file));
+    out.say(&if arguments.new_cluster {
+        "the old edges cannot follow this new cluster: let each one join with a new join token. Contexts need the new CA certificate".to_owned()
+    } else {
+        format!(
+            "add {} to `control.endpoints` of each edge, and the edges will follow. Contexts can use their tokens at this address. Add control nodes with `cinnabar node token create control` and `cinnabar cluster add`",
+            restored.address
+        )
+    });
+    Ok(())
+}
+
+/// The choices of the operator, the cluster of the archive, and the time of the restore.
+struct Plan<'a> {
+    config: &'a ControlConfig,
+    recovery: &'a RecoveryKey,
+    new_cluster: bool,
+    cluster: ClusterId,
+    now: UnixMillis,
+}
+
+/// Everything that will be written.
+struct RestoredNode {
+    node: NodeId,
+    begun: NewGeneration,
+    tls_key: NodeKey,
+    envelope_key: NodeKeyPair,
+    signing_key: SigningKey,
+    /// The certificates of the authority and of the node, as PEM.
+    authority: String,
+    certificate: String,
+    way_in: WayIn,
+}
+
+/// Refuses a data folder that is not empty, because it may hold data that is newer than the archive. Also refuses to replace a node's keys
+/// and certificates elsewhere.
+fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
+    let data = &config.node.data_dir;
+    let shown = data.display();
+    let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
+    if let Some(entry) = entry {
+        return Err(Failure::usage(format!(
+            "{shown} is not empty: it contains {}, which may be newer than the archive. Choose an empty folder, or move the old data away",
+            entry.display()
+        )));
+    }
+    let signing = layout.signing_key.iter();
+    let mut files = [&layout.tls.cert, &layout.tls.key, &layout.tls.ca, &layout.envelope_key].into_iter().chain(signing);
+    match files.find(|file| file.exists()) {
+        Some(file) => Err(Failure::usage(format!(
+            "{} exists already, but the restored node needs new keys: move the old files away, or name other files in [tls] and [keys]",
+            file.display()
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that this is the recovery key of the archive's cluster. Edges follow a new generation only if that key, which they know, has
+/// signed its statement.
+fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
+    let public = recovery.public();
+    let record =
+        state.recovery()?.context("the archive's cluster has no recovery key: its edges would not trust a restored control node")?;
+    let is_same = record.signing_key == public.signing && record.envelope_key == public.opening.encode();
+    ensure!(is_same, "this is not the recovery key of the archive's cluster, so its edges would not follow: use the right key");
+    Ok(())
+}
+
+/// Makes the keys, the certificates and the first state of the new generation. It writes nothing to the disk but a missing root key.
+fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
+    let state = &opened.state;
+    let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the registry")?;
+    let node = next_id(&registry)?;
+    let (tls_key, envelope_key, signing_key) = (NodeKey::generate()?, NodeKeyPair::generate(&OsEntropy)?, SigningKey::generate(&OsEntropy));
+    let authority = if plan.new_cluster { Authority::create(plan.cluster)? } else { open_authority(plan, state)? };
+    let certificate = authority.certify_control(plan.config, plan.cluster, node, &tls_key)?;
+    // Open the key epochs before the root key's file is made, because that file stays behind after an error.
+    let mut epochs = open_epochs(plan, state).context("cannot open the key epochs with the recovery key")?;
+    let mut writes = replace_active_epochs(plan, &registry, &mut epochs).context("cannot make new key epochs")?;
+    let root = open_or_create_root_key(&plan.config.keys.root).context("cannot use the root key")?;
+    let own = (node, envelope_key.public());
+    writes.extend(seal_epochs(plan, own, &root, &epochs).context("cannot seal the key epochs for the new node")?);
+    writes.push(seal_authority(plan, own, &authority).context("cannot seal the certificate authority")?);
+    // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked after the archive was
+    // saved must not work again.
+    let of_join_tokens = |key: &Key| matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId));
+    writes.extend(state.records().filter(|(key, _)| of_join_tokens(key)).map(|(key, _)| Write { key, value: None }));
+    let way_in = WayIn::make(&OsEntropy, plan.now, state).context("cannot make an operator's token")?;
+    writes.extend(way_in.writes.clone());
+    if plan.new_cluster {
+        // Remove the records of trusted authorities, and of which authority certified which node. They would make nodes trust the former
+        // authorities, and not the new one.
+        let of_authorities = |key: &Key| matches!(key.keyspace(), Some(Keyspace::Trust | Keyspace::Certified));
+        writes.extend(state.records().filter(|(key, _)| of_authorities(key)).map(|(key, _)| Write { key, value: None }));
+    } else {
+        writes.extend(mark_authority_exposed(plan, &registry, &authority, state)?);
+    }
+    let gone = |record: &NodeRecord| record.revoked.is_none() && (plan.new_cluster || record.role == NodeRole::Control);
+    let beginning = GenerationPlan {
+        time: plan.now,
+        above: Revision::new(state.position().revision.get().saturating_add(REVISIONS_SPARED)),
+        nodes: vec![NewNode {
+            id: node,
+            name: plan.config.node.name.clone(),
+            role: NodeRole::Control,
+            public_key: tls_key.public_key(),
+            envelope_key: envelope_key.public().encode(),
+            labels: BTreeMap::new(),
+            address: Some(plan.config.advertise().to_string()),
+            feature_level: FEATURE_LEVEL_MAX,
+        }],
+        remove: registry.iter().filter(|(_, record)| gone(record)).map(|(node, _)| *node).collect(),
+        signers: vec![MemberKey { node, key: signing_key.public() }],
+        threshold: 1,
+        writes,
+    };
+    let begun = state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes)).context("cannot begin a new generation")?;
+    Ok(RestoredNode { node, begun, tls_key, envelope_key, signing_key, authority: authority.certificate_pem(), certificate, way_in })
+}
+
+/// Returns a number for the new node. It is far above all numbers in the archive, because nodes may have joined after the archive was
+/// saved, and no number is ever given twice.
+fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
+    const SPARED: u64 = 1000;
+    let highest = registry.iter().map(|(node, _)| node.get()).max().unwrap_or_default();
+    highest.checked_add(SPARED).map(NodeId::new).context("there are no node numbers left")
+}
+
+fn open_authority(plan: &Plan<'_>, state: &State) -> Result<Authority> {
+    let record =
+        state.authority()?.context("the archive has no certificate authority: restore it as a separate cluster, with --new-cluster")?;
+    let envelope = record.envelope(EnvelopeHolder::Recovery).context(
+        "the archive's certificate authority is not sealed for the recovery key: restore it as a separate cluster, with --new-cluster",
+    )?;
+    let key = seal::open_authority(plan.cluster, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)
+        .context("cannot take over the certificate authority")?;
+    Ok(Authority { issuer: Issuer::open(&record.certificate, key.expose())?, key })
+}
+
+/// Marks the certificate authority as exposed, as any other revocation of a control node does. Each former control node could open the
+/// authority's key, and nobody knows where their disks are. So the first thing that the restored node does is to replace the authority.
+///
+/// The authority that older versions made for `cinnabar dev` is not marked, because control nodes refuse to replace it.
+fn mark_authority_exposed(
+    plan: &Plan<'_>,
+    registry: &[(NodeId, NodeRecord)],
+    authority: &Authority,
+    state: &State,
+) -> Result<Option<Write>> {
+    let had_it = |(_, record): &(NodeId, NodeRecord)| record.role == NodeRole::Control && record.revoked.is_none();
+    if !registry.iter().any(had_it) || authority.issuer.name().starts_with(DEVELOPMENT) {
+        return Ok(None);
+    }
+    let trust = state.trust().context("cannot read which authorities are trusted")?;
+    let trust = trust.unwrap_or_else(|| TrustRecord::first(authority.issuer.certificate().to_vec()));
+    let trust = TrustRecord { version: trust.version.saturating_add(1), exposed: Some(plan.now), ..trust };
+    Ok(Some(Write { key: TypedKey::Trust.encode(), value: Some(trust.encode()) }))
+}
+
+/// Older versions of `cinnabar dev` gave their authorities names that begin with this text.
+const DEVELOPMENT: &str = "cinnabar development CA ";
+
+fn seal_authority(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), authority: &Authority) -> Result<Write> {
+    let sealed = |recipient: seal::Recipient, to: &seal::NodePublicKey| {
+        let bytes = seal::seal_authority(&OsEntropy, plan.cluster, recipient, to, authority.key.expose());
+        bytes.map(|bytes| EnvelopeRecord { bytes })
+    };
+    let record = AuthorityRecord {
+        certificate: authority.issuer.certificate().to_vec(),
+        envelopes: vec![
+            (EnvelopeHolder::Node(node), sealed(node.into(), to)?),
+            (EnvelopeHolder::Recovery, sealed(seal::Recipient::Recovery, plan.recovery.opening().public())?),
+        ],
+    };
+    Ok(Write { key: TypedKey::Authority.encode(), value: Some(record.encode()) })
+}
+
+/// A key epoch with its key, unless the epoch was destroyed. The key was either made here, or opened with the recovery key and then checked
+/// against the commitment of its epoch.
+struct Epoch {
+    record: KekEpochRecord,
+    kek: Option<seal::Kek>,
+}
+
+fn open_epochs(plan: &Plan<'_>, state: &State) -> Result<Vec<Epoch>> {
+    let mut epochs = Vec::new();
+    for epoch in state::read_all_pages(|after| state.all_kek_epochs(after, PAGE_MAX)) {
+        let epoch = epoch?;
+        if epoch.state == KekState::Destroyed {
+            epochs.push(Epoch { record: epoch, kek: None });
+            continue;
+        }
+        let name = KekName { cluster: plan.cluster, domain: &epoch.domain, epoch: epoch.n };
+        let envelope = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Recovery)?;
+        let envelope = envelope.with_context(|| {
+            format!("key epoch {} of {} is not sealed for the recovery key: its values can't be restored", epoch.n, epoch.domain)
+        })?;
+        let kek = seal::open_envelope(&name, seal::Recipient::Recovery, plan.recovery.opening(), &envelope.bytes)?;
+        let commitment = seal::commitment(&name, &kek)?;
+        let is_announced = *commitment.as_bytes() == epoch.commitment;
+        ensure!(is_announced, "key epoch {} of {} is not the one that the chain announced", epoch.n, epoch.domain);
+        epochs.push(Epoch { record: epoch, kek: Some(kek) });
+    }
+    Ok(epochs)
+}
+
+/// Replaces each active epoch by a new one. The former control nodes could open the active ones, and nobody knows where their disks are.
+/// The new epochs are sealed for the edges that stay, up to [`EDGES_AT_ONCE`]. The other edges get them from the new node once it leads.
+fn replace_active_epochs(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], epochs: &mut Vec<Epoch>) -> Result<Vec<Write>> {
+    let stays = |record: &NodeRecord| !plan.new_cluster && record.role == NodeRole::Edge && record.revoked.is_none();
+    let edges = registry.iter().filter(|(_, record)| stays(record)).take(EDGES_AT_ONCE);
+    let mut recipients = vec![(EnvelopeHolder::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
+    recipients.extend(edges.filter_map(|(edge, record)| {
+        let key = NodePublicKey::decode(&record.envelope_key).ok()?;
+        Some((EnvelopeHolder::Node(*edge), seal::Recipient::Node(*edge), key))
+    }));
+    // Leave out a random count of numbers. An edge that has a key accepts no other key for the same number. The cluster may have used the
+    // next numbers after the archive was saved, in a revocation or in another restore.
+    let [one, two, ..] = OsEntropy.id();
+    let spared = 1000 + u32::from(u16::from_le_bytes([one, two]));
+    let mut writes = Vec::new();
+    for place in 0..epochs.len() {
+        let before = epochs[place].record.clone();
+        let open = epochs.iter().filter(|epoch| epoch.kek.is_some()).count();
+        // A node cannot hold one more open epoch. The leader will remove epochs that nothing needs. The next revocation will then make a
+        // new one for this domain.
+        if before.state != KekState::Active || open >= OPEN_EPOCHS_MAX {
+            continue;
+        }
+        let newest = epochs.iter().filter(|epoch| epoch.record.domain == before.domain).map(|epoch| epoch.record.n.get()).max();
+        let n = newest.unwrap_or_default().checked_add(spared).context("there are no key epoch numbers left")?;
+        let n = KekEpoch::new(n);
+        let kek = seal::Kek::generate(&OsEntropy);
+        let name = KekName { cluster: plan.cluster, domain: &before.domain, epoch: n };
+        let commitment = *seal::commitment(&name, &kek)?.as_bytes();
+        for (recipient, sealed_for, key) in &recipients {
+            let bytes = seal::seal_envelope(&OsEntropy, &name, *sealed_for, key, &kek)?;
+            let key = TypedKey::Envelope { domain: before.domain.clone(), epoch: n, recipient: *recipient };
+            writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
+        }
+        let record = KekEpochRecord { n, commitment, created: plan.now, ..before.clone() };
+        epochs[place].record.state = KekState::Retired;
+        for record in [&epochs[place].record, &record] {
+            let key = TypedKey::KekEpoch { domain: record.domain.clone(), epoch: record.n };
+            writes.push(Write { key: key.encode(), value: Some(record.encode()) });
+        }
+        epochs.push(Epoch { record, kek: Some(kek) });
+    }
+    Ok(writes)
+}
+
+fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: &FileRoot, epochs: &[Epoch]) -> Result<Vec<Write>> {
+    let mut writes = Vec::new();
+    for Epoch { record, kek } in epochs {
+        let Some(kek) = kek else { continue };
+        let (domain, number) = (&record.domain, record.n);
+        let name = KekName { cluster: plan.cluster, domain, epoch: number };
+        let for_node = seal::seal_envelope(&OsEntropy, &name, node, to, kek)?;
+        let for_root = root.wrap_kek(&OsEntropy, &name, kek)?.as_bytes().to_vec();
+        for (recipient, bytes) in [(EnvelopeHolder::Node(node), for_node), (EnvelopeHolder::Root(root.root_key_id()), for_root)] {
+            let key = TypedKey::Envelope { domain: domain.clone(), epoch: number, recipient };
+            writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
+        }
+    }
+    Ok(writes)
+}
+
+/// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an incomplete folder.
+fn write_node(config: &ControlConfig, layout: &Layout, made: &RestoredNode) -> Result<()> {
+    let data = &config.node.data_dir;
+    RealDisk.create_dir_all(data).context("cannot write the data folder")?;
+    let _lock = runtime::DataLock::acquire(data)?;
+    layout.make_folders(&RealDisk)?;
+    write_secret_file(&layout.envelope_key, &made.envelope_key.to_file_bytes())?;
+    write_secret_file(&config.keys.signing, &made.signing_key.to_file_bytes())?;
+    made.way_in.write(data)?;
+    made.tls_key.write(&layout.tls.key)?;
+    write_checked_file(&layout.tls.ca, made.authority.as_bytes())?;
+    write_checked_file(&layout.signers, format!("{}\n", made.begun.signed.statement.signer_set_hash).as_bytes())?;
+    Peers::default().write(&layout.peers)?;
+    begin_audit_log(config, made).context("cannot write the audit log")?;
+    consensus::seed(Arc::new(RealDisk), &data.join("raft"), made.node, &config.advertise().to_string(), &made.begun.state)
+        .context("cannot write the state")?;
+    Ok(write_checked_file(&layout.tls.cert, made.certificate.as_bytes())?)
+}
+
+/// Begins the audit log of the restored node. Its first entry is the new generation, which is a change like any other. The entry must be
+/// durable before the state that counts it. Older entries are in the logs of other nodes, and in exported files.
+fn begin_audit_log(config: &ControlConfig, made: &RestoredNode) -> Result<()> {
+    let kept = AuditOptions {
+        folder: config.node.data_dir.join("audit"),
+        bytes_max: config.audit.bytes_max.bytes(),
+        age_max: config.audit.age_max.duration(),
+    };
+    let log = AuditLog::open(Arc::new(RealDisk), kept)?;
+    log.emit(vec![made.begun.audit.clone()], made.begun.audit.time)?;
+    Ok(log.close()?)
+}
