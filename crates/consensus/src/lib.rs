@@ -23,8 +23,8 @@
 //! **Failure**: A voter stops when its log or its audit log fails, when it cannot install a snapshot, or when it cannot decode an entry.
 //! [`Engine::stopped`] gives the reason. If it only fails to write a snapshot file, it keeps the log and tries again later.
 //!
-//! Any node accepts proposals and reads. One that does not lead forwards them to the leader (`write.rs`, `read.rs`). A member is a voter, or
-//! a learner that receives the log and does not vote. [`Consensus::add_learner`], [`Consensus::promote`] and [`Consensus::remove`]
+//! Any node accepts proposals and reads. One that does not lead forwards them to the leader (`write.rs`, `read.rs`). A member is a voter,
+//! or a learner that receives the log and does not vote. [`Consensus::add_learner`], [`Consensus::promote`] and [`Consensus::remove`]
 //! change the membership one step at a time (`change.rs`), through a joint membership. The leader stamps each command with a time that a
 //! majority of clocks agrees on (`clock.rs`).
 //!
@@ -67,7 +67,9 @@ pub use consensus::Consensus;
 pub use engine::Engine;
 pub use error::{ProposeError, ReadError, StartError, StopReason};
 pub use members::{ChangeError, Membership, Overview, Progress, Status};
-pub use network::{Change, Form, forms};
+pub use network::Change;
+#[cfg(feature = "fuzz")]
+pub use network::{Form, forms};
 pub use openraft::AsyncRuntime as Runtime;
 pub use options::{Applied, Bootstrap, Limits, Options, Timing};
 pub use peer::{PeerError, PeerRpc, PeerTransport, Unconnected};

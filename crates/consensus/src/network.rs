@@ -9,6 +9,7 @@
 //! 2. A received snapshot file is verified before Raft hears of it.
 
 mod calls;
+#[cfg(feature = "fuzz")]
 mod forms;
 mod forwards;
 mod server;
@@ -20,6 +21,7 @@ use std::{
 };
 
 use bytes::Bytes;
+#[cfg(feature = "fuzz")]
 pub use forms::{Form, forms};
 pub use forwards::Change;
 pub(crate) use forwards::{AppliedEntry, EncodedOverview, LeaderAnswer, ProposeCall, Timed, decode_forward, encode_forward};

@@ -34,6 +34,7 @@ mod node;
 mod operations;
 
 pub use api::permissions::{Need, ROUTES, RPCS, need_of};
+#[cfg(feature = "fuzz")]
 pub use api::rest::forms::{Form as RestForm, Read as RestRead, forms as rest_forms};
 pub use audit::exported as exported_audit_entry;
 pub use cluster::bootstrap::BootstrapError;

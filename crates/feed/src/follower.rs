@@ -5,6 +5,7 @@
 //! edge.
 
 mod core;
+#[cfg(feature = "fuzz")]
 mod forms;
 mod mark;
 mod mutated;
@@ -26,9 +27,10 @@ use storage::{Drive, table::Visit};
 use types::{ClusterId, FeatureLevel, Position, UnixMillis};
 use wire::internal as proto;
 
+#[cfg(feature = "fuzz")]
+pub use self::forms::{FORMS, Form};
 pub use self::{
     core::{Base, DurablePosition, FollowerCore, HandleOutcome},
-    forms::{FORMS, Form},
     mark::HighWaterMark,
     run::{Follower, FollowerOptions, FollowerParts, FollowerStatus, SyncState},
     snapshots::SnapshotJob,

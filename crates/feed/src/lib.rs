@@ -51,10 +51,11 @@ pub use chain_points::{ChainPointsError, decode_chain_points, encode_chain_point
 pub use changes::{Changes, Changing};
 pub use error::{Fault, FeedError};
 pub use follower::{
-    Base, CoreOptions, CoreParts, DurablePosition, FORMS, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Form,
-    HandleOutcome, HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, SnapshotJob, SyncState, Tables,
-    VerifiedCheckpoint,
+    Base, CoreOptions, CoreParts, DurablePosition, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, HandleOutcome,
+    HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, SnapshotJob, SyncState, Tables, VerifiedCheckpoint,
 };
+#[cfg(feature = "fuzz")]
+pub use follower::{FORMS, Form};
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
 pub use serve::{ServeEnd, Session, serve_subscriber};
 pub use sign::{

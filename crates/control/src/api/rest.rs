@@ -19,6 +19,7 @@ mod bindings;
 mod body;
 mod codes;
 mod deleted;
+#[cfg(feature = "fuzz")]
 pub(crate) mod forms;
 mod headers;
 mod identity;
@@ -118,8 +119,8 @@ pub(crate) async fn answer_in_memory(router: Router, request: http::Request<Byte
     http::Response::from_parts(head, body)
 }
 
-/// Returns the address with single slashes and none at the end, or `None` if it has that form. A client that gets 404 because of a slash would
-/// take the object for deleted.
+/// Returns the address with single slashes and none at the end, or `None` if it has that form. A client that gets 404 because of a slash
+/// would take the object for deleted.
 fn normalize_slashes(uri: &Uri) -> Option<Uri> {
     let path = uri.path();
     if path == "/" || !path.contains("//") && !path.ends_with('/') {
