@@ -10,8 +10,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, mem,
     path::Path,
+};
+
+use proc_macro2::{TokenStream, TokenTree};
+use syn::{
+    ItemMod, ItemUse, Macro, Meta, UseTree, Visibility,
+    visit::{self, Visit},
 };
 
 /// The path of a module from the root of its crate. The root itself has an empty path.
@@ -29,6 +35,8 @@ struct Module {
     passed_on: BTreeSet<String>,
     /// The paths in the code itself, such as `crate::One`.
     paths: Vec<Name>,
+    /// The modules that it declares in files of their own.
+    children: Vec<String>,
 }
 
 impl Sources {
@@ -42,7 +50,8 @@ impl Sources {
 
     fn add(&mut self, name: Name, file: &Path, children: &Path) {
         let text = fs::read_to_string(file).expect("a source can be read");
-        let (module, declared) = parse(&words(&text));
+        let mut module = Module::parse(&text);
+        let declared = mem::take(&mut module.children);
         self.modules.insert(name.clone(), module);
         for child in declared {
             let file = children.join(format!("{child}.rs"));
@@ -114,127 +123,83 @@ fn reach<'a>(imports: &BTreeMap<&'a Name, BTreeSet<&'a Name>>, from: &'a Name) -
     reached
 }
 
-/// Splits a source into words and signs. Comments and string literals are left out, and so is the quote of a lifetime.
-fn words(text: &str) -> Vec<String> {
-    let mut words = Vec::new();
-    let mut rest = text;
-    while let Some(first) = rest.chars().next() {
-        let length = match first {
-            '/' if rest.starts_with("//") => rest.find('\n').unwrap_or(rest.len()),
-            '"' => end_of_text(rest),
-            '\'' => match rest[1..].find('\'') {
-                // This is a character such as '{' or '\n'. A lifetime has no second quote nearby.
-                Some(end) if (1..=10).contains(&end) && (end == 1 || rest[1..].starts_with('\\')) => end + 2,
-                _ => 1,
-            },
-            _ if first.is_alphanumeric() || first == '_' => {
-                let end = rest.find(|c: char| !c.is_alphanumeric() && c != '_').unwrap_or(rest.len());
-                words.push(rest[..end].to_owned());
-                end
-            }
-            ':' if rest.starts_with("::") => {
-                words.push("::".to_owned());
-                2
-            }
-            _ => {
-                if !first.is_whitespace() {
-                    words.push(first.to_string());
-                }
-                first.len_utf8()
-            }
+impl Module {
+    fn parse(text: &str) -> Self {
+        let mut module = Self::default();
+        module.visit_file(&syn::parse_file(text).expect("a source is valid Rust"));
+        module
+    }
+
+    /// Notes the names that a `use` brings in below `path`.
+    fn add_uses(&mut self, path: &Name, tree: &UseTree, passes_on: bool) {
+        let (item, alias) = match tree {
+            UseTree::Path(step) => return self.add_uses(&joined(path, &step.ident.to_string()), &step.tree, passes_on),
+            UseTree::Group(group) => return group.items.iter().for_each(|tree| self.add_uses(path, tree, passes_on)),
+            UseTree::Name(leaf) => (leaf.ident.to_string(), None),
+            UseTree::Rename(leaf) => (leaf.ident.to_string(), Some(leaf.rename.to_string())),
+            UseTree::Glob(_) => ("*".to_owned(), None),
         };
-        rest = &rest[length..];
+        let path = if item == "self" { path.clone() } else { joined(path, &item) };
+        let name = alias.or_else(|| path.last().cloned()).expect("a `use` names something");
+        if passes_on {
+            self.passed_on.insert(name.clone());
+        }
+        self.uses.insert(name, path);
     }
-    words
+
+    fn add_path(&mut self, path: Name) {
+        // A single name is a local one, or is in `uses` already.
+        if path.len() > 1 {
+            self.paths.push(path);
+        }
+    }
+
+    /// Notes the paths in the input of a macro, which `syn` does not parse.
+    fn add_paths_in(&mut self, tokens: TokenStream) {
+        let (mut path, mut colons) = (Name::new(), 0);
+        for token in tokens {
+            if matches!(&token, TokenTree::Punct(sign) if sign.as_char() == ':') {
+                colons += 1;
+                continue;
+            }
+            if mem::take(&mut colons) != 2 {
+                self.add_path(mem::take(&mut path));
+            }
+            match token {
+                TokenTree::Ident(name) => path.push(name.to_string()),
+                TokenTree::Group(group) => self.add_paths_in(group.stream()),
+                TokenTree::Punct(_) | TokenTree::Literal(_) => {}
+            }
+        }
+        self.add_path(path);
+    }
 }
 
-fn end_of_text(rest: &str) -> usize {
-    let mut escaped = false;
-    for (at, c) in rest.char_indices().skip(1) {
-        match c {
-            _ if escaped => escaped = false,
-            '\\' => escaped = true,
-            '"' => return at + 1,
-            _ => {}
+impl Visit<'_> for Module {
+    fn visit_item_mod(&mut self, item: &ItemMod) {
+        let is_cfg_test = |meta: &Meta| matches!(meta, Meta::List(list) if list.path.is_ident("cfg") && list.tokens.to_string() == "test");
+        if item.attrs.iter().any(|attribute| is_cfg_test(&attribute.meta)) {
+            return;
+        }
+        match item.content {
+            Some(_) => visit::visit_item_mod(self, item),
+            None => self.children.push(item.ident.to_string()),
         }
     }
-    rest.len()
-}
 
-/// Reads a module, and lists the children that it declares.
-fn parse(words: &[String]) -> (Module, Vec<String>) {
-    let (mut module, mut children) = (Module::default(), Vec::new());
-    let is = |at: usize, word: &str| words.get(at).is_some_and(|found| found == word);
-    let for_tests = |at: usize| words[..at].ends_with(&["#", "[", "cfg", "(", "test", ")", "]"].map(str::to_owned));
-    let mut at = 0;
-    while at < words.len() {
-        if is(at, "mod") && is(at + 2, "{") && for_tests(at) {
-            break;
-        }
-        if is(at, "mod") && is(at + 2, ";") {
-            if !for_tests(at) {
-                children.push(words[at + 1].clone());
-            }
-            at += 3;
-        } else if is(at, "use") && (at == 0 || !is(at - 1, "+")) {
-            let end = words[at..].iter().position(|word| word == ";").map_or(words.len(), |end| at + end);
-            let passes_on = at > 0 && (is(at - 1, "pub") || is(at - 1, ")"));
-            for (name, path) in leaves(&words[at + 1..end], &[]) {
-                if passes_on {
-                    module.passed_on.insert(name.clone());
-                }
-                module.uses.insert(name, path);
-            }
-            at = end + 1;
-        } else if is(at + 1, "::") && (at == 0 || !is(at - 1, "::")) {
-            let mut path = vec![words[at].clone()];
-            while is(at + 1, "::") && words.get(at + 2).is_some_and(|next| next.starts_with(|c: char| c.is_alphabetic() || c == '_')) {
-                path.push(words[at + 2].clone());
-                at += 2;
-            }
-            module.paths.push(path);
-            at += 1;
-        } else {
-            at += 1;
-        }
+    fn visit_item_use(&mut self, item: &ItemUse) {
+        self.add_uses(&Name::new(), &item.tree, !matches!(item.vis, Visibility::Inherited));
     }
-    (module, children)
-}
 
-/// Returns the names that a `use` brings in, each with its path.
-fn leaves(tree: &[String], before: &[String]) -> Vec<(String, Name)> {
-    let Some(open) = tree.iter().position(|word| word == "{") else {
-        let (path, name) = match tree.iter().position(|word| word == "as") {
-            Some(at) => (&tree[..at], tree.get(at + 1)),
-            None => (tree, None),
-        };
-        let mut path: Name = before.iter().chain(path).filter(|word| *word != "::").cloned().collect();
-        if path.last().is_some_and(|last| last == "self") {
-            path.pop();
-        }
-        let name = name.or(path.last()).cloned();
-        return name.map(|name| (name, path)).into_iter().collect();
-    };
-    let start: Name = before.iter().chain(&tree[..open]).filter(|word| *word != "::").cloned().collect();
-    let (mut found, mut depth, mut from) = (Vec::new(), 0, open + 1);
-    for at in open..tree.len() {
-        match tree[at].as_str() {
-            "{" => depth += 1,
-            "}" => depth -= 1,
-            _ => {}
-        }
-        if depth == 0 || (depth == 1 && tree[at] == ",") {
-            // Nothing may follow the last comma.
-            if from < at {
-                found.extend(leaves(&tree[from..at], &start));
-            }
-            from = at + 1;
-        }
-        if depth == 0 {
-            break;
-        }
+    fn visit_path(&mut self, path: &syn::Path) {
+        self.add_path(path.segments.iter().map(|segment| segment.ident.to_string()).collect());
+        visit::visit_path(self, path);
     }
-    found
+
+    fn visit_macro(&mut self, call: &Macro) {
+        self.visit_path(&call.path);
+        self.add_paths_in(call.tokens.clone());
+    }
 }
 
 #[cfg(test)]
@@ -256,6 +221,7 @@ mod tests {
         let root = ("lib.rs", "mod a;\nmod b;\npub use a::One;\n");
         assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use crate::{\n    One, a,\n};")]), [["a", "b"]]);
         assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "struct Two(crate::One);")]), [["a", "b"]]);
+        assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "make!({ x: crate::One });")]), [["a", "b"]]);
         assert_eq!(circles(&[root, ("a.rs", "use crate::b::Two;"), ("b.rs", "use std::{\n    a::One,\n}; // crate::One\n")]), [[""; 0]; 0]);
     }
 

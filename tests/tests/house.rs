@@ -231,14 +231,21 @@ fn workspace_is_flat_and_virtual_and_folders_are_named_for_crates() {
     }
 }
 
+/// Tells if [`LICENCES`] satisfy an SPDX expression. A licence with an exception (WITH) is another licence, and is never allowed.
+fn is_allowed(expression: &str) -> bool {
+    let is_listed = |licence: &spdx::LicenseReq| LICENCES.contains(&licence.to_string().as_str());
+    // Older manifests write `/` for OR.
+    let mode = spdx::ParseMode { allow_slash_as_or_operator: true, ..spdx::ParseMode::STRICT };
+    spdx::Expression::parse_mode(expression, mode).is_ok_and(|expression| expression.evaluate(is_listed))
+}
+
 #[test]
 fn libraries_have_licences_from_the_list() {
-    let allowed = |package: &Built| licence::allows(&package.licence, &|name| LICENCES.contains(&name));
     let packages = built(None);
     assert!(packages.len() > 100, "cargo tree listed only {} packages", packages.len());
     let wrong: BTreeSet<_> = packages
         .into_iter()
-        .filter(|package| !allowed(package))
+        .filter(|package| !is_allowed(&package.licence))
         .map(|package| format!("{}: {:?}", package.name, package.licence))
         .collect();
     let wrong: Vec<_> = wrong.into_iter().collect();
@@ -246,27 +253,12 @@ fn libraries_have_licences_from_the_list() {
 }
 
 #[test]
-fn licence_expressions_are_read_as_spdx_means_them() {
-    let allow = |name: &str| name == "MIT" || name == "ISC";
-    for (expression, expected) in [
-        ("MIT", true),
-        ("GPL-3.0", false),
-        ("MIT OR GPL-3.0", true),
-        ("GPL-3.0/MIT", true),
-        ("GPL-3.0 / MIT", true),
-        ("MIT AND GPL-3.0", false),
-        ("MIT AND ISC", true),
-        ("(GPL-3.0 OR MIT) AND ISC", true),
-        ("GPL-3.0 OR MIT AND ISC", true),
-        ("MIT AND (GPL-3.0 OR AGPL-3.0)", false),
-        ("MIT WITH odd-exception", false),
-        ("MIT WITH odd-exception OR ISC", true),
-        ("none", false),
-        ("", false),
-        ("(MIT", false),
-        ("MIT ISC", false),
-    ] {
-        assert_eq!(licence::allows(expression, &allow), expected, "{expression}");
+fn licence_is_allowed_only_if_the_list_satisfies_its_expression() {
+    for allowed in ["MIT", "GPL-3.0-only OR MIT", "MIT/Apache-2.0", "(GPL-3.0-only OR MIT) AND ISC"] {
+        assert!(is_allowed(allowed), "{allowed}");
+    }
+    for refused in ["GPL-3.0-only", "MIT AND GPL-3.0-only", "Apache-2.0 WITH LLVM-exception", "none", "", "(MIT"] {
+        assert!(!is_allowed(refused), "{refused}");
     }
 }
 
@@ -473,61 +465,4 @@ fn control_has_its_rooms_and_no_file_beside_them() {
     let names: BTreeSet<String> = entries.map(|name| name.to_string_lossy().trim_end_matches(".rs").to_owned()).collect();
     let rooms = ["api", "audit", "cluster", "core", "error", "keys", "lib", "node", "operations"];
     assert_eq!(names, rooms.map(str::to_owned).into(), "a new file belongs into a room");
-}
-
-/// Reads SPDX licence expressions, as far as manifests use them: AND binds tighter than OR, `/` is an old way to write OR, and an exception
-/// (WITH) makes another licence, which is never allowed.
-mod licence {
-    pub(super) fn allows(expression: &str, allowed: &dyn Fn(&str) -> bool) -> bool {
-        let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
-        let words: Vec<&str> = spaced.split_whitespace().collect();
-        let mut reader = Reader { words: &words, allowed };
-        reader.any_of() == Some(true) && reader.words.is_empty()
-    }
-
-    struct Reader<'a> {
-        words: &'a [&'a str],
-        allowed: &'a dyn Fn(&str) -> bool,
-    }
-
-    /// Each method returns whether its part of the expression is allowed, or `None` if the words are no valid expression.
-    impl Reader<'_> {
-        fn any_of(&mut self) -> Option<bool> {
-            let mut any = self.all_of()?;
-            while self.take("OR") {
-                any |= self.all_of()?;
-            }
-            Some(any)
-        }
-
-        fn all_of(&mut self) -> Option<bool> {
-            let mut all = self.one()?;
-            while self.take("AND") {
-                all &= self.one()?;
-            }
-            Some(all)
-        }
-
-        fn one(&mut self) -> Option<bool> {
-            if self.take("(") {
-                let inside = self.any_of()?;
-                return self.take(")").then_some(inside);
-            }
-            let (name, rest) = self.words.split_first()?;
-            self.words = rest;
-            if self.take("WITH") {
-                self.words = self.words.split_first()?.1;
-                return Some(false);
-            }
-            Some((self.allowed)(name))
-        }
-
-        fn take(&mut self, word: &str) -> bool {
-            let found = self.words.first() == Some(&word);
-            if found {
-                self.words = &self.words[1..];
-            }
-            found
-        }
-    }
 }
