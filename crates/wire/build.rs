@@ -55,6 +55,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(std::env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set: run through cargo"))?);
     fs::write(out.join("cinnabar.descriptors"), compiler.encode_file_descriptor_set())?;
     let mut builder = tonic_prost_build::configure().codec_path("crate::codec::FieldLimitCodec");
+    builder = builder.btree_map(".cinnabar.v1.ErrorDetail").btree_map(".cinnabar.v1.AuditEntry");
     for message in &messages {
         let path = format!(".{message}");
         builder = if CARRIERS.contains(&message.as_str()) { builder.skip_debug([path]) } else { builder.bytes(path) };

@@ -1,5 +1,7 @@
 //! The lines of a file that `audit export` writes, each one a JSON object. The binary reads them to verify such a file.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use runtime::date_in_millis;
 use serde::{Deserialize, Serialize};
@@ -86,6 +88,12 @@ pub struct AuditEntryLine {
     pub outcome: String,
     pub position: Option<String>,
     pub refusal: Option<String>,
+    /// The stable name of the refusal's reason. Entries have one since feature level 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub arguments: BTreeMap<String, String>,
+    /// The refusal in words. The hash covers them only if the entry has no reason.
     pub message: Option<String>,
     pub request_id: Option<String>,
     pub peer: String,
@@ -247,6 +255,8 @@ impl From<v1::AuditEntry> for AuditEntryLine {
             outcome: entry.outcome,
             position: entry.position.map(|position| types::Position::from(position).to_string()),
             refusal: non_empty(entry.refusal),
+            reason: non_empty(entry.reason),
+            arguments: entry.arguments,
             message: non_empty(entry.message),
             request_id: non_empty(entry.request_id),
             peer: entry.peer,

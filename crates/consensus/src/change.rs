@@ -188,9 +188,7 @@ impl<R: Runtime> Voter<R> {
             return Ok(node);
         }
         if !members.is_member(NodeId::new(node)) {
-            return Err(LeaderAnswer::Refused(format!(
-                "node {node} is not a member of the cluster. Add it first with `cinnabar cluster add`"
-            )));
+            return Err(LeaderAnswer::Refused(format!("node {node} is not a member of the cluster: add it first")));
         }
         self.await_caught_up(node, deadline).await?;
         self.commit_membership(ChangeMembers::AddVoterIds([node].into()), true, deadline).await?;
@@ -220,11 +218,7 @@ impl<R: Runtime> Voter<R> {
         let (members, id) = (self.members(), NodeId::new(node));
         if !members.is_member(id) {
             // The interrupted change may have been this removal.
-            return if interrupted {
-                Ok(node)
-            } else {
-                Err(LeaderAnswer::Refused(format!("node {node} is not a member of the cluster: `cinnabar cluster members` lists them")))
-            };
+            return if interrupted { Ok(node) } else { Err(LeaderAnswer::Refused(format!("node {node} is not a member of the cluster"))) };
         }
         if !members.votes(id) {
             self.commit_membership(ChangeMembers::RemoveNodes([node].into()), true, deadline).await?;
@@ -244,9 +238,7 @@ impl<R: Runtime> Voter<R> {
     async fn check_quorum_without(&self, id: NodeId, members: &Membership, force: bool, deadline: R::Instant) -> Result<(), Unfinished> {
         let left: Vec<NodeId> = members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != id).collect();
         if left.is_empty() {
-            return Err(LeaderAnswer::Refused(format!(
-                "node {id} is the last voter. Make another node a voter first, with `cinnabar cluster promote`"
-            )));
+            return Err(LeaderAnswer::Refused(format!("node {id} is the last voter. Make another node a voter first")));
         }
         if force {
             return Ok(());

@@ -11,11 +11,11 @@ pub struct StopReason(pub(crate) String);
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
     /// `apply` refused the command. The refusal is final, because it is part of the replicated outcome.
-    #[error("refused: {}", .0.message)]
+    #[error("refused: {0}")]
     Refused(Refusal),
     /// Nothing was proposed, because no leader was found within the deadline or too many proposals are in flight. Try again here, a little
     /// later.
-    #[error("nothing was changed: {reason}. Try again; `cinnabar cluster status` shows whether there is a leader")]
+    #[error("nothing was changed: {reason}. Try again")]
     Unavailable { reason: String },
     /// The command was proposed, and may or may not be applied. Send it again with the same request id to get the first reply.
     #[error("it is not known whether the change was made: {reason}. Send the same request again, with the same request id")]

@@ -104,7 +104,7 @@ pub enum ChangeError {
         last: Option<LogIndex>,
     },
     /// Nothing was changed, because no leader or no majority was found within the deadline.
-    #[error("nothing was changed: {reason}. Try again; `cinnabar cluster status` shows whether there is a leader")]
+    #[error("nothing was changed: {reason}. Try again")]
     Unavailable { reason: String },
     /// The change may have been made, or be halfway done. The same command again finishes it.
     #[error("the change may be incomplete: {reason}. Run the same command again to finish it")]

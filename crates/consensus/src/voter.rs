@@ -100,8 +100,7 @@ impl<R: Runtime> Voter<R> {
     pub(crate) fn explain_if_no_member(&self, waited: Duration) -> Option<String> {
         let metrics = self.raft.metrics();
         let none = metrics.borrow_watched().membership_config.membership().nodes().next().is_none();
-        (none && waited > self.timing.election_max)
-            .then(|| "this node is not a member of the cluster yet. Add it with `cinnabar cluster add`".to_owned())
+        (none && waited > self.timing.election_max).then(|| "this node is not a member of the cluster yet, and must be added".to_owned())
     }
 
     /// Waits until the entry is applied here. Returns false if that takes too long.

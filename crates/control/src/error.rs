@@ -1,24 +1,19 @@
 //! Converts inner errors to the public one. Apart from [`not_sealed`], no match has a wildcard arm, so that a new kind of inner error must
 //! be given a place here.
 
-mod wording;
-
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
 use state::{Refusal, RefusalKind};
-use wire::{ErrorKind, PublicError};
+use types::FeatureLevel;
+use wire::{ErrorKind, PublicError, reason};
 
 const STOPPED: &str = "this control node has stopped: ask another, and look at its log";
 
 /// Converts a refusal by `apply`.
 pub(crate) fn from_refusal(refusal: Refusal) -> PublicError {
-    let specific = |kind| PublicError::new(kind, refusal.message.clone()).with_subject(refusal.kind.name());
+    // Below feature level 8, the log answers with a frozen sentence.
+    let refusal = refusal.with_reason();
     let kind = match refusal.kind {
-        // These share their public kind with other refusals, so the subject tells them apart.
-        RefusalKind::BindingTaken => return specific(ErrorKind::AlreadyExists),
-        RefusalKind::NoOwnSecret => return specific(ErrorKind::NotFound),
-        RefusalKind::NothingToInherit => return specific(ErrorKind::InvalidArgument),
-        RefusalKind::NewestNotDeployed | RefusalKind::SecretsChanged => return specific(ErrorKind::Precondition),
         RefusalKind::NotFound => ErrorKind::NotFound,
         RefusalKind::AlreadyExists => ErrorKind::AlreadyExists,
         RefusalKind::Denied => ErrorKind::Denied,
@@ -31,14 +26,28 @@ pub(crate) fn from_refusal(refusal: Refusal) -> PublicError {
         RefusalKind::RequestReused => ErrorKind::RequestReused,
         RefusalKind::Level => ErrorKind::Level,
     };
-    PublicError::new(kind, wording::reword(refusal.message))
+    let error = PublicError::new(kind, refusal.to_string());
+    match refusal.reason() {
+        Some((reason, arguments)) => error.with_reason(reason).with_arguments(arguments),
+        None => error,
+    }
+}
+
+/// Reports that nothing was done, because there is no leader or too few control nodes answer.
+pub(crate) fn no_majority(message: impl Into<String>) -> PublicError {
+    PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::NO_MAJORITY)
+}
+
+/// Reports that `what` is not possible before the cluster is raised to the level `needed`.
+pub(crate) fn level_needed(kind: ErrorKind, what: &str, needed: FeatureLevel) -> PublicError {
+    PublicError::new(kind, format!("{what} needs feature level {needed}")).with_reason(reason::LEVEL_NEEDED).with_argument("needed", needed)
 }
 
 /// Converts the error of a proposal. `DeadlineExceeded` means that the command may have been applied.
 pub(crate) fn not_proposed(error: ProposeError) -> PublicError {
     match error {
         ProposeError::Refused(refusal) => from_refusal(refusal),
-        ProposeError::Unavailable { .. } => PublicError::new(ErrorKind::Unavailable, error.to_string()),
+        ProposeError::Unavailable { .. } => no_majority(error.to_string()),
         ProposeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, error.to_string()),
         ProposeError::TooLarge { .. } => PublicError::new(ErrorKind::TooLarge, error.to_string()),
         ProposeError::Stopped(_) => PublicError::new(ErrorKind::Unavailable, STOPPED),
@@ -49,7 +58,7 @@ pub(crate) fn not_proposed(error: ProposeError) -> PublicError {
 /// is absent.
 pub(crate) fn not_read(error: ReadError) -> PublicError {
     match error {
-        ReadError::Unavailable { .. } => PublicError::new(ErrorKind::Unavailable, error.to_string()),
+        ReadError::Unavailable { .. } => no_majority(error.to_string()),
         ReadError::Stopped(_) => PublicError::new(ErrorKind::Unavailable, STOPPED),
     }
 }
@@ -91,4 +100,41 @@ pub(crate) fn unexpected() -> PublicError {
         ErrorKind::Internal,
         "the reply does not fit the request, which is a bug in Cinnabar: check whether the change was made before you send it again",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use state::Reason;
+
+    use super::*;
+
+    /// The page also shows in a review whether a released reason was changed.
+    #[test]
+    fn page_of_reasons_equals_the_tables() {
+        let list = |arguments: &[&str]| arguments.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+        let mut page = String::from(
+            "# Reasons\n\nAn [error](errors.md#reasons) may name one of these reasons. This page is made from the tables in \
+             `crates/state/src/refusal/reasons.rs`\nand `crates/wire/src/reason.rs`, and a test compares them.\n\n\
+             ## Refused changes\nThe [audit log](audit.md#refusals) stores these by their number. A refusal that is about one binding of a \
+             worker also has the argument\n`worker_binding`. The message leaves out a part in square brackets if its argument is missing.\n\n\
+             | number | reason | kind | arguments | message |\n|---|---|---|---|---|\n",
+        );
+        for one in Reason::ALL {
+            page += &format!("| {} | `{}` | `{}` | {} | {} |\n", one.number, one.name(), one.kind, list(one.arguments), one.wording);
+        }
+        page += "\n## Other errors\n\n| reason | arguments | meaning |\n|---|---|---|\n";
+        for (name, arguments, meaning) in reason::ALL {
+            page += &format!("| `{name}` | {} | {meaning} |\n", list(arguments));
+        }
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reasons.md");
+        if std::env::var_os("CINNABAR_REGENERATE").is_some() {
+            std::fs::write(path, &page).unwrap();
+        }
+        assert_eq!(std::fs::read_to_string(path).unwrap(), page, "run the test with CINNABAR_REGENERATE=1, then read the difference");
+
+        let names = Reason::ALL.iter().map(|one| one.name()).chain(reason::ALL.iter().map(|(name, ..)| (*name).to_owned()));
+        assert_eq!(names.collect::<BTreeSet<_>>().len(), Reason::ALL.len() + reason::ALL.len(), "a name is in use twice");
+    }
 }

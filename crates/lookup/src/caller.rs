@@ -123,7 +123,7 @@ impl Authenticator {
 
     /// Finds the consumer that `uid` acts as.
     fn consumer_for_uid(&self, uid: u32, wanted: Option<&ConsumerTarget>) -> Result<ConsumerRef, LookupError> {
-        let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.map_or_else(|| "any consumer".to_owned(), describe_target) };
+        let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.cloned().map(Box::new) };
         if let Some(wanted) = wanted {
             // The name of an account is compared later, when there is a state that knows it.
             let account = wanted.account.as_ref().and_then(|account| account.id);
@@ -195,10 +195,12 @@ impl Caller {
         if let Some(wanted) = &self.wanted
             && !is_same_consumer(wanted, &consumer, state)?
         {
-            return Err(LookupError::OtherConsumer { proven: consumer, wanted: describe_target(wanted) });
+            return Err(LookupError::OtherConsumer { proven: consumer, wanted: Box::new(wanted.clone()) });
         }
-        state.consumer(&consumer)?.ok_or_else(|| revoked(format!("{consumer} does not exist in account {}", consumer.account)))?;
-        Ok(consumer)
+        match state.consumer(&consumer)? {
+            Some(_) => Ok(consumer),
+            None => Err(LookupError::NoConsumer { consumer, position: state.position() }),
+        }
     }
 
     /// Returns the consumer in the proof, or the one that the request names with the id of its account. Only mutations use this.
@@ -229,11 +231,6 @@ fn is_same_consumer(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Pro
         return Ok(account.id == Some(consumer.account));
     }
     Ok(state.account(consumer.account)?.is_some_and(|record| Some(&record.name) == account.name.as_ref()))
-}
-
-fn describe_target(wanted: &ConsumerTarget) -> String {
-    let account = wanted.account.as_ref().map(|account| format!(" of account {account}")).unwrap_or_default();
-    format!("{}/{}{account}", wanted.kind, wanted.name)
 }
 
 fn hash_token(text: &str) -> Result<[u8; 32], LookupError> {

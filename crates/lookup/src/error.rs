@@ -1,7 +1,7 @@
 //! These errors say why a lookup was refused.
 //!
 //! The message says what is wrong. The advice comes from the table in `wire`, by the kind of the error. A message has advice only if it can
-//! be more precise than the table.
+//! be more precise than the table, and it names no command: the command line adds that by the reason.
 //!
 //! Errors must not reveal what a caller may not know:
 //! - A caller without proof learns only that.
@@ -18,13 +18,15 @@ use types::{BindingName, ConsumerRef, KekEpoch, KeyDomain, Position, Scope, Secr
 use wire::{
     ErrorKind, PublicError,
     frames::FrameError,
-    parse::{FieldError, VersionChoice},
+    parse::{ConsumerTarget, FieldError, VersionChoice},
+    reason,
 };
 
 use crate::Age;
 
 /// While an edge is catching up, callers should try again after this time. A few batches take about as long.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+const MAY_BE_NEW: &str = "If it was created a moment ago, this node may not know it yet: try again, or repeat the call with `min_position` set to the position that its creation returned";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LookupError {
@@ -40,29 +42,27 @@ pub enum LookupError {
         reason: String,
     },
     /// The configuration does not let this uid act as the requested consumer.
-    #[error("uid {uid} may not act as {wanted}: add a [[peer]] rule to this edge's configuration, or send the consumer's token")]
-    PeerNotMapped {
-        uid: u32,
-        /// The requested consumer, or "any consumer".
-        wanted: String,
-    },
+    #[error("uid {uid} may not act as {}: add a [[peer]] rule to this edge's configuration, or send the consumer's token", wanted.as_deref().map_or("any consumer".to_owned(), describe_target))]
+    PeerNotMapped { uid: u32, wanted: Option<Box<ConsumerTarget>> },
     /// The uid may act as several consumers, and the request does not name one.
     #[error("uid {uid} may act as more than one consumer: name one in the request, with its account's id")]
     PeerAmbiguous { uid: u32 },
     /// The credential belongs to another consumer than the request names.
     #[error(
-        "the credential belongs to {proven}, but the request is for {wanted}: name the consumer and the account of the credential, or none, or use the other consumer's credential"
+        "the credential belongs to {proven}, but the request is for {}: name the consumer and the account of the credential, or none, or use the other consumer's credential",
+        describe_target(wanted)
     )]
-    OtherConsumer { proven: ConsumerRef, wanted: String },
+    OtherConsumer { proven: ConsumerRef, wanted: Box<ConsumerTarget> },
     /// The credential stands for nobody in this copy. It was revoked or has expired, or the copy is too old to know it.
-    #[error(
-        "{what} (at position {position}). If it was created a moment ago, this node may not know it yet: try again, or repeat the call with `min_position` set to the position that its creation returned"
-    )]
+    #[error("{what} (at position {position}). {MAY_BE_NEW}")]
     Revoked {
-        /// Says what is wrong, such as "this token is unknown" or "KIND/NAME does not exist in account ID".
+        /// Says what is wrong, such as "this token is unknown".
         what: String,
         position: Position,
     },
+    /// The credential names a consumer that this copy does not have.
+    #[error("{consumer} does not exist in account {} (at position {position}). {MAY_BE_NEW}", consumer.account)]
+    NoConsumer { consumer: ConsumerRef, position: Position },
     #[error("{consumer} has no binding {binding} (at position {position})")]
     NotBound { consumer: ConsumerRef, binding: BindingName, position: Position },
     /// The secret does not have the scope of the consumer's kind.
@@ -70,13 +70,11 @@ pub enum LookupError {
     ScopeNotAllowed { consumer: ConsumerRef, binding: BindingName, scope: Scope },
     /// The bound secret or store was deleted. A new one with the same name is not bound.
     #[error(
-        "{consumer} cannot read {binding}: the secret or store behind it was deleted. Undelete it, or bind {binding} again, even to a new one with the same name: `cinnabar bind KIND/NAME VAR=STORE/NAME --replace`"
+        "{consumer} cannot read {binding}: the secret or store behind it was deleted. Undelete it, or bind {binding} again, even to a new one with the same name"
     )]
     Deleted { consumer: ConsumerRef, binding: BindingName },
     /// The bound store has no secret of this name that the consumer may read.
-    #[error(
-        "the store bound as {binding} has no secret {secret} with the scope {scope}: check its name and scopes with `cinnabar secret list STORE`"
-    )]
+    #[error("the store bound as {binding} has no secret {secret} with the scope {scope}: check its name and scopes")]
     NoSuchSecret {
         binding: BindingName,
         secret: SecretName,
@@ -113,7 +111,7 @@ pub enum LookupError {
     BehindPosition { position: Position, wanted: Position },
     /// This node does not have the key that opens the value.
     #[error(
-        "this node does not have the key for this value yet (epoch {epoch} of key domain {domain}). It gets the key as soon as it reaches a control node: check it with `cinnabar status`, or ask another node"
+        "this node does not have the key for this value yet (epoch {epoch} of key domain {domain}). It gets the key as soon as it reaches a control node: try again, or ask another node"
     )]
     KeyMissing {
         domain: KeyDomain,
@@ -157,7 +155,7 @@ impl LookupError {
             Self::Unauthenticated | Self::NotAToken { .. } => ErrorKind::Unauthenticated,
             Self::PeerNotMapped { .. } | Self::OtherConsumer { .. } => ErrorKind::Denied,
             Self::PeerAmbiguous { .. } | Self::BadFrame { .. } | Self::Invalid(_) => ErrorKind::InvalidArgument,
-            Self::Revoked { .. } => ErrorKind::Revoked,
+            Self::Revoked { .. } | Self::NoConsumer { .. } => ErrorKind::Revoked,
             Self::NotBound { .. } => ErrorKind::NotBound,
             Self::ScopeNotAllowed { .. } => ErrorKind::ScopeNotAllowed,
             Self::Deleted { .. } | Self::NoSuchSecret { .. } | Self::NoSuchVersion { .. } => ErrorKind::Absent,
@@ -175,6 +173,16 @@ impl LookupError {
         match self {
             Self::Invalid(field) => field.clone().into(),
             Self::NotSynced | Self::BehindPosition { .. } | Self::Busy { .. } => error.with_retry_after(RETRY_AFTER),
+            Self::PeerNotMapped { wanted: Some(wanted), .. } | Self::OtherConsumer { wanted, .. } => {
+                let error = error.with_reason(reason::CONSUMER_NOT_ALLOWED);
+                wanted.account.iter().fold(error, |error, account| error.with_argument("account", account))
+            }
+            Self::NoConsumer { consumer, .. } => error.with_reason(reason::CONSUMER_ABSENT).with_argument("consumer", consumer),
+            Self::Deleted { consumer, binding } => {
+                error.with_reason(reason::BINDING_TARGET_DELETED).with_argument("consumer", consumer).with_argument("binding", binding)
+            }
+            Self::NoSuchSecret { .. } => error.with_reason(reason::NOT_IN_BOUND_STORE),
+            Self::KeyMissing { .. } => error.with_reason(reason::KEY_MISSING),
             _ => error,
         }
     }
@@ -202,6 +210,11 @@ impl From<RecordError> for LookupError {
             }
         }
     }
+}
+
+fn describe_target(wanted: &ConsumerTarget) -> String {
+    let account = wanted.account.as_ref().map(|account| format!(" of account {account}")).unwrap_or_default();
+    format!("{}/{}{account}", wanted.kind, wanted.name)
 }
 
 /// Names the requested version in words.

@@ -114,7 +114,7 @@ pub(crate) fn identify_caller(
 ) -> Result<ConsumerRef, LookupError> {
     let behind = freshness.min_position.is_some_and(|wanted| wanted > view.position());
     caller.consumer(&view.state, serving.now()).map_err(|error| match error {
-        LookupError::Revoked { .. } if behind => LookupError::NotSynced,
+        LookupError::Revoked { .. } | LookupError::NoConsumer { .. } if behind => LookupError::NotSynced,
         error => error,
     })
 }

@@ -419,7 +419,7 @@ impl Client {
                 Tried::Unknown
             }
             Answer::Replied(Ok(reply)) => Tried::Done(reply),
-            Answer::Replied(Err(ProposeError::Refused(refusal))) => Tried::Refused(refusal.kind, refusal.message),
+            Answer::Replied(Err(ProposeError::Refused(refusal))) => Tried::Refused(refusal.kind, refusal.to_string()),
             Answer::Replied(Err(_)) => {
                 self.shared.history.count("not proposed");
                 Tried::NotDone

@@ -347,7 +347,7 @@ impl Operation {
         &TABLE[self as usize]
     }
 
-    /// The operation's name in messages.
+    /// The operation's name in refusals. The audit chain hashes it, so it never changes.
     pub fn name(self) -> &'static str {
         self.row().name
     }

@@ -14,8 +14,7 @@
 //!    randomness or keys.
 //! 2. A refusal discards everything that the handler wrote.
 //! 3. Log time never goes back.
-//! 4. The text of a refusal never changes, because it is hashed into the audit log. A node with another text would compute another chain.
-//!    To reword one for callers, add it to `error/wording.rs` in the crate `control`.
+//! 4. The wording of a refusal is no part of the outcome, except below feature level 8, where it is frozen. See [`Refusal`].
 //!
 //! **Failure**: A [`Refusal`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
@@ -57,9 +56,7 @@ use verdict::{Stop, Verdict, refuse};
 use view::View;
 use workers::WorkerRef;
 
-use crate::{
-    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Principal, Refusal, RefusalKind, Reply, ReplyBody, State,
-};
+use crate::{Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Principal, Reason, Refusal, Reply, ReplyBody, State};
 
 impl State {
     /// Decides what a command does, and changes the state accordingly. Call [`Self::update_hashes`] before others get the state.
@@ -74,11 +71,11 @@ impl State {
 
         let time = self.time.max(command.stamp);
         let mut view = View::new(self, index, time);
-        let identity = split_refusal(gate::identify_caller(&view, command))?;
+        let identity = split_outcome(&view, gate::identify_caller(&view, command))?;
         let mut is_retry = false;
         let (result, change_set) = match &identity {
             Err(refusal) => (Err(refusal.clone()), None),
-            Ok(identity) => match split_refusal(requests::recall_answer(&view, identity, command))? {
+            Ok(identity) => match split_outcome(&view, requests::recall_answer(&view, identity, command))? {
                 Err(id_reused) => (Err(id_reused), None),
                 Ok(Some(first_answer)) => {
                     is_retry = true;
@@ -125,8 +122,7 @@ impl State {
             && *to > FEATURE_LEVEL_MAX
         {
             // In the log, this command would stop this node and every other one with this build.
-            let message = format!("this build knows feature levels up to {FEATURE_LEVEL_MAX}, not {to}; update all nodes first");
-            return Ok(Err(Refusal::new(RefusalKind::Level, message)));
+            return Ok(Err(Reason::LevelUnknown { max: FEATURE_LEVEL_MAX, to: *to }.into()));
         }
         let view = View::new(self, self.applied, now.max(self.time));
         split_refusal(gate::identify_principal(self, principal, view.time).and_then(|identity| gate::permit_body(&view, &identity, body)))
@@ -153,18 +149,26 @@ fn split_refusal<T>(result: Verdict<T>) -> Result<Result<T, Refusal>, Halt> {
     }
 }
 
+/// Like [`split_refusal`], for a command of the log: a refusal gets the form in which every node at this feature level stores it.
+fn split_outcome<T>(view: &View<'_>, result: Verdict<T>) -> Result<Result<T, Refusal>, Halt> {
+    Ok(match split_refusal(result)? {
+        Err(refusal) => Err(refusal.for_level(view.state.feature_level()?)),
+        done => done,
+    })
+}
+
 type Decision = (Result<Reply, Refusal>, Option<Arc<ChangeSet>>);
 
 /// Checks permissions, runs the handler, builds the change set and remembers the answer.
 fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
-    if let Err(refusal) = split_refusal(gate::permit_body(view, identity, &command.body))?
+    if let Err(refusal) = split_outcome(view, gate::permit_body(view, identity, &command.body))?
         && !mutation::is_on(Mutation::StaleGrantAccepted)
     {
         // Do not remember this refusal: the same request may succeed once the principal has the grant.
         return Ok((Err(refusal), None));
     }
     let handled = call_handler(view, identity, &command.body).and_then(|body| Ok((body, view.change_set()?)));
-    let (result, change_set) = match split_refusal(handled)? {
+    let (result, change_set) = match split_outcome(view, handled)? {
         Ok((body, change_set)) => {
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
             (Ok(Reply { position, time: view.time, body }), change_set)

@@ -12,7 +12,7 @@ use types::{
 };
 
 use crate::{
-    CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission, RefusalKind,
+    CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission, Refusal,
     digest::Digest, format,
 };
 
@@ -87,11 +87,7 @@ pub enum AuditOutcome {
         position: Position,
     },
     /// The command was refused.
-    Refused {
-        kind: RefusalKind,
-        /// The text of the refusal. The caller may have got it in clearer words.
-        message: String,
-    },
+    Refused(Refusal),
     /// The command has put a node's notes of calls into the audit log. Since feature level 3.
     Noted {
         /// The position of the state, which the command has not changed.

@@ -40,6 +40,7 @@ mod packed;
 mod propagated;
 mod reads;
 pub mod record;
+mod refusal;
 mod reply;
 mod state;
 pub mod statement;
@@ -66,7 +67,8 @@ pub use propagated::{
     state_root_of_buckets,
 };
 pub use reads::{Read, trace_reads};
-pub use reply::{Refusal, RefusalKind, Reply, ReplyBody};
+pub use refusal::{Arguments, Declaration, List, Optional, Reason, Refusal, RefusalKind};
+pub use reply::{Reply, ReplyBody};
 pub use state::{Applied, DeletedStore, DeletionPreview, LoadError, Operator, Page, SealingDek, State, Write, read_all_pages};
 pub use statement::{AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError};
 
@@ -83,7 +85,7 @@ use types::FeatureLevel;
 /// | 5 | scopes of stores, which secrets can follow; secrets without scopes; dropped candidates are deleted; access by recovery key |
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
-/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets |
+/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
 /// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.

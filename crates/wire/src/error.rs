@@ -1,6 +1,6 @@
 //! A public error holds what a caller may know about a failure. This module also converts it to a gRPC status and back.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use prost::Message;
 use tonic::{
@@ -23,7 +23,10 @@ pub const TRUST_METADATA: &str = "cinnabar-trust";
 /// The longest message in bytes. It travels in a header, and all headers together have 16 KiB.
 const MESSAGE_BYTES_MAX: usize = 2048;
 
-/// The longest subject, which is the path of a field. A client cuts a longer one.
+/// The most bytes of all arguments with their names. They travel in a header, too.
+const ARGUMENTS_BYTES_MAX: usize = 2048;
+
+/// The longest subject, which is the path of a field, and the longest reason. A client cuts a longer one.
 const SUBJECT_BYTES_MAX: usize = 128;
 
 /// An error as a caller sees it. It holds no secret bytes, because the server writes the message from names, numbers and ids only.
@@ -32,7 +35,7 @@ const SUBJECT_BYTES_MAX: usize = 128;
 pub struct PublicError {
     /// Says what the caller should do about the error.
     pub kind: ErrorKind,
-    /// Says what failed and why. The advice is not here, because it belongs to the kind.
+    /// Says what failed and why. Each door adds its own advice. The wording may change, so no code may look at it.
     pub message: String,
     /// Finds the call in the server's log. It is empty when it is not known.
     pub request_id: String,
@@ -41,6 +44,11 @@ pub struct PublicError {
     /// Tells programs what the error is about: `account`, `store`, `secret` and so on if that was not found, or the path of a field. It may
     /// be empty.
     pub subject: String,
+    /// Tells programs what went wrong, by a stable name from [`reason`](crate::reason) or from the table of the crate `state`. It is empty if
+    /// the kind says enough, or if the server is older.
+    pub reason: String,
+    /// The names, ids and numbers that belong to the reason.
+    pub arguments: BTreeMap<String, String>,
 }
 
 impl PublicError {
@@ -48,7 +56,34 @@ impl PublicError {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
-        Self { kind, message, request_id: String::new(), retry_after: None, subject: String::new() }
+        let (reason, arguments) = Default::default();
+        Self { kind, message, request_id: String::new(), retry_after: None, subject: String::new(), reason, arguments }
+    }
+
+    #[must_use]
+    pub fn with_reason(mut self, reason: impl Into<String>) -> Self {
+        self.reason = reason.into();
+        self
+    }
+
+    /// Adds an argument of the reason. One that does not fit is left out, because a part of a name could name something else.
+    #[must_use]
+    pub fn with_argument(mut self, name: &str, value: impl ToString) -> Self {
+        let value = value.to_string();
+        let used: usize = self.arguments.iter().map(|(name, value)| name.len() + value.len()).sum();
+        if used + name.len() + value.len() <= ARGUMENTS_BYTES_MAX {
+            self.arguments.insert(name.to_owned(), value);
+        }
+        self
+    }
+
+    #[must_use]
+    pub fn with_arguments(self, arguments: &BTreeMap<String, String>) -> Self {
+        arguments.iter().fold(self, |error, (name, value)| error.with_argument(name, value))
+    }
+
+    pub fn argument(&self, name: &str) -> Option<&str> {
+        self.arguments.get(name).map(String::as_str)
     }
 
     #[must_use]
@@ -77,6 +112,8 @@ impl PublicError {
             retry_after_ms: self.retry_after.map_or(0, to_millis),
             message: self.message,
             subject: self.subject,
+            reason: self.reason,
+            arguments: self.arguments,
         }
     }
 
@@ -108,7 +145,8 @@ impl PublicError {
         error.request_id = detail.request_id.chars().filter(|c| c.is_ascii_graphic()).take(64).collect();
         error.subject = detail.subject.chars().filter(|c| c.is_ascii_graphic()).take(SUBJECT_BYTES_MAX).collect();
         error.retry_after = (detail.retry_after_ms > 0).then(|| Duration::from_millis(detail.retry_after_ms));
-        error
+        error.reason = detail.reason.chars().filter(|c| c.is_ascii_graphic()).take(SUBJECT_BYTES_MAX).collect();
+        error.with_arguments(&detail.arguments)
     }
 }
 
@@ -134,6 +172,8 @@ mod tests {
             let error = PublicError::new(kind, format!("what went wrong: {kind:?}, in Zürich"))
                 .with_request_id("0123456789abcdef0123456789abcdef")
                 .with_subject("secrets[0].name")
+                .with_reason("store_in_use")
+                .with_argument("store", "Zürich")
                 .with_retry_after(Duration::from_millis(250));
             let status = Status::from(error.clone());
             assert_eq!((status.code(), status.message()), (kind.code(), error.message.as_str()));
@@ -173,6 +213,12 @@ mod tests {
         }
         let newer = v1::ErrorDetail { kind: 900, request_id: "id\r\nx: y".into(), ..Default::default() };
         assert_eq!(with(&newer.encode_to_vec()).request_id, "idx:y", "nothing that could break a log line");
+    }
+
+    #[test]
+    fn argument_too_long_is_left_out() {
+        let error = PublicError::new(ErrorKind::Internal, "").with_argument("long", "x".repeat(3000)).with_argument("short", 1);
+        assert_eq!((error.argument("long"), error.argument("short")), (None, Some("1")));
     }
 
     #[test]

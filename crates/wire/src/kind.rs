@@ -324,8 +324,22 @@ mod tests {
             let (name, code, http, exit, advice) = (kind.name(), kind.code(), kind.http_status(), kind.exit_code(), kind.advice());
             page += &format!("| `{name}` | {code:?} | {http} | {again} | {exit} | {advice} |\n");
         }
-        page
+        page + REASONS
     }
+
+    const REASONS: &str = r#"
+## Reasons
+An error may also have a `reason` with `arguments`, such as `store_not_empty` with `{"store": "web"}`. [Reasons](reasons.md) lists them.
+**Programs look at the kind and the reason, never at the message**, whose wording may change with any release. Expect reasons that you do
+not know, missing arguments, and no reason at all from an older server.
+
+| interface | where the reason is | who adds advice |
+|---|---|---|
+| gRPC | `reason` and `arguments` in `ErrorDetail` | your program |
+| REST | `reason` and `arguments` in each of `errors` | the server, for wrangler |
+| lookups over HTTP | `reason` and `arguments` in `error` | the server, in `next` |
+| `cinnabar --format json` | the last line of stderr | the command line, in the text above that line |
+"#;
 
     #[test]
     fn page_of_errors_equals_the_table() {

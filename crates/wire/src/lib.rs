@@ -21,6 +21,7 @@ mod generated;
 mod kind;
 mod limits;
 pub mod parse;
+pub mod reason;
 mod redact;
 mod reply;
 mod timeout;

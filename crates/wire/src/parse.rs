@@ -12,7 +12,7 @@ use types::{
     Version, is_visible,
 };
 
-use crate::{ErrorKind, GET_MANY_MAX, PAGE_MAX, PAGE_USUAL, PublicError, internal, v1};
+use crate::{ErrorKind, GET_MANY_MAX, PAGE_MAX, PAGE_USUAL, PublicError, internal, reason, v1};
 
 /// This word alone in a list of scopes means that no service may use the secret.
 pub const SCOPES_NONE: &str = "none";
@@ -28,15 +28,22 @@ pub struct FieldError {
     /// Says what is wrong with the field, and what would be right.
     pub reason: String,
     too_large: bool,
+    public_reason: &'static str,
 }
 
 impl FieldError {
+    /// `reason` continues a sentence about the field, such as "must be positive".
     pub fn new(field: impl Into<String>, reason: impl fmt::Display) -> Self {
-        Self { field: field.into(), reason: reason.to_string(), too_large: false }
+        Self { field: field.into(), reason: reason.to_string(), too_large: false, public_reason: reason::FIELD_INVALID }
+    }
+
+    /// `error` is a sentence of its own, such as the error of a parser.
+    pub fn malformed(field: impl Into<String>, error: impl fmt::Display) -> Self {
+        Self { public_reason: reason::FIELD_MALFORMED, ..Self::new(field, error) }
     }
 
     pub fn missing(field: impl Into<String>) -> Self {
-        Self::new(field, "is missing")
+        Self { public_reason: reason::FIELD_EMPTY, ..Self::new(field, "is missing") }
     }
 
     pub fn too_large(field: impl Into<String>, reason: impl fmt::Display) -> Self {
@@ -55,7 +62,8 @@ impl From<FieldError> for PublicError {
     fn from(error: FieldError) -> Self {
         let kind = if error.too_large { ErrorKind::TooLarge } else { ErrorKind::InvalidArgument };
         let message = error.to_string();
-        Self::new(kind, message).with_subject(error.field)
+        let public = Self::new(kind, message).with_reason(error.public_reason);
+        public.with_argument("field", &error.field).with_argument("problem", error.reason).with_subject(error.field)
     }
 }
 
@@ -71,7 +79,11 @@ pub fn required<T>(field: &str, value: Option<T>) -> Result<T, FieldError> {
 
 /// Parses a text into a checked type of the crate `types`, such as a name.
 pub fn name<T: TryFrom<String, Error: fmt::Display>>(field: &str, text: String) -> Result<T, FieldError> {
-    T::try_from(text).map_err(|error| FieldError::new(field, error))
+    let is_empty = text.is_empty();
+    T::try_from(text).map_err(|error| match is_empty {
+        true => FieldError { public_reason: reason::FIELD_EMPTY, ..FieldError::new(field, "is empty") },
+        false => FieldError::malformed(field, error),
+    })
 }
 
 /// Parses the name of a new operator or pipeline. It must not pass for another one in the audit log.
@@ -90,7 +102,7 @@ pub fn new_principal(field: &str, text: String) -> Result<PrincipalName, FieldEr
 
 /// Parses an id in hex.
 pub fn id<T: FromStr<Err: fmt::Display>>(field: &str, text: &str) -> Result<T, FieldError> {
-    text.parse().map_err(|error| FieldError::new(field, error))
+    text.parse().map_err(|error| FieldError::malformed(field, error))
 }
 
 /// Checks that a field has `N` bytes.
@@ -114,7 +126,7 @@ impl<I: FromStr + Copy, N: TryFrom<String, Error: fmt::Display>> IdOrName<I, N> 
         match N::try_from(text) {
             Ok(name) => Ok(Self { id, name: Some(name) }),
             Err(_) if id.is_some() => Ok(Self { id, name: None }),
-            Err(error) => Err(FieldError::new(field, error)),
+            Err(error) => Err(FieldError::malformed(field, error)),
         }
     }
 
@@ -204,7 +216,7 @@ pub fn consumer_kind(field: &str, number: i32) -> Result<ConsumerKind, FieldErro
         Ok(v1::ConsumerKind::Container) => Ok(ConsumerKind::Container),
         Ok(v1::ConsumerKind::Websearch) => Ok(ConsumerKind::Websearch),
         Ok(v1::ConsumerKind::Unspecified) => Err(FieldError::missing(field)),
-        Err(_) => Err(FieldError::new(field, format_args!("no consumer kind has the number {number}"))),
+        Err(_) => Err(FieldError::malformed(field, format_args!("no consumer kind has the number {number}"))),
     }
 }
 
@@ -222,7 +234,7 @@ pub fn scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldError>
                         Err(FieldError::new(field(), format_args!("is `{name}`, which cannot be combined with other scopes")))
                     }
                     "" => Err(FieldError::new(field(), format_args!("is empty; `{SCOPES_NONE}` means nobody"))),
-                    name => name.parse::<Scope>().map_err(|error| FieldError::new(field(), error)),
+                    name => name.parse::<Scope>().map_err(|error| FieldError::malformed(field(), error)),
                 }
             };
             names.iter().enumerate().map(parse).collect()
@@ -311,7 +323,7 @@ impl TryFrom<v1::Wanted> for LookupTarget {
             Some(v1::wanted::Which::Pointer(number)) => match v1::Pointer::try_from(number) {
                 Ok(v1::Pointer::Unspecified | v1::Pointer::Current) => VersionChoice::Current,
                 Ok(v1::Pointer::Previous) => VersionChoice::Previous,
-                Err(_) => return Err(FieldError::new("pointer", format_args!("no pointer has the number {number}"))),
+                Err(_) => return Err(FieldError::malformed("pointer", format_args!("no pointer has the number {number}"))),
             },
         };
         Ok(Self { binding: name("binding", message.binding)?, secret, which })
@@ -400,7 +412,8 @@ impl TryFrom<&internal::Hello> for HelloTarget {
             Some(position) => Some((position.into(), Hash::from_bytes(fixed("chain_hash", &message.chain_hash)?))),
         };
         let epoch = |(place, key): (usize, &internal::KeyEpoch)| {
-            let domain = KeyDomain::new(key.domain.clone()).map_err(|error| FieldError::new(format!("holds[{place}].domain"), error))?;
+            let domain =
+                KeyDomain::new(key.domain.clone()).map_err(|error| FieldError::malformed(format!("holds[{place}].domain"), error))?;
             Ok((domain, KekEpoch::new(key.epoch)))
         };
         let epochs = message.holds.iter().enumerate().map(epoch).collect::<Result<_, FieldError>>()?;

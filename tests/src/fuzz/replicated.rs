@@ -92,7 +92,7 @@ fn apply(command: &Command) -> String {
     match state.apply(LogIndex::new(1000), command) {
         Ok(applied) => match applied.result {
             Ok(_) => "applied".to_owned(),
-            Err(refusal) => format!("{}: {}", refusal.kind, refusal.message),
+            Err(refusal) => format!("{}: {refusal}", refusal.kind),
         },
         Err(halt) => halt.to_string(),
     }

@@ -156,6 +156,7 @@ const READERS: &[&str] = &[
 const HARMLESS: &[(&str, &str)] = &[
     ("runtime/src/telemetry.rs", "a filter that the operator gives, read by the library of traces"),
     ("wire/src/kind.rs", "a number"),
+    ("state/src/refusal/template.rs", "sentences that `apply` wrote, cut only by the standard library's searches"),
     (
         "wire/src/codec.rs",
         "fields are passed over by the library's own function and counted; what it may do wrong, the targets of messages show",

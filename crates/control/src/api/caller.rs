@@ -12,7 +12,7 @@ use state::{
     record::{NodeRole, RequestOwner},
 };
 use types::{AccountId, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
-use wire::{ErrorKind, PublicError};
+use wire::{ErrorKind, PublicError, reason};
 
 use crate::{
     api::{
@@ -288,10 +288,10 @@ impl Core {
 
     /// Returns the newest state, but waits no longer than the caller does.
     async fn newest_state_for(&self, call: &Call) -> Result<State, PublicError> {
-        let message = "too few control nodes answered in time, so nothing was done: try again with a longer timeout, and look at `cinnabar cluster status`";
+        let message = "too few control nodes answered in time, so nothing was done: try again with a longer timeout";
         timeout(&*self.clock, call.time_left(self), self.newest_state())
             .await
-            .ok_or_else(|| PublicError::new(ErrorKind::DeadlineExceeded, message))?
+            .ok_or_else(|| PublicError::new(ErrorKind::DeadlineExceeded, message).with_reason(reason::NO_MAJORITY))?
     }
 }
 

@@ -12,6 +12,7 @@
 //!
 //! **Failure**: the size of a request and the time to send it are limited. What exceeds a limit is refused before it is parsed.
 
+mod advice;
 mod answer;
 mod ask;
 mod audit;

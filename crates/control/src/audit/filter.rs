@@ -148,7 +148,7 @@ impl UnresolvedFilter {
         let action = |name: &String| {
             CommandKind::ALL.iter().copied().find(|kind| kind.name() == name).ok_or_else(|| {
                 let kinds: Vec<_> = CommandKind::ALL.iter().map(|kind| kind.name()).collect();
-                FieldError::new("filter.actions", format_args!("no action is called {name:?}; there are {}", kinds.join(", ")))
+                FieldError::malformed("filter.actions", format_args!("no action is called {name:?}; there are {}", kinds.join(", ")))
             })
         };
         let filter = Filter {
@@ -267,7 +267,7 @@ impl Filter {
     fn matches(&self, entry: &AuditEntry) -> bool {
         let (target, detail) = (&entry.target, entry.detail.as_ref());
         let refused = match &entry.outcome {
-            AuditOutcome::Refused { kind, .. } => Some(*kind),
+            AuditOutcome::Refused(refusal) => Some(refusal.kind),
             AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => None,
         };
         let token = |wanted: TokenId| {

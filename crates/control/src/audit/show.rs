@@ -41,10 +41,13 @@ pub(crate) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1
             shown.outcome = "done".to_owned();
             shown.position = Some((*position).into());
         }
-        AuditOutcome::Refused { kind, message } => {
+        AuditOutcome::Refused(refusal) => {
             shown.outcome = "refused".to_owned();
-            shown.refusal = kind.name().to_owned();
-            shown.message.clone_from(message);
+            shown.refusal = refusal.kind.name().to_owned();
+            shown.message = refusal.to_string();
+            if let Some((reason, arguments)) = refusal.reason() {
+                (shown.reason, shown.arguments) = (reason, arguments.clone());
+            }
         }
         AuditOutcome::Noted { position, notes } => {
             shown.outcome = "noted".to_owned();

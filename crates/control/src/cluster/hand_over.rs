@@ -22,7 +22,7 @@ use types::NodeId;
 use wire::{
     ErrorKind, PublicError, REQUEST_BYTES_MAX,
     internal::{HandOverRequest, hand_over_reply::Outcome, peers_client::PeersClient},
-    v1,
+    reason, v1,
 };
 use zeroize::Zeroizing;
 
@@ -76,8 +76,8 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
         }
         Err(HandOverError::NotTaken) => Err(PublicError::new(
             ErrorKind::Locked,
-            "this node is locked, and it cannot reach a control node that has the keys. `cinnabar status` shows whether a node is unlocked. If none is, give one the root key, restart it, and try again",
-        )),
+            "this node is locked, and it cannot reach a control node that has the keys. If none is unlocked, give one the root key, restart it, and try again",
+        ).with_reason(reason::ALL_LOCKED)),
     }
 }
 

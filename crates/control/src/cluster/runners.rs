@@ -114,9 +114,9 @@ pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerRe
     }
     let parse_version = |row: &RunnerVersion| {
         let reason = row.reason[..row.reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
-        Ok((row.version_id.parse().map_err(|error| FieldError::new("versions", error))?, (row.state(), reason)))
+        Ok((row.version_id.parse().map_err(|error| FieldError::malformed("versions", error))?, (row.state(), reason)))
     };
-    let parse_account = |id: &String| id.parse().map_err(|error| FieldError::new("accounts", error));
+    let parse_account = |id: &String| id.parse().map_err(|error| FieldError::malformed("accounts", error));
     let parsed = Report {
         edge: NodeId::new(report.edge),
         received: core.clock.monotonic(),

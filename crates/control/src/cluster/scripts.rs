@@ -72,8 +72,9 @@ impl Core {
                 Some(Ok(())) => needed -= 1,
                 Some(Err(error)) => tracing::debug!(reason = error.message, "a control node did not store a script"),
                 None => {
-                    let message = "too few control nodes could store the script: look at `cinnabar cluster status`, then deploy again";
-                    return Err(PublicError::new(ErrorKind::Unavailable, message));
+                    return Err(crate::error::no_majority(
+                        "too few control nodes could store the script: deploy again when more of them answer",
+                    ));
                 }
             }
         }

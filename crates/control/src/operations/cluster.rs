@@ -12,7 +12,7 @@ use consensus::{ChangeError, Membership, Overview};
 use seams::timeout;
 use state::{GrantScope, MemberChange, State, record::NodeRole};
 use types::{LogIndex, NodeId, to_millis};
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, PublicError, reason, v1};
 
 use self::notes::note_change;
 use crate::{
@@ -26,12 +26,13 @@ use crate::{
 const ELECTED_WITHIN: Duration = Duration::from_secs(3);
 
 fn not_changed(error: ChangeError) -> PublicError {
-    let kind = match &error {
-        ChangeError::Refused { .. } => ErrorKind::Precondition,
-        ChangeError::Behind { .. } | ChangeError::Unavailable { .. } => ErrorKind::Unavailable,
-        ChangeError::Unknown { .. } => ErrorKind::DeadlineExceeded,
-    };
-    PublicError::new(kind, error.to_string())
+    let message = error.to_string();
+    match error {
+        ChangeError::Refused { .. } => PublicError::new(ErrorKind::Precondition, message).with_reason(reason::MEMBERSHIP_REFUSED),
+        ChangeError::Behind { .. } => PublicError::new(ErrorKind::Unavailable, message),
+        ChangeError::Unavailable { .. } => crate::error::no_majority(message),
+        ChangeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, message),
+    }
 }
 
 /// Finds a node by number or name. Revoked nodes count, too, because they may still have to be removed.
@@ -47,7 +48,7 @@ fn find_node(state: &State, text: &str) -> Result<NodeId, PublicError> {
             found = Some(node);
         }
     }
-    found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no node has this name or number: `cinnabar node list` shows them"))
+    found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no node has this name or number").with_reason(reason::UNKNOWN_NODE))
 }
 
 fn show_member(state: &State, members: &Membership, leader: Option<NodeId>, node: NodeId) -> v1::Member {

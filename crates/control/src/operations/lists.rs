@@ -137,7 +137,7 @@ pub(crate) async fn list_with_default_store<T: Send>(
 async fn create_default_store(core: &Core, call: &Call, account: AccountId) -> Result<(), PublicError> {
     // This write counts against the caller's rate limit, although the caller only asked for a list.
     call.count_change(core)?;
-    let name: StoreName = FIRST_STORE.parse().map_err(|error| FieldError::new("name", error))?;
+    let name: StoreName = FIRST_STORE.parse().map_err(|error| FieldError::malformed("name", error))?;
     let store = StoreId::from_bytes(core.entropy.id());
     let plan = |_: &State, _: &Caller| Ok(CommandBody::CreateStore { account, store, name: name.clone() });
     match write::commit_command(core, call, plan).await {
@@ -166,7 +166,8 @@ pub(crate) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -
         "status" => Order::Status,
         _ => return Err(FieldError::new("order", "must be name, comment, created, modified or status").into()),
     };
-    let scope = |(place, name): (usize, &String)| name.parse::<Scope>().map_err(|error| FieldError::new(format!("scopes[{place}]"), error));
+    let scope =
+        |(place, name): (usize, &String)| name.parse::<Scope>().map_err(|error| FieldError::malformed(format!("scopes[{place}]"), error));
     let scopes = wanted.scopes.iter().enumerate().map(scope).collect::<Result<Vec<_>, _>>()?;
     // Unless the caller asks for an order, a secret whose name is exactly the search text comes first.
     let exact = wanted.window.order.is_empty().then(|| wanted.search.clone()).filter(|search| !search.is_empty());

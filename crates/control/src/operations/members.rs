@@ -7,7 +7,7 @@ use types::{AccountId, PrincipalName};
 use wire::{
     ErrorKind, PublicError,
     parse::{self, AccountTarget, FieldError},
-    v1,
+    reason, v1,
 };
 
 use super::{
@@ -121,7 +121,7 @@ pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberReq
     let wanted = MemberTarget::required("member", message.member)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let member = wanted.resolve(state, caller)?;
-    let missing = || PublicError::new(ErrorKind::NotFound, format!("no member {}: `cinnabar role list` shows them", wanted.name));
+    let missing = || PublicError::new(ErrorKind::NotFound, format!("no member {}", wanted.name)).with_reason(reason::UNKNOWN_MEMBER);
     show_member(state, &member)?.ok_or_else(missing)
 }
 

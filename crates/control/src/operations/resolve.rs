@@ -13,6 +13,7 @@ use types::{AccountId, AccountName, ConsumerKind, ConsumerRef, Scope, SecretId, 
 use wire::{
     ErrorKind, PublicError,
     parse::{AccountTarget, ConsumerTarget, FieldError, IdOrName, SecretTarget, StoreTarget},
+    reason,
 };
 
 use crate::{api::caller::Caller, error::damaged};
@@ -45,10 +46,6 @@ where
     T::try_from(message).map_err(|error| error.under(field).into())
 }
 
-/// The end of an answer that does not say whether the thing exists. REST answers 403 then, because clients that manage resources, such as
-/// Terraform, forget whatever gets a 404.
-pub(crate) const OR_HIDDEN: &str = ", or this token may not see it";
-
 /// Answers a caller who may see all things of this kind, so the thing does not exist.
 fn not_there(subject: &'static str, what: impl std::fmt::Display) -> PublicError {
     PublicError::new(ErrorKind::NotFound, format!("there is no {what}")).with_subject(subject)
@@ -58,7 +55,7 @@ fn not_there(subject: &'static str, what: impl std::fmt::Display) -> PublicError
 fn not_found(subject: &'static str, what: impl std::fmt::Display, sees_all: bool) -> PublicError {
     match sees_all {
         true => not_there(subject, what),
-        false => not_there(subject, format_args!("{what}{OR_HIDDEN}")),
+        false => not_there(subject, format_args!("{what}, or this token may not see it")).with_reason(reason::ABSENT_OR_HIDDEN),
     }
 }
 
@@ -108,7 +105,8 @@ fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError
             Ok(*account)
         }
         [] => Err(not_found("account", "account", caller.visible_accounts().is_none())),
-        _ => Err(PublicError::new(ErrorKind::InvalidArgument, "this token sees several accounts: say which one (`-a ACCOUNT`)")),
+        _ => Err(PublicError::new(ErrorKind::InvalidArgument, "this token sees several accounts: say which one")
+            .with_reason(reason::ACCOUNT_AMBIGUOUS)),
     }
 }
 
@@ -249,20 +247,16 @@ pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) 
     Ok(ConsumerRef { account, kind: target.kind, name: target.name.clone() })
 }
 
-/// Says that a kind of consumer may not read a secret, and how to allow it. The
-/// command in the advice names all scopes, because they replace the current ones.
+/// Says that a kind of consumer may not read a secret, if that is so.
 pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: ConsumerKind) -> Result<Option<PublicError>, PublicError> {
     let (scopes, scope) = (state.scopes_of(&secret.record).map_err(damaged)?, Scope::of_kind(kind));
     if scopes.contains(scope) {
         return Ok(None);
     }
-    let all: Vec<_> = Scope::all().filter(|one| *one == scope || scopes.contains(*one)).map(|one| one.to_string()).collect();
-    let named = format!("{}/{}", secret.store.record.name, secret.record.name);
-    let message = format!(
-        "{scope} may not read {named} yet. Allow this and keep the current scopes: `cinnabar secret edit {named} --scope {}`",
-        all.join(",")
-    );
-    Ok(Some(PublicError::new(ErrorKind::ScopeNotAllowed, message)))
+    let (store, secret) = (&secret.store.record.name, &secret.record.name);
+    let message = format!("{scope} may not read {store}/{secret} yet: the secret lacks that scope");
+    let error = PublicError::new(ErrorKind::ScopeNotAllowed, message).with_reason(reason::SCOPE_NEEDED);
+    Ok(Some(error.with_argument("store", store).with_argument("secret", secret).with_argument("scope", scope)))
 }
 
 #[cfg(test)]

@@ -84,8 +84,9 @@ fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes,
     }
     match scopes.within(ScopeSet::WORKERS) {
         none if none.is_empty() => {
-            let reason = "is empty. A secret without scopes needs feature level 5: `cinnabar cluster level raise`";
-            Err(FieldError::new("scopes", reason).into())
+            let error =
+                crate::error::level_needed(ErrorKind::InvalidArgument, "a secret without scopes", state::CommandKind::EditStore.level());
+            Err(error.with_subject("scopes"))
         }
         some => Ok(some.into()),
     }
@@ -163,7 +164,7 @@ pub(crate) async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValue
     let stage = match v1::Stage::try_from(message.stage) {
         Ok(v1::Stage::Unspecified | v1::Stage::Current) => Stage::Current,
         Ok(v1::Stage::Candidate) => Stage::Candidate,
-        Err(_) => return Err(FieldError::new("stage", format_args!("no stage has the number {}", message.stage)).into()),
+        Err(_) => return Err(FieldError::malformed("stage", format_args!("no stage has the number {}", message.stage)).into()),
     };
     let expect = message.expect_version.map(Version::new);
     let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
@@ -369,7 +370,7 @@ pub(crate) async fn move_pointer(
         Ok(v1::PointerMove::Revert) => PointerMove::Revert,
         Ok(v1::PointerMove::DropCandidate) => PointerMove::DropCandidate,
         Ok(v1::PointerMove::Unspecified) => return Err(FieldError::missing("move").into()),
-        Err(_) => return Err(FieldError::new("move", format_args!("no move has the number {}", message.r#move)).into()),
+        Err(_) => return Err(FieldError::malformed("move", format_args!("no move has the number {}", message.r#move)).into()),
     };
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
     let plan = |_: &State, _: Principal, secret: &ResolvedSecret| {

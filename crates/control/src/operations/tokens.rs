@@ -8,7 +8,7 @@ use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
     ErrorKind, PublicError,
     parse::{self, AccountTarget, FieldError, IdOrName, StoreTarget},
-    v1,
+    reason, v1,
 };
 
 use super::{compute_end, members, page_token, parse_page};
@@ -122,7 +122,7 @@ fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result
     match found[..] {
         [token] => Ok(token),
         // Do not repeat the text: somebody may have pasted a token instead of its id.
-        [] => Err(PublicError::new(ErrorKind::NotFound, "no token has this id or name: `cinnabar token list` shows them")),
+        [] => Err(PublicError::new(ErrorKind::NotFound, "no token has this id or name").with_reason(reason::UNKNOWN_TOKEN)),
         _ => {
             let shown: Vec<String> = found.iter().take(AMBIGUOUS_SHOWN).map(ToString::to_string).collect();
             let text = format!("{} tokens are called {name}: give the id of the one you mean, such as {}", found.len(), shown.join(", "));
@@ -162,7 +162,7 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateToken
                 grants.iter().try_for_each(|grant| caller.require(grant.scope))?;
                 TokenHolder::Own { name: name.clone(), grants }
             }
-            (None, None) => return Err(FieldError::new("name", "is missing").into()),
+            (None, None) => return Err(FieldError::missing("name").into()),
         };
         let home = if let TokenHolder::Member(member) = &holder { member.home() } else { GrantScope::Cluster };
         let reach = reach.iter().map(|reach| reach.resolve(state, caller, home)).collect::<Result<Vec<_>, _>>()?;

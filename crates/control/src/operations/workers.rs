@@ -14,7 +14,7 @@ use types::{AccountId, DeploymentId, RoutePattern, WorkerName, WorkerVersionId};
 use wire::{
     ErrorKind, PublicError,
     parse::{self, AccountTarget, FieldError, required},
-    v1,
+    reason, v1,
 };
 
 use self::show::{show_deployment, show_limits, show_version, show_worker};
@@ -41,8 +41,8 @@ fn not_found(name: &WorkerName) -> PublicError {
 }
 
 fn no_version(name: &WorkerName) -> PublicError {
-    let message = format!("{name} has no such version: `cinnabar worker versions {name}` lists those that are kept");
-    PublicError::new(ErrorKind::NotFound, message).with_subject("worker")
+    let error = PublicError::new(ErrorKind::NotFound, format!("{name} has no such version, or it is no longer kept"));
+    error.with_subject("worker").with_reason(reason::UNKNOWN_WORKER_VERSION).with_argument("worker", name)
 }
 
 /// Finds a worker, if the caller has the right that its call needs in the worker's account.
@@ -65,7 +65,7 @@ fn has_level_8(state: &State) -> Result<bool, PublicError> {
 }
 
 fn needs_level_8(what: &str) -> PublicError {
-    PublicError::new(ErrorKind::Level, format!("{what} needs feature level 8: `cinnabar cluster level raise`"))
+    crate::error::level_needed(ErrorKind::Level, what, types::FeatureLevel::new(8))
 }
 
 /// Lists the versions of a worker, newest first.
@@ -83,9 +83,8 @@ fn list_versions(
 pub(crate) async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -> Result<v1::DeployWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let shares = message.shares.iter().enumerate().map(|(place, share)| {
-        let version = parse_version_id(&share.version_id).ok_or_else(|| {
-            FieldError::new(format!("shares[{place}].version_id"), "is not the id of a version: `cinnabar worker versions NAME` lists them")
-        })?;
+        let version = parse_version_id(&share.version_id)
+            .ok_or_else(|| FieldError::new(format!("shares[{place}].version_id"), "is not the id of a version"))?;
         let basis_points = u16::try_from(share.basis_points)
             .map_err(|_| FieldError::new(format!("shares[{place}].basis_points"), "is more than 10,000"))?;
         Ok(VersionShare { version, basis_points })
@@ -159,7 +158,7 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerReq
 /// Refuses routes that runners could not use. `domains` says whether all of them or none must be a whole domain.
 fn check_routes(field: &str, routes: Option<&Vec<String>>, domains: Option<bool>) -> Result<(), FieldError> {
     for route in routes.into_iter().flatten() {
-        route.parse::<RoutePattern>().map_err(|error| FieldError::new(field, error))?;
+        route.parse::<RoutePattern>().map_err(|error| FieldError::malformed(field, error))?;
         match domains.filter(|domains| *domains != WorkerEdit::is_domain(route)) {
             Some(true) => return Err(FieldError::new(field, "has a domain with a path")),
             Some(false) => return Err(FieldError::new(field, "has a route without a path")),

@@ -8,7 +8,7 @@ use state::FEATURE_LEVEL_MAX;
 use types::FeatureLevel;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, metrics, refused, with_store};
+use crate::harness::{ACCOUNT, Ground, create, item, metrics, refused, store, with_store};
 
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
 const OLDER: u32 = NEWEST - 1;
@@ -80,4 +80,25 @@ async fn limits_of_a_quota_that_are_changed_at_the_same_time_all_last() {
     }
     refused(client.set_quota(quota(None, None)).await, ErrorKind::InvalidArgument);
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusal_has_the_same_reason_at_every_level_and_the_audit_log_stores_it_since_level_8() {
+    for (level, stored) in [(7, ""), (8, "store_not_empty")] {
+        let ground = Ground::new();
+        let options = ControlOptions { level_max: Some(FeatureLevel::new(level)), ..ControlOptions::new(ground.config(), metrics()) };
+        let node = ground.node(Control::start(options).await.unwrap());
+        let client = node.operator();
+        let name = with_store(&client).await.name;
+        client.create_secrets(create(vec![item("DB", "value")])).await.unwrap();
+        let request = v1::DeleteStoreRequest { store: store(&name), request_id: "1".repeat(32), ..Default::default() };
+        for attempt in ["first", "remembered"] {
+            let error = client.delete_store(request.clone()).await.unwrap_err().error;
+            assert_eq!((error.reason.as_str(), error.argument("store")), ("store_not_empty", Some(name.as_str())), "{level}, {attempt}");
+        }
+        let entries = client.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
+        let entry = entries.iter().find(|entry| entry.action == "delete-store").unwrap();
+        assert!(entry.reason == stored && entry.message.contains(&name), "{entry:?}");
+        node.stop().await;
+    }
 }

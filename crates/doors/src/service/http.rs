@@ -337,6 +337,10 @@ fn json_response(status: StatusCode, body: Body) -> http::Response<Body> {
 pub fn build_error_response(error: &PublicError) -> http::Response<Body> {
     let status = StatusCode::from_u16(error.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut json = serde_json::json!({ "kind": error.kind.name(), "message": error.message, "next": error.kind.advice() });
+    if !error.reason.is_empty() {
+        json["reason"] = error.reason.as_str().into();
+        json["arguments"] = serde_json::json!(error.arguments);
+    }
     if !error.request_id.is_empty() {
         json["request_id"] = error.request_id.as_str().into();
     }

@@ -77,10 +77,10 @@ fn token_that_is_sent_decides_alone() {
 fn certificate_reads_while_its_consumer_exists() {
     let mut world = World::new();
     assert!(get(&world, &certified("worker/web")).is_ok());
-    assert!(matches!(get(&world, &certified("worker/unknown")), Err(LookupError::Revoked { .. })));
+    assert!(matches!(get(&world, &certified("worker/unknown")), Err(LookupError::NoConsumer { .. })));
     world.remove(TypedKey::Consumer { consumer: consumer("worker/web") });
     world.publish();
-    assert!(matches!(get(&world, &certified("worker/web")), Err(LookupError::Revoked { .. })));
+    assert!(matches!(get(&world, &certified("worker/web")), Err(LookupError::NoConsumer { .. })));
 }
 
 #[test]

@@ -83,8 +83,8 @@ fn lookup_refusals_are_distinct() {
         ),
         (
             "consumer deleted, its binding forgotten",
-            |world| world.remove(TypedKey::Consumer { consumer: consumer("worker/web") }),
-            LookupError::Revoked { what: format!("worker/web does not exist in account {}", consumer.account), position: at(2) },
+            |world| world.remove(TypedKey::Consumer { consumer: crate::world::consumer("worker/web") }),
+            LookupError::NoConsumer { consumer: consumer.clone(), position: at(2) },
             ErrorKind::Revoked,
         ),
         (

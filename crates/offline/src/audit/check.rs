@@ -33,14 +33,14 @@ pub struct Checked {
     pub faults_more: u64,
 }
 
-/// The faults that were found so far. A damaged file may have millions.
+/// The first findings of one sort, and the number of the others. A damaged file may have millions.
 #[derive(Default)]
-struct Faults {
+struct Findings {
     shown: Vec<String>,
     more: u64,
 }
 
-impl Faults {
+impl Findings {
     fn push(&mut self, fault: String) {
         if self.shown.len() < FAULTS_SHOWN { self.shown.push(fault) } else { self.more += 1 }
     }
@@ -77,7 +77,9 @@ pub struct Checker {
     /// The entries for which a fault was reported. A changed entry also breaks the chain, and must not be reported twice.
     named: BTreeSet<u64>,
     noted_seen: Option<Hash>,
-    faults: Faults,
+    faults: Findings,
+    /// The numbers of the refusals that the file words differently than this build.
+    reworded: Findings,
 }
 
 impl Checker {
@@ -96,7 +98,8 @@ impl Checker {
             gaps: BTreeMap::new(),
             named: BTreeSet::new(),
             noted_seen: None,
-            faults: Faults::default(),
+            faults: Findings::default(),
+            reworded: Findings::default(),
         }
     }
 
@@ -164,10 +167,26 @@ impl Checker {
         let link = Link { sequence: entry.sequence, previous: entry.previous, hash: AuditEntry::hash_of(&stored) };
         if entry.sequence != at {
             self.name(at, format!("entry {at} was changed: its stored bytes belong to entry {}", entry.sequence));
-        } else if shown.as_ref() != Some(&line) {
+        } else if !shown.is_some_and(|shown| self.compare_fields(shown, line)) {
             self.name(at, format!("entry {at} was changed: its readable fields do not match its stored bytes"));
         }
         self.check_link(link);
+    }
+
+    /// Returns whether a line has the fields that its stored bytes give. The hash does not cover the wording of a reason, and another
+    /// build may have chosen other words. So a different wording is no fault, but the report names the entry.
+    fn compare_fields(&mut self, mut expected: AuditEntryLine, mut line: AuditEntryLine) -> bool {
+        if expected.reason.is_none() {
+            return line == expected;
+        }
+        if line.message.take() != expected.message.take() {
+            self.reworded.push(line.sequence.to_string());
+        }
+        // Older builds export neither the reason nor its arguments.
+        if line.reason.is_none() {
+            (expected.reason, expected.arguments) = Default::default();
+        }
+        line == expected
     }
 
     /// Checks the entry's place in the chain.
@@ -267,6 +286,13 @@ impl Checker {
         }
         let (mut checked, mut not_checked) =
             (vec!["each entry against its stored bytes".to_owned(), "the chain of hashes".to_owned()], Vec::new());
+        if !self.reworded.shown.is_empty() {
+            let more = if self.reworded.more > 0 { format!(" and {} more", self.reworded.more) } else { String::new() };
+            not_checked.push(format!(
+                "the message of entries {}{more}: it differs from this build's wording, and the hash covers only the reason and its arguments",
+                self.reworded.shown.join(", ")
+            ));
+        }
         let last = self.last.map(|last| (last.sequence, last.hash));
         let reached = last.map_or(0, |(sequence, _)| sequence);
         self.check_noted(reached, &mut checked, &mut not_checked);
@@ -279,7 +305,7 @@ impl Checker {
         };
         self.check_cut(&begin, &mut checked, &mut not_checked);
         let first = self.first.map_or(0, |first| first.sequence);
-        let Faults { shown: faults, more: faults_more } = self.faults;
+        let Findings { shown: faults, more: faults_more } = self.faults;
         Ok(Checked { begin, entries: self.entries, first, last, signed_by, checked, not_checked, faults, faults_more })
     }
 

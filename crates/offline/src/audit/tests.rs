@@ -237,3 +237,26 @@ fn faults_beyond_the_first_are_counted_and_not_kept() {
     let checked = export.check(Checker::new(None, Vec::new())).unwrap();
     assert_eq!((checked.faults.len(), checked.faults_more), (100, 150));
 }
+
+/// Makes an export of one refusal, and lets `change` edit its line.
+fn export_refusal(change: fn(&mut AuditEntryLine)) -> Export {
+    let stored = BASE64.decode(chain(1, 1, Hash::ZERO)[0].stored.as_ref().unwrap()).unwrap();
+    let outcome = AuditOutcome::Refused(state::Reason::StoreNotEmpty { store: "web".parse().unwrap() }.into());
+    let mut entry = line(&AuditEntry { outcome, ..AuditEntry::decode(&stored).unwrap() }.encode());
+    change(&mut entry);
+    Export::new(vec![entry], None)
+}
+
+#[test]
+fn refusal_in_other_words_is_reported_but_only_another_reason_or_argument_is_a_fault() {
+    let check = |change| {
+        let checked = export_refusal(change).check(Checker::new(None, Vec::new())).unwrap();
+        (checked.faults.len(), checked.not_checked.iter().any(|text| text.starts_with("the message of entries 1:")))
+    };
+    assert_eq!(check(|_| {}), (0, false));
+    assert_eq!(check(|line| line.message = Some("other words".into())), (0, true));
+    assert_eq!(check(|line| (line.reason, line.arguments) = Default::default()), (0, false), "as an older build exports it");
+    assert_eq!(check(|line| line.reason = Some("store_in_use".into())), (1, false));
+    assert_eq!(check(|line| drop(line.arguments.insert("store".into(), "db".into()))), (1, false));
+    assert_eq!(check(|line| line.reason = None), (1, false), "arguments without a reason");
+}

@@ -7,7 +7,7 @@ use types::NodeId;
 
 use super::{Identity, Verdict, View, enrolment, refuse};
 use crate::{
-    EnvelopeHolder, Keyspace, Prefix, RefusalKind, ReplyBody, RotateAuthority, TypedKey,
+    EnvelopeHolder, Keyspace, List, Prefix, Reason, ReplyBody, RotateAuthority, TypedKey,
     limits::{FORMER_AUTHORITIES_MAX, WRAP_BYTES_MAX},
     record::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, TrustRecord},
 };
@@ -28,14 +28,13 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
     view.settings()?;
     let (mut trust, before) = read_authorities(view)?;
     if matches!(identity, Identity::Node(_)) && trust.exposed.is_none() {
-        return refuse(RefusalKind::Denied, "a node replaces the certificate authority only after one that had its key was revoked");
+        return refuse(Reason::AuthorityNotExposed);
     }
     if trust.issuing.checked_add(1) != Some(new.number) {
-        let message = format!("certificate authority {} does not follow authority {}, which issues now", new.number, trust.issuing);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::AuthorityNotNext { authority: new.number, current: trust.issuing });
     }
     if new.crossed.is_empty() || new.crossed.len() > WRAP_BYTES_MAX {
-        return refuse(RefusalKind::InvalidArgument, "the new certificate authority comes without a certificate by the one before");
+        return refuse(Reason::AuthorityNotCrossSigned);
     }
     check_recipients(view, &before, &new.authority)?;
     let (keep_until, drop_by) =
@@ -74,17 +73,13 @@ fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRe
             EnvelopeHolder::Recovery => {}
             EnvelopeHolder::Node(node) if view.is_active_control_node(*node)? => {}
             EnvelopeHolder::Node(_) | EnvelopeHolder::Root(_) => {
-                let message = format!("the new certificate authority's key is sealed for {recipient:?}, which must not have it");
-                return refuse(RefusalKind::Precondition, message);
+                return refuse(Reason::AuthorityForStranger { recipient: format!("{recipient:?}") });
             }
         }
     }
     let lacks = |(recipient, _): &&(EnvelopeHolder, _)| new.envelope(*recipient).is_none();
     match before.envelopes.iter().find(lacks) {
-        Some((recipient, _)) => refuse(
-            RefusalKind::Precondition,
-            format!("the new certificate authority's key is not sealed for {recipient:?}, which had the one before"),
-        ),
+        Some((recipient, _)) => refuse(Reason::AuthorityLacksRecipient { recipient: format!("{recipient:?}") }),
         None => Ok(()),
     }
 }
@@ -106,32 +101,23 @@ fn void_join_tokens(view: &mut View<'_>) -> Verdict<()> {
 pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, force: bool) -> Verdict<ReplyBody> {
     let (mut trust, _) = read_authorities(view)?;
     if trust.issuing != number {
-        let message =
-            format!("certificate authority {} issues now, not {number}: look again with `cinnabar cluster ca show`", trust.issuing);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::AuthorityChanged { current: trust.issuing, authority: number });
     }
     if trust.former.is_empty() {
-        return refuse(RefusalKind::Precondition, "no former certificate authority is trusted any more; there is nothing to finish");
+        return refuse(Reason::NoFormerAuthority);
     }
     let behind = list_nodes_behind(view, trust.issuing)?;
     match identity {
         Identity::Operator(_) if !behind.is_empty() && !force => {
-            let named: Vec<_> = behind.iter().take(NAMED_MAX).map(|node| node.as_str()).collect();
-            let more = behind.len().saturating_sub(NAMED_MAX);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            let message = format!(
-                "{} nodes have no certificate by the new authority yet: {}{more}. Wait for them, or go on with --force: they are then let in only to renew",
-                behind.len(),
-                named.join(", ")
-            );
-            return refuse(RefusalKind::Precondition, message);
+            let (nodes, more) = List::first(&behind, NAMED_MAX);
+            return refuse(Reason::NodesLackCertificate { count: behind.len(), nodes, more });
         }
         Identity::Operator(_) | Identity::System => trust.former.clear(),
         Identity::Node(_) => {
             let (time, before) = (view.time, trust.former.len());
             trust.former.retain(|former| !former.is_over(time, behind.is_empty()));
             if trust.former.len() == before {
-                return refuse(RefusalKind::Precondition, "no former certificate authority's time is over yet");
+                return refuse(Reason::FormerAuthorityNotDue);
             }
         }
     }
@@ -156,10 +142,10 @@ fn list_nodes_behind(view: &View<'_>, issuing: u32) -> Verdict<Vec<types::NodeNa
 pub(super) fn note_certificate(view: &mut View<'_>, node: NodeId, authority: u32) -> Verdict<ReplyBody> {
     let (trust, _) = read_authorities(view)?;
     if view.node(node)?.revoked.is_some() {
-        return refuse(RefusalKind::Precondition, format!("node {node} is revoked"));
+        return refuse(Reason::NodeRevoked { node });
     }
     if authority == 0 || authority > trust.issuing {
-        return refuse(RefusalKind::InvalidArgument, format!("there is no certificate authority {authority}"));
+        return refuse(Reason::NoAuthority { authority });
     }
     view.put(TypedKey::Certified { node }, &CertifiedRecord { authority });
     Ok(ReplyBody::CertificateNoted)
@@ -188,6 +174,5 @@ pub(super) fn check_number(view: &View<'_>, number: u32) -> Verdict<()> {
     if trust.issuing == number {
         return Ok(());
     }
-    let message = format!("the key handed over is of certificate authority {number}; authority {} issues now", trust.issuing);
-    refuse(RefusalKind::Precondition, message)
+    refuse(Reason::KeyOfOtherAuthority { authority: number, current: trust.issuing })
 }

@@ -15,20 +15,18 @@ use super::{
     secrets::{SecretRef, find_secret},
 };
 use crate::{
-    JobId, Prefix, RefusalKind, ReplyBody, TypedKey,
-    limits::{ITEMS_MAX, STEP_CHANGES_MAX, WORKER_DRAIN},
+    JobId, List, Optional, Prefix, Reason, ReplyBody, TypedKey,
+    limits::{ITEMS_MAX, STEP_CHANGES_MAX},
     record::{BoundTo, JobKind, JobRecord, SecretRecord, StoreRecord, UsageRecord},
 };
 
 pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: StoreId, force: bool) -> Verdict<ReplyBody> {
     let record = view.store(account, store)?;
     if !force && view.state.has_secrets(store) {
-        let message = format!("the store {} is not empty; delete its secrets first, or use force", record.name);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::StoreNotEmpty { store: record.name.clone() });
     }
-    if !force && let Some(users) = describe_bindings(view, BoundTo::Store(store))? {
-        let message = format!("the store {} is bound by {users}; unbind it first, or use force", record.name);
-        return refuse(RefusalKind::Precondition, message);
+    if !force && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Store(store))? {
+        return refuse(Reason::StoreInUse { store: record.name, bindings, more, draining, standing_in });
     }
     view.update(TypedKey::Usage { account }, |usage: &mut UsageRecord| usage.stores = usage.stores.saturating_sub(1))?;
     view.delete(TypedKey::StoreName { account, name: record.name.clone() });
@@ -46,15 +44,14 @@ pub(super) fn delete_secrets(
     force: bool,
 ) -> Verdict<ReplyBody> {
     if secrets.is_empty() || secrets.len() > ITEMS_MAX || BTreeSet::from_iter(secrets).len() != secrets.len() {
-        let message = format!("{} secrets in one command; 1 to {ITEMS_MAX} are allowed, each once", secrets.len());
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::DeletionCount { count: secrets.len(), max: ITEMS_MAX });
     }
     let mut trash = Trash::new(view, account)?;
     for &secret in secrets {
         let at = SecretRef { account, store, secret };
         let record = find_secret(view, at)?;
-        if !force && let Some(users) = describe_bindings(view, BoundTo::Secret(secret))? {
-            return refuse(RefusalKind::Precondition, format!("{} is bound by {users}; unbind it first, or use force", record.name));
+        if !force && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Secret(secret))? {
+            return refuse(Reason::SecretInUse { secret: record.name, bindings, more, draining, standing_in });
         }
         release_secret(view, at, &record, Some(&mut trash))?;
         view.put(TypedKey::Secret { store, secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
@@ -76,26 +73,32 @@ pub(super) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, Secr
     Ok(())
 }
 
-/// Describes what is bound to `target`, for the caller who wants to delete it. The first few are named, and the others counted. A replaced
-/// version of a worker counts only while it may answer requests.
-fn describe_bindings(view: &View<'_>, target: BoundTo) -> Result<Option<String>, Halt> {
+/// The bindings that keep a secret or a store from being deleted. The first few are named, and the others counted.
+struct Users {
+    bindings: List,
+    more: Optional<usize>,
+    /// The named consumers that are replaced versions of a worker, and let go by themselves.
+    draining: List,
+    /// The named consumers that are replaced versions, but answer because their successor does not start.
+    standing_in: List,
+}
+
+/// Finds what is bound to `target`. A replaced version of a worker counts only while it may answer requests.
+fn find_users(view: &View<'_>, target: BoundTo) -> Result<Option<Users>, Halt> {
     const NAMED_MAX: usize = 3;
-    let mut bound = Vec::new();
+    let (mut bound, mut draining, mut standing_in) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for (consumer, name) in view.state.bound_by(target) {
-        let remark = match view.state.replaced_version(&consumer)? {
-            None => String::new(),
+        match view.state.replaced_version(&consumer)? {
             Some(replaced) if replaced.is_drained(view.time) => continue,
-            Some(replaced) if replaced.stands_in => " (it answers because its successor does not start)".to_owned(),
-            Some(_) => format!(" (replaced: it lets go within {} s)", WORKER_DRAIN.as_secs()),
-        };
-        bound.push(format!("{consumer} as {name}{remark}"));
+            Some(replaced) if bound.len() < NAMED_MAX => {
+                if replaced.stands_in { &mut standing_in } else { &mut draining }.insert(consumer.to_string());
+            }
+            _ => {}
+        }
+        bound.push(format!("{consumer} as {name}"));
     }
-    let (named, others) = bound.split_at(bound.len().min(NAMED_MAX));
-    Ok(match (named.is_empty(), others.len()) {
-        (true, _) => None,
-        (false, 0) => Some(named.join(", ")),
-        (false, others) => Some(format!("{} and {others} more", named.join(", "))),
-    })
+    let (bindings, more) = List::first(&bound, NAMED_MAX);
+    Ok((!bound.is_empty()).then(|| Users { bindings, more, draining: List::new(draining), standing_in: List::new(standing_in) }))
 }
 
 /// Runs the first step at once, and leaves a job if more is to be done.
@@ -107,7 +110,7 @@ fn begin_job(view: &mut View<'_>, record: JobRecord) -> Verdict<Option<JobId>> {
 }
 
 pub(super) fn step_job(view: &mut View<'_>, job: JobId) -> Verdict<ReplyBody> {
-    let record: JobRecord = view.require(TypedKey::Job { job }, format_args!("no job {job}; it may be finished"))?;
+    let record: JobRecord = view.require(TypedKey::Job { job }, || Reason::NoJob { job })?;
     let rest = clear_records(view, record)?;
     match &rest {
         Some(rest) => view.put(TypedKey::Job { job }, rest),

@@ -9,7 +9,7 @@ use super::{
     secrets::{SecretRef, find_secret},
 };
 use crate::{
-    CommandKind, GrantScope, Prefix, RefusalKind, ReplyBody, TypedKey,
+    CommandKind, GrantScope, Prefix, Reason, ReplyBody, TypedKey,
     limits::{BINDINGS_PER_CONSUMER_MAX, CONSUMERS_PER_ACCOUNT_MAX, TOKENS_PER_CONSUMER_MAX},
     record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, UsageRecord},
 };
@@ -22,12 +22,11 @@ pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
     view.account(account)?;
     let key = TypedKey::Consumer { consumer: consumer.clone() };
     if view.has(key.clone()) {
-        return refuse(RefusalKind::AlreadyExists, format!("the consumer {consumer} exists already"));
+        return refuse(Reason::ConsumerExists { consumer: consumer.clone() });
     }
     let mut usage = view.usage(account)?;
     if usage.consumers >= CONSUMERS_PER_ACCOUNT_MAX {
-        let message = format!("the account has {CONSUMERS_PER_ACCOUNT_MAX} consumers, the most that it can hold");
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TooManyConsumers { max: CONSUMERS_PER_ACCOUNT_MAX });
     }
     usage.consumers += 1;
     view.put(TypedKey::Usage { account }, &usage);
@@ -60,7 +59,7 @@ fn check_consumer_exists(view: &View<'_>, consumer: &ConsumerRef) -> Verdict<()>
     if view.has(TypedKey::Consumer { consumer: consumer.clone() }) {
         return Ok(());
     }
-    refuse(RefusalKind::NotFound, format!("no consumer {consumer}; make it first (`cinnabar consumer create {consumer}`)"))
+    refuse(Reason::NoConsumer { consumer: consumer.clone() })
 }
 
 fn read_usage(view: &View<'_>, consumer: &ConsumerRef) -> Result<ConsumerUsageRecord, Halt> {
@@ -85,12 +84,11 @@ pub(super) fn create_token(
     let key = TypedKey::ConsumerToken { hash };
     let by_id = TypedKey::ConsumerTokenId { consumer: consumer.clone(), token };
     if view.has(key.clone()) || view.has(by_id.clone()) {
-        return refuse(RefusalKind::AlreadyExists, format!("the token {token} exists already"));
+        return refuse(Reason::TokenExists { token });
     }
     let mut usage = read_usage(view, consumer)?;
     if usage.tokens >= TOKENS_PER_CONSUMER_MAX {
-        let message = format!("{consumer} has {TOKENS_PER_CONSUMER_MAX} tokens, the most that it can have; revoke one");
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TooManyConsumerTokens { consumer: consumer.clone(), max: TOKENS_PER_CONSUMER_MAX });
     }
     usage.tokens += 1;
     put_usage(view, consumer, usage);
@@ -102,7 +100,7 @@ pub(super) fn create_token(
 /// Ends a token, at once or at a later time.
 pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, until: Option<UnixMillis>) -> Verdict<()> {
     let by_id = TypedKey::ConsumerTokenId { consumer: consumer.clone(), token };
-    let hash: [u8; 32] = view.require(by_id.clone(), format_args!("{consumer} has no token {token}"))?;
+    let hash: [u8; 32] = view.require(by_id.clone(), || Reason::NoConsumerToken { consumer: consumer.clone(), token })?;
     let key = TypedKey::ConsumerToken { hash };
     match (until.filter(|until| *until > view.time), view.read::<ConsumerTokenRecord>(key.clone())?) {
         (Some(until), Some(record)) => {
@@ -150,8 +148,7 @@ pub(super) fn bind(
     match view.read::<BindingRecord>(key.clone())? {
         Some(bound) if bound.target == target => return Ok(ReplyBody::Bound { target }),
         Some(_) if !replace => {
-            let message = format!("{consumer} has {name} bound to something else; unbind it first, or replace it");
-            return refuse(RefusalKind::AlreadyExists, message);
+            return refuse(Reason::BindingExists { consumer: consumer.clone(), binding: name.clone() });
         }
         Some(bound) => {
             // The old target may be in another store than the new one.
@@ -165,8 +162,7 @@ pub(super) fn bind(
     }
     let mut usage = read_usage(view, consumer)?;
     if usage.bindings >= BINDINGS_PER_CONSUMER_MAX {
-        let message = format!("{consumer} has {BINDINGS_PER_CONSUMER_MAX} bindings, the most that it can have; unbind some");
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TooManyBindings { consumer: consumer.clone(), max: BINDINGS_PER_CONSUMER_MAX });
     }
     usage.bindings += 1;
     put_usage(view, consumer, usage);
@@ -184,8 +180,7 @@ fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef,
         let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
         let may_replace = gate::permit(identity, CommandKind::Unbind.operation(), GrantScope::Store(consumer.account, store)).is_ok();
         if !may_replace && view.state.keys(&Prefix::secret_names(store)).any(is_shadowed) {
-            let message = format!("{consumer} gets {name} from a store in which this token may not bind; choose another name");
-            return refuse(RefusalKind::Denied, message);
+            return refuse(Reason::BindingShadows { consumer: consumer.clone(), binding: name.clone() });
         }
     }
     Ok(())
@@ -197,16 +192,12 @@ pub(super) fn resolve_target(view: &View<'_>, consumer: &ConsumerRef, store: Sto
     let record = view.store(account, store)?;
     match target {
         BoundTo::Store(same) if same == store => Ok(BindingTarget::Store { store, name: record.name }),
-        BoundTo::Store(_) => refuse(RefusalKind::InvalidArgument, "the binding names two stores"),
+        BoundTo::Store(_) => refuse(Reason::BindingNamesTwoStores),
         BoundTo::Secret(secret) => {
             let record = find_secret(view, SecretRef { account, store, secret })?;
             let scope = Scope::of_kind(consumer.kind);
             if !view.scopes_of(&record)?.contains(scope) {
-                let message = format!(
-                    "{} has not the scope {scope}, which {consumer} needs; add it (`cinnabar secret edit --scope {scope}`)",
-                    record.name
-                );
-                return refuse(RefusalKind::Denied, message);
+                return refuse(Reason::ScopeMissing { secret: record.name.clone(), scope, consumer: consumer.clone() });
             }
             Ok(BindingTarget::Secret { store, secret, name: record.name })
         }
@@ -215,7 +206,7 @@ pub(super) fn resolve_target(view: &View<'_>, consumer: &ConsumerRef, store: Sto
 
 pub(super) fn unbind(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingName) -> Verdict<ReplyBody> {
     if !view.has(TypedKey::Binding { consumer: consumer.clone(), name: name.clone() }) {
-        return refuse(RefusalKind::NotFound, format!("{consumer} has nothing bound to {name}"));
+        return refuse(Reason::NoBinding { consumer: consumer.clone(), binding: name.clone() });
     }
     remove_binding(view, consumer, name)?;
     Ok(ReplyBody::Unbound)

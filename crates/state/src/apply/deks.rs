@@ -9,7 +9,7 @@ use types::{
 
 use super::{Halt, Verdict, View, refuse};
 use crate::{
-    NewDek, RefusalKind, ReplyBody, Rewrap, SealedInput, TypedKey,
+    NewDek, Reason, Refusal, RefusalKind, ReplyBody, Rewrap, SealedInput, TypedKey,
     limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
     record::{AccountRecord, DekRecord, DekState, PreviousDek, WrappedDek},
 };
@@ -20,22 +20,21 @@ pub(super) fn count_use(view: &mut View<'_>, account: AccountId, value: &SealedI
     let settings = view.settings()?;
     let previous = record.previous_dek.filter(|previous| previous.dek == value.dek && view.time < previous.until);
     if record.current_dek != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
-        return refuse(RefusalKind::Reseal, "the value is sealed under a data key that is not current");
+        return refuse(Reason::DataKeyNotCurrent);
     }
     let Some(dek) = view.read::<DekRecord>(TypedKey::Dek { account, dek: value.dek })? else {
         return Err(Halt::Broken { what: "an account names a data key that is not there" }.into());
     };
     if dek.era != settings.dek_era {
-        return refuse(RefusalKind::Reseal, "the value is sealed under a data key from before a node was revoked");
+        return refuse(Reason::DataKeyExposed);
     }
     if dek.wrap(&value.domain).is_none() {
-        let message = format!("the value's data key is not wrapped for the key domain {}", value.domain);
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::DataKeyOfOtherDomain { domain: value.domain.clone() });
     }
     let key = TypedKey::DekUses { account, dek: value.dek };
     let uses: u64 = view.read(key.clone())?.unwrap_or(0);
     if uses >= settings.dek_uses_max {
-        return refuse(RefusalKind::Reseal, "the value's data key has been used as often as it may");
+        return refuse(Reason::DataKeyUsedUp);
     }
     view.put(key, &(uses + 1));
     Ok(())
@@ -54,16 +53,16 @@ pub(super) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace:
     Ok(ReplyBody::DekMinted { dek: dek.id })
 }
 
-/// Makes a data key current. `stale` is the refusal for a proposer that did not know the newest data key or epoch.
+/// Makes a data key current. `stale` is the kind of refusal for a proposer that did not know the newest data key or epoch.
 fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RefusalKind) -> Verdict<()> {
     let mut record = view.account(account)?;
     let settings = view.settings()?;
     if new.replaces != record.current_dek {
-        return refuse(stale, "another data key became current meanwhile");
+        return refuse(Refusal::from(Reason::DataKeyReplaced).with_kind(stale));
     }
     let key = TypedKey::Dek { account, dek: new.id };
     if view.has(key.clone()) {
-        return refuse(RefusalKind::AlreadyExists, format!("the data key id {} is taken", new.id));
+        return refuse(Reason::DataKeyIdTaken { key: new.id });
     }
     check_wraps(view, &new.wraps, stale)?;
     for wrap in &new.wraps {
@@ -95,24 +94,22 @@ fn replace_current(view: &mut View<'_>, account: AccountId, record: &mut Account
 fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], stale: RefusalKind) -> Verdict<()> {
     let domains: BTreeSet<_> = wraps.iter().map(|wrap| &wrap.domain).collect();
     if wraps.is_empty() || wraps.len() > WRAPS_MAX || domains.len() != wraps.len() {
-        let message = format!("a data key needs one wrap for each of 1 to {WRAPS_MAX} key domains");
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::WrapCount { max: WRAPS_MAX });
     }
     wraps.iter().try_for_each(|wrap| check_wrap(view, wrap, stale))
 }
 
 fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RefusalKind) -> Verdict<()> {
     if wrap.bytes.is_empty() || wrap.bytes.len() > WRAP_BYTES_MAX {
-        let message = format!("a wrapped data key of {} bytes; 1 to {WRAP_BYTES_MAX} are allowed", wrap.bytes.len());
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::WrapLength { bytes: wrap.bytes.len(), max: WRAP_BYTES_MAX });
     }
     match view.state.active_kek_epoch(&wrap.domain)? {
         Some(active) if active.n == wrap.epoch => Ok(()),
         Some(active) => {
-            let message = format!("epoch {} of the key domain {} is active, not {}", active.n, wrap.domain, wrap.epoch);
-            refuse(stale, message)
+            let reason = Reason::EpochNotActive { active: active.n, domain: wrap.domain.clone(), epoch: wrap.epoch };
+            refuse(Refusal::from(reason).with_kind(stale))
         }
-        None => refuse(RefusalKind::InvalidArgument, format!("the key domain {} has no active epoch", wrap.domain)),
+        None => refuse(Reason::NoActiveEpoch { domain: wrap.domain.clone() }),
     }
 }
 
@@ -123,14 +120,13 @@ fn epoch_uses_key(wrap: &WrappedDek) -> TypedKey {
 /// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody else has done the work.
 pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody> {
     if items.is_empty() || items.len() > ITEMS_MAX {
-        let message = format!("{} data keys in one command; 1 to {ITEMS_MAX} are allowed", items.len());
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::DataKeyCount { count: items.len(), max: ITEMS_MAX });
     }
     let mut count = 0;
     for item in items {
         check_wrap(view, &item.wrap, RefusalKind::Precondition)?;
         let key = TypedKey::Dek { account: item.account, dek: item.dek };
-        let mut dek: DekRecord = view.require(key.clone(), format_args!("no data key {}", item.dek))?;
+        let mut dek: DekRecord = view.require(key.clone(), || Reason::NoDataKey { key: item.dek })?;
         let Some(wrap) = dek.wraps.iter_mut().find(|wrap| wrap.domain == item.wrap.domain && wrap.epoch == item.from) else { continue };
         view.change_count(epoch_uses_key(wrap), |uses| uses.checked_sub(1))?;
         view.change_count(epoch_uses_key(&item.wrap), |uses| uses.checked_add(1))?;

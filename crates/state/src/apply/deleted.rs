@@ -21,7 +21,7 @@ use super::{
     stores,
 };
 use crate::{
-    Key, Keyspace, Prefix, RefusalKind, Reminder, ReplyBody, TypedKey,
+    Key, Keyspace, Prefix, Reason, Reminder, ReplyBody, TypedKey,
     limits::{DELETED_SWEPT_MAX, Limits},
     record::{DeletedRecord, DeletedStoreRecord, HoldingsRecord, SecretRecord, StoreRecord},
     state::trim_to_fit,
@@ -156,15 +156,14 @@ pub(super) fn undelete_store(view: &mut View<'_>, (account, store): (AccountId, 
     let key = TypedKey::DeletedStore { account, store };
     let record = match view.read::<DeletedStoreRecord>(key.clone())? {
         Some(record) if view.state.keeps_any(store, view.time)? => record,
-        _ => return refuse(RefusalKind::NotFound, format!("no deleted store {store}; nothing of it is kept, or not any more")),
+        _ => return refuse(Reason::NoDeletedStore { store }),
     };
     let name = name.unwrap_or(&record.store.name).clone();
     if view.has(TypedKey::Store { store }) {
-        return refuse(RefusalKind::Precondition, format!("the store {name} is still being cleared away; try again in a moment"));
+        return refuse(Reason::StoreBeingCleared { store: name.clone() });
     }
     if view.has(TypedKey::StoreName { account, name: name.clone() }) {
-        let message = format!("a store named {name} exists already; bring this one back under another name (`--name`)");
-        return refuse(RefusalKind::AlreadyExists, message);
+        return refuse(Reason::DeletedStoreNameTaken { store: name.clone() });
     }
     stores::insert(view, store, &StoreRecord { name, modified: view.time, ..record.store })?;
     view.delete(key);
@@ -193,7 +192,7 @@ fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef
     view.store(account, store)?;
     match view.read::<DeletedRecord>(TypedKey::Deleted { store, secret })? {
         Some(record) if record.secret.account == account && view.time < record.until => Ok(record),
-        _ => refuse(RefusalKind::NotFound, format!("no deleted secret {secret} in this store; it may have been destroyed")),
+        _ => refuse(Reason::NoDeletedSecret { secret }),
     }
 }
 
@@ -202,12 +201,11 @@ pub(super) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
     let SecretRef { account, store, secret } = at;
     let (key, name) = (TypedKey::Secret { store, secret }, record.secret.name.clone());
     if view.has(key.clone()) {
-        return refuse(RefusalKind::Precondition, format!("{name} is still being cleared away; try again in a moment"));
+        return refuse(Reason::SecretBeingCleared { secret: name.clone() });
     }
     let by_name = TypedKey::SecretName { store, name: name.clone() };
     if view.has(by_name.clone()) {
-        let message = format!("a secret named {name} exists already in this store; delete it first, or copy what you need of it");
-        return refuse(RefusalKind::AlreadyExists, message);
+        return refuse(Reason::DeletedSecretNameTaken { secret: name.clone() });
     }
     reserve_quota(view, account, 1)?;
     for entry in &record.secret.versions {
@@ -227,22 +225,17 @@ pub(super) fn destroy_secret_or_version(view: &mut View<'_>, at: SecretRef, vers
         if let Err(missing) = find_deleted(view, at) {
             // A secret must be deleted first, because destroying it cannot be undone.
             let record = find_secret(view, at).map_err(|_| missing)?;
-            return refuse(
-                RefusalKind::Precondition,
-                format!("{} is not deleted; delete it first (`cinnabar secret delete`)", record.name),
-            );
+            return refuse(Reason::SecretNotDeleted { secret: record.name.clone() });
         }
         destroy(view, at.store, at.secret)?;
         return Ok(ReplyBody::SecretDestroyed);
     };
     let mut record = find_secret(view, at)?;
     if version == record.current {
-        let message = format!("version {version} of {} is current; give it a new value, or roll back, first", record.name);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::VersionIsCurrent { version, secret: record.name.clone() });
     }
     let Some(entry) = record.version(version).copied() else {
-        let message = format!("{} has no version {version} (`cinnabar secret versions` lists them)", record.name);
-        return refuse(RefusalKind::NotFound, message);
+        return refuse(Reason::NoVersion { secret: record.name.clone(), version });
     };
     view.delete(TypedKey::Value { secret: at.secret, value: entry.value_id });
     record.versions.retain(|entry| entry.version != version);

@@ -4,7 +4,7 @@ use types::{NodeId, TokenId};
 
 use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, refuse};
 use crate::{
-    EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, RefusalKind, ReplyBody, TypedKey,
+    EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody, TypedKey,
     limits::{JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, WRAP_BYTES_MAX},
     record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
@@ -12,18 +12,16 @@ use crate::{
 pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJoinToken, hash: [u8; 32]) -> Verdict<ReplyBody> {
     view.settings()?;
     let Identity::Operator(creator) = identity else {
-        return refuse(RefusalKind::Denied, "join tokens are made by people");
+        return refuse(Reason::JoinTokenNeedsOperator);
     };
     check_token(view, new)?;
     let kept = sweep_tokens(view)?;
     if kept >= JOIN_TOKENS_MAX {
-        let message =
-            format!("there are {JOIN_TOKENS_MAX} join tokens, the most that there can be; those that have expired go after a day");
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TooManyJoinTokens { max: JOIN_TOKENS_MAX });
     }
     let (key, by_id) = (TypedKey::JoinToken { hash }, TypedKey::JoinTokenId { token: new.id });
     if view.has(key.clone()) || view.has(by_id.clone()) {
-        return refuse(RefusalKind::AlreadyExists, format!("the join token {} exists already", new.id));
+        return refuse(Reason::JoinTokenExists { token: new.id });
     }
     let record = JoinTokenRecord {
         token_id: new.id,
@@ -43,17 +41,16 @@ pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJo
 }
 
 fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
-    let hours = JOIN_TOKEN_AGE_MAX.as_secs() / 3600;
-    let wrong = if new.expires <= view.time || new.expires > view.time.plus(JOIN_TOKEN_AGE_MAX) {
-        format!("a join token is good for a while, at most {hours} hours")
-    } else if new.uses == 0 || new.uses > JOIN_TOKEN_USES_MAX {
-        format!("a join token is good for 1 to {JOIN_TOKEN_USES_MAX} nodes, not for {}", new.uses)
-    } else if new.name.is_some() && new.uses != 1 {
-        "a join token that names its node is good for one node".to_owned()
-    } else {
-        return nodes::check_labels(&new.labels);
-    };
-    refuse(RefusalKind::InvalidArgument, wrong)
+    if new.expires <= view.time || new.expires > view.time.plus(JOIN_TOKEN_AGE_MAX) {
+        return refuse(Reason::JoinTokenLifetime { max_hours: JOIN_TOKEN_AGE_MAX.as_secs() / 3600 });
+    }
+    if new.uses == 0 || new.uses > JOIN_TOKEN_USES_MAX {
+        return refuse(Reason::JoinTokenUses { max: JOIN_TOKEN_USES_MAX, count: new.uses });
+    }
+    if new.name.is_some() && new.uses != 1 {
+        return refuse(Reason::NamedJoinTokenUses);
+    }
+    nodes::check_labels(&new.labels)
 }
 
 /// Removes tokens that expired so long ago that nobody needs to see them. Returns how many are left.
@@ -73,7 +70,7 @@ fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
 
 pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
     let Some(hash) = view.read(TypedKey::JoinTokenId { token })? else {
-        return refuse(RefusalKind::NotFound, format!("no join token {token}"));
+        return refuse(Reason::NoJoinToken { token });
     };
     let Some(record) = view.read::<JoinTokenRecord>(TypedKey::JoinToken { hash })? else {
         return Err(Halt::Broken { what: "a join token's id names a token that is not there" }.into());
@@ -97,7 +94,7 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
     }
     check_node_matches_token(&token, &enrol.node)?;
     if view.has(TypedKey::Node { node: enrol.node.id }) {
-        return refuse(RefusalKind::Precondition, format!("node {} is registered already; the next free id is another", enrol.node.id));
+        return refuse(Reason::JoiningIdTaken { node: enrol.node.id });
     }
     nodes::register(view, &enrol.node)?;
     token.uses_left -= 1;
@@ -110,7 +107,7 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
 
 /// The answer for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing from it.
 fn refuse_token<T>() -> Verdict<T> {
-    refuse(RefusalKind::Unauthenticated, "the join token is not valid; `cinnabar node token list` shows what became of it")
+    refuse(Reason::JoinTokenInvalid)
 }
 
 /// Finds the node that has joined with this token and this key, unless it was revoked.
@@ -126,7 +123,7 @@ fn find_enrolled_node(view: &View<'_>, token: &JoinTokenRecord, public_key: &[u8
 
 fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<()> {
     if node.role != token.role || token.name.as_ref().is_some_and(|name| *name != node.name) || node.labels != token.labels {
-        return refuse(RefusalKind::InvalidArgument, "the node has not the role, name and labels that its join token gives it");
+        return refuse(Reason::NodeDiffersFromToken);
     }
     Ok(())
 }
@@ -135,7 +132,7 @@ fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<
 fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
     let (node, role) = (enrol.node.id, enrol.node.role);
     if role == NodeRole::Relay && !enrol.envelopes.is_empty() {
-        return refuse(RefusalKind::InvalidArgument, "a relay holds no key epoch and gets no envelope");
+        return refuse(Reason::RelayWithEnvelope);
     }
     for one in &enrol.envelopes {
         let epoch = view.read::<KekEpochRecord>(TypedKey::KekEpoch { domain: one.domain.clone(), epoch: one.epoch })?;
@@ -148,13 +145,13 @@ fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
         (NodeRole::Control, Some(share), Some(set)) => {
             authorities::check_number(view, share.number)?;
             if set.keys.iter().all(|member| member.node != node) {
-                return refuse(RefusalKind::InvalidArgument, "a control node signs; the next signer set must have it as a member");
+                return refuse(Reason::ControlNodeNotSigner);
             }
             nodes::set_signers(view, set)?;
             share_authority(view, node, &share.envelope)
         }
         (NodeRole::Edge | NodeRole::Relay, None, None) => Ok(()),
-        _ => refuse(RefusalKind::InvalidArgument, "a control node, and no other, gets the authority's key and a place in the signer set"),
+        _ => refuse(Reason::KeysDoNotFitRole),
     }
 }
 
@@ -181,9 +178,7 @@ pub(super) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord)
     let fits = |bytes: &[u8]| !bytes.is_empty() && bytes.len() <= WRAP_BYTES_MAX;
     let distinct = authority.envelopes.is_sorted_by(|(one, _), (next, _)| one < next);
     if !fits(&authority.certificate) || !authority.envelopes.iter().all(|(_, envelope)| fits(&envelope.bytes)) || !distinct {
-        let message =
-            format!("the certificate authority needs a certificate, and one envelope for each recipient, of up to {WRAP_BYTES_MAX} bytes");
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::AuthorityMalformed { max_bytes: WRAP_BYTES_MAX });
     }
     view.put(TypedKey::Authority, &authority);
     Ok(())

@@ -52,7 +52,7 @@ pub(super) fn append_audit_entry(
                 AuditOutcome::Noted { position: reply.position, notes: notes.clone() }
             }
             Ok(reply) => AuditOutcome::Done { position: reply.position },
-            Err(refusal) => AuditOutcome::Refused { kind: refusal.kind, message: refusal.message.clone() },
+            Err(refusal) => AuditOutcome::Refused(refusal.clone()),
         },
         request: command.request.map(|request| request.id),
         origin: Origin { peer: truncate_text(&command.origin.peer), request: truncate_text(&command.origin.request) },

@@ -8,7 +8,7 @@ use types::{
 
 use super::{Stop, Verdict, View, operators, refuse};
 use crate::{
-    Command, CommandBody, CommandKind, GrantScope, Operation, Operator, Principal, RecordError, Refusal, RefusalKind, State, TokenHolder,
+    Command, CommandBody, CommandKind, GrantScope, Operation, Operator, Principal, Reason, RecordError, State, TokenHolder,
     record::RequestOwner,
     state::{managed_within, member_of},
 };
@@ -35,8 +35,7 @@ impl Identity {
 pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
     let (needed, level) = (command.level.max(command.body.kind().level()), view.state.feature_level()?);
     if needed > level {
-        let message = format!("the command {} needs feature level {needed}, in force is {level}", command.body.kind());
-        return refuse(RefusalKind::Level, message);
+        return refuse(Reason::CommandNeedsLevel { command: command.body.kind(), needed, level });
     }
     match identify_principal(view.state, command.principal, view.time) {
         Err(Stop::Refused(_)) if mutation::is_on(Mutation::StaleGrantAccepted) => Ok(Identity::System),
@@ -49,16 +48,13 @@ pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixM
         Principal::System => Ok(Identity::System),
         Principal::Node { node } => match state.node(node)? {
             Some(record) if record.is_active_control() => Ok(Identity::Node(node)),
-            Some(_) => refuse(RefusalKind::Denied, format!("node {node} is revoked, or is no control node")),
-            None => refuse(RefusalKind::Unauthenticated, format!("node {node} is not registered")),
+            Some(_) => refuse(Reason::CallerNoControlNode { node }),
+            None => refuse(Reason::CallerNotRegistered { node }),
         },
         Principal::Operator { token } => match state.operator(token)? {
             Some(operator) if operator.token.expires.is_none_or(|expires| now < expires) => Ok(Identity::Operator(Box::new(operator))),
-            Some(operator) => {
-                let message = format!("the token {} has expired; ask for a new one (`cinnabar token create`)", operator.token.token_id);
-                refuse(RefusalKind::Unauthenticated, message)
-            }
-            None => refuse(RefusalKind::Unauthenticated, "the token is not known; it may have been revoked"),
+            Some(operator) => refuse(Reason::TokenExpired { token: operator.token.token_id }),
+            None => refuse(Reason::TokenUnknown),
         },
     }
 }
@@ -68,9 +64,9 @@ pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixM
 pub(super) fn permit(identity: &Identity, operation: Operation, target: GrantScope) -> Verdict<()> {
     match identity {
         Identity::System if operation == Operation::Housekeep => Ok(()),
-        Identity::System => refuse(RefusalKind::Denied, "the bootstrap may only set up an empty cluster"),
+        Identity::System => refuse(Reason::BootstrapOnlyFounds),
         Identity::Node(_) if operation.open_to_nodes() => Ok(()),
-        Identity::Node(node) => refuse(RefusalKind::Denied, format!("node {node} may not {} by itself", operation.name())),
+        Identity::Node(node) => refuse(Reason::NotOpenToNodes { node: *node, operation: operation.name() }),
         Identity::Operator(operator) => {
             let (rights, name) = (&operator.rights, &operator.token.name);
             if rights.allows(operation, target) {
@@ -78,27 +74,18 @@ pub(super) fn permit(identity: &Identity, operation: Operation, target: GrantSco
             }
             match target {
                 GrantScope::Account(account) if rights.grants().iter().all(|grant| !reaches_into(grant.scope, target)) => {
-                    refuse(RefusalKind::NotFound, format!("no account {account}"))
+                    refuse(Reason::NoAccount { account })
                 }
                 GrantScope::Store(_, store) if rights.grants().iter().all(|grant| !grant.scope.covers(target)) => {
-                    refuse(RefusalKind::NotFound, format!("no store {store}"))
+                    refuse(Reason::NoStore { store })
                 }
-                _ if operation.roles().is_empty() => {
-                    refuse(RefusalKind::Denied, format!("{name} may not {}; control nodes do that by themselves", operation.name()))
-                }
-                _ if rights.has_role(operation, target) => {
-                    let message = format!(
-                        "this token of {name} is for reading, so it may not {}; use one with the permission {}",
-                        operation.name(),
-                        operation.permission().name()
-                    );
-                    refuse(RefusalKind::Denied, message)
-                }
-                _ => {
-                    let message =
-                        format!("{name} may not {} here; a Super Administrator can grant it (`cinnabar role grant`)", operation.name());
-                    refuse(RefusalKind::Denied, message)
-                }
+                _ if operation.roles().is_empty() => refuse(Reason::OnlyForNodes { principal: name.clone(), operation: operation.name() }),
+                _ if rights.has_role(operation, target) => refuse(Reason::TokenOnlyReads {
+                    principal: name.clone(),
+                    operation: operation.name(),
+                    permission: operation.permission().name(),
+                }),
+                _ => refuse(Reason::RoleMissing { principal: name.clone(), operation: operation.name() }),
             }
         }
     }
@@ -114,14 +101,14 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     let permitted = list_needs(view, body)?.into_iter().try_for_each(|(operation, target)| permit(identity, operation, target));
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
-        (CommandBody::InitCluster(_), _) => refuse(RefusalKind::Denied, "only the bootstrap sets up a cluster"),
+        (CommandBody::InitCluster(_), _) => refuse(Reason::OnlyBootstrapFounds),
         // A token beyond the caller's reach is answered like one that does not exist.
         (
             CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. },
-            Err(Stop::Refused(Refusal { kind, message })),
+            Err(Stop::Refused(refusal)),
         ) => match view.state.operator_by_id(*token)? {
             // The caller can list this token, so say what is missing: the permission to change it.
-            Some(_) if may_list(view, identity, *token)? => refuse(kind, message),
+            Some(_) if may_list(view, identity, *token)? => refuse(refusal),
             _ => operators::refuse_unknown_token(*token),
         },
         (_, permitted) => permitted,

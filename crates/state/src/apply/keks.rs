@@ -4,7 +4,7 @@ use types::{KekEpoch, KeyDomain};
 
 use super::{Verdict, View, refuse};
 use crate::{
-    EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, RefusalKind, ReplyBody, TypedKey,
+    EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, TypedKey,
     limits::{ENVELOPES_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
     record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
@@ -45,18 +45,13 @@ pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
     let next = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next);
     if Some(new.epoch) != next {
         let newest = newest.map_or("none".to_owned(), |newest| newest.to_string());
-        let message = format!("epoch {} does not follow the newest of the key domain {}, {newest}", new.epoch, new.domain);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::EpochNotNext { epoch: new.epoch, domain: new.domain.clone(), newest });
     }
     if let (Some(pending), KekState::Announced) = (pending, state) {
-        let message = format!("epoch {pending} of the key domain {} is announced already; activate or retire it first", new.domain);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::EpochAnnounced { epoch: pending, domain: new.domain.clone() });
     }
     if count_open_epochs(view)? >= OPEN_EPOCHS_MAX {
-        let message = format!(
-            "{OPEN_EPOCHS_MAX} key epochs are open, the most that nodes can hold; the leader clears away those that are over if it is unlocked: try again in a minute"
-        );
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::TooManyEpochs { max: OPEN_EPOCHS_MAX });
     }
     put_envelopes(view, &new.domain, new.epoch, &new.envelopes)?;
     let created = view.time;
@@ -92,8 +87,7 @@ fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<
     let record = find_epoch(view, domain, epoch, &[KekState::Retired])?;
     let uses = view.read(TypedKey::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
     if uses > 0 {
-        let message = format!("epoch {epoch} of the key domain {domain} still wraps {uses} data keys; rewrap them first");
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::EpochInUse { epoch, domain: domain.clone(), count: uses });
     }
     view.state.keys(&Prefix::envelopes(domain, epoch)).for_each(|key| view.delete(key));
     put_epoch(view, KekEpochRecord { state: KekState::Destroyed, ..record });
@@ -108,10 +102,9 @@ fn find_epoch(view: &View<'_>, domain: &KeyDomain, epoch: KekEpoch, states: &[Ke
     match view.read::<KekEpochRecord>(TypedKey::KekEpoch { domain: domain.clone(), epoch })? {
         Some(record) if states.contains(&record.state) => Ok(record),
         Some(record) => {
-            let message = format!("epoch {epoch} of the key domain {domain} is {:?}, which does not allow this", record.state);
-            refuse(RefusalKind::Precondition, message.to_lowercase())
+            refuse(Reason::EpochInOtherState { epoch, domain: domain.clone(), state: format!("{:?}", record.state).to_lowercase() })
         }
-        None => refuse(RefusalKind::NotFound, format!("the key domain {domain} has no epoch {epoch}")),
+        None => refuse(Reason::NoEpoch { domain: domain.clone(), epoch }),
     }
 }
 
@@ -122,12 +115,11 @@ pub(super) fn put_envelopes(
     envelopes: &[(EnvelopeHolder, EnvelopeRecord)],
 ) -> Verdict<()> {
     if envelopes.len() > ENVELOPES_MAX {
-        return refuse(RefusalKind::TooLarge, format!("{} envelopes; at most {ENVELOPES_MAX} are allowed", envelopes.len()));
+        return refuse(Reason::TooManyEnvelopes { count: envelopes.len(), max: ENVELOPES_MAX });
     }
     for (recipient, envelope) in envelopes {
         if envelope.bytes.is_empty() || envelope.bytes.len() > WRAP_BYTES_MAX {
-            let message = format!("an envelope of {} bytes; 1 to {WRAP_BYTES_MAX} are allowed", envelope.bytes.len());
-            return refuse(RefusalKind::InvalidArgument, message);
+            return refuse(Reason::EnvelopeLength { bytes: envelope.bytes.len(), max: WRAP_BYTES_MAX });
         }
         if let EnvelopeHolder::Node(node) = recipient {
             check_key_holder(view, *node)?;
@@ -141,6 +133,6 @@ pub(super) fn put_envelopes(
 fn check_key_holder(view: &View<'_>, node: types::NodeId) -> Verdict<()> {
     match view.read::<NodeRecord>(TypedKey::Node { node })? {
         Some(record) if record.revoked.is_none() && record.role != NodeRole::Relay => Ok(()),
-        _ => refuse(RefusalKind::Precondition, format!("node {node} may hold no key epoch: it is unknown, revoked or a relay")),
+        _ => refuse(Reason::NodeMayHoldNoKey { node }),
     }
 }

@@ -6,7 +6,7 @@ use types::{AccountId, FeatureLevel};
 
 use super::{Halt, Verdict, View, operators, refuse, stores};
 use crate::{
-    LimitsEdit, RefusalKind, ReplyBody, TypedKey,
+    LimitsEdit, Reason, ReplyBody, TypedKey,
     limits::{UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX},
     record::{HoldingsRecord, LimitsRecord},
     state::own_account,
@@ -22,21 +22,18 @@ pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &Limit
     match account {
         Some(account) => drop(view.account(account)?),
         None if of_quota => {
-            let message = "stores, secrets and the bytes of a value are limited account by account; name the account";
-            return refuse(RefusalKind::InvalidArgument, message);
+            return refuse(Reason::QuotaNeedsAccount);
         }
         None => {}
     }
     if !of_quota && !more {
-        return refuse(RefusalKind::InvalidArgument, "no limit is named");
+        return refuse(Reason::NoLimitNamed);
     }
     if undelete_window_ms.is_some_and(|window| u128::from(window) > UNDELETE_WINDOW_MAX.as_millis()) {
-        let message = format!("deleted secrets can be kept for {} days at the most", UNDELETE_WINDOW_MAX.as_secs() / 86_400);
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::UndeleteWindowTooLong { max_days: UNDELETE_WINDOW_MAX.as_secs() / 86_400 });
     }
     if undelete_secrets.is_some_and(|most| most > UNDELETE_SECRETS_MAX) || undelete_bytes.is_some_and(|most| most > UNDELETE_BYTES_MAX) {
-        let message = format!("at most {UNDELETE_SECRETS_MAX} deleted secrets and {UNDELETE_BYTES_MAX} bytes of them can be kept");
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::UndeleteLimitTooLarge { max_secrets: UNDELETE_SECRETS_MAX, max_bytes: UNDELETE_BYTES_MAX });
     }
     if let (Some(account), true) = (account, of_quota) {
         stores::edit_quota(view, account, edit)?;
@@ -70,8 +67,7 @@ pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> 
     }
     let mut held = holdings(view, account)?;
     if held.tokens >= most {
-        let message = format!("the account has {} of {most} tokens; revoke some, or raise the quota", held.tokens);
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TokenQuotaReached { count: held.tokens, max: most });
     }
     held.tokens += 1;
     view.put(TypedKey::Holdings { account: Some(account) }, &held);

@@ -5,7 +5,7 @@
 
 use super::{Verdict, View, operators, refuse};
 use crate::{
-    Grant, GrantScope, MemberRef, RefusalKind, ReplyBody, TypedKey,
+    Grant, GrantScope, MemberRef, Reason, ReplyBody, TypedKey,
     limits::{GRANTS_MAX, MEMBERS_MAX},
     record::{HoldingsRecord, MemberRecord},
 };
@@ -14,7 +14,7 @@ pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
     operators::check_scope_exists(view, member.home())?;
     let key = TypedKey::Member { member: member.clone() };
     if view.has(key.clone()) {
-        return refuse(RefusalKind::AlreadyExists, format!("a member {} exists already", member.name));
+        return refuse(Reason::MemberExists { member: member.name.clone() });
     }
     let mut record = MemberRecord { grants: Vec::new(), created: view.time, modified: view.time };
     for grant in grants {
@@ -23,7 +23,7 @@ pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
     let holdings = TypedKey::Holdings { account: member.account };
     let mut held: HoldingsRecord = view.read(holdings.clone())?.unwrap_or_default();
     if held.members >= MEMBERS_MAX {
-        return refuse(RefusalKind::QuotaExceeded, format!("there are {MEMBERS_MAX} members, the most that there can be; delete some"));
+        return refuse(Reason::TooManyMembers { max: MEMBERS_MAX });
     }
     held.members += 1;
     view.put(holdings, &held);
@@ -59,7 +59,7 @@ pub(super) fn grant(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Ve
 pub(super) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Verdict<ReplyBody> {
     let mut record = find_member(view, member)?;
     let Ok(place) = record.grants.binary_search(&grant) else {
-        return refuse(RefusalKind::NotFound, format!("{member} has not the role {} there", grant.role.name()));
+        return refuse(Reason::RoleNotHeld { member: member.clone(), role: grant.role.name() });
     };
     let before = operators::list_administrators(view)?;
     record.grants.remove(place);
@@ -77,7 +77,7 @@ fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, gra
     operators::check_scope_exists(view, grant.scope)?;
     let Err(place) = record.grants.binary_search(&grant) else { return Ok(false) };
     if record.grants.len() >= GRANTS_MAX {
-        return refuse(RefusalKind::QuotaExceeded, format!("{member} has {GRANTS_MAX} roles, the most that a member can have"));
+        return refuse(Reason::TooManyRoles { member: member.clone(), max: GRANTS_MAX });
     }
     record.grants.insert(place, grant);
     Ok(true)
@@ -85,26 +85,22 @@ fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, gra
 
 /// The refusal of a reach that lies outside a member's home.
 pub(super) fn refuse_beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Verdict<T> {
-    let what = match scope {
-        GrantScope::Cluster => "the whole cluster".to_owned(),
-        GrantScope::Account(account) => format!("account {account}"),
-        GrantScope::Store(_, store) => format!("store {store}"),
-    };
-    refuse(RefusalKind::InvalidArgument, format!("{what} is beyond the home of {member}; all roles of a member lie within it"))
+    let member = member.clone();
+    refuse(match scope {
+        GrantScope::Cluster => Reason::ClusterBeyondHome { member },
+        GrantScope::Account(account) => Reason::AccountBeyondHome { member, account },
+        GrantScope::Store(_, store) => Reason::StoreBeyondHome { member, store },
+    })
 }
 
 pub(super) fn find_member(view: &View<'_>, member: &MemberRef) -> Verdict<MemberRecord> {
-    view.require(
-        TypedKey::Member { member: member.clone() },
-        format_args!("no member {}; make it first (`cinnabar role grant`)", member.name),
-    )
+    view.require(TypedKey::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() })
 }
 
 /// Refuses to take away the last token that can administer the cluster.
 fn check_administrator_left(view: &View<'_>, before: &[types::TokenId]) -> Verdict<()> {
     if !before.is_empty() && operators::list_administrators(view)?.is_empty() {
-        let message = "no token of a Super Administrator of the cluster would be left; make another one first";
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::NoAdministratorLeft);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use types::{FeatureLevel, NodeId, VALUE_BYTES_MAX};
 use super::{Verdict, View, authorities, enrolment, keks, limits, readers, refuse};
 use crate::{
     CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode,
-    NewSignerSet, Prefix, RefusalKind, ReplyBody, Role, TypedKey,
+    NewSignerSet, Prefix, Reason, ReplyBody, Role, TypedKey,
     limits::{ADDRESS_BYTES_MAX, LABELS_MAX, NODES_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
     record::{KekState, NodeRecord, NodeRole, OperatorTokenRecord, SettingsRecord, SignerSetRecord},
 };
@@ -20,7 +20,7 @@ pub(super) fn note_membership(note: &MemberNote) -> Verdict<ReplyBody> {
     let address = matches!(&note.change, MemberChange::Add { address } if address.len() > ADDRESS_BYTES_MAX);
     let reason = matches!(&note.phase, ChangePhase::Failed { reason } if reason.len() > REASON_BYTES_MAX);
     if address || reason {
-        return refuse(RefusalKind::InvalidArgument, "a note of a membership change has an address or a reason that is too long");
+        return refuse(Reason::MembershipNoteTooLarge);
     }
     Ok(ReplyBody::MembershipNoted)
 }
@@ -29,17 +29,17 @@ pub(super) fn note_calls(notes: &CallNotes) -> Verdict<ReplyBody> {
     if notes.is_within_bounds() {
         return Ok(ReplyBody::CallsNoted);
     }
-    refuse(RefusalKind::InvalidArgument, "a note of calls has too many rows, or a text that is too long")
+    refuse(Reason::CallNotesTooLarge)
 }
 
 pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody> {
     if view.has(TypedKey::Settings) {
-        return refuse(RefusalKind::AlreadyExists, "the cluster is set up already");
+        return refuse(Reason::ClusterExists);
     }
     check_settings(init)?;
     let keys: BTreeSet<_> = init.nodes.iter().map(|node| &node.public_key).collect();
     if keys.len() != init.nodes.len() {
-        return refuse(RefusalKind::InvalidArgument, "two of the first nodes have the same public key");
+        return refuse(Reason::FoundersShareKey);
     }
     view.put(TypedKey::Settings, &init.settings);
     for node in &init.nodes {
@@ -51,7 +51,7 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
     enrolment::put_authority(view, init.authority.clone())?;
     if let Some(recovery) = &init.recovery {
         if recovery.envelope_key.is_empty() || recovery.envelope_key.len() > WRAP_BYTES_MAX {
-            return refuse(RefusalKind::InvalidArgument, "the recovery key has a key for envelopes of impossible length");
+            return refuse(Reason::RecoveryKeyLength);
         }
         view.put(TypedKey::Recovery, recovery);
     }
@@ -79,39 +79,38 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
 fn check_settings(init: &InitCluster) -> Verdict<()> {
     let SettingsRecord { cluster, feature_level, quota, dek_uses_max, dek_era, signer_set, .. } = &init.settings;
     let wrong = if *cluster != init.cluster {
-        "name another cluster"
+        Reason::SettingsOfOtherCluster
     } else if *feature_level < FeatureLevel::new(1) {
-        "have no feature level"
+        Reason::SettingsWithoutLevel
     } else if quota.value_bytes as usize > VALUE_BYTES_MAX {
-        "allow longer values than there can be"
+        Reason::SettingsValueTooLarge
     } else if *dek_uses_max == 0 {
-        "let no data key be used"
+        Reason::SettingsWithoutKeyUses
     } else if *dek_era != 0 || *signer_set != 1 {
-        "do not begin at era 0 and signer set 1"
+        Reason::SettingsNotInitial
     } else {
         return Ok(());
     };
-    refuse(RefusalKind::InvalidArgument, format!("the settings of the new cluster {wrong}"))
+    refuse(wrong)
 }
 
 pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody> {
     check_node(node)?;
     if view.has(TypedKey::Node { node: node.id }) {
-        return refuse(RefusalKind::AlreadyExists, format!("node {} is registered already; ids are never given again", node.id));
+        return refuse(Reason::NodeIdTaken { node: node.id });
     }
     for key in view.state.keys(&Prefix::keyspace(Keyspace::Node)) {
         let Some(other) = view.read::<NodeRecord>(key)? else { continue };
         if other.public_key == node.public_key {
-            let message = format!("the public key is that of node {}, registered before; a node needs a key of its own", other.name);
-            return refuse(RefusalKind::AlreadyExists, message);
+            return refuse(Reason::NodeKeyTaken { node: other.name.clone() });
         }
         if other.name == node.name && other.revoked.is_none() {
-            return refuse(RefusalKind::AlreadyExists, format!("a node named {} is registered already", node.name));
+            return refuse(Reason::NodeNameTaken { node: node.name.clone() });
         }
     }
     let mut totals = view.totals()?;
     if totals.nodes >= NODES_MAX {
-        return refuse(RefusalKind::QuotaExceeded, format!("the registry has {NODES_MAX} nodes, the most that it can hold"));
+        return refuse(Reason::TooManyNodes { max: NODES_MAX });
     }
     totals.nodes += 1;
     view.put(TypedKey::Totals, &totals);
@@ -121,7 +120,7 @@ pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody
 
 fn check_node(node: &NewNode) -> Verdict<()> {
     if node.public_key.is_empty() || node.public_key.len() > WRAP_BYTES_MAX || node.envelope_key.len() > WRAP_BYTES_MAX {
-        return refuse(RefusalKind::InvalidArgument, format!("node {} has keys of impossible length", node.id));
+        return refuse(Reason::NodeKeyLength { node: node.id });
     }
     check_address(node.role, node.address.as_ref())?;
     check_labels(&node.labels)
@@ -130,26 +129,25 @@ fn check_node(node: &NewNode) -> Verdict<()> {
 pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Verdict<()> {
     const LABEL_BYTES_MAX: usize = 255;
     if labels.len() > LABELS_MAX || labels.iter().any(|(key, value)| key.len().max(value.len()) > LABEL_BYTES_MAX) {
-        let message = format!("too many labels, or too long ones: at most {LABELS_MAX}, of {LABEL_BYTES_MAX} bytes each side");
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::TooManyLabels { max: LABELS_MAX, max_bytes: LABEL_BYTES_MAX });
     }
     Ok(())
 }
 
 fn check_address(role: NodeRole, address: Option<&String>) -> Verdict<()> {
     let wrong = match address {
-        Some(_) if role != NodeRole::Control => "only control nodes have an address in the registry",
-        Some(address) if address.is_empty() || address.len() > ADDRESS_BYTES_MAX => "the node's address is empty or too long",
+        Some(_) if role != NodeRole::Control => Reason::AddressNeedsControlNode,
+        Some(address) if address.is_empty() || address.len() > ADDRESS_BYTES_MAX => Reason::AddressLength,
         _ => return Ok(()),
     };
-    refuse(RefusalKind::InvalidArgument, wrong)
+    refuse(wrong)
 }
 
 /// Stores what a node reports about itself.
 pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>, feature_level: FeatureLevel) -> Verdict<ReplyBody> {
     let record = view.node(node)?;
     if record.revoked.is_some() {
-        return refuse(RefusalKind::Precondition, format!("node {node} is revoked"));
+        return refuse(Reason::NodeRevoked { node });
     }
     check_address(record.role, address)?;
     view.put(TypedKey::Node { node }, &NodeRecord { address: address.cloned(), feature_level, ..record });
@@ -176,15 +174,14 @@ pub(super) fn revoke(
 ) -> Verdict<ReplyBody> {
     let record = view.node(node)?;
     if record.revoked.is_some() {
-        return refuse(RefusalKind::Precondition, format!("node {node} is revoked already"));
+        return refuse(Reason::NodeRevokedAlready { node });
     }
     if record.role == NodeRole::Control && control_nodes(view)?.iter().all(|(other, _)| *other == node) {
-        let message = format!("node {node} is the last control node; without one the cluster cannot go on");
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::LastControlNode { node });
     }
     let domains: BTreeSet<_> = epochs.iter().map(|epoch| &epoch.domain).collect();
     if domains.len() != epochs.len() {
-        return refuse(RefusalKind::InvalidArgument, "a revocation brings one new epoch for each key domain");
+        return refuse(Reason::RevocationRepeatsDomain);
     }
     view.put(TypedKey::Node { node }, &NodeRecord { revoked: Some(view.time), ..record });
     let mut settings = view.settings()?;
@@ -198,15 +195,12 @@ pub(super) fn revoke(
     let opened = drop_envelopes(view, node)?;
     for epoch in epochs {
         if epoch.envelopes.iter().any(|(recipient, _)| *recipient == EnvelopeHolder::Node(node)) {
-            return refuse(RefusalKind::InvalidArgument, format!("the new epoch has an envelope for node {node}, which is being revoked"));
+            return refuse(Reason::EnvelopeForRevokedNode { node });
         }
         keks::announce(view, epoch, KekState::Active)?;
     }
     match opened.iter().find(|domain| epochs.iter().all(|epoch| epoch.domain != **domain)) {
-        Some(domain) => {
-            let message = format!("node {node} can open the active epoch of the key domain {domain}; its revocation must bring a new one");
-            refuse(RefusalKind::InvalidArgument, message)
-        }
+        Some(domain) => refuse(Reason::RevocationNeedsEpoch { node, domain: domain.clone() }),
         None => Ok(ReplyBody::NodeRevoked),
     }
 }
@@ -216,10 +210,7 @@ fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSigner
     let signs = view.state.signer_set()?.is_some_and(|set| set.key_of(node).is_some());
     match signer_set {
         Some(set) => set_signers(view, set).map(drop),
-        None if signs => {
-            let message = format!("node {node} is a signer; its revocation must bring the signer set without it");
-            refuse(RefusalKind::InvalidArgument, message)
-        }
+        None if signs => refuse(Reason::RevocationNeedsSigners { node }),
         None => Ok(()),
     }
 }
@@ -246,8 +237,7 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
     let NewSignerSet { version, threshold, keys, signatures } = new;
     let mut settings = view.settings()?;
     if settings.signer_set.checked_add(1) != Some(*version) {
-        let message = format!("signer set {version} does not follow set {}, which is in force", settings.signer_set);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::SignerSetNotNext { version: *version, current: settings.signer_set });
     }
     let Some(before) = view.read::<SignerSetRecord>(TypedKey::SignerSet { version: settings.signer_set })? else {
         return Err(super::Halt::Broken { what: "the signer set in force is not there" }.into());
@@ -257,13 +247,12 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
     let members = signatures.iter().filter(|one| before.key_of(one.signer).is_some() && one.signature.len() == 64);
     let signers: BTreeSet<_> = members.map(|one| one.signer).collect();
     if signers.len() != signatures.len() || signers.len() < before.threshold as usize {
-        let message = format!(
-            "signer set {version} has {} proper signatures by members of set {}, which asks for {}, each once",
-            signers.len(),
-            before.version,
-            before.threshold
-        );
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::SignerSetNotSigned {
+            version: *version,
+            count: signers.len(),
+            current: before.version,
+            needed: before.threshold,
+        });
     }
     view.put(TypedKey::SignerSet { version: *version }, &set);
     settings.signer_set = *version;
@@ -273,12 +262,11 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
 
 fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Verdict<()> {
     if !SignerSetRecord::is_well_formed(&set.keys, set.threshold) {
-        let message = format!("a signer set needs 1 to {SIGNERS_MAX} members by rising node id, and a threshold from 1 to their number");
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::SignerSetMalformed { max: SIGNERS_MAX });
     }
     for member in &set.keys {
         if !view.is_active_control_node(member.node)? {
-            return refuse(RefusalKind::InvalidArgument, format!("signer {} is no control node in good standing", member.node));
+            return refuse(Reason::SignerNoControlNode { node: member.node });
         }
     }
     Ok(())
@@ -288,13 +276,11 @@ fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Verdict<()> {
 pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<ReplyBody> {
     let mut settings = view.settings()?;
     if settings.feature_level.next() != Some(to) {
-        let message = format!("feature level {} is in force; levels rise by one, not to {to}", settings.feature_level);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::LevelNotNext { level: settings.feature_level, to });
     }
     for (_, NodeRecord { name, feature_level, .. }) in control_nodes(view)? {
         if feature_level < to {
-            let message = format!("control node {name} has reported feature level {feature_level}, not {to}: update and start it first");
-            return refuse(RefusalKind::Level, message);
+            return refuse(Reason::NodeBelowLevel { node: name.clone(), level: feature_level, to });
         }
     }
     settings.feature_level = to;

@@ -4,7 +4,7 @@ use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
 use super::{Halt, Verdict, View, limits, members, refuse};
 use crate::{
-    Grant, GrantScope, Keyspace, Operation, Operator, Permission, Prefix, RefusalKind, ReplyBody, Role, TokenHolder, TypedKey,
+    Grant, GrantScope, Keyspace, Operation, Operator, Permission, Prefix, Reason, ReplyBody, Role, TokenHolder, TypedKey,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
     record::{MemberRecord, OperatorTokenRecord, TokenTermsRecord, TotalsRecord},
     state::{member_of, own_account},
@@ -42,7 +42,7 @@ pub(super) fn recovery_name() -> Result<PrincipalName, Halt> {
 
 fn check_grant_count(grants: &[Grant]) -> Verdict<()> {
     if grants.is_empty() || grants.len() > GRANTS_MAX {
-        return refuse(RefusalKind::InvalidArgument, format!("{} grants on a token; 1 to {GRANTS_MAX} are allowed", grants.len()));
+        return refuse(Reason::TokenRoleCount { count: grants.len(), max: GRANTS_MAX });
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ pub(super) fn create_with_terms(
 ) -> Verdict<ReplyBody> {
     check_expiry(view, new.expires)?;
     if reach.len() > REACH_MAX {
-        return refuse(RefusalKind::InvalidArgument, format!("a reach of {} parts; at most {REACH_MAX} are allowed", reach.len()));
+        return refuse(Reason::ReachTooLong { count: reach.len(), max: REACH_MAX });
     }
     let (record, member) = match holder {
         TokenHolder::Own { name, grants } => {
@@ -80,8 +80,7 @@ pub(super) fn create_with_terms(
                 held -= drop_expired(view, |operator| operator.member() == Some(member))?;
             }
             if held >= TOKENS_PER_MEMBER_MAX {
-                let message = format!("{member} has {TOKENS_PER_MEMBER_MAX} tokens, the most that a member can have; revoke one");
-                return refuse(RefusalKind::QuotaExceeded, message);
+                return refuse(Reason::TooManyMemberTokens { member: member.clone(), max: TOKENS_PER_MEMBER_MAX });
             }
             (build_record(view, new, &member.name, &[]), Some(member.clone()))
         }
@@ -110,7 +109,7 @@ pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorToken
     let token = record.token_id;
     let (key, by_id) = (TypedKey::OperatorToken { hash }, TypedKey::OperatorTokenId { token });
     if view.has(key.clone()) || view.has(by_id.clone()) {
-        return refuse(RefusalKind::AlreadyExists, format!("the token {token} exists already"));
+        return refuse(Reason::TokenExists { token });
     }
     limits::reserve_token(view, own_account(&record.grants, member_of(terms)))?;
     if view.totals()?.operator_tokens >= OPERATOR_TOKENS_MAX && view.level()? >= LEVEL {
@@ -118,8 +117,7 @@ pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorToken
     }
     let mut totals = view.totals()?;
     if totals.operator_tokens >= OPERATOR_TOKENS_MAX {
-        let message = format!("there are {OPERATOR_TOKENS_MAX} operators' tokens, the most that there can be; revoke some");
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TooManyTokens { max: OPERATOR_TOKENS_MAX });
     }
     totals.operator_tokens += 1;
     view.put(TypedKey::Totals, &totals);
@@ -136,7 +134,7 @@ pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorToken
 
 pub(super) fn check_expiry(view: &View<'_>, expires: Option<UnixMillis>) -> Verdict<()> {
     match expires {
-        Some(expires) if expires <= view.time => refuse(RefusalKind::InvalidArgument, "the token would have expired before it is made"),
+        Some(expires) if expires <= view.time => refuse(Reason::ExpiryInPast),
         _ => Ok(()),
     }
 }
@@ -145,8 +143,7 @@ pub(super) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> 
     let Some(hash) = view.read(TypedKey::OperatorTokenId { token })? else { return refuse_unknown_token(token) };
     let before = list_administrators(view)?;
     if before == [token] {
-        let message = "this is the last token of a Super Administrator of the cluster; make another one first";
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::LastAdministratorToken);
     }
     remove(view, token, hash)?;
     Ok(ReplyBody::OperatorTokenRevoked)
@@ -182,8 +179,7 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
     match old_until {
         None => remove(view, replaces, hash)?,
         Some(_) if new.token == replaces => {
-            let message = "a token that keeps its id takes over at once; leave the time out for which the old one stays good, or let it have a new id";
-            return refuse(RefusalKind::InvalidArgument, message);
+            return refuse(Reason::GraceNeedsNewId);
         }
         Some(until) => {
             let until = old.expires.map_or(until, |expires| expires.min(until));
@@ -198,7 +194,7 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
 
 /// The answer for a token that does not exist, or that the caller must not know of.
 pub(super) fn refuse_unknown_token<T>(token: TokenId) -> Verdict<T> {
-    refuse(RefusalKind::NotFound, format!("no token {token}"))
+    refuse(Reason::NoToken { token })
 }
 
 /// The tokens that can administer the cluster.

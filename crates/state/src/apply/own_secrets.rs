@@ -18,7 +18,7 @@ use super::{
     workers::{Versions, WorkerRef},
 };
 use crate::{
-    BindingSource, NewSecret, RefusalKind, Stage, TypedKey, WorkerUpload,
+    BindingSource, NewSecret, Reason, Stage, TypedKey, WorkerUpload,
     limits::{OWN_SECRETS_KEPT_MAX, OWN_SECRETS_MAX, OWN_VALUES_DROPPED_MAX},
     record::{BoundTo, OWN_SECRETS_STORE, SecretRecord, UsageRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
 };
@@ -36,8 +36,7 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
         let version = match view.read::<SecretId>(TypedKey::SecretName { store, name: name.clone() })? {
             Some(known) if known == secret => {
                 if let Some(owner) = read_owner(view, secret)?.filter(|owner| owner != at.worker) {
-                    let message = format!("the secret {name} belongs to the worker {owner}: choose another name than {}", new.name);
-                    return refuse(RefusalKind::AlreadyExists, message);
+                    return refuse(Reason::SecretOfOtherWorker { secret: name.clone(), worker: owner, binding: new.name.clone() });
                 }
                 let place = SecretRef { account: at.account, store, secret };
                 secrets::set_value(view, place, value, None, Stage::Current, &Edit { scopes: None, comment: None })?;
@@ -50,7 +49,7 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
                 secrets::insert(view, at.account, store, &item)?
             }
             // The seal binds the value to the secret's id.
-            _ => return refuse(RefusalKind::Reseal, "the own secret was created or deleted while its value was being sealed"),
+            _ => return refuse(Reason::OwnSecretChanged),
         };
         for binding in content.bindings.iter_mut().filter(|binding| binding.name == new.name) {
             binding.target = WorkerTarget::OwnSecret { store, secret, version };
@@ -65,7 +64,7 @@ fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verd
     match view.read::<StoreId>(TypedKey::StoreName { account: at.account, name: name.clone() })? {
         Some(known) if known == store => Ok(()),
         None if !view.has(TypedKey::Store { store }) => stores::create_store(view, at.account, store, &name).map(drop),
-        _ => refuse(RefusalKind::Reseal, "the store of own secrets was created or deleted while a value was being sealed"),
+        _ => refuse(Reason::OwnStoreChanged),
     }
 }
 
@@ -99,14 +98,10 @@ pub(super) fn check_counts(kept: &Versions) -> Verdict<()> {
     let Some(((_, new), older)) = kept.split_last() else { return Ok(()) };
     let (count, before) = (new.content.own_values().count(), older.last().map_or(0, |(_, last)| last.content.own_values().count()));
     if count > OWN_SECRETS_MAX.max(before) {
-        let message = format!("the worker would have {count} secrets of its own, and {OWN_SECRETS_MAX} are allowed: move some to a store");
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TooManyOwnSecrets { count, max: OWN_SECRETS_MAX });
     }
     if list_named_values(kept).len() > OWN_SECRETS_KEPT_MAX.max(list_named_values(older).len()) {
-        let message = format!(
-            "the worker's kept versions name more than {OWN_SECRETS_KEPT_MAX} own secrets: keep fewer versions (`cinnabar worker limits`)"
-        );
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TooManyKeptSecrets { max: OWN_SECRETS_KEPT_MAX });
     }
     Ok(())
 }

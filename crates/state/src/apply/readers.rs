@@ -4,7 +4,7 @@ use types::FeatureLevel;
 
 use super::{Verdict, View, refuse, secrets::SecretRef};
 use crate::{
-    RefusalKind, ReplyBody, ReportedRead, TypedKey,
+    Reason, ReplyBody, ReportedRead, TypedKey,
     limits::READS_NOTED_MAX,
     record::{ReadersRecord, ReadersSinceRecord, SecretRecord},
 };
@@ -20,8 +20,7 @@ pub(super) fn begin_recording(view: &mut View<'_>) {
 
 pub(super) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict<ReplyBody> {
     if reads.len() > READS_NOTED_MAX {
-        let message = format!("{} reads in one command; at most {READS_NOTED_MAX} are allowed", reads.len());
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::TooManyReads { count: reads.len(), max: READS_NOTED_MAX });
     }
     for read in reads {
         let (store, secret) = (read.store, read.secret);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Halt, Verdict, View, refuse, secrets::SecretRef};
 use crate::{
-    RefusalKind, Reminder, ReminderEdit, ReminderKind, TypedKey,
+    Reason, Reminder, ReminderEdit, ReminderKind, TypedKey,
     limits::{ROTATE_EVERY_MAX_MS, ROTATE_EVERY_MIN_MS},
     record::{ReminderRecord, SecretRecord},
 };
@@ -53,10 +53,7 @@ pub(super) fn edit(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, ed
 
 pub(super) fn check_interval(rotate_every_ms: Option<u64>) -> Verdict<()> {
     match rotate_every_ms {
-        Some(every) if !(ROTATE_EVERY_MIN_MS..=ROTATE_EVERY_MAX_MS).contains(&every) => refuse(
-            RefusalKind::InvalidArgument,
-            "a secret can ask for a new value once a minute at the most, and in a hundred years at the least",
-        ),
+        Some(every) if !(ROTATE_EVERY_MIN_MS..=ROTATE_EVERY_MAX_MS).contains(&every) => refuse(Reason::RotationOutOfRange),
         _ => Ok(()),
     }
 }

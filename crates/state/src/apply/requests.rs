@@ -9,7 +9,7 @@ use types::mutation::{self, Mutation};
 
 use super::{Halt, Identity, Verdict, View, refuse};
 use crate::{
-    Command, Keyspace, Prefix, Refusal, RefusalKind, Reply, TypedKey,
+    Command, Keyspace, Prefix, Reason, Refusal, RefusalKind, Reply, TypedKey,
     limits::{REQUEST_AGE, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
     record::{RequestAgeRecord, RequestRecord, TotalsRecord},
@@ -22,9 +22,7 @@ pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Comm
     match first.filter(|first| view.time < first.expires) {
         None => Ok(None),
         Some(first) if first.fingerprint == request.fingerprint => Ok(Some(first.result)),
-        Some(_) => {
-            refuse(RefusalKind::RequestReused, "the request id was used before, for something else; use a new one for a new request")
-        }
+        Some(_) => refuse(Reason::RequestIdReused),
     }
 }
 

@@ -9,7 +9,7 @@ use types::{
 
 use super::{Halt, Verdict, View, deks, refuse, reminders};
 use crate::{
-    CommandKind, NewDek, NewSecret, NewValue, PointerMove, RefusalKind, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, TypedKey,
+    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, TypedKey,
     limits::{ITEMS_MAX, VERSIONS_MAX},
     record::{SecretRecord, ValueRecord, VersionEntry},
 };
@@ -46,8 +46,7 @@ pub(super) fn create_with_reminders(
     reminders: &[Reminder],
 ) -> Verdict<ReplyBody> {
     if reminders.len() != items.len() {
-        let message = format!("{} reminders for {} secrets; give one for each", reminders.len(), items.len());
-        return refuse(RefusalKind::InvalidArgument, message);
+        return refuse(Reason::ReminderCount { reminders: reminders.len(), secrets: items.len() });
     }
     reminders.iter().try_for_each(|reminder| reminders::check_interval(reminder.rotate_every_ms))?;
     let reply = create(view, account, store, items, new_dek)?;
@@ -75,7 +74,7 @@ pub(super) fn create(
 
 fn check_count(secrets: usize) -> Verdict<()> {
     if secrets == 0 || secrets > ITEMS_MAX {
-        return refuse(RefusalKind::InvalidArgument, format!("{secrets} secrets in one command; 1 to {ITEMS_MAX} are allowed"));
+        return refuse(Reason::SecretCount { count: secrets, max: ITEMS_MAX });
     }
     Ok(())
 }
@@ -88,8 +87,7 @@ fn insert_all(view: &mut View<'_>, account: AccountId, store: StoreId, items: &[
 pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize) -> Verdict<()> {
     let (mut usage, quota) = (view.usage(account)?, view.state.quota(account)?);
     if usage.secrets as usize + more > quota.secrets as usize && !mutation::is_on(Mutation::QuotaIgnored) {
-        let message = format!("the account has {} of {} secrets; delete some, or raise the quota", usage.secrets, quota.secrets);
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::SecretQuotaReached { count: usage.secrets, max: quota.secrets });
     }
     usage.secrets += more as u32;
     view.put(TypedKey::Usage { account }, &usage);
@@ -102,11 +100,11 @@ pub(super) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
     check_scopes(view, item.scopes)?;
     let by_name = TypedKey::SecretName { store, name: item.name.clone() };
     if view.has(by_name.clone()) {
-        return refuse(RefusalKind::AlreadyExists, format!("a secret named {} exists already in this store", item.name));
+        return refuse(Reason::SecretExists { secret: item.name.clone() });
     }
     // A deleted secret that can be undeleted still owns its id.
     if view.has(at.key()) || view.has(TypedKey::Deleted { store, secret: item.id }) {
-        return refuse(RefusalKind::AlreadyExists, format!("the secret id {} is taken", item.id));
+        return refuse(Reason::SecretIdTaken { secret: item.id });
     }
     store_value(view, at, &item.value)?;
     let version = Version::new(1);
@@ -135,12 +133,12 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
     let max = view.state.quota(at.account)?.value_bytes as usize;
     let length = value.sealed.plaintext_len();
     if length > max {
-        return refuse(RefusalKind::TooLarge, format!("a value of {length} bytes; at most {max} are allowed"));
+        return refuse(Reason::ValueTooLarge { bytes: length, max });
     }
     deks::count_use(view, at.account, value)?;
     let key = TypedKey::Value { secret: at.secret, value: value.value_id };
     if view.has(key.clone()) {
-        return refuse(RefusalKind::AlreadyExists, format!("the value id {} is taken; seal again under another", value.value_id));
+        return refuse(Reason::ValueIdTaken { value: value.value_id });
     }
     let record = ValueRecord { secret: at.secret, dek: value.dek, domain: value.domain.clone(), sealed: value.sealed.clone() };
     view.put(key, &record);
@@ -149,7 +147,7 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
 
 fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
     if scopes.within(ScopeSet::default()).is_empty() && view.level()? < LEVEL {
-        return refuse(RefusalKind::InvalidArgument, "a secret needs at least one scope; name where it may be used");
+        return refuse(Reason::SecretNeedsScope);
     }
     Ok(())
 }
@@ -159,16 +157,15 @@ pub(super) fn find_secret(view: &View<'_>, at: SecretRef) -> Verdict<SecretRecor
     view.store(at.account, at.store)?;
     match view.read::<SecretRecord>(at.key())? {
         Some(record) if !record.deleting => Ok(record),
-        _ => refuse(RefusalKind::NotFound, format!("no secret {} in this store", at.secret)),
+        _ => refuse(Reason::NoSecret { secret: at.secret }),
     }
 }
 
 fn check_expected_version(record: &SecretRecord, expect: Option<Version>) -> Verdict<()> {
     match expect {
-        Some(expect) if expect != record.current && !mutation::is_on(Mutation::ExpectationIgnored) => refuse(
-            RefusalKind::Precondition,
-            format!("version {} of {} is current, not {expect}; look at it again (`cinnabar secret show`)", record.current, record.name),
-        ),
+        Some(expect) if expect != record.current && !mutation::is_on(Mutation::ExpectationIgnored) => {
+            refuse(Reason::VersionNotExpected { current: record.current, secret: record.name.clone(), expected: expect })
+        }
         _ => Ok(()),
     }
 }
@@ -223,7 +220,7 @@ pub(super) fn set_values(
         let at = SecretRef { account, store, secret: new.secret };
         let record = find_secret(view, at)?;
         if !seen.insert(new.secret) {
-            return refuse(RefusalKind::InvalidArgument, format!("{} is named twice; give each secret one value", record.name));
+            return refuse(Reason::SecretNamedTwice { secret: record.name.clone() });
         }
         let change = Edit { scopes: new.scopes, comment: new.comment.clone() };
         let version = if new.same_as == Some(record.current) {
@@ -313,8 +310,7 @@ pub(super) fn duplicate(
 ) -> Verdict<ReplyBody> {
     let record = find_secret(view, source)?;
     if record.version(source_version).is_none() {
-        let message = format!("version {source_version} of {} is gone, from which the value was taken; try again", record.name);
-        return refuse(RefusalKind::Precondition, message);
+        return refuse(Reason::CopiedVersionGone { version: source_version, secret: record.name.clone() });
     }
     create(view, source.account, source.store, std::slice::from_ref(item), new_dek)
 }
@@ -325,10 +321,7 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
     match to {
         PointerMove::Rollback { to } => {
             if record.version(to).is_none() {
-                return refuse(
-                    RefusalKind::NotFound,
-                    format!("{} has no version {to} (`cinnabar secret versions` lists them)", record.name),
-                );
+                return refuse(Reason::NoVersion { secret: record.name.clone(), version: to });
             }
             if to != record.current {
                 set_current(&mut record, to);
@@ -339,15 +332,15 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
         }
         PointerMove::Promote => match record.candidate.take() {
             Some(candidate) => set_current(&mut record, candidate),
-            None => return refuse(RefusalKind::Precondition, format!("{} has no candidate to promote", record.name)),
+            None => return refuse(Reason::NothingToPromote { secret: record.name.clone() }),
         },
         PointerMove::Revert => match record.previous {
             Some(previous) => set_current(&mut record, previous),
-            None => return refuse(RefusalKind::Precondition, format!("{} has no previous version to revert to", record.name)),
+            None => return refuse(Reason::NothingToRevertTo { secret: record.name.clone() }),
         },
         PointerMove::DropCandidate => {
             if record.candidate.is_none() {
-                return refuse(RefusalKind::Precondition, format!("{} has no candidate to drop", record.name));
+                return refuse(Reason::NothingToDrop { secret: record.name.clone() });
             }
             drop_candidate(view, at, &mut record)?;
         }
@@ -364,9 +357,8 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
 /// Replaces the sealed value of a version with the same plaintext, sealed again.
 pub(super) fn reseal(view: &mut View<'_>, at: SecretRef, version: Version, replaces: ValueId, value: &SealedInput) -> Verdict<ReplyBody> {
     let mut record = find_secret(view, at)?;
-    let gone = format!("version {version} of {} is gone, or was sealed anew since", record.name);
     let Some(entry) = record.versions.iter_mut().find(|entry| entry.version == version && entry.value_id == replaces) else {
-        return refuse(RefusalKind::Precondition, gone);
+        return refuse(Reason::ResealedVersionGone { version, secret: record.name });
     };
     entry.value_id = value.value_id;
     store_value(view, at, value)?;

@@ -4,7 +4,7 @@ use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MA
 
 use super::{Verdict, View, refuse};
 use crate::{
-    LimitsEdit, Prefix, RefusalKind, ReplyBody, TypedKey,
+    LimitsEdit, Prefix, Reason, ReplyBody, TypedKey,
     limits::{ACCOUNTS_MAX, Quota},
     record::{AccountRecord, StoreRecord},
 };
@@ -12,11 +12,11 @@ use crate::{
 pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &AccountName) -> Verdict<ReplyBody> {
     view.settings()?;
     if view.has(TypedKey::Account { account }) {
-        return refuse(RefusalKind::AlreadyExists, format!("account {account} exists already"));
+        return refuse(Reason::AccountExists { account });
     }
     let mut totals = view.totals()?;
     if totals.accounts >= ACCOUNTS_MAX {
-        return refuse(RefusalKind::QuotaExceeded, format!("the cluster has {ACCOUNTS_MAX} accounts, the most that it can hold"));
+        return refuse(Reason::TooManyAccounts { max: ACCOUNTS_MAX });
     }
     totals.accounts += 1;
     view.put(TypedKey::Totals, &totals);
@@ -29,10 +29,10 @@ pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: Store
     view.account(account)?;
     // Deleted secrets that can be undeleted are stored under the id of their store.
     if view.has(TypedKey::Store { store }) || view.any(&Prefix::deleted(store)) {
-        return refuse(RefusalKind::AlreadyExists, format!("the store id {store} is taken"));
+        return refuse(Reason::StoreIdTaken { store });
     }
     if view.has(TypedKey::StoreName { account, name: name.clone() }) {
-        return refuse(RefusalKind::AlreadyExists, format!("a store named {name} exists already"));
+        return refuse(Reason::StoreExists { store: name.clone() });
     }
     let record = StoreRecord { account, name: name.clone(), created: view.time, modified: view.time, deleting: false };
     insert(view, store, &record)?;
@@ -59,8 +59,7 @@ pub(super) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) 
     let account = record.account;
     let (mut usage, quota) = (view.usage(account)?, view.state.quota(account)?);
     if usage.stores >= quota.stores {
-        let message = format!("the account has {} of {} stores; delete one, or raise the quota", usage.stores, quota.stores);
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::StoreQuotaReached { count: usage.stores, max: quota.stores });
     }
     usage.stores += 1;
     view.put(TypedKey::Usage { account }, &usage);
@@ -75,8 +74,7 @@ pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Q
         None => view.delete(TypedKey::Quota { account }),
         Some(quota) if quota.value_bytes as usize <= VALUE_BYTES_MAX => view.put(TypedKey::Quota { account }, &quota),
         Some(quota) => {
-            let message = format!("a quota of {} bytes a value; at most {VALUE_BYTES_MAX} are possible", quota.value_bytes);
-            return refuse(RefusalKind::InvalidArgument, message);
+            return refuse(Reason::ValueQuotaTooLarge { bytes: quota.value_bytes, max: VALUE_BYTES_MAX });
         }
     }
     Ok(ReplyBody::QuotaSet)
@@ -87,7 +85,7 @@ pub(super) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: &LimitsE
     let LimitsEdit { stores, secrets, value_bytes, .. } = *edit;
     view.account(account)?;
     if stores.or(secrets).or(value_bytes).is_none() {
-        return refuse(RefusalKind::InvalidArgument, "no limit is named; name the stores, the secrets or the bytes of a value");
+        return refuse(Reason::NoQuotaNamed);
     }
     let now = view.state.quota(account)?;
     let quota = Quota {

@@ -2,7 +2,7 @@
 
 use types::{FeatureLevel, LogIndex};
 
-use crate::{RecordError, Refusal, RefusalKind};
+use crate::{RecordError, Refusal};
 
 /// The reason why this node cannot continue. It must stop before it applies the command, and must neither answer callers nor
 /// serve its state as the newest one.
@@ -42,7 +42,7 @@ impl<T: Into<Halt>> From<T> for Stop {
     }
 }
 
-/// Ends a handler with a refusal. The audit chain covers the message. If its text changes, replaying an old log gives other hashes.
-pub(super) fn refuse<T>(kind: RefusalKind, message: impl Into<String>) -> Verdict<T> {
-    Err(Stop::Refused(Refusal::new(kind, message)))
+/// Ends a handler with a refusal, which is usually just a [`Reason`](crate::Reason).
+pub(super) fn refuse<T>(refusal: impl Into<Refusal>) -> Verdict<T> {
+    Err(Stop::Refused(refusal.into()))
 }

@@ -1,6 +1,6 @@
 //! The state as a command's handler sees it: the state before the command, with everything on top that the handler has written.
 
-use std::{collections::BTreeMap, fmt, ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use types::{
@@ -10,7 +10,7 @@ use types::{
 
 use super::{Halt, Verdict, refuse};
 use crate::{
-    Change, ChangeSet, Key, Prefix, RefusalKind, State, TypedKey,
+    Change, ChangeSet, Key, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
     format::{self, Stored},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
@@ -38,11 +38,11 @@ impl<'a> View<'a> {
         Ok(self.stored(&key).map(|bytes| decode(&key, bytes)).transpose()?)
     }
 
-    /// Like [`View::read`], but refuses the command with `message` if there is no such record.
-    pub(super) fn require<T: Stored>(&self, key: TypedKey, message: fmt::Arguments<'_>) -> Verdict<T> {
+    /// Like [`View::read`], but refuses the command if there is no such record.
+    pub(super) fn require<T: Stored>(&self, key: TypedKey, missing: impl FnOnce() -> Reason) -> Verdict<T> {
         match self.read(key)? {
             Some(record) => Ok(record),
-            None => refuse(RefusalKind::NotFound, message.to_string()),
+            None => refuse(missing()),
         }
     }
 
@@ -90,7 +90,7 @@ impl<'a> View<'a> {
     pub(super) fn settings(&self) -> Verdict<SettingsRecord> {
         match self.read(TypedKey::Settings)? {
             Some(settings) => Ok(settings),
-            None => refuse(RefusalKind::Precondition, "the cluster is not set up yet; run `cinnabar cluster init`"),
+            None => refuse(Reason::ClusterNotFounded),
         }
     }
 
@@ -101,14 +101,14 @@ impl<'a> View<'a> {
     }
 
     pub(super) fn account(&self, account: AccountId) -> Verdict<AccountRecord> {
-        self.require(TypedKey::Account { account }, format_args!("no account {account}"))
+        self.require(TypedKey::Account { account }, || Reason::NoAccount { account })
     }
 
     /// Finds a store of this account, unless it is being deleted.
     pub(super) fn store(&self, account: AccountId, store: StoreId) -> Verdict<StoreRecord> {
         match self.read::<StoreRecord>(TypedKey::Store { store })? {
             Some(record) if record.account == account && !record.deleting => Ok(record),
-            _ => refuse(RefusalKind::NotFound, format!("no store {store}")),
+            _ => refuse(Reason::NoStore { store }),
         }
     }
 
@@ -120,7 +120,7 @@ impl<'a> View<'a> {
 
     /// Finds a node, even if it was revoked.
     pub(super) fn node(&self, node: NodeId) -> Verdict<NodeRecord> {
-        self.require(TypedKey::Node { node }, format_args!("no node {node}"))
+        self.require(TypedKey::Node { node }, || Reason::NoNode { node })
     }
 
     pub(super) fn is_active_control_node(&self, node: NodeId) -> Result<bool, Halt> {
@@ -167,10 +167,7 @@ impl<'a> View<'a> {
         for (key, value) in &self.overlay {
             let size = record_bytes(key, value.as_deref());
             if size > RECORD_BYTES_MAX {
-                return refuse(
-                    RefusalKind::TooLarge,
-                    format!("the command would make a record of {size} bytes; at most {RECORD_BYTES_MAX} are allowed"),
-                );
+                return refuse(Reason::RecordTooLarge { bytes: size, max: RECORD_BYTES_MAX });
             }
             if key.is_propagated() && self.state.stored(key) != value.as_ref() {
                 changes.push(Change { key: key.clone(), value: value.clone() });
@@ -180,8 +177,7 @@ impl<'a> View<'a> {
             return Ok(None);
         }
         if changes.len() > CHANGES_MAX {
-            let message = format!("the command makes {} changes; at most {CHANGES_MAX} are allowed: do it in parts", changes.len());
-            return refuse(RefusalKind::TooLarge, message);
+            return refuse(Reason::TooManyChanges { count: changes.len(), max: CHANGES_MAX });
         }
         let head = self.state.head();
         let position = next_position(head.position).ok_or(Halt::Broken { what: "the revision is at the end of its range" })?;
@@ -189,11 +185,7 @@ impl<'a> View<'a> {
             if mutation::is_on(Mutation::RevisionReused) && position.revision.get().is_multiple_of(16) { head.position } else { position };
         let set = ChangeSet::new(head.chain, position, self.time, head.hash, changes);
         if set.encoded().len() > CHANGE_SET_BYTES_MAX {
-            let message = format!(
-                "the command makes {} bytes of changes; at most {CHANGE_SET_BYTES_MAX} are allowed: do it in parts",
-                set.encoded().len()
-            );
-            return refuse(RefusalKind::TooLarge, message);
+            return refuse(Reason::ChangesTooLarge { bytes: set.encoded().len(), max: CHANGE_SET_BYTES_MAX });
         }
         Ok(Some(Arc::new(set)))
     }

@@ -17,7 +17,7 @@ use super::{
     workers::{LEVEL, WorkerRef, author},
 };
 use crate::{
-    NewDeployment, RefusalKind, ReplyBody, TypedKey,
+    List, NewDeployment, Reason, ReplyBody, TypedKey,
     limits::{WORKER_DEPLOYMENTS_KEPT, WORKER_REPLACED_BINDINGS_MAX, WORKER_REPLACED_MAX, WORKER_SHARES_MAX},
     record::{BoundTo, Deployment, ReplacedVersion, WorkerServingRecord, WorkerVersionRecord},
 };
@@ -86,11 +86,7 @@ pub(super) fn deploy_keeping_secrets(
             }
         }
         if !changed.is_empty() {
-            // Wrangler reads the names from the last words.
-            let names = Vec::from_iter(changed).join(", ");
-            let message =
-                format!("This version would undo later changes of the worker's secrets. The following secrets have changed: {names}");
-            return refuse(RefusalKind::SecretsChanged, message);
+            return refuse(Reason::SecretsChanged { secrets: List::new(changed) });
         }
     }
     deploy(view, identity, at, new)
@@ -99,13 +95,13 @@ pub(super) fn deploy_keeping_secrets(
 fn check_shares(new: &NewDeployment) -> Verdict<()> {
     let sum: u32 = new.shares.iter().map(|share| u32::from(share.basis_points)).sum();
     if new.shares.is_empty() || new.shares.len() > WORKER_SHARES_MAX {
-        return refuse(RefusalKind::InvalidArgument, format!("a deployment has one to {WORKER_SHARES_MAX} versions"));
+        return refuse(Reason::ShareCount { max: WORKER_SHARES_MAX });
     }
     if sum != 10_000 {
-        return refuse(RefusalKind::InvalidArgument, "the shares of the versions do not make 100 %");
+        return refuse(Reason::SharesNotWhole);
     }
     if new.shares.iter().enumerate().any(|(place, share)| new.shares[..place].iter().any(|before| before.version == share.version)) {
-        return refuse(RefusalKind::InvalidArgument, "a version stands in the deployment twice");
+        return refuse(Reason::VersionNamedTwice);
     }
     Ok(())
 }
@@ -157,7 +153,7 @@ pub(super) fn retire(
 }
 
 fn find_version(view: &View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<WorkerVersionRecord> {
-    view.require(at.version_key(version), format_args!("the worker {} has no version {version}", at.worker))
+    view.require(at.version_key(version), || Reason::NoWorkerVersion { worker: at.worker.clone(), version })
 }
 
 fn has_identity(view: &View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> bool {

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use types::{BindingName, ConsumerRef, WorkerVersionId};
+use types::{BindingName, ConsumerRef, NameError, WorkerVersionId};
 
 use super::{
     Halt, Identity, Stop, Verdict, View, consumers, own_secrets, refuse, worker_deployments,
     workers::{LEVEL, Versions, WorkerRef, author},
 };
 use crate::{
-    Keyspace, NewDeployment, Prefix, Refusal, RefusalKind, ReplyBody, TypedKey, WorkerUpload,
+    Keyspace, NewDeployment, Prefix, Reason, ReplyBody, TypedKey, WorkerUpload,
     limits::{OWN_SECRET_BYTES_MAX, WORKER_BINDINGS_MAX, WORKER_MODULES_MAX, WORKERS_PER_ACCOUNT_MAX},
     record::{
         BoundTo, VersionShare, WorkerContent, WorkerLimitsRecord, WorkerRecord, WorkerTarget, WorkerUsageRecord, WorkerVersionRecord,
@@ -82,29 +82,24 @@ fn add_version(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, id: 
 
 fn new_record(view: &View<'_>, at: WorkerRef<'_>) -> Verdict<WorkerRecord> {
     if view.state.scan(&Prefix::workers(at.account)).count() >= WORKERS_PER_ACCOUNT_MAX {
-        let message = format!("the account has {WORKERS_PER_ACCOUNT_MAX} workers, the most that it can have; delete some");
-        return refuse(RefusalKind::QuotaExceeded, message);
+        return refuse(Reason::TooManyWorkers { max: WORKERS_PER_ACCOUNT_MAX });
     }
     Ok(WorkerRecord { created: view.time, newest: 0, tags: Vec::new(), routes: Vec::new(), deployments: Vec::new() })
 }
 
 fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Verdict<()> {
-    let too_large = |message: String| refuse(RefusalKind::TooLarge, message);
     let bytes: u64 = content.modules.iter().map(|module| module.bytes).sum();
     if bytes > limits.version_bytes {
-        let most = limits.version_bytes;
-        return too_large(format!(
-            "the script has {bytes} bytes; the account allows {most} (`cinnabar worker limits` shows and changes that)"
-        ));
+        return refuse(Reason::ScriptTooLarge { bytes, max: limits.version_bytes });
     }
     if content.modules.len() > WORKER_MODULES_MAX {
-        return too_large(format!("the script has {} modules; at most {WORKER_MODULES_MAX} are allowed", content.modules.len()));
+        return refuse(Reason::TooManyModules { count: content.modules.len(), max: WORKER_MODULES_MAX });
     }
     if content.bindings.len() > WORKER_BINDINGS_MAX {
-        return too_large(format!("the script has {} bindings; at most {WORKER_BINDINGS_MAX} are allowed", content.bindings.len()));
+        return refuse(Reason::TooManyWorkerBindings { count: content.bindings.len(), max: WORKER_BINDINGS_MAX });
     }
     if !content.modules.iter().any(|module| module.name == content.main_module) {
-        return refuse(RefusalKind::InvalidArgument, "the main module is not among the modules");
+        return refuse(Reason::MainModuleMissing);
     }
     Ok(())
 }
@@ -126,13 +121,20 @@ fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) ->
 }
 
 pub(super) fn binding_name(name: &str) -> Verdict<BindingName> {
-    BindingName::new(name).map_err(|error| Refusal::new(RefusalKind::InvalidArgument, format!("the binding {name}: {error}")).into())
+    BindingName::new(name).or_else(|error| {
+        let binding = name.to_owned();
+        refuse(match error {
+            NameError::Empty { .. } => Reason::BindingNameEmpty,
+            NameError::TooLong { got, max, .. } => Reason::BindingNameTooLong { binding, bytes: got, max },
+            NameError::Character { found, place, .. } => Reason::BindingNameInvalid { binding, character: format!("{found:?}"), place },
+        })
+    })
 }
 
 /// Says in a refusal which binding it is about.
 pub(super) fn name_binding_in_refusal(name: &str, stop: Stop) -> Stop {
     match stop {
-        Stop::Refused(Refusal { kind, message }) => Refusal::new(kind, format!("the binding {name}: {message}")).into(),
+        Stop::Refused(refusal) => refusal.in_worker_binding(name).into(),
         halt @ Stop::Halt(_) => halt,
     }
 }
@@ -141,16 +143,18 @@ pub(super) fn name_binding_in_refusal(name: &str, stop: Stop) -> Stop {
 pub(super) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> Verdict<()> {
     for binding in &content.bindings {
         let Some((store, secret)) = binding.target.secret() else { continue };
-        let reason = match (&binding.target, view.live_secret(store, secret)?) {
-            (WorkerTarget::Secret { name, .. }, None) => format!("the secret {name} was deleted; deploy with one that exists"),
+        let shown = || binding.name.escape_debug().to_string();
+        match (&binding.target, view.live_secret(store, secret)?) {
+            (WorkerTarget::Secret { name, .. }, None) => {
+                return refuse(Reason::BoundSecretDeleted { binding: shown(), secret: name.clone() });
+            }
             (WorkerTarget::OwnSecret { version, .. }, record)
                 if record.as_ref().is_none_or(|record| record.version(*version).is_none()) =>
             {
-                "its value was deleted; set it again with `wrangler secret put` or delete it; change several at once with `wrangler secret bulk`".to_owned()
+                return refuse(Reason::OwnValueDeleted { binding: shown() });
             }
-            _ => continue,
-        };
-        return refuse(RefusalKind::Precondition, format!("the binding {}: {reason}", binding.name.escape_debug()));
+            _ => {}
+        }
     }
     Ok(())
 }
@@ -174,18 +178,13 @@ fn drop_old_versions(view: &mut View<'_>, at: WorkerRef<'_>, record: &mut Worker
 fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Verdict<()> {
     let (before, after) = (view.read::<WorkerUsageRecord>(at.usage_key())?.unwrap_or_default(), measure_usage(view, kept)?);
     let account = view.state.worker_usage(at.account)?;
-    let rows = [
-        ("scripts", account.script_bytes, before.script_bytes, after.script_bytes, view.state.script_quota(at.account)?),
-        ("own secrets", account.secret_bytes, before.secret_bytes, after.secret_bytes, OWN_SECRET_BYTES_MAX),
-    ];
-    for (what, all, before, after, most) in rows {
-        let total = all.saturating_sub(before) + after;
-        if after > before && total > most {
-            let message = format!(
-                "the {what} of the account's workers would take {total} bytes, and {most} are allowed: delete workers, or keep fewer versions (`cinnabar worker limits`)"
-            );
-            return refuse(RefusalKind::QuotaExceeded, message);
-        }
+    let exceeds = |all: u64, before, after, max| Some(all.saturating_sub(before) + after).filter(|total| after > before && *total > max);
+    let max = view.state.script_quota(at.account)?;
+    if let Some(bytes) = exceeds(account.script_bytes, before.script_bytes, after.script_bytes, max) {
+        return refuse(Reason::ScriptQuotaReached { bytes, max });
+    }
+    if let Some(bytes) = exceeds(account.secret_bytes, before.secret_bytes, after.secret_bytes, OWN_SECRET_BYTES_MAX) {
+        return refuse(Reason::OwnSecretQuotaReached { bytes, max: OWN_SECRET_BYTES_MAX });
     }
     view.put(at.usage_key(), &after);
     Ok(())

@@ -5,7 +5,7 @@ use types::{AccountId, FeatureLevel, PrincipalName, RoutePattern, WorkerName, Wo
 
 use super::{Halt, Identity, Verdict, View, own_secrets, refuse, worker_deployments::take_identity};
 use crate::{
-    CommandKind, RefusalKind, ReplyBody, TypedKey, WorkerEdit, WorkerLimitsEdit,
+    CommandKind, Reason, ReplyBody, TypedKey, WorkerEdit, WorkerLimitsEdit,
     limits::{WORKER_LABELS_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX},
     record::{WorkerLimitsRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord},
 };
@@ -40,7 +40,7 @@ impl WorkerRef<'_> {
     }
 
     pub(super) fn find(self, view: &View<'_>) -> Verdict<WorkerRecord> {
-        view.require(self.key(), format_args!("no worker {}", self.worker))
+        view.require(self.key(), || Reason::NoWorker { worker: self.worker.clone() })
     }
 
     pub(super) fn serving(self, view: &View<'_>, record: &WorkerRecord) -> Result<WorkerServingRecord, Halt> {
@@ -51,7 +51,7 @@ impl WorkerRef<'_> {
 pub(super) fn author(identity: &Identity) -> Verdict<PrincipalName> {
     match identity {
         Identity::Operator(operator) => Ok(operator.token.name.clone()),
-        Identity::Node(_) | Identity::System => refuse(RefusalKind::Denied, "only an operator deploys workers"),
+        Identity::Node(_) | Identity::System => refuse(Reason::DeployNeedsOperator),
     }
 }
 
@@ -87,10 +87,12 @@ pub(super) fn configure(view: &mut View<'_>, at: WorkerRef<'_>, change: &WorkerE
 /// Changes labels and routes. `None` leaves a field as it is.
 pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<String>>, routes: Option<&Vec<String>>) -> Verdict<ReplyBody> {
     let mut record = at.find(view)?;
-    for (what, list) in [("tags", tags), ("routes", routes)] {
-        if list.is_some_and(|list| list.len() > WORKER_LABELS_MAX) {
-            return refuse(RefusalKind::TooLarge, format!("a worker has at most {WORKER_LABELS_MAX} {what}"));
-        }
+    let is_too_long = |list: Option<&Vec<String>>| list.is_some_and(|list| list.len() > WORKER_LABELS_MAX);
+    if is_too_long(tags) {
+        return refuse(Reason::TooManyTags { max: WORKER_LABELS_MAX });
+    }
+    if is_too_long(routes) {
+        return refuse(Reason::TooManyRoutes { max: WORKER_LABELS_MAX });
     }
     if let Some(tags) = tags {
         record.tags.clone_from(tags);
@@ -103,8 +105,7 @@ pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<Str
         for (other, known) in view.state.workers(at.account)?.into_iter().filter(|(other, _)| other != at.worker) {
             let known: Vec<_> = known.routes.iter().map(parse).collect();
             if let Some((taken, _)) = wanted.iter().find(|(_, pattern)| known.contains(pattern)) {
-                let message = format!("the route {taken} belongs to the worker {other}; take it out of that one's configuration first");
-                return refuse(RefusalKind::AlreadyExists, message);
+                return refuse(Reason::RouteTaken { route: (*taken).clone(), worker: other });
             }
         }
         record.routes.clone_from(routes);
@@ -117,10 +118,10 @@ pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<Str
 pub(super) fn edit_limits(view: &mut View<'_>, account: AccountId, edit: &WorkerLimitsEdit) -> Verdict<ReplyBody> {
     view.account(account)?;
     if edit.version_bytes.is_some_and(|bytes| bytes > WORKER_VERSION_BYTES_MAX) {
-        return refuse(RefusalKind::InvalidArgument, format!("a version can have {WORKER_VERSION_BYTES_MAX} bytes at the most"));
+        return refuse(Reason::VersionLimitTooLarge { max: WORKER_VERSION_BYTES_MAX });
     }
     if edit.versions.is_some_and(|versions| !(2..=WORKER_VERSIONS_MAX).contains(&versions)) {
-        return refuse(RefusalKind::InvalidArgument, format!("2 to {WORKER_VERSIONS_MAX} versions of a worker can be kept"));
+        return refuse(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX });
     }
     let now = view.state.worker_limits(account)?;
     let limits = WorkerLimitsRecord {

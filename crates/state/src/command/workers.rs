@@ -10,7 +10,7 @@ use types::{DeploymentId, SecretId, SecretName, StoreId, Version, WorkerVersionI
 
 use super::{NewDek, SealedInput};
 use crate::{
-    Refusal, RefusalKind,
+    List, Reason, Refusal,
     record::{BindingKind, WorkerBinding, WorkerContent, WorkerModule, WorkerTarget},
 };
 
@@ -116,7 +116,7 @@ impl WorkerUpload {
                 WorkerContent { annotations, main_module, modules, compatibility_date, compatibility_flags, bindings }
             }
             (None, Some(newest)) => WorkerContent { annotations, bindings, ..newest.clone() },
-            (None, None) => return Err(Refusal::new(RefusalKind::NotFound, "the worker has no version to build on")),
+            (None, None) => return Err(Reason::NothingToBuildOn.into()),
         };
         check_date(&content)?;
         Ok(content)
@@ -127,8 +127,7 @@ impl WorkerUpload {
         let (mut bindings, mut names, mut missing) = (Vec::new(), BTreeSet::new(), Vec::new());
         for NewBinding { name, source } in &self.bindings {
             if !names.insert(name) {
-                let message = format!("Binding '{}' already exists: give each binding a name of its own", name.escape_debug());
-                return Err(Refusal::new(RefusalKind::BindingTaken, message));
+                return Err(Reason::BindingNamedTwice { binding: name.escape_debug().to_string() }.into());
             }
             let target = match source {
                 BindingSource::Target(target) => Some(target.clone()),
@@ -139,20 +138,17 @@ impl WorkerUpload {
             };
             match target {
                 Some(target) => bindings.push(WorkerBinding { name: name.clone(), target }),
-                // Wrangler reads the names from these words, one line each.
-                None => missing.push(format!("inherit binding '{}' is invalid: the newest version does not have it", name.escape_debug())),
+                None => missing.push(name.escape_debug()),
             }
         }
-        if missing.is_empty() { Ok(bindings) } else { Err(Refusal::new(RefusalKind::NothingToInherit, missing.join("\n"))) }
+        if missing.is_empty() { Ok(bindings) } else { Err(Reason::NothingToInherit { bindings: List::new(missing) }.into()) }
     }
 
     /// Returns the bindings of the newest version that stay beside the `named` ones.
     fn keep_bindings(&self, known: &[WorkerBinding], named: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Refusal> {
         let is_own_secret = |name: &String| known.iter().any(|binding| binding.name == *name && binding.target.own_value().is_some());
         if let Some(name) = self.removed_secrets.iter().find(|name| !is_own_secret(name)) {
-            let message =
-                format!("the worker has no secret of its own named '{}': `wrangler secret list` shows those", name.escape_debug());
-            return Err(Refusal::new(RefusalKind::NoOwnSecret, message));
+            return Err(Reason::NoOwnSecret { binding: name.escape_debug().to_string() }.into());
         }
         let (mut kept, mut own_secrets) = (Vec::new(), Vec::new());
         for binding in known.iter().filter(|binding| !self.removed.contains(&binding.name)) {
@@ -167,9 +163,7 @@ impl WorkerUpload {
                 (Some(_), _) if self.removed_secrets.contains(&binding.name) => {}
                 (Some(value), _) => own_secrets.push((binding.name.clone(), value)),
                 (None, Some(BindingKind::OwnSecret)) if self.code.is_none() => {
-                    let name = binding.name.escape_debug();
-                    let message = format!("Binding '{name}' already exists, and is no secret of the worker: remove it and deploy first");
-                    return Err(Refusal::new(RefusalKind::BindingTaken, message));
+                    return Err(Reason::BindingNoOwnSecret { binding: binding.name.escape_debug().to_string() }.into());
                 }
                 (None, Some(_)) => {}
                 (None, None) => kept.push(binding.clone()),
@@ -195,6 +189,5 @@ fn check_date(content: &WorkerContent) -> Result<(), Refusal> {
     if calls || content.bindings.iter().all(|binding| binding.target.kind() != BindingKind::Secret) {
         return Ok(());
     }
-    let message = format!("compatibility_date must be {CALLS_SINCE} or later, because the script reads secrets with `get()`");
-    Err(Refusal::new(RefusalKind::InvalidArgument, message))
+    Err(Reason::CompatibilityDateTooOld { earliest: CALLS_SINCE }.into())
 }

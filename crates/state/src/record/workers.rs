@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use types::{DeploymentId, Hash, PrincipalName, SecretId, SecretName, StoreId, UnixMillis, Version, WorkerName, WorkerVersionId};
 
 use crate::{
-    Refusal, RefusalKind,
+    Reason, Refusal,
     format::stored,
     limits::{WORKER_DRAIN, WORKER_VERSION_BYTES_MAX},
 };
@@ -344,7 +344,6 @@ impl WorkerRecord {
         if self.deployed().all(|version| version == newest) {
             return Ok(());
         }
-        let message = "the newest version of this worker does not serve all traffic, and a new secret would deploy it. `wrangler versions secret put` builds on that version, so after a rollback deploy the good code again first";
-        Err(Refusal::new(RefusalKind::NewestNotDeployed, message))
+        Err(Reason::NewestNotDeployed.into())
     }
 }

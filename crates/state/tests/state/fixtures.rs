@@ -40,9 +40,11 @@ fn outcome(log: &[Command]) -> String {
     let (mut state, mut text) = (State::empty(), String::new());
     for (command, index) in log.iter().zip(1..) {
         let applied = state.apply(LogIndex::new(index), command).unwrap();
-        let result = match applied.result {
+        let result = match &applied.result {
             Ok(reply) => format!("{} at {}", reply.position, reply.time.get()),
-            Err(refusal) => format!("{}: {}", refusal.kind, refusal.message),
+            // The wording of a reason may change, so it is left out.
+            Err(refusal) if let Some((reason, arguments)) = refusal.reason() => format!("{}: {reason} {arguments:?}", refusal.kind),
+            Err(refusal) => format!("{}: {refusal}", refusal.kind),
         };
         writeln!(text, "{index} {} {result}", command.body.kind()).unwrap();
     }

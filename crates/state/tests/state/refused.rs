@@ -328,7 +328,7 @@ fn epoch_more_than_a_node_can_hold_is_refused_before_any_node_meets_it() {
         step(epoch, state::KekStep::Activate).unwrap();
     }
     let refusal = step(most + 1, announce(most + 1)).unwrap_err();
-    assert!(refusal.kind == RefusalKind::Precondition && refusal.message.contains("try again in a minute"), "{refusal}");
+    assert!(refusal.kind == RefusalKind::Precondition && refusal.to_string().contains("try again in a minute"), "{refusal}");
     step(1, state::KekStep::Destroy).unwrap();
     step(most + 1, announce(most + 1)).unwrap();
 }

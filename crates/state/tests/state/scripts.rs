@@ -490,7 +490,7 @@ impl Script {
         let mut text = String::new();
         match &applied.result {
             Ok(reply) => writeln!(text, "{} {:?}", reply.position, reply.body)?,
-            Err(refusal) => writeln!(text, "{}: {}", refusal.kind, refusal.message)?,
+            Err(refusal) => writeln!(text, "{}: {refusal}", refusal.kind)?,
         }
         if line.tags.contains("changes") {
             for change in applied.change_set.iter().flat_map(|set| &set.changes) {

@@ -130,16 +130,13 @@ impl<T: Serialize> IntoResponse for Answer<T> {
 #[derive(Debug)]
 pub(super) struct Failure {
     error: PublicError,
-    said: Said,
-    status: StatusCode,
+    row: codes::RestCode,
 }
 
 impl Failure {
     /// Makes a failure from the row of the table that fits the error.
-    pub(super) fn new(error: PublicError, said: codes::RestCode) -> Self {
-        let status = StatusCode::from_u16(said.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let said = Said::new(said.code, said.message, &error.message);
-        Self { error, said, status }
+    pub(super) const fn new(error: PublicError, row: codes::RestCode) -> Self {
+        Self { error, row }
     }
 
     pub(super) fn kind(&self) -> wire::ErrorKind {
@@ -180,9 +177,10 @@ impl From<wire::parse::FieldError> for Failure {
 
 impl IntoResponse for Failure {
     fn into_response(self) -> Response<Body> {
-        let retry_after = codes::retry_after(&self.error, self.status.as_u16());
-        let envelope = Envelope { success: false, errors: self.said.into_list(), messages: Vec::new(), result: (), result_info: None };
-        let mut response = respond(self.status, &envelope);
+        let status = StatusCode::from_u16(self.row.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let retry_after = codes::retry_after(&self.error, self.row.status);
+        let errors = Said::list(&self.row, &self.error);
+        let mut response = respond(status, &Envelope { success: false, errors, messages: Vec::new(), result: (), result_info: None });
         let headers = response.headers_mut();
         if let Some(seconds) = retry_after {
             headers.insert(header::RETRY_AFTER, seconds.into());

@@ -209,7 +209,7 @@ impl AccountEvents {
                 };
                 places.iter().zip(&notes.rows).map(row).collect()
             }
-            AuditOutcome::Done { .. } | AuditOutcome::Refused { .. } => vec![show(command_event(&entry))],
+            AuditOutcome::Done { .. } | AuditOutcome::Refused(_) => vec![show(command_event(&entry))],
         }
     }
 
@@ -314,9 +314,13 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
     }
     let done = match &entry.outcome {
         AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => true,
-        AuditOutcome::Refused { kind, message } => {
-            say("refused", json!(kind.name()));
-            say("message", json!(message));
+        AuditOutcome::Refused(refusal) => {
+            say("refused", json!(refusal.kind.name()));
+            say("message", json!(refusal.to_string()));
+            if let Some((reason, arguments)) = refusal.reason() {
+                say("reason", json!(reason));
+                say("arguments", json!(arguments));
+            }
             false
         }
     };

@@ -60,7 +60,7 @@ pub(super) struct Binding {
 
 impl Consumer {
     fn parse(self, account: String) -> Result<v1::ConsumerRef, FieldError> {
-        let kind: ConsumerKind = self.kind.parse().map_err(|error| FieldError::new("consumer.kind", error))?;
+        let kind: ConsumerKind = self.kind.parse().map_err(|error| FieldError::malformed("consumer.kind", error))?;
         Ok(v1::ConsumerRef { account, kind: v1::ConsumerKind::from(kind).into(), name: self.name })
     }
 }

@@ -1,12 +1,13 @@
 //! Each error gets a status, a code and a message from one table. Clients of Cloudflare's API tell errors apart by these. Our own message
 //! stands beside them.
 
-use serde::Serialize;
-use state::RefusalKind;
-use utoipa::ToSchema;
-use wire::{ErrorKind, PublicError};
+use std::collections::BTreeMap;
 
-use crate::operations::resolve::OR_HIDDEN;
+use serde::Serialize;
+use utoipa::ToSchema;
+use wire::{ErrorKind, PublicError, reason};
+
+use super::advice;
 
 /// An error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
@@ -18,6 +19,12 @@ pub(super) struct Said {
     /// Says what went wrong and what to do, if `message` is only a name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     error_chain: Vec<Detail>,
+    /// The stable name of what went wrong, such as `store_not_empty`. Only Cinnabar has this field.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    reason: String,
+    /// The names, ids and numbers that belong to the reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    arguments: BTreeMap<String, String>,
 }
 
 /// The explanation of an error.
@@ -30,30 +37,34 @@ pub(super) struct Detail {
 }
 
 impl Said {
-    pub(super) fn new(code: u32, message: String, detail: &str) -> Self {
-        let error_chain = if message == detail { Vec::new() } else { vec![Detail { code, message: detail.to_owned() }] };
-        Self { code, message, error_chain }
-    }
-
-    /// Returns the errors of an answer. That is one, except that each binding which cannot be inherited gets its own.
-    pub(super) fn into_list(self) -> Vec<Self> {
-        if self.code != NOTHING_TO_INHERIT {
-            return vec![self];
-        }
-        self.message.lines().map(|line| Self::new(self.code, line.to_owned(), line)).collect()
+    /// Returns the errors of an answer. Each has the code of `row`.
+    pub(super) fn list(row: &RestCode, error: &PublicError) -> Vec<Self> {
+        let say = |detail: String| {
+            let (message, error_chain) = match &row.name {
+                Some(name) => (name.clone(), vec![Detail { code: row.code, message: detail }]),
+                None => (detail, Vec::new()),
+            };
+            Self { code: row.code, message, error_chain, reason: error.reason.clone(), arguments: error.arguments.clone() }
+        };
+        advice::explain(error).into_iter().map(say).collect()
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RestCode {
     pub(super) status: u16,
-    pub(super) code: u32,
-    pub(super) message: String,
+    code: u32,
+    /// The message that clients expect. Without one, our own message takes its place.
+    name: Option<String>,
 }
 
 impl RestCode {
-    fn new(status: u16, code: u32, message: impl Into<String>) -> Self {
-        Self { status, code, message: message.into() }
+    fn new(status: u16, code: u32, name: impl Into<String>) -> Self {
+        Self { status, code, name: Some(name.into()) }
+    }
+
+    const fn unnamed(status: u16, code: u32) -> Self {
+        Self { status, code, name: None }
     }
 }
 
@@ -90,15 +101,15 @@ pub(super) fn no_method() -> RestCode {
     RestCode::new(405, 10405, "Method not allowed")
 }
 
-/// Wrangler has advice of its own for these refusals. Each row has the status and the code.
-const WORKER_CODES: [(RefusalKind, u16, u32); 5] = [
-    (RefusalKind::BindingTaken, 400, 10053),
-    (RefusalKind::NoOwnSecret, 404, 10056),
-    (RefusalKind::NothingToInherit, 400, NOTHING_TO_INHERIT),
-    (RefusalKind::NewestNotDeployed, 400, 10215),
-    (RefusalKind::SecretsChanged, 400, 10220),
+/// Wrangler has advice of its own for these reasons. Each row has the status and the code.
+pub(super) const WORKER_CODES: [(&str, u16, u32); 6] = [
+    ("binding_named_twice", 400, 10053),
+    ("binding_no_own_secret", 400, 10053),
+    ("no_own_secret", 404, 10056),
+    ("nothing_to_inherit", 400, 10057),
+    ("newest_not_deployed", 400, 10215),
+    ("secrets_changed", 400, 10220),
 ];
-const NOTHING_TO_INHERIT: u32 = 10057;
 
 /// Looks up how an error of `operation` is reported.
 pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
@@ -108,25 +119,26 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     let of_bind = operation == "bindings.bind";
     let of_workers = operation.starts_with("workers.");
     let of_secrets = matches!(operation, "secrets.create" | "secrets.duplicate");
-    let may_be_hidden = error.kind == K::NotFound && error.message.ends_with(OR_HIDDEN);
-    let empty = error.message.ends_with("is empty") || error.message.ends_with("is missing");
+    // The thing may exist, so the status is 403. Clients that manage resources, such as Terraform, forget whatever gets a 404.
+    let may_be_hidden = error.reason == reason::ABSENT_OR_HIDDEN;
+    let empty = error.reason == reason::FIELD_EMPTY;
     match (error.kind, field) {
-        (_, reason) if of_workers && let Some((_, status, code)) = WORKER_CODES.into_iter().find(|(kind, ..)| kind.name() == reason) => {
-            RestCode::new(status, code, error.message.clone())
+        _ if of_workers && let Some((_, status, code)) = WORKER_CODES.into_iter().find(|(reason, ..)| *reason == error.reason) => {
+            RestCode::unnamed(status, code)
         }
         // Wrangler knows these two codes. It prints the message of the second one as it is.
-        (K::NotFound, "worker") => RestCode::new(404, 10007, error.message.clone()),
+        (K::NotFound, "worker") => RestCode::unnamed(404, 10007),
         (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed | K::InvalidArgument | K::QuotaExceeded | K::Unsupported, _)
             if of_workers && field != "account" =>
         {
-            RestCode::new(400, 10021, error.message.clone())
+            RestCode::unnamed(400, 10021)
         }
         // A missing account is reported as everywhere else, so it is no match here.
         (K::NotFound | K::Denied | K::Precondition | K::ScopeNotAllowed, _) if of_bind && field != "account" => not_bound(),
         (K::InvalidArgument, "store" | "secret") if of_bind => not_bound(),
-        (K::AlreadyExists, _) if of_bind => RestCode::new(409, 10021, error.message.clone()),
+        (K::AlreadyExists, _) if of_bind => RestCode::unnamed(409, 10021),
         (K::InvalidArgument, "kind" | "name") if operation == "bindings.unbind" => not_found(),
-        (K::InvalidArgument, "name") if operation.starts_with("bindings.") => RestCode::new(400, 1001, error.message.clone()),
+        (K::InvalidArgument, "name") if operation.starts_with("bindings.") => RestCode::unnamed(400, 1001),
         // Clients expect exactly this answer about an invalid token. From any other they conclude that it is a token of another kind.
         (K::Unauthenticated | K::Revoked, _) if operation == "tokens.verify" => RestCode::new(401, 1000, "Invalid API Token"),
         (K::InvalidArgument, "body") => RestCode::new(400, 1001, "invalid_json_body"),
@@ -145,22 +157,20 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
         }
         (K::InvalidArgument, "position") => not_found(),
         (K::InvalidArgument, "comment") => RestCode::new(400, 1001, "secret_comment_invalid"),
-        (K::InvalidArgument | K::Level | K::Unsupported, _) => RestCode::new(400, 1001, error.message.clone()),
+        (K::InvalidArgument | K::Level | K::Unsupported, _) => RestCode::unnamed(400, 1001),
         (K::TooLarge, "") if operation.starts_with("secrets.") => RestCode::new(400, 1001, "secret_value_too_long"),
         (K::TooLarge, "value") => RestCode::new(400, 1001, "secret_value_too_long"),
-        (K::TooLarge, _) => RestCode::new(413, 1001, error.message.clone()),
+        (K::TooLarge, _) => RestCode::unnamed(413, 1001),
         (K::QuotaExceeded, _) if of_store => RestCode::new(400, 1003, "maximum_stores_exceeded"),
         (K::QuotaExceeded, _) if of_secrets => RestCode::new(400, 1003, format!("maximum_secrets_exceeded: max {}", error.subject)),
-        (K::QuotaExceeded, _) => RestCode::new(400, 1003, error.message.clone()),
+        (K::QuotaExceeded, _) => RestCode::unnamed(400, 1003),
         (K::AlreadyExists, _) if of_store => RestCode::new(409, 1003, "store_name_already_exists"),
         (K::AlreadyExists, _) if of_secrets => RestCode::new(409, 1003, format!("secret_name_already_exists: {}", error.subject)),
-        (K::AlreadyExists, _) => RestCode::new(409, 1003, error.message.clone()),
-        (K::Precondition, _) if operation == "stores.delete" && error.message.contains(" is bound by ") => {
-            RestCode::new(409, 1003, "store_in_use")
-        }
+        (K::AlreadyExists, _) => RestCode::unnamed(409, 1003),
+        (K::Precondition, _) if operation == "stores.delete" && error.reason == "store_in_use" => RestCode::new(409, 1003, "store_in_use"),
         (K::Precondition, _) if operation == "stores.delete" => RestCode::new(409, 1003, "store_not_empty"),
         (K::Precondition, _) if operation == "secrets.delete" => RestCode::new(409, 1003, "secret_in_use"),
-        (K::Precondition | K::RequestReused, _) => RestCode::new(409, 1003, error.message.clone()),
+        (K::Precondition | K::RequestReused, _) => RestCode::unnamed(409, 1003),
         (K::NotFound, "account") if may_be_hidden => hidden_account(),
         (K::NotFound, _) if may_be_hidden => denied(),
         (K::NotFound, "account") => unknown_account(),

@@ -95,7 +95,7 @@ pub(super) async fn rollback(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     responses((status = 200, body = Envelope<Arrival>)),
 )]
 pub(super) async fn receipt(ask: Ask) -> Result<Answer<Arrival>, Failure> {
-    let position: Position = ask.param("position").parse().map_err(|error| FieldError::new("position", error))?;
+    let position: Position = ask.param("position").parse().map_err(|error| FieldError::malformed("position", error))?;
     let wait = Duration::from_secs(ask.query.number("wait_seconds")?.unwrap_or_default());
     let deadline_ms = to_millis(wait);
     let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms };

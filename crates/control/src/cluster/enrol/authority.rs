@@ -8,7 +8,7 @@ use state::{
     record::{AuthorityRecord, EnvelopeRecord, NodeRole, TrustRecord},
 };
 use types::NodeId;
-use wire::{ErrorKind, PublicError};
+use wire::{ErrorKind, PublicError, reason};
 
 use crate::{
     core::Core,
@@ -54,9 +54,8 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     let (record, pkcs8) = open(core, state)?;
     let before = Issuer::open(&record.certificate, pkcs8.expose()).map_err(not_issued)?;
     if before.name().starts_with(DEVELOPMENT) {
-        let message =
-            "an older `cinnabar dev` made this certificate authority, and it cannot be replaced: start with a new folder (--data)";
-        return Err(PublicError::new(ErrorKind::Precondition, message));
+        let message = "an older development cluster made this certificate authority, and it cannot be replaced";
+        return Err(PublicError::new(ErrorKind::Precondition, message).with_reason(reason::DEVELOPMENT_AUTHORITY));
     }
     let number = issuing_number(state)?.checked_add(1).ok_or_else(unexpected)?;
     let validity = Validity::lease(core.now(), AUTHORITY_LIFETIME);

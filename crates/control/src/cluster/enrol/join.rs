@@ -103,9 +103,9 @@ impl Visitor {
             Some(&message.signing_key).filter(|key| !key.is_empty()).map(|key| parse::fixed("signing_key", key)).transpose()?;
         let envelope_key = Some(&message.envelope_key)
             .filter(|key| !key.is_empty())
-            .map(|key| NodePublicKey::decode(key).map_err(|error| FieldError::new("envelope_key", error)));
+            .map(|key| NodePublicKey::decode(key).map_err(|error| FieldError::malformed("envelope_key", error)));
         let address = Some(message.address).filter(|address| !address.is_empty());
-        let address = address.map(|address| address.parse::<HostPort>().map_err(|error| FieldError::new("address", error)));
+        let address = address.map(|address| address.parse::<HostPort>().map_err(|error| FieldError::malformed("address", error)));
         let name = Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
         let mut software = message.software;
         software.truncate(software.floor_char_boundary(SOFTWARE_BYTES_MAX));

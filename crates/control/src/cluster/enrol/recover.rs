@@ -8,7 +8,7 @@ use types::{Hash, TokenId, UnixMillis};
 use wire::{
     ErrorKind, PublicError,
     internal::{RecoverReply, RecoverRequest},
-    parse,
+    parse, reason,
 };
 
 use crate::{api::call::Call, core::Core, error::damaged};
@@ -42,10 +42,8 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         );
     }
     if statement.expires.since(now) > LIFETIME_MAX + SIGNED_WITHIN {
-        return refuse(
-            ErrorKind::InvalidArgument,
-            "a recovery token may last one day at most: use it to make a permanent one with `cinnabar token create`",
-        );
+        let message = "a recovery token may last one day at most: use it to make a permanent one";
+        return Err(PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::RECOVERY_TOKEN_TOO_LONG));
     }
     let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires: statement.expires };
     core.propose(call, Principal::Node { node: core.node }, body).await?;

@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::{Hash, to_hex};
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, PublicError, reason, v1};
 
 use super::{AuditQuery, require_sight, resolve_query};
 use crate::{
@@ -78,10 +78,10 @@ pub(crate) async fn export(core: Arc<Core>, call: Call, message: v1::ExportAudit
 /// them.
 fn missing(from: u64, end: u64) -> PublicError {
     let message = format!(
-        "this node never got entries {from} to {} of the audit log, so it cannot export them: ask another control node, or begin later with --since",
+        "this node never got entries {from} to {} of the audit log, so it cannot export them: ask another control node, or begin later",
         end - 1
     );
-    PublicError::new(ErrorKind::Unavailable, message)
+    PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::AUDIT_ENTRIES_MISSING)
 }
 
 fn send_all(

@@ -6,7 +6,7 @@ use state::{
     record::{JoinTokenRecord, KekState, NodeRecord, NodeRole},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId};
-use wire::{ErrorKind, PublicError, parse::IdOrName};
+use wire::{ErrorKind, PublicError, parse::IdOrName, reason};
 
 use crate::{
     api::call::Call,
@@ -46,11 +46,8 @@ pub(crate) async fn revoke(
         let (node, record) = find_node(&state, target)?;
         check_revocable(core, node, &record)?;
         if keep_authority && record.role != NodeRole::Control {
-            let message = format!(
-                "{} is not a control node, so it never had the certificate authority's key: revoke it without `--keep-authority`",
-                record.name
-            );
-            return Err(PublicError::new(ErrorKind::InvalidArgument, message));
+            let message = format!("{} is not a control node, so it never had the certificate authority's key", record.name);
+            return Err(PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::NODE_NEVER_HAD_AUTHORITY));
         }
         // Revoke the node's join tokens first. Otherwise it could join again right after its revocation.
         for token in list_join_tokens(&state, node)?.into_iter().filter(|token| token.is_usable(keys::now(core, &state))) {
@@ -109,15 +106,15 @@ pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, types::NodeName
             found = Some((node, record));
         }
     }
-    found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no such node; `cinnabar node list` shows all"))
+    found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no such node").with_reason(reason::UNKNOWN_NODE))
 }
 
 /// Refuses to revoke a control node that is still a member. If it votes, it would still count for majorities, but never answer.
 fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
     if record.role == NodeRole::Control && core.consensus.membership().is_member(node) {
         let name = &record.name;
-        let message = format!("{name} is still a member of the cluster: run `cinnabar cluster remove {name}` first, then revoke it");
-        return Err(PublicError::new(ErrorKind::Precondition, message));
+        let message = format!("{name} is still a member of the cluster: remove it first, then revoke it");
+        return Err(PublicError::new(ErrorKind::Precondition, message).with_reason(reason::NODE_IS_MEMBER).with_argument("node", name));
     }
     Ok(())
 }

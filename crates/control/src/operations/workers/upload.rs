@@ -15,6 +15,7 @@ use types::{AccountId, BindingName, DeploymentId, SecretId, SecretName, StoreId,
 use wire::{
     ErrorKind, PublicError,
     parse::{self, FieldError, SecretTarget, required},
+    reason,
     v1::{self, worker_binding::Target},
 };
 use zeroize::Zeroizing;
@@ -262,7 +263,7 @@ impl Planner<'_> {
                 return Ok((secret, record));
             }
         }
-        Err(invalid("this worker has no such secret: set it with `wrangler secret put`"))
+        Err(invalid("this worker has no such secret").with_reason(reason::UNKNOWN_OWN_SECRET))
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) fn shown_entry(entry: &AuditEntry) -> String {
     let outcome = match &entry.outcome {
         AuditOutcome::Done { position } => format!("done at {position}"),
         AuditOutcome::Noted { position, .. } => format!("noted at {position}"),
-        AuditOutcome::Refused { kind, .. } => format!("refused, {kind}"),
+        AuditOutcome::Refused(refusal) => format!("refused, {}", refusal.kind),
     };
     format!("{text}: {outcome}, from {}", entry.origin.peer)
 }

@@ -7,13 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
-use state::{RefusalKind, record::BindingKind};
+use state::{Reason, record::BindingKind};
 use types::uuid_of;
 use utoipa::ToSchema;
-use wire::{
-    ErrorKind, PublicError,
-    v1::{self, worker_binding::Target},
-};
+use wire::v1::{self, worker_binding::Target};
 
 use super::{
     JsonResult, answer, answer_list,
@@ -75,8 +72,8 @@ pub(super) async fn show_secret(ask: Ask) -> JsonResult {
     if read_secret_names(&ask).await?.contains(&name) {
         return Ok(answer(render_own_secret(&name)));
     }
-    let error = PublicError::new(ErrorKind::NotFound, "the worker has no secret of its own with this name");
-    Err(Failure::for_operation("workers.versions", error.with_subject(RefusalKind::NoOwnSecret.name())))
+    let refusal = Reason::NoOwnSecret { binding: name.escape_debug().to_string() };
+    Err(Failure::for_operation("workers.versions", crate::error::from_refusal(refusal.into())))
 }
 
 /// Returns the names of the newest version's own secrets, including those that another binding hides.

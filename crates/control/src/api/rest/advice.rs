@@ -1,0 +1,59 @@
+//! Words errors for the clients of REST. The caller is usually wrangler, so the advice names its commands.
+
+use wire::{PublicError, reason};
+
+/// Each row has a reason, and the advice that follows the message.
+const ADVICE: &[(&str, &str)] = &[
+    ("scope_missing", ADD_SCOPE),
+    (reason::SCOPE_NEEDED, ADD_SCOPE),
+    (reason::UNKNOWN_WORKER_VERSION, LIST_VERSIONS),
+    ("no_worker_version", LIST_VERSIONS),
+    (reason::UNKNOWN_OWN_SECRET, "Set it with `wrangler secret put`"),
+    ("no_own_secret", "`wrangler secret list` shows those that it has"),
+    ("own_value_deleted", "`wrangler secret put` sets one, and `wrangler secret bulk` changes several at once"),
+    ("newest_not_deployed", "`wrangler versions secret put` builds on that version, so after a rollback deploy the good code again first"),
+    ("route_taken", "If it is that worker's last route, an operator must remove it"),
+    ("script_too_large", "An operator can raise the account's limits for workers"),
+];
+const ADD_SCOPE: &str = "Update the secret, and send that scope together with its current ones";
+const LIST_VERSIONS: &str = "`wrangler versions list` shows those that are kept";
+
+/// Returns the messages for an error. That is one, except that each binding which cannot be inherited gets its own.
+pub(super) fn explain(error: &PublicError) -> Vec<String> {
+    // Wrangler reads the names from the exact words of the first two.
+    match error.reason.as_str() {
+        "nothing_to_inherit" if let Some(bindings) = error.argument("bindings") => {
+            bindings.split(", ").map(|name| format!("inherit binding '{name}' is invalid: the newest version does not have it")).collect()
+        }
+        "secrets_changed" if let Some(names) = error.argument("secrets") => {
+            vec![format!("This version would undo later changes of the worker's secrets. The following secrets have changed: {names}")]
+        }
+        reason => match ADVICE.iter().find(|(known, _)| *known == reason) {
+            Some((_, advice)) => vec![format!("{}. {advice}", error.message)],
+            None => vec![error.message.clone()],
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use state::{List, Reason};
+
+    use super::*;
+    use crate::{api::rest::codes::WORKER_CODES, error::from_refusal};
+
+    #[test]
+    fn tables_name_only_reasons_that_exist() {
+        for name in ADVICE.iter().map(|(name, _)| *name).chain(WORKER_CODES.map(|(name, ..)| name)) {
+            assert!(Reason::ALL.iter().any(|one| one.name() == name) || reason::ALL.iter().any(|(one, ..)| *one == name), "{name}");
+        }
+    }
+
+    #[test]
+    fn wrangler_gets_the_words_that_it_reads_names_from() {
+        let inherited = explain(&from_refusal(Reason::NothingToInherit { bindings: List::new(["A", "B"]) }.into()));
+        assert!(matches!(&inherited[..], [a, b] if a.starts_with("inherit binding 'A' is invalid") && b.contains("'B'")), "{inherited:?}");
+        let changed = explain(&from_refusal(Reason::SecretsChanged { secrets: List::new(["A", "B"]) }.into()));
+        assert!(changed[0].ends_with("The following secrets have changed: A, B"), "{changed:?}");
+    }
+}

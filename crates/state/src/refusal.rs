@@ -1,0 +1,207 @@
+//! A refusal says why a command was not carried out. It is data: a kind, the number of a [`Reason`], and arguments.
+//!
+//! | kind | reason | arguments | today's wording |
+//! |---|---|---|---|
+//! | `precondition` | 106, `store_not_empty` | `store` = `web` | the store web is not empty; delete its secrets first, or use force |
+//!
+//! A refusal is part of the replicated result. The audit chain hashes it, nodes remember it for retries, and the leader sends it to the
+//! node that took the request. Since feature level 8 the wording is in none of these, so it can change with any build.
+//!
+//! Below level 8, nodes store and send a sentence instead. Those sentences are frozen, and [`Refusal::with_reason`] turns one back into
+//! its reason. So callers get the same answer at every level, even if the leader runs an older build.
+//!
+//! | form | bytes, as postcard |
+//! |---|---|
+//! | sentence | the kind's place, the sentence |
+//! | reason | 64 + the kind's place, the number, the arguments as a map from name to text |
+
+mod frozen;
+mod kind;
+mod reasons;
+mod template;
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use types::FeatureLevel;
+
+pub use kind::RefusalKind;
+pub use reasons::Reason;
+
+/// The level since which refusals are stored as reasons.
+const LEVEL: FeatureLevel = FeatureLevel::new(8);
+/// The first byte of a stored reason is at least this.
+const REASON_TAG: u8 = 64;
+/// Any refusal has this argument if it is about one binding of a worker.
+const WORKER_BINDING: &str = "worker_binding";
+
+/// The arguments of a reason, by name. They hold names, ids and numbers, but never values.
+pub type Arguments = BTreeMap<String, String>;
+
+/// The answer to a command that was not carried out. No part of the command has taken effect. `Display` words it for people.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    pub kind: RefusalKind,
+    form: Form,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Form {
+    Reason(u16, Arguments),
+    Sentence(String),
+}
+
+impl Refusal {
+    const fn new(kind: RefusalKind, number: u16, arguments: Arguments) -> Self {
+        Self { kind, form: Form::Reason(number, arguments) }
+    }
+
+    /// Returns the stable name of the reason, and its arguments. A refusal that is stored as a sentence has neither. A reason of a newer
+    /// build has its number for a name.
+    pub fn reason(&self) -> Option<(String, &Arguments)> {
+        let Form::Reason(number, arguments) = &self.form else { return None };
+        Some((Declaration::find(*number).map_or_else(|| number.to_string(), Declaration::name), arguments))
+    }
+
+    /// Turns a sentence of an older level back into its reason.
+    #[must_use]
+    pub fn with_reason(self) -> Self {
+        let Form::Sentence(sentence) = &self.form else { return self };
+        let kind = self.kind;
+        frozen::read(sentence).map_or(self, |(number, arguments)| Self::new(kind, number, arguments))
+    }
+
+    /// Returns the form in which nodes store and send this refusal while `level` is in force.
+    pub(crate) fn for_level(self, level: FeatureLevel) -> Self {
+        match &self.form {
+            Form::Reason(number, arguments)
+                if level < LEVEL
+                    && let Some(sentence) = frozen::write(*number, arguments) =>
+            {
+                Self { kind: self.kind, form: Form::Sentence(sentence) }
+            }
+            _ => self,
+        }
+    }
+
+    /// Replaces the kind, for a reason that asks different callers for different reactions.
+    pub(crate) fn with_kind(self, kind: RefusalKind) -> Self {
+        Self { kind, ..self }
+    }
+
+    /// Says which binding of a worker the refusal is about.
+    pub(crate) fn in_worker_binding(mut self, binding: &str) -> Self {
+        if let Form::Reason(_, arguments) = &mut self.form {
+            arguments.insert(WORKER_BINDING.to_owned(), binding.to_owned());
+        }
+        self
+    }
+}
+
+impl fmt::Display for Refusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (number, arguments) = match &self.form {
+            Form::Reason(number, arguments) => (*number, arguments),
+            Form::Sentence(sentence) => return f.write_str(sentence),
+        };
+        if let Some(binding) = arguments.get(WORKER_BINDING) {
+            write!(f, "the binding {binding}: ")?;
+        }
+        match Declaration::find(number) {
+            Some(declared) => f.write_str(&template::fill(declared.wording, arguments)),
+            None => write!(f, "refused for reason {number}, which only a newer Cinnabar knows"),
+        }
+    }
+}
+
+impl std::error::Error for Refusal {}
+
+impl Serialize for Refusal {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match &self.form {
+            Form::Sentence(sentence) => (self.kind as u8, sentence).serialize(serializer),
+            Form::Reason(number, arguments) => (REASON_TAG + self.kind as u8, (number, arguments)).serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Refusal {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_tuple(2, RefusalVisitor)
+    }
+}
+
+struct RefusalVisitor;
+
+impl<'de> de::Visitor<'de> for RefusalVisitor {
+    type Value = Refusal;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a refusal")
+    }
+
+    fn visit_seq<A: de::SeqAccess<'de>>(self, mut fields: A) -> Result<Refusal, A::Error> {
+        let malformed = || de::Error::custom("a refusal is malformed");
+        let tag: u8 = fields.next_element()?.ok_or_else(malformed)?;
+        let (place, form) = match tag.checked_sub(REASON_TAG) {
+            Some(place) => (place, fields.next_element()?.map(|(number, arguments)| Form::Reason(number, arguments))),
+            None => (tag, fields.next_element()?.map(Form::Sentence)),
+        };
+        RefusalKind::ALL.get(usize::from(place)).zip(form).map(|(&kind, form)| Refusal { kind, form }).ok_or_else(malformed)
+    }
+}
+
+/// A row of the table of reasons.
+pub struct Declaration {
+    pub number: u16,
+    variant: &'static str,
+    pub kind: RefusalKind,
+    pub arguments: &'static [&'static str],
+    pub wording: &'static str,
+}
+
+impl Declaration {
+    fn find(number: u16) -> Option<&'static Self> {
+        Reason::ALL.iter().find(|declared| declared.number == number)
+    }
+
+    /// Returns the name that callers see, such as `store_not_empty`.
+    pub fn name(&self) -> String {
+        let words = self.variant.chars().flat_map(|c| c.is_ascii_uppercase().then_some('_').into_iter().chain([c.to_ascii_lowercase()]));
+        words.skip(1).collect()
+    }
+}
+
+/// An argument with several items, separated by a comma and a space.
+#[derive(Clone, Debug)]
+pub struct List(Vec<String>);
+
+impl List {
+    pub fn new(items: impl IntoIterator<Item: ToString>) -> Self {
+        Self(items.into_iter().map(|item| item.to_string()).collect())
+    }
+
+    /// Lists the first `max` items, and counts the others if there are any.
+    pub fn first(items: &[impl fmt::Display], max: usize) -> (Self, Optional<usize>) {
+        (Self::new(items.iter().take(max)), Optional(items.len().checked_sub(max).filter(|more| *more > 0)))
+    }
+}
+
+impl fmt::Display for List {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0.join(", "))
+    }
+}
+
+/// An argument that may be missing.
+#[derive(Clone, Debug)]
+pub struct Optional<T>(pub Option<T>);
+
+impl<T: fmt::Display> fmt::Display for Optional<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.as_ref().map_or(Ok(()), |value| value.fmt(f))
+    }
+}
+
+#[cfg(test)]
+mod tests;

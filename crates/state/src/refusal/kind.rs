@@ -1,0 +1,65 @@
+//! The few kinds into which all refusals fall.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// How the caller can react to a refusal. Kinds are stored by their place, so new ones come last. The table of public errors maps
+/// each kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum RefusalKind {
+    /// The named thing does not exist, or belongs to another account.
+    NotFound,
+    AlreadyExists,
+    Denied,
+    Unauthenticated,
+    InvalidArgument,
+    /// The state does not meet a condition of the request.
+    Precondition,
+    QuotaExceeded,
+    /// The value must be sealed again under the current data key. The proposer does this, so callers do not see this kind.
+    Reseal,
+    /// The request holds more than one command can.
+    TooLarge,
+    /// The request id was used before, for different content.
+    RequestReused,
+    Level,
+}
+
+impl RefusalKind {
+    pub const ALL: [Self; 11] = [
+        Self::NotFound,
+        Self::AlreadyExists,
+        Self::Denied,
+        Self::Unauthenticated,
+        Self::InvalidArgument,
+        Self::Precondition,
+        Self::QuotaExceeded,
+        Self::Reseal,
+        Self::TooLarge,
+        Self::RequestReused,
+        Self::Level,
+    ];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::NotFound => "not-found",
+            Self::AlreadyExists => "already-exists",
+            Self::Denied => "denied",
+            Self::Unauthenticated => "unauthenticated",
+            Self::InvalidArgument => "invalid-argument",
+            Self::Precondition => "precondition",
+            Self::QuotaExceeded => "quota-exceeded",
+            Self::Reseal => "reseal",
+            Self::TooLarge => "too-large",
+            Self::RequestReused => "request-reused",
+            Self::Level => "level",
+        }
+    }
+}
+
+impl fmt::Display for RefusalKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.name().fmt(f)
+    }
+}

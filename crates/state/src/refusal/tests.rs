@@ -1,0 +1,66 @@
+use std::collections::BTreeSet;
+
+use super::*;
+use crate::{AuditEntry, EnvelopeHolder, Operation, format};
+
+const OLD: FeatureLevel = FeatureLevel::new(7);
+
+fn list_names(template: &str) -> BTreeSet<&str> {
+    template::split(template).1.map(|(name, _)| name).collect()
+}
+
+#[test]
+fn wording_uses_all_arguments_and_names_no_command() {
+    for declared in Reason::ALL {
+        assert_eq!(list_names(declared.wording), declared.arguments.iter().copied().collect(), "{}", declared.name());
+        assert!(!["cinnabar ", "wrangler ", "--"].iter().any(|word| declared.wording.contains(word)), "{}", declared.name());
+    }
+}
+
+#[test]
+fn every_frozen_sentence_gives_its_reason_back() {
+    for (number, sentence) in frozen::SENTENCES {
+        let all: Arguments = list_names(sentence).into_iter().map(|name| (name.to_owned(), name.to_uppercase())).collect();
+        let declared = Declaration::find(*number).unwrap();
+        assert!(all.keys().all(|name| declared.arguments.contains(&name.as_str())), "{sentence}");
+        let mut fewest = all.clone();
+        fewest.remove("more");
+        for refusal in [all, fewest].map(|arguments| Refusal::new(declared.kind, *number, arguments)) {
+            for refusal in [refusal.clone(), refusal.in_worker_binding("DB")] {
+                let stored = refusal.clone().for_level(OLD);
+                assert_eq!(stored.reason(), None);
+                assert_eq!(stored.with_reason(), refusal);
+            }
+        }
+    }
+}
+
+/// The stored logs do not reach every sentence, nor the words that other types put into them.
+#[test]
+fn frozen_sentences_never_change() {
+    let mut text: String = frozen::SENTENCES.iter().map(|(number, sentence)| format!("{number} {sentence}\n")).collect();
+    // The operations of level 7 come first.
+    text.extend(Operation::ALL.iter().take(23).map(|operation| operation.name()));
+    text += &format!("{:?}", [EnvelopeHolder::Node(types::NodeId::new(1)), EnvelopeHolder::Recovery]);
+    assert_eq!(AuditEntry::hash_of(text.as_bytes()).to_string(), "9a1986dc8b7f4705cc65a0146af9523cd431526580d80f6e959a6d9b6e5b9487");
+}
+
+#[test]
+fn stored_bytes_have_the_sentence_below_level_8_and_no_wording_since() {
+    let refusal = Refusal::from(Reason::NoWorker { worker: "api".parse().unwrap() });
+    for (level, bytes) in [(OLD, &b"\x00\x0dno worker api"[..]), (LEVEL, b"\x40\xa0\x06\x01\x06worker\x03api")] {
+        let stored = refusal.clone().for_level(level);
+        assert_eq!(format::encode_behind(&[], &stored), bytes);
+        assert_eq!(format::decode_body("a refusal", 0, bytes), Ok(stored));
+    }
+    assert!(format::decode_body::<Refusal>("a refusal", 0, b"\x3f\x00").is_err());
+}
+
+#[test]
+fn unknown_reason_or_sentence_is_still_shown() {
+    let newer = Refusal::new(RefusalKind::Denied, 60_000, Arguments::new());
+    assert_eq!(newer.reason().unwrap().0, "60000");
+    assert!(newer.to_string().contains("reason 60000"));
+    let odd = Refusal { kind: RefusalKind::Denied, form: Form::Sentence("never said".to_owned()) };
+    assert_eq!(odd.with_reason().to_string(), "never said");
+}
