@@ -63,7 +63,13 @@ fn main() -> ExitCode {
     tokio.shutdown_background();
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(failure) => report(&failure),
+        Err(failure) => {
+            let code = report(&failure);
+            if let Some(json) = failure.to_json().filter(|_| Output::new(&global).is_json()) {
+                let _ = writeln!(std::io::stderr(), "{json}");
+            }
+            code
+        }
     }
 }
 

@@ -1,21 +1,24 @@
 //! Turns a failed call into a message that says what went wrong, why, and what to do next, and names the request's id.
 
+mod table;
+
 use client::ClientError;
-use wire::ErrorKind;
+use wire::{ErrorKind, PublicError, reason};
 
 use crate::Failure;
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
-        Self::with_advice(&error, choose_advice(&error))
+        let advice = table::find_advice(&error.error).unwrap_or_else(|| choose_advice(&error).to_owned());
+        Self::with_advice(&error, &advice)
     }
 }
 
 impl Failure {
-    /// Describes a failed call, for a command that knows better than [`choose_advice`] what to do next.
+    /// Describes a failed call, for a command that knows best what to do next.
     pub(crate) fn with_advice(error: &ClientError, advice: &str) -> Self {
         let public = &error.error;
-        let mut text = reword_field(&public.message);
+        let mut text = describe_error(public);
         if !advice.is_empty() {
             text = format!("{text}\n  {advice}");
         }
@@ -24,66 +27,65 @@ impl Failure {
         if public.kind == ErrorKind::DeadlineExceeded && !error.server.contains('/') {
             text += "\n  Without a majority of the voters nothing is written: `cinnabar fleet` shows when each was last seen.";
         }
-        if public.message.contains("UnknownIssuer") {
-            text += "\n  The cluster's certificate authority may have been replaced since this context learned it: copy `identity/ca.pem` from the data folder of a control node, and run `cinnabar context ca NAME --ca FILE`";
-        }
         if !public.request_id.is_empty() {
             text = format!("{text}\n  request {}", public.request_id);
         }
-        Self::with_kind(public.kind, format!("{text} [{}, {}]", public.kind.name(), error.server))
+        Self::from_public(public, format!("{text} [{}, {}]", public.kind.name(), error.server))
+    }
+
+    /// Describes an error about one of several values that a lookup has asked for.
+    pub(crate) fn for_value(name: &impl std::fmt::Display, error: &PublicError) -> Self {
+        Self::from_public(error, format!("{name}: {}", describe_with_advice(error)))
+    }
+
+    /// Describes an error that arrives in a stream of values.
+    pub(crate) fn for_watch(error: &PublicError) -> Self {
+        Self::from_public(error, format!("{} [{}]", describe_with_advice(error), error.kind.name()))
     }
 }
 
-/// Returns advice that fits the command line better than that of the error's kind. It is empty if the message says enough.
+fn describe_with_advice(error: &PublicError) -> String {
+    describe_error(error) + &table::find_advice(error).map(|advice| format!("\n  {advice}")).unwrap_or_default()
+}
+
+/// Returns advice for an error whose reason has none, or that has no reason. It is empty if the message says enough.
 fn choose_advice(error: &ClientError) -> &'static str {
     let public = &error.error;
     let is_lookup = error.call.starts_with("lookup.");
     match public.kind {
         ErrorKind::DeadlineExceeded if !error.is_change => "Try again, or give more time with `--timeout`. This command changes nothing.",
-        ErrorKind::Denied if is_lookup && public.message.contains(" of account ") => {
+        ErrorKind::Denied if public.reason == reason::CONSUMER_NOT_ALLOWED && public.argument("account").is_some() => {
             "The account comes from `-a`, CINNABAR_ACCOUNT or the context. Does this edge belong to another cluster? `-a ID` names its account."
         }
         // The message says what a consumer can do. It has no roles.
         ErrorKind::Denied | ErrorKind::Absent if is_lookup => "",
-        ErrorKind::AlreadyExists if public.message.ends_with("or replace it") => {
-            "`cinnabar bind --replace` moves the variable without a gap."
-        }
-        ErrorKind::Revoked if public.message.contains(" does not exist in account ") => {
-            "Check the account's id under [[peer]] in the edge's configuration, or create the consumer: `cinnabar consumer create KIND/NAME`."
-        }
-        ErrorKind::NotFound if public.message.starts_with("there is no account") => {
+        ErrorKind::NotFound if public.subject == "account" => {
             "The name comes from `-a`, CINNABAR_ACCOUNT, the context, or ROLE@ACCOUNT/STORE. `cinnabar account list` shows what there is, and `cinnabar account create NAME` creates one."
-        }
-        ErrorKind::Denied if public.message.ends_with("(`cinnabar role grant`)") => {
-            "That is for members. Any other token keeps the roles that it was made with: `cinnabar token create NAME --grant ROLE@ACCOUNT/STORE` makes a new one."
         }
         ErrorKind::AlreadyExists if error.call == "secrets.create" => "`cinnabar secret set` gives an existing secret a new value.",
         ErrorKind::Unauthenticated if !is_lookup => {
             "`cinnabar login` stores a new token in the context, and `cinnabar context list` shows which context this is."
         }
-        ErrorKind::Unavailable if public.message.starts_with("the connection failed") && !is_lookup => {
+        ErrorKind::Unavailable if is_lookup => "Try again, or ask another edge with `--edge`.",
+        ErrorKind::Unavailable if public.reason == reason::NO_MAJORITY => "`cinnabar cluster status` shows whether there is a leader.",
+        ErrorKind::Unavailable if [reason::CONNECTION_FAILED, reason::CERTIFICATE_INVALID].contains(&public.reason.as_str()) => {
             "Is the server running? `cinnabar context list` shows the addresses that commands use."
         }
-        ErrorKind::Unavailable if is_lookup => "Try again, or ask another edge with `--edge`.",
-        ErrorKind::QuotaExceeded if public.message.ends_with("unbind some") => {
-            "No quota raises this. Bind the whole store instead: `cinnabar bind KIND/NAME --store STORE`."
-        }
-        ErrorKind::QuotaExceeded if public.message.contains(", the most that ") => "No quota raises this.",
-        ErrorKind::InvalidArgument if public.message.starts_with("field `wanted.secret`") => "In this command that is `--secret NAME`.",
+        ErrorKind::InvalidArgument if public.subject == "wanted.secret" => "In this command that is `--secret NAME`.",
+        ErrorKind::InvalidArgument if public.subject.ends_with("].version_id") => "`cinnabar worker versions NAME` lists the versions.",
         ErrorKind::InvalidArgument => "Add --help to the command to see what it takes.",
-        ErrorKind::Precondition if public.message.ends_with("or use force") => "Add --force to do it all the same.",
-        ErrorKind::Precondition if public.subject == "secrets-changed" => "Add --force to go back to the old secrets all the same.",
         kind => kind.advice(),
     }
 }
 
-/// Servers name a wrong field by its path in the protocol, such as `secrets[0].name`. This names what the person typed instead. Other
-/// messages stay as they are.
-pub(crate) fn reword_field(message: &str) -> String {
-    let parts = message.strip_prefix("field `").and_then(|rest| rest.split_once("`: "));
-    let Some((Some(argument), reason)) = parts.map(|(path, reason)| (name_argument(path), reason)) else { return message.to_owned() };
-    let lacks_subject = ["is ", "has ", "holds ", "must ", "cannot be "].iter().any(|verb| reason.starts_with(verb));
-    if lacks_subject { format!("{argument} {reason}") } else { format!("cannot use {argument}: {reason}") }
+/// Returns the server's message. But servers name a wrong field by its path in the protocol, such as `secrets[0].name`, and this names
+/// what the person typed instead.
+fn describe_error(error: &PublicError) -> String {
+    match (error.reason.as_str(), error.argument("field").and_then(name_argument), error.argument("problem")) {
+        (reason::FIELD_EMPTY | reason::FIELD_INVALID, Some(argument), Some(problem)) => format!("{argument} {problem}"),
+        (reason::FIELD_MALFORMED, Some(argument), Some(problem)) => format!("cannot use {argument}: {problem}"),
+        _ => error.message.clone(),
+    }
 }
 
 /// Returns the option that fills a field, or a description where commands fill it in several ways.
@@ -121,22 +123,40 @@ fn name_argument(path: &str) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use wire::{parse, v1};
+    use wire::{
+        parse::{self, FieldError},
+        v1,
+    };
 
     use super::*;
 
     #[test]
     fn wrong_field_is_named_as_the_person_typed_it() {
-        for (path, reason, expected) in [
-            ("grants.1.role", "must be admin", "the role in --grant must be admin"),
-            ("secrets[12].scopes[0]", "unknown scope", "cannot use the scope: unknown scope"),
-            ("filter.token_id", "not an id", "cannot use --token: not an id"),
-            ("lifetime_ms", "is longer than 100 years", "--expires-in is longer than 100 years"),
-            ("of.a.newer.server", "is missing", "field `of.a.newer.server`: is missing"),
+        for (error, expected) in [
+            (FieldError::new("grants.1.role", "must be admin"), "the role in --grant must be admin"),
+            (FieldError::malformed("secrets[12].scopes[0]", "unknown scope"), "cannot use the scope: unknown scope"),
+            (FieldError::missing("filter.token_id"), "--token is missing"),
+            (FieldError::missing("of.a.newer.server"), "field `of.a.newer.server`: is missing"),
         ] {
-            assert_eq!(reword_field(&parse::FieldError::new(path, reason).to_string()), expected);
+            assert_eq!(describe_error(&error.into()), expected);
         }
-        assert_eq!(reword_field("there is no store"), "there is no store");
+    }
+
+    fn fail(error: PublicError) -> String {
+        Failure::from(ClientError { call: "bindings.bind", server: "node:1".into(), error, attempts: 1, is_change: true }).to_string()
+    }
+
+    #[test]
+    fn advice_comes_from_the_reason_whatever_the_message_says() {
+        let error = PublicError::new(ErrorKind::NotFound, "new words").with_reason("no_consumer");
+        assert!(fail(error.clone().with_argument("consumer", "worker/a")).contains("`cinnabar consumer create worker/a`"));
+        assert!(fail(error).contains("`cinnabar consumer create CONSUMER`"));
+    }
+
+    #[test]
+    fn message_of_an_older_server_stands_as_it_is() {
+        let error = PublicError::new(ErrorKind::Precondition, "field `name`: A is bound by B; unbind it first, or use force");
+        assert_eq!(fail(error.clone()), format!("{error}\n  {} [precondition, node:1]", error.kind.advice()));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::{error::Error, io};
 
-use wire::ErrorKind;
+use wire::{ErrorKind, PublicError};
 
 /// Shells report this exit code for a program that SIGPIPE ended: 128 plus the signal's number.
 const READER_GONE: u8 = 141;
@@ -14,6 +14,8 @@ pub struct Failure {
     code: u8,
     message: String,
     kind: Option<ErrorKind>,
+    /// The error of the call that has failed.
+    public: Option<Box<PublicError>>,
 }
 
 impl Failure {
@@ -32,8 +34,13 @@ impl Failure {
         Self { kind: Some(kind), ..Self::with_code(kind.exit_code(), message) }
     }
 
+    /// Makes the failure of a call.
+    pub(crate) fn from_public(error: &PublicError, message: String) -> Self {
+        Self { public: Some(Box::new(error.clone())), ..Self::with_kind(error.kind, message) }
+    }
+
     pub fn with_code(code: u8, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), kind: None }
+        Self { code, message: message.into(), kind: None, public: None }
     }
 
     /// Makes a failure with exit code 7: the change is written, but it was not live at every edge when the time ran out.
@@ -63,6 +70,14 @@ impl Failure {
     /// Returns whether there is no message to print.
     pub fn is_silent(&self) -> bool {
         self.code == READER_GONE || self.message.is_empty()
+    }
+
+    /// Returns the error of a failed call as one line of JSON, for programs.
+    pub fn to_json(&self) -> Option<String> {
+        let PublicError { kind, reason, arguments, message, request_id, .. } = self.public.as_deref()?;
+        let [reason, request_id] = [reason, request_id].map(|text| Some(text).filter(|text| !text.is_empty()));
+        let error = serde_json::json!({ "kind": kind.name(), "reason": reason, "arguments": arguments, "message": message, "request_id": request_id });
+        Some(serde_json::json!({ "error": error }).to_string())
     }
 
     pub fn code(&self) -> u8 {

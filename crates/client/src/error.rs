@@ -1,10 +1,10 @@
 //! This module holds the errors between a caller and a server.
 
-use std::{error::Error, time::Duration};
+use std::{error::Error, io, time::Duration};
 
 use tonic::Status;
 use types::list_causes;
-use wire::{ERROR_METADATA, ErrorKind, PublicError};
+use wire::{ERROR_METADATA, ErrorKind, PublicError, reason};
 
 /// The configuration cannot be used. The messages never show the contents of files, keys or tokens.
 #[derive(Debug, thiserror::Error)]
@@ -36,7 +36,7 @@ pub enum ConfigError {
         path: std::path::PathBuf,
         /// The error of the file system.
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
     /// The key does not belong to the certificate, or TLS cannot be set up.
     #[error("cannot set up TLS")]
@@ -91,21 +91,33 @@ pub(crate) fn to_public_error(status: &Status) -> PublicError {
     if status.metadata().get_bin(ERROR_METADATA).is_some() || status.source().is_none() {
         return error;
     }
-    let mut message = types::and_causes(format!("the connection failed: {}", error.message), status).replace(": transport error", "");
+    let mut cause = types::and_causes(error.message, status).replace(": transport error", "");
     if was_closed(status) {
-        message.push_str("; the server closed it. It may be stopping, or have too many connections: see its log or /readyz");
+        cause.push_str("; the server closed it. It may be stopping, or have too many connections: see its log or /readyz");
     }
     // The transport calls a broken connection an internal error. That would tell people to report a bug.
     let kind = if error.kind == ErrorKind::Internal { ErrorKind::Unavailable } else { error.kind };
-    PublicError::new(kind, message)
+    let reason = list_io_errors(status).find_map(find_reason).unwrap_or(reason::CONNECTION_FAILED);
+    PublicError::new(kind, format!("the connection failed: {cause}")).with_reason(reason).with_argument("cause", cause)
+}
+
+fn list_io_errors(status: &Status) -> impl Iterator<Item = &io::Error> {
+    list_causes(status).filter_map(|cause| cause.downcast_ref())
+}
+
+/// Recognises the failures of a connection that do not pass with time.
+fn find_reason(error: &io::Error) -> Option<&'static str> {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => Some(reason::ISSUER_UNKNOWN),
+        Some(rustls::Error::InvalidCertificate(_)) => Some(reason::CERTIFICATE_INVALID),
+        _ => (error.kind() == io::ErrorKind::PermissionDenied).then_some(reason::CONNECTION_FORBIDDEN),
+    }
 }
 
 /// Tells if the other side closed the connection. A server does so when it has too many connections.
 fn was_closed(status: &Status) -> bool {
-    use std::io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    list_causes(status)
-        .filter_map(|cause| cause.downcast_ref::<std::io::Error>())
-        .any(|error| matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof))
+    use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
+    list_io_errors(status).any(|error| matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof))
 }
 
 pub(crate) fn deadline_exceeded(limit: Duration) -> PublicError {

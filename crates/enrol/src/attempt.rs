@@ -42,7 +42,8 @@ fn classify_failure(status: &Status) -> AttemptError {
         let source = types::and_causes(String::new(), error);
         return match error {
             ConnectError::Handshake { .. } => {
-                AttemptError::NotBelieved(format!("the TLS handshake failed{source}{}", advise_on_clocks(&source)))
+                let advice = if error.is_about_time() { "; compare the clocks of both machines" } else { "" };
+                AttemptError::NotBelieved(format!("the TLS handshake failed{source}{advice}"))
             }
             ConnectError::Tcp { .. } | ConnectError::Timeout { .. } => AttemptError::Later(format!("nobody answers there{source}")),
         };
@@ -53,16 +54,6 @@ fn classify_failure(status: &Status) -> AttemptError {
     // The message of a refusal says what to do next.
     let request = if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };
     AttemptError::Refused(format!("{}{request}", public.message))
-}
-
-/// If a certificate is expired or not yet valid, usually a clock is wrong.
-fn advise_on_clocks(cause: &str) -> &'static str {
-    let cause = cause.to_lowercase();
-    if cause.contains("expired") || cause.contains("not valid yet") || cause.contains("notvalidyet") {
-        "; compare the clocks of both machines"
-    } else {
-        ""
-    }
 }
 
 /// Returns a random wait between half of `about` and one and a half times `about`.

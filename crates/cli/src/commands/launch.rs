@@ -74,7 +74,7 @@ impl Launch {
                 Ok(found) => (found.tag, Zeroizing::new(found.value)),
                 // The secret was deleted or unbound since it was listed.
                 Err(error) if !variable.is_wanted && matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound) => continue,
-                Err(error) => return Err(Failure::with_kind(error.kind, format!("{name}: {}", error.message))),
+                Err(error) => return Err(Failure::for_value(&name, &error)),
             };
             if !value.contains(&0) {
                 launch.values.push((Variable { tag, ..variable }, value));

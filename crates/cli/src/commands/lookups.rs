@@ -60,7 +60,7 @@ async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(
 
 /// Waits for the next answer of the watch in `open`. If there is none, or it has ended, this opens a new one.
 async fn receive_value(edge: &EdgeReader, request: &v1::GetRequest, open: &mut Option<Watch>) -> Result<v1::Found, Failure> {
-    let explain = |error: PublicError| Failure::with_kind(error.kind, format!("{} [{}]", error.message, error.kind.name()));
+    let explain = |error: PublicError| Failure::for_watch(&error);
     if let Some(watch) = open {
         match watch.next().await {
             Ok(Ok(found)) => return Ok(found),

@@ -10,7 +10,7 @@ use std::{
 
 use client::{Client, Config, ConfigError, Tls, Token};
 use types::Position;
-use wire::{ErrorKind, v1};
+use wire::{ErrorKind, reason, v1};
 
 use crate::{Context, Contexts, Failure, Global, Output, arguments::refuse_value, words::join_first};
 
@@ -106,12 +106,14 @@ impl Session {
     pub(super) fn add_patience(&self, config: Config, whom: String) -> Config {
         let (out, said) = (self.out, AtomicBool::new(false));
         config.timeout(self.global.timeout).patience(move |error| {
-            // Waiting does not help with these two.
-            let is_final = ["invalid peer certificate", "may not open the socket"].iter().any(|part| error.error.message.contains(part));
+            let (public, cause) = (&error.error, error.error.argument("cause"));
+            // Waiting does not help with these.
+            let is_final =
+                [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN, reason::CONNECTION_FORBIDDEN].contains(&public.reason.as_str());
             if !is_final && !said.swap(true, Ordering::Relaxed) {
-                let cause = error.error.message.trim_start_matches("the connection failed: ");
-                // The reason of a socket already begins with its path.
-                let place = if cause.starts_with(&error.server) { String::new() } else { format!(" at {}", error.server) };
+                // If the connection to a socket fails, the cause already names its path.
+                let place = if cause.is_some() && error.server.contains('/') { String::new() } else { format!(" at {}", error.server) };
+                let cause = cause.unwrap_or(&public.message);
                 out.say(&format!("waiting for {whom}{place}: {cause}"));
             }
             !is_final

@@ -91,6 +91,20 @@ pub enum ConnectError {
     Timeout { address: String, limit: Duration },
 }
 
+impl ConnectError {
+    /// Returns whether one side takes the other's certificate for expired or not yet valid. Usually a clock is wrong then.
+    pub fn is_about_time(&self) -> bool {
+        use rustls::CertificateError::{NotValidYet, NotValidYetContext};
+        let Self::Handshake { source, .. } = self else { return false };
+        match source.get_ref().and_then(|inner| inner.downcast_ref()) {
+            Some(Error::InvalidCertificate(NotValidYet | NotValidYetContext { .. })) => true,
+            Some(Error::AlertReceived(rustls::AlertDescription::CertificateExpired)) => true,
+            Some(error) => has_expired(error),
+            None => false,
+        }
+    }
+}
+
 /// The configuration of a TLS client. Clones share the certificate, even after it was reloaded.
 #[derive(Clone)]
 pub struct ClientTls {

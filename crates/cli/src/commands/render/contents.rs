@@ -15,7 +15,6 @@ use super::{
 };
 use crate::{
     Failure,
-    advice::reword_field,
     commands::{edge_reader::EdgeReader, variables::parse_path},
 };
 
@@ -51,7 +50,7 @@ pub(super) async fn make_all(edge: &EdgeReader, plan: &Plan, listed: v1::ListBou
             let value = match outcome {
                 Ok(found) => Ok(Zeroizing::new(found.value)),
                 Err(error) if one.previous && error.kind == ErrorKind::Absent => Ok(Zeroizing::default()),
-                Err(error) => Err(Failure::with_kind(error.kind, format!("{}: {}", one.name, reword_field(&error.message)))),
+                Err(error) => Err(Failure::for_value(&one.name, &error)),
             };
             (one.clone(), value)
         });

@@ -1,0 +1,88 @@
+//! The advice of the command line for each reason that has some. `docs/reasons.md` lists the reasons with their arguments.
+
+use wire::{PublicError, reason};
+
+/// Each row has reasons, and their advice. A name in braces stands for an argument.
+#[rustfmt::skip]
+const ADVICE: &[(&[&str], &str)] = &[
+    // Rights and tokens.
+    (&["role_missing"], "`cinnabar role grant` gives a member the role. Any other token keeps the roles that it was made with: `cinnabar token create NAME --grant ROLE@ACCOUNT/STORE` makes a new one."),
+    (&["token_expired"], "Ask for a new one (`cinnabar token create`). `cinnabar login` stores it in the context, and `cinnabar context list` shows which context this is."),
+    (&["no_member"], "`cinnabar role grant` makes a member, and `cinnabar role list` shows those that exist."),
+    (&[reason::UNKNOWN_MEMBER], "`cinnabar role list` shows the members."),
+    (&[reason::UNKNOWN_TOKEN], "`cinnabar token list` shows the tokens."),
+    (&[reason::RECOVERY_TOKEN_TOO_LONG], "`cinnabar token create` makes a permanent token."),
+    (&[reason::ACCOUNT_AMBIGUOUS], "Add `-a ACCOUNT` to the command."),
+
+    // Stores, secrets and bindings.
+    (&["store_not_empty", "store_in_use", "secret_in_use", "nodes_lack_certificate"], "Add --force to do it all the same."),
+    (&["deleted_store_name_taken"], "Add `--name NAME` to the command."),
+    (&["secret_not_deleted"], "`cinnabar secret delete STORE/{secret}` deletes it."),
+    (&["no_version"], "`cinnabar secret versions STORE/{secret}` lists the versions."),
+    (&["version_not_expected"], "Check it with `cinnabar secret show STORE/{secret}`."),
+    (&["scope_missing"], "Allow this and keep the current scopes: `cinnabar secret edit STORE/{secret} --add-scope {scope}`"),
+    (&[reason::SCOPE_NEEDED], "Allow this and keep the current scopes: `cinnabar secret edit {store}/{secret} --add-scope {scope}`"),
+    (&["no_consumer"], "`cinnabar consumer create {consumer}` makes it."),
+    (&["binding_exists"], "`cinnabar bind --replace` moves the variable without a gap."),
+
+    // Limits.
+    (&["too_many_bindings"], "No quota raises this. Bind the whole store instead: `cinnabar bind {consumer} --store STORE`."),
+    (
+        &[
+            "too_many_accounts", "too_many_consumers", "too_many_consumer_tokens", "too_many_tokens", "too_many_members",
+            "too_many_member_tokens", "too_many_roles", "too_many_nodes", "too_many_join_tokens", "too_many_workers", "too_many_own_secrets",
+        ],
+        "No quota raises this.",
+    ),
+    (&["script_too_large", "script_quota_reached", "own_secret_quota_reached", "too_many_kept_secrets"], "`cinnabar worker limits` shows and changes the limits."),
+
+    // Workers.
+    (&["secrets_changed"], "Add --force to go back to the old secrets all the same."),
+    (&["route_taken"], "If it is the last route of {worker}, use `cinnabar worker unroute`."),
+    (&["own_value_deleted"], "`wrangler secret put {binding}` sets it again, and `wrangler secret bulk` changes several at once."),
+    (&["no_worker_version", reason::UNKNOWN_WORKER_VERSION], "`cinnabar worker versions {worker}` lists those that are kept."),
+
+    // The cluster.
+    (&["cluster_not_founded"], "`cinnabar cluster init` sets it up."),
+    (&["authority_changed"], "Look again with `cinnabar cluster ca show`."),
+    (&[reason::LEVEL_NEEDED], "Upgrade all nodes, then run `cinnabar cluster level raise`; `cinnabar cluster level` shows who is missing."),
+    (&[reason::MEMBERSHIP_REFUSED], "`cinnabar cluster members` lists the members. `cinnabar cluster add` adds one, and `cinnabar cluster promote` makes it a voter."),
+    (&[reason::UNKNOWN_NODE], "`cinnabar node list` shows the nodes."),
+    (&[reason::NODE_IS_MEMBER], "Run `cinnabar cluster remove {node}` first."),
+    (&[reason::NODE_NEVER_HAD_AUTHORITY], "Revoke it without `--keep-authority`."),
+    (&[reason::DEVELOPMENT_AUTHORITY], "Start `cinnabar dev` with a new folder (--data)."),
+    (&[reason::ALL_LOCKED], "`cinnabar status` shows whether a node is unlocked."),
+    (&[reason::AUDIT_ENTRIES_MISSING], "--since names the time at which the export begins."),
+    (&[reason::ISSUER_UNKNOWN], "The cluster's certificate authority may have been replaced since this context learned it: copy `identity/ca.pem` from the data folder of a control node, and run `cinnabar context ca NAME --ca FILE`"),
+
+    // Lookups.
+    (&[reason::CONSUMER_ABSENT], "Check the account's id under [[peer]] in the edge's configuration, or create the consumer: `cinnabar consumer create {consumer}`."),
+    (&[reason::BINDING_TARGET_DELETED], "To bind it again: `cinnabar bind {consumer} {binding}=STORE/NAME --replace`"),
+    (&[reason::NOT_IN_BOUND_STORE], "`cinnabar secret list STORE` shows the names and scopes."),
+    (&[reason::KEY_MISSING], "`cinnabar status` shows whether this edge reaches a control node. `--edge` names another edge."),
+];
+
+/// Returns the advice for the error's reason. The name of a missing argument stays in capitals, for the person to fill in.
+pub(super) fn find_advice(error: &PublicError) -> Option<String> {
+    let (_, advice) = ADVICE.iter().find(|(reasons, _)| reasons.contains(&error.reason.as_str()))?;
+    let fill = |(name, rest): (&str, &str)| error.argument(name).map_or_else(|| name.to_uppercase(), str::to_owned) + rest;
+    Some(advice.split('{').map(|piece| piece.split_once('}').map_or_else(|| piece.to_owned(), fill)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_names_only_reasons_and_arguments_that_exist() {
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reasons.md")).unwrap();
+        for (reasons, advice) in ADVICE {
+            for reason in *reasons {
+                let row = page.lines().find(|row| row.contains(&format!("| `{reason}` |"))).unwrap_or_else(|| panic!("no reason {reason}"));
+                for (name, _) in advice.split('{').filter_map(|piece| piece.split_once('}')) {
+                    assert!(row.contains(&format!("`{name}`")), "{reason} has no argument {name}");
+                }
+            }
+        }
+    }
+}
