@@ -149,10 +149,10 @@ impl BareVoter {
         let wrap = WrappedDek { domain: KeyDomain::global(), epoch: KekEpoch::new(1), bytes: random_bytes(WRAP_BYTES) };
         let mut new_dek = Some(NewDek { id: self.dek, wraps: vec![wrap], replaces: None });
         for (run, ids) in self.secrets.chunks(SECRETS_A_COMMAND).enumerate() {
-            let item = |(place, id): (usize, &SecretId)| {
+            let item = |(index, id): (usize, &SecretId)| {
                 Ok(NewSecret {
                     id: *id,
-                    name: SecretName::new(format!("SECRET_{}", run * SECRETS_A_COMMAND + place))?,
+                    name: SecretName::new(format!("SECRET_{}", run * SECRETS_A_COMMAND + index))?,
                     scopes: std::iter::once(Scope::of_kind(ConsumerKind::Worker)).collect(),
                     comment: Comment::default(),
                     value: self.value()?,

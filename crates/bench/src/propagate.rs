@@ -138,12 +138,12 @@ impl Writer<'_> {
         let (clock, started) = (self.ground.clock, self.ground.clock.monotonic());
         let room = std::sync::Arc::new(tokio::sync::Semaphore::new(AT_ONCE));
         let first = numbers.start;
-        let writes = self.ground.callers().run(numbers.end - first, |place| {
-            let due = started + Duration::from_secs(1) * place / rate;
-            let (write, room) = (self.write(first + place), room.clone());
+        let writes = self.ground.callers().run(numbers.end - first, |offset| {
+            let due = started + Duration::from_secs(1) * offset / rate;
+            let (write, room) = (self.write(first + offset), room.clone());
             async move {
                 clock.sleep(due.saturating_sub(clock.monotonic())).await;
-                let _place = room.acquire().await?;
+                let _permit = room.acquire().await?;
                 write.await
             }
         });

@@ -180,9 +180,9 @@ impl Report {
                 let same =
                     |others: &Vec<Measurement>| others.iter().any(|other| (&other.what, other.concurrency) == (&row.what, row.concurrency));
                 match measured.iter().position(same) {
-                    Some(place) => {
-                        measured[place].push(row.clone());
-                        at = place + 1;
+                    Some(index) => {
+                        measured[index].push(row.clone());
+                        at = index + 1;
                     }
                     None => {
                         measured.insert(at, vec![row.clone()]);

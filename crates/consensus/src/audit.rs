@@ -177,10 +177,10 @@ impl AuditLog {
             let Some(LentPart { from, end, reader }) = self.parts.lock().lend_part_from(at)? else { break };
             let range = at.saturating_sub(from)..reader.next_index().min(sequences.end.saturating_sub(from));
             let mut missing = range.clone();
-            for (place, entry) in reader.read(range, bytes_max - bytes.min(bytes_max))? {
+            for (offset, entry) in reader.read(range, bytes_max - bytes.min(bytes_max))? {
                 bytes += entry.len();
-                missing.start = place + 1;
-                entries.push((from + place, entry));
+                missing.start = offset + 1;
+                entries.push((from + offset, entry));
             }
             // The part has more than there was room for, so the next part must wait.
             if !missing.is_empty() {
@@ -201,7 +201,7 @@ impl AuditLog {
             let start = end.saturating_sub(count_max).max(from).max(sequences.start);
             if start < end {
                 let entries = reader.read(start - from..end - from, usize::MAX)?;
-                return Ok(entries.into_iter().map(|(place, entry)| (from + place, entry)).collect());
+                return Ok(entries.into_iter().map(|(offset, entry)| (from + offset, entry)).collect());
             }
             high = from;
         }

@@ -105,11 +105,11 @@ mod tests {
     #[test]
     fn chain_points_damaged_anywhere_are_refused() {
         let good = encode_chain_points(&chain_points());
-        for place in 0..good.len() {
+        for offset in 0..good.len() {
             let mut bad = good.to_vec();
-            bad[place] ^= 1;
-            assert!(decode_chain_points(&bad).is_err(), "byte {place}");
-            assert!(decode_chain_points(&good[..place]).is_err(), "cut off at {place}");
+            bad[offset] ^= 1;
+            assert!(decode_chain_points(&bad).is_err(), "byte {offset}");
+            assert!(decode_chain_points(&good[..offset]).is_err(), "cut off at {offset}");
         }
         let turned: Vec<_> = chain_points().into_iter().rev().collect();
         assert_eq!(decode_chain_points(&encode_chain_points(&turned)), Err(ChainPointsError::Damaged));

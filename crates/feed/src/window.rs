@@ -215,13 +215,13 @@ impl Window {
 
     fn collect_tail(&self, skip: usize, bytes_max: usize) -> Option<Tail> {
         let (mut bytes, mut take, mut end) = (0, 0, None);
-        for (place, entry) in self.entries.iter().enumerate().skip(skip) {
+        for (index, entry) in self.entries.iter().enumerate().skip(skip) {
             bytes += entry.encoded.len();
             if end.is_some() && bytes > bytes_max {
                 break;
             }
             if let Some((state_root, signer_set)) = entry.signable {
-                take = place + 1;
+                take = index + 1;
                 end = Some(SigningPoint { position: entry.position, chain_hash: entry.hash, state_root, signer_set });
             }
         }
@@ -237,7 +237,7 @@ impl Window {
         let in_window = self.entries.front().and_then(|front| {
             let first = front.position.revision.get();
             match revision.get().checked_sub(first) {
-                Some(place) => self.entries.get(usize::try_from(place).ok()?).map(|entry| entry.hash),
+                Some(index) => self.entries.get(usize::try_from(index).ok()?).map(|entry| entry.hash),
                 None if revision.get() + 1 == first => Some(front.previous),
                 None => None,
             }
@@ -278,7 +278,7 @@ impl Window {
     fn trim(&mut self) {
         while self.bytes > self.limits.bytes_max || self.entries.len() > self.limits.sets_max {
             // If nothing here can be signed, nothing can be sent either, so the window may begin anywhere.
-            let run = self.entries.iter().position(|entry| entry.signable.is_some()).map_or(1, |place| place + 1);
+            let run = self.entries.iter().position(|entry| entry.signable.is_some()).map_or(1, |index| index + 1);
             if run >= self.entries.len() {
                 break;
             }

@@ -149,19 +149,19 @@ impl Client {
         let mut own = Own { store, consumer, slots: Vec::new(), tokens: Vec::new(), made: 0, bound: Vec::new() };
         while !self.shared.stopped() {
             self.pause(PAUSE).await;
-            let place = self.draw(own.slots.len().max(1) as u64) as usize;
+            let index = self.draw(own.slots.len().max(1) as u64) as usize;
             match self.draw(100) {
                 _ if own.tokens.is_empty() && own.made < TOKENS => self.new_token(&mut own).await,
                 _ if own.slots.is_empty() => self.create(&mut own).await,
                 0..12 if own.slots.len() < SLOTS => self.create(&mut own).await,
-                0..56 => self.set(&own, place).await.apply(&mut own.slots[place]),
-                56..76 => self.edit(&own, place).await.apply(&mut own.slots[place]),
-                76..82 => self.scopes(&own, place).await.apply(&mut own.slots[place]),
-                82..87 => self.bind(&mut own, place).await,
+                0..56 => self.set(&own, index).await.apply(&mut own.slots[index]),
+                56..76 => self.edit(&own, index).await.apply(&mut own.slots[index]),
+                76..82 => self.scopes(&own, index).await.apply(&mut own.slots[index]),
+                82..87 => self.bind(&mut own, index).await,
                 87..90 => self.unbind(&mut own).await,
                 90..93 if own.made < TOKENS => self.new_token(&mut own).await,
                 90..96 => self.revoke_token(&mut own).await,
-                _ => self.delete(&mut own, place).await,
+                _ => self.delete(&mut own, index).await,
             }
         }
     }
@@ -187,8 +187,8 @@ impl Client {
     }
 
     /// Sets a new value. Now and then this demands that a certain version is current, which may be the wrong one.
-    async fn set(&self, own: &Own, place: usize) -> After {
-        let slot = &own.slots[place];
+    async fn set(&self, own: &Own, index: usize) -> After {
+        let slot = &own.slots[index];
         let value = ValueId::from_bytes(self.entropy.id());
         let (mut expect, mut expected) = (None, if slot.unsure { Expect::Anything } else { Expect::Done });
         if let Some(current) = slot.current.filter(|_| !slot.unsure) {
@@ -212,8 +212,8 @@ impl Client {
         After { fate: self.submit(Wish::Set { secret: slot.secret, value }, body, expected).await, sets: true }
     }
 
-    async fn edit(&self, own: &Own, place: usize) -> After {
-        let slot = &own.slots[place];
+    async fn edit(&self, own: &Own, index: usize) -> After {
+        let slot = &own.slots[index];
         let comment = self.text();
         let new = Some(Comment::new(comment.clone()).expect("a comment"));
         let body = CommandBody::EditSecret { account: ACCOUNT, store: own.store, secret: slot.secret, scopes: None, comment: new };
@@ -222,8 +222,8 @@ impl Client {
     }
 
     /// Sets other scopes, with which a worker may or may not read the secret.
-    async fn scopes(&self, own: &Own, place: usize) -> After {
-        let slot = &own.slots[place];
+    async fn scopes(&self, own: &Own, index: usize) -> After {
+        let slot = &own.slots[index];
         let new = Some(scopes(if self.draw(3) == 0 { "dex" } else { "workers" }));
         let comment = self.text();
         let body = CommandBody::EditSecret {
@@ -237,15 +237,15 @@ impl Client {
         After { fate: self.submit(Wish::Edit { secret: slot.secret, comment }, body, expect).await, sets: false }
     }
 
-    async fn delete(&self, own: &mut Own, place: usize) {
-        let slot = own.slots.swap_remove(place);
+    async fn delete(&self, own: &mut Own, index: usize) {
+        let slot = own.slots.swap_remove(index);
         let body = CommandBody::DeleteSecrets { account: ACCOUNT, store: own.store, secrets: vec![slot.secret], force: true };
         let expect = if slot.unsure { Expect::Anything } else { Expect::Done };
         self.submit(Wish::Delete { secret: slot.secret }, body, expect).await;
     }
 
-    async fn bind(&self, own: &mut Own, place: usize) {
-        let slot = &own.slots[place];
+    async fn bind(&self, own: &mut Own, index: usize) {
+        let slot = &own.slots[index];
         let name: BindingName = format!("B_{}", to_hex(&self.entropy.id()[..4]).to_uppercase()).parse().expect("a name");
         let target = BoundTo::Secret(slot.secret);
         let body = CommandBody::Bind { consumer: own.consumer.clone(), name: name.clone(), store: own.store, target, replace: false };

@@ -80,12 +80,12 @@ fn changed(trick: Trick, message: &Message, entropy: &SimEntropy) -> Option<Mess
     let mut changed = message.clone();
     match (trick, &mut changed) {
         (Trick::DropsChangeSets | Trick::TurnsBits, Message::Batch(batch)) => {
-            let place = entropy.number() as usize % batch.change_sets_encoded.len().max(1);
-            let set = batch.change_sets_encoded.get_mut(place)?;
+            let index = entropy.number() as usize % batch.change_sets_encoded.len().max(1);
+            let set = batch.change_sets_encoded.get_mut(index)?;
             if trick == Trick::TurnsBits {
                 *set = turned(set, set.len(), entropy)?;
             } else {
-                batch.change_sets_encoded.remove(place);
+                batch.change_sets_encoded.remove(index);
             }
         }
         (Trick::TurnsSignatures, Message::Batch(batch)) => batch.seal_encoded = turned(&batch.seal_encoded, SIGNATURE, entropy)?,

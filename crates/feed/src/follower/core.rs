@@ -196,8 +196,8 @@ impl FollowerCore {
         let sets = mem::take(&mut self.unsigned).into_iter().map(read_change_set).collect::<Result<Vec<_>, _>>()?;
         let verified = verify_batch(&staged.held, &sets, &batch.seal_encoded)?;
         self.check_limits(&staged.held.state, &verified.state)?;
-        for (place, set) in sets.iter().enumerate() {
-            let signed = (place + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
+        for (index, set) in sets.iter().enumerate() {
+            let signed = (index + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
             staged.entries.push(record::encode(set.encoded(), signed));
         }
         staged.sets.extend(sets);

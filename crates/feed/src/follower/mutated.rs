@@ -26,9 +26,9 @@ pub(super) fn stage_unverified(sets: Vec<Bytes>, signed: &Bytes, staged: &mut St
 
 /// Applies only half of a change set, at the position of the whole one.
 pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Option<VerifiedState> {
-    let (_, place) = held.signed.zip(sets.iter().position(|set| set.changes.len() > 1))?;
+    let (_, index) = held.signed.zip(sets.iter().position(|set| set.changes.len() > 1))?;
     let mut torn = held.clone();
-    let (before, whole) = (&sets[..place], &sets[place]);
+    let (before, whole) = (&sets[..index], &sets[index]);
     let (header, changes) = (&whole.header, whole.changes[..whole.changes.len() / 2].to_vec());
     let half = ChangeSet::new(header.chain, header.position, header.time, header.previous, changes);
     before.iter().map(|set| &**set).chain([&half]).all(|set| torn.state.accept(set).is_ok()).then_some(torn)

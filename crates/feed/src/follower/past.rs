@@ -291,11 +291,11 @@ mod tests {
         past.begin_generation(signed());
         let good = past.encode();
         assert_eq!(Past::decode(&good), Some(past));
-        for place in 0..good.len() {
+        for offset in 0..good.len() {
             let mut bad = good.clone();
-            bad[place] ^= 1;
-            assert_eq!(Past::decode(&bad), None, "byte {place}");
-            assert_eq!(Past::decode(&good[..place]), None, "cut off at {place}");
+            bad[offset] ^= 1;
+            assert_eq!(Past::decode(&bad), None, "byte {offset}");
+            assert_eq!(Past::decode(&good[..offset]), None, "cut off at {offset}");
         }
     }
 

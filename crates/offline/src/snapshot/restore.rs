@@ -355,8 +355,8 @@ fn replace_active_epochs(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], epo
     let [one, two, ..] = OsEntropy.id();
     let spared = 1000 + u32::from(u16::from_le_bytes([one, two]));
     let mut writes = Vec::new();
-    for place in 0..epochs.len() {
-        let before = epochs[place].record.clone();
+    for index in 0..epochs.len() {
+        let before = epochs[index].record.clone();
         let open = epochs.iter().filter(|epoch| epoch.kek.is_some()).count();
         // A node cannot hold one more open epoch. The leader will remove epochs that nothing needs. The next revocation will then make a
         // new one for this domain.
@@ -375,8 +375,8 @@ fn replace_active_epochs(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], epo
             writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
         }
         let record = KekEpochRecord { n, commitment, created: plan.now, ..before.clone() };
-        epochs[place].record.state = KekState::Retired;
-        for record in [&epochs[place].record, &record] {
+        epochs[index].record.state = KekState::Retired;
+        for record in [&epochs[index].record, &record] {
             let key = TypedKey::KekEpoch { domain: record.domain.clone(), epoch: record.n };
             writes.push(Write { key: key.encode(), value: Some(record.encode()) });
         }

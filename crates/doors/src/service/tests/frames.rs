@@ -139,7 +139,7 @@ async fn frames_are_answered_by_tag_also_when_they_come_byte_by_byte() {
         tokio::task::yield_now().await;
     }
     assert_eq!(caller.reply().await, Some((7, Ok(b"first".to_vec()))));
-    assert!(caller.known.is_cancelled(), "it keeps its place among the connections");
+    assert!(caller.known.is_cancelled(), "it keeps its slot among the connections");
     assert_eq!(caller.reply().await, Some((u64::MAX, Err(ErrorKind::NotBound))));
     let other = v1::GetRequest { consumer: Some(consumer("worker/other").into()), ..get("API_KEY") };
     caller.send(&[ask(1, other), ask(2, get("not a name"))].concat()).await;
@@ -163,7 +163,7 @@ async fn frames_of_nobody_are_refused_before_any_lookup() {
         caller.send(&bytes).await;
         assert_eq!(caller.reply().await, Some((frames::TAG_OF_CONNECTION, Err(kind))));
         assert_eq!(caller.reply().await, None);
-        assert!(!caller.known.is_cancelled(), "a stranger keeps no place");
+        assert!(!caller.known.is_cancelled(), "a stranger keeps no slot");
     }
 }
 
@@ -224,7 +224,7 @@ async fn frames_of_a_caller_who_takes_nothing_are_read_no_further_and_its_permit
     }
     assert!(!caller.served.is_finished());
     let mut other = framed.greeted().await;
-    assert_eq!(other.reply().await, Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::Busy))), "it has the only place");
+    assert_eq!(other.reply().await, Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::Busy))), "it has the only permit");
     framed.world.advance(LIMITS.write_timeout);
     caller.served.await.unwrap();
     let mut other = framed.greeted().await;

@@ -27,8 +27,8 @@ impl Scene {
     }
 
     fn hold(&self, number: u8, value: &'static [u8]) -> Content {
-        let place: Arc<dyn LargeValues> = self.values.clone();
-        Content::new(&key(number), Bytes::from_static(value), Some(&place))
+        let backend: Arc<dyn LargeValues> = self.values.clone();
+        Content::new(&key(number), Bytes::from_static(value), Some(&backend))
     }
 
     /// Writes new values to the table, and removes those that have no handle.
@@ -77,8 +77,8 @@ fn value_is_read_from_memory_until_it_is_written_and_from_the_table_then() {
 fn value_of_the_bound_stays_in_memory_and_so_does_what_is_no_value() {
     let scene = Scene::new();
     assert!(scene.hold(1, b"ten bytes!").inline().is_some());
-    let place: Arc<dyn LargeValues> = scene.values.clone();
-    assert!(Content::new(&TypedKey::Settings.encode(), Bytes::from_static(LONG), Some(&place)).inline().is_some());
+    let backend: Arc<dyn LargeValues> = scene.values.clone();
+    assert!(Content::new(&TypedKey::Settings.encode(), Bytes::from_static(LONG), Some(&backend)).inline().is_some());
 }
 
 #[test]
