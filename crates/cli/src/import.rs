@@ -1,7 +1,7 @@
 //! Parses files of secrets: lines as in `.env` and `.dev.vars`, or JSON.
 //!
 //! A file is accepted as a whole or refused as a whole. A refusal names all faults at once, each
-//! with its line. Programs that read `.env` files disagree about some lines (see [`env`]). Such
+//! with its line. Programs that read `.env` files disagree about some lines (see [`mod@env`]). Such
 //! lines are refused, because a wrong guess could cut a value short, and nobody would notice.
 //!
 //! **Invariants**

@@ -29,7 +29,7 @@ use crate::{
 
 /// The position of a state in the log. The header of a snapshot file holds it.
 ///
-/// The bytes after the format byte are an optional log id, a stored membership (see [`format`]), and the count of records as a u64.
+/// The bytes after the format byte are an optional log id, a stored membership (see [`mod@format`]), and the count of records as a u64.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LogPosition {
     /// The last applied entry of any kind.

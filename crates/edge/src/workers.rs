@@ -2,7 +2,7 @@
 //!
 //! | path | answer |
 //! |---|---|
-//! | `/v1/workers` | the [`Plan`](workers::Plan): all workers of the accounts whose workers the caller may read as |
+//! | `/v1/workers` | the [`Plan`]: all workers of the accounts whose workers the caller may read as |
 //! | `/v1/workers/modules/HASH` | the bytes of a module that this plan names |
 //! | `/v1/workers/report` (POST) | none: the [`Report`] goes on to the control plane |
 //!

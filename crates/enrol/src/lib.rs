@@ -1,9 +1,9 @@
 //! The node's own part of enrolment: it makes its keys, joins a cluster, and keeps its certificate fresh.
 //!
 //! The replicated registry identifies a node by its public key. The node's certificate is a short lease on that identity, one day long by
-//! default. [`Layout`] says where the node's files are. [`join`] trades a join token for a place in the registry and the first certificate.
-//! [`Renewal`] replaces each certificate at two thirds of its life, and has its users load the new one. [`Issuer`] makes certificates for
-//! everyone who has the CA's key: control nodes, and `cluster init`, which leaves a [`Founding`] for the first start.
+//! default. [`Layout`] says where the node's files are. [`join()`] trades a join token for a place in the registry and the first
+//! certificate. [`Renewal`] replaces each certificate at two thirds of its life, and has its users load the new one. [`Issuer`] makes
+//! certificates for everyone who has the CA's key: control nodes, and `cluster init`, which leaves a [`Founding`] for the first start.
 //!
 //! **Invariants**
 //! 1. Private keys are made on this machine and stay here, in files of mode 0600. They are never replaced: if an attempt is interrupted,

@@ -2,8 +2,8 @@
 //!
 //! An edge follows one control node, and only that node receives its acknowledgements. A receipt must count all edges, whichever node is
 //! asked for it. So each control node reports its own subscribers to the others ([`Reporter`]): first all rows, then changes, at most every
-//! 100 ms. It merges the reports of the others into [`feed::Acks`] ([`listen`]). Receipts, the status of a secret, `status` and `fleet` are
-//! computed from that table, so they are the same at every node, apart from these 100 ms and the time on the network.
+//! 100 ms. It merges the reports of the others into [`feed::Acks`] ([`mod@listen`]). Receipts, the status of a secret, `status` and `fleet`
+//! are computed from that table, so they are the same at every node, apart from these 100 ms and the time on the network.
 //!
 //! **Invariants**
 //! 1. A node reports only what its own subscribers told it. It passes no reports on, so they cannot circulate.
@@ -12,7 +12,7 @@
 //! 3. If a node is silent here, but another control node hears it and is itself heard here, nothing counts as live everywhere. The silent
 //!    node is running, and what its subscribers hold is unknown here ([`Standings::heard_elsewhere`]). A node that nobody hears delays
 //!    nothing.
-//! 4. A node that was just started has lost its own data, so it asks the others when they last saw each edge ([`recall`]).
+//! 4. A node that was just started has lost its own data, so it asks the others when they last saw each edge ([`mod@recall`]).
 //!
 //! **Concurrency**: one task listens to all other nodes, and each of them gets a stream of its own from this node.
 //!

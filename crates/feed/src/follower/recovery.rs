@@ -4,7 +4,7 @@
 //! the same check. Then it replays the log. Each batch from the log is verified like one from the network, because a disk is trusted no
 //! more than a stream.
 //!
-//! Damaged files are set aside and never repaired in place. The [`HighWaterMark`](super::HighWaterMark) tells if something that readers
+//! Damaged files are set aside and never repaired in place. The [`HighWaterMark`] tells if something that readers
 //! have seen may be missing. In that case the edge publishes nothing until the control plane has proved that all of it is back.
 
 use std::{path::Path, sync::Arc};

@@ -1,7 +1,7 @@
 //! After a restart, asks the other control nodes when they last saw each edge.
 //!
-//! A new process does not know when it last saw the edges, so it counts all of them as seen just now ([`feed::Acks::expect`]). This is
-//! wrong for an edge that has been off for days, and a receipt would wait ten minutes for it. The other nodes know better, because the
+//! A new process does not know when it last saw the edges, so it counts all of them as seen just now ([`feed::Acks::expect_nodes`]). This
+//! is wrong for an edge that has been off for days, and a receipt would wait ten minutes for it. The other nodes know better, because the
 //! previous process had reported its subscribers to them.
 //!
 //! **Invariants**
