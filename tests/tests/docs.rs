@@ -1,5 +1,12 @@
-//! The pages for operators must agree with the code about every metric, command, option and variable.
+//! The manual must agree with the code about every metric, command, option, variable, configuration key, path and link.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
+
+#[path = "docs/configuration.rs"]
+mod configuration;
+#[path = "docs/references.rs"]
+mod references;
+#[path = "docs/schema.rs"]
+mod schema;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +26,15 @@ fn root() -> PathBuf {
 
 fn page(name: &str) -> String {
     fs::read_to_string(root().join("docs").join(name)).unwrap_or_else(|error| panic!("docs/{name}: {error}"))
+}
+
+/// Compares a generated file with the content that it must have. With `CINNABAR_REGENERATE`, it writes the file instead.
+fn check_generated(path: &str, content: &str) {
+    let file = root().join(path);
+    if std::env::var_os(OF_TESTS).is_some() {
+        fs::write(&file, content).unwrap();
+    }
+    assert!(fs::read_to_string(file).is_ok_and(|found| found == content), "{path} is out of date: run this test with {OF_TESTS}=1");
 }
 
 /// The production code of all crates except the simulation. Each file is cut where its tests begin.
@@ -185,11 +201,7 @@ fn told(text: Option<&StyledStr>) -> String {
 
 #[test]
 fn page_of_commands_is_as_the_grammar_has_them() {
-    let file = root().join("docs/commands.md");
-    if std::env::var_os(OF_TESTS).is_some() {
-        fs::write(&file, commands_page()).unwrap();
-    }
-    assert!(page("commands.md") == commands_page(), "docs/commands.md is not what the grammar says: run this test with {OF_TESTS}=1");
+    check_generated("docs/commands.md", &commands_page());
 }
 
 #[test]

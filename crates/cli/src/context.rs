@@ -61,12 +61,11 @@ pub struct Context {
     pub control: String,
     /// The certificates of the cluster's certificate authorities, as PEM.
     pub ca: String,
-    /// The operator's token. It must never be printed to a terminal.
+    /// The operator's token. It is never printed to a terminal.
     pub token: String,
     /// The account that commands use, by id or name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
-    /// The edges that `get`, `watch` and `exec` can ask. They ask the first one, unless another is named.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub edges: Vec<EdgeContext>,
     /// The addresses of all control nodes, as the cluster last reported them. Commands try them when `control` does not answer.
@@ -82,16 +81,17 @@ impl Context {
     }
 }
 
-/// An edge on this machine.
+/// An edge on this machine that `get`, `watch`, `exec` and `render` can ask. They ask the first one, unless another is named.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EdgeContext {
+    /// The name for `--edge`.
     pub name: String,
     /// The path of its UNIX socket.
     pub socket: PathBuf,
 }
 
-/// The content of a user's context file.
+/// The contexts of the command line. `cinnabar context` writes this file. It holds tokens, so it is refused if others can read it.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Contexts {

@@ -11,9 +11,9 @@ use super::{ByteSize, DurationOrNever, Fault, check_range};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AuditConfig {
-    /// The most bytes on disk. Above this, the oldest entries are removed, a sixteenth of the log at a time.
+    /// Above this size, the oldest entries are removed, a sixteenth of the log at a time. 1 GiB holds some three million entries.
     pub bytes_max: ByteSize,
-    /// The greatest age of an entry, or `never` to keep all entries that fit.
+    /// Older entries are removed. `"never"` keeps all entries that fit.
     pub age_max: DurationOrNever,
 }
 

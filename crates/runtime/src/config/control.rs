@@ -17,61 +17,54 @@ use super::{
     units::duration,
 };
 
-/// `control.toml`.
+/// The configuration of a control node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlConfig {
     pub node: Node,
     pub listen: ControlListen,
-    /// How the node gets its first certificate.
+    /// The first control node does not need this section, because `cinnabar cluster init` sets it up.
     pub join: Join,
-    /// The node's certificate and the CAs that it trusts.
     #[serde(default)]
     pub tls: TlsFiles,
     #[serde(default)]
     pub keys: ControlKeys,
-    /// Certificates that this node issues, and its own.
     pub certificates: ControlCertificates,
-    /// Settings of a new cluster. They are fixed once it is founded.
     pub cluster: NewCluster,
-    /// The timing between control nodes.
     pub voters: Voters,
     pub connections: ConnectionLimits,
-    /// Limits for memory, queues and files.
     pub limits: ControlLimits,
-    /// How often one caller may do what costs others something.
     pub rates: Rates,
-    /// Lookups, if this node answers them too.
     pub lookups: ControlLookups,
-    /// How much of the audit log is kept.
     pub audit: AuditConfig,
-    /// Regular archives of the whole state.
     pub snapshots: SnapshotsConfig,
     pub log: LogConfig,
     pub shutdown: Shutdown,
-    /// Nodes that are registered when this node starts, if the log does not know them yet.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub register: Vec<Registered>,
-    /// Which local users may read as which consumers on the socket of `[lookups]`. A caller needs one matching rule.
+    /// These rules apply to the socket `lookups.unix`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peer: Vec<PeerRule>,
 }
 
-/// Lookups at a control node. It answers them if at least one of the two addresses is set.
+/// A control node answers lookups like an edge if `lookups.unix` or `lookups.grpc` is set. Without contact to its majority, its copy gets
+/// older, and the limits for edges apply to it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlLookups {
     /// The UNIX socket for services on this machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub unix: Option<UnixListen>,
-    /// gRPC over TLS, for services on other machines.
+    /// HTTP and gRPC over TLS, for services on other machines.
+    ///
+    /// Example: `"127.0.0.1:7402"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub grpc: Option<SocketAddr>,
-    /// The most bindings in one `GetMany`, and the most lookups in progress on one pipelined stream.
+    /// The most bindings in one `GetMany`, and the most lookups in progress on one stream.
     pub pipelined_max: usize,
-    /// The most `Watch` streams at a time.
+    /// The most open watches.
     pub watches_max: usize,
-    /// How often the node records which consumer read which secret.
+    /// The node reports this often which consumer has read which secret here. `"never"` turns the reports off.
     pub reads_every: DurationOrNever,
 }
 
@@ -114,18 +107,29 @@ impl Default for ControlLookups {
     }
 }
 
-/// One `[[register]]`: a node with the public halves of its keys.
+/// The control node registers this node when it starts, if it is not in the registry yet. Nodes that join with a token do not need this.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registered {
     /// The node's number in the registry. Its certificate has the same number.
+    ///
+    /// Example: `101`
     pub id: NodeId,
     /// The node's name, for people.
+    ///
+    /// Example: `"edge-1"`
     pub name: NodeName,
+    /// An edge holds keys and answers lookups. A relay holds no keys.
+    ///
+    /// Example: `"edge"`
     pub role: RegisteredRole,
     /// The node's certificate in PEM form. The key in it is the node's identity.
+    ///
+    /// Example: `"/etc/cinnabar/nodes/edge-1.pem"`
     pub certificate: PathBuf,
-    /// The public half of the key that opens the node's envelopes. A relay has none.
+    /// The public half of the key that opens the node's envelopes. An edge needs it, and a relay has none.
+    ///
+    /// Example: `"/etc/cinnabar/nodes/edge-1.pub"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub envelope_key: Option<PathBuf>,
 }
@@ -142,9 +146,11 @@ pub enum RegisteredRole {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlListen {
-    /// gRPC over TLS, for operators, edges and other control nodes.
+    /// gRPC and REST over TLS, for operators, edges and other control nodes. Callers need a certificate or a token.
     pub grpc: SocketAddr,
-    /// The address at which others reach gRPC, as HOST:PORT. The default is `grpc`.
+    /// The address at which others reach this node. By default, it is `listen.grpc`. A DNS name lets the node move.
+    ///
+    /// Example: `"control-1.example:7400"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub advertise: Option<HostPort>,
     /// Plain HTTP for `/livez`, `/readyz` and `/metrics`. It needs no credentials, so keep it on loopback or in a closed network.
@@ -165,34 +171,39 @@ pub struct ControlCertificates {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlKeys {
-    /// The root key. A control node may run without it if others have it. Keep it on another disk than the data. Otherwise someone who
-    /// takes the disk has both.
+    /// The root key, which encrypts the other keys. Only the node that created or restored the cluster has it. After the first start, you
+    /// can take it offline.
     pub root: PathBuf,
-    /// The key that signs everything that is sent to edges. If it is missing, the first start creates it.
+    /// This key signs everything that is sent to edges.
     pub signing: PathBuf,
-    /// The key that opens envelopes with key-encryption keys. If it is missing, the first start creates it.
+    /// This key opens the envelopes in which the node gets key-encryption keys.
     pub node: PathBuf,
 }
 
-/// The timing between control nodes. It must be the same on all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Voters {
-    /// The time between two heartbeats of the leader. Each must be answered within the same time.
+    /// The time between two heartbeats of the leader. Each must be answered within the same time, so it must be longer than a round trip
+    /// between any two control nodes. Set it alike on all of them. If the leader fails, another one takes over after five to six
+    /// heartbeats.
     #[serde(with = "duration")]
     pub heartbeat: Duration,
-    /// New addresses of other control nodes, by name. This is only for a cluster in which so many nodes have moved that no majority can
-    /// learn the new addresses.
+    /// The new addresses of other control nodes, by name. You need this only if so many have moved that they cannot find each other. Remove
+    /// it when `cinnabar cluster status` shows the new addresses.
+    ///
+    /// Example: `{ control-2 = "10.0.0.12:7400", control-3 = "10.0.0.13:7400" }`
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub moved: BTreeMap<NodeName, HostPort>,
 }
 
+/// These settings count only when the cluster is created. Later changes have no effect, nor do settings at other nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct NewCluster {
-    /// How long an edge answers lookups without contact to the control plane, or `never` for no limit.
+    /// An edge without contact to the control plane serves for this long. `"never"` means no limit.
     pub edge_offline_max: DurationOrNever,
-    /// How long a control node without contact to its majority still accepts the tokens of operators.
+    /// A control node without contact to the majority accepts operators' tokens for this long. It then shows only what it knows itself, and
+    /// takes no writes.
     #[serde(with = "duration")]
     pub lease: Duration,
 }
@@ -202,7 +213,7 @@ pub struct NewCluster {
 pub struct ControlLimits {
     /// The most commands that may wait for the log. Further ones are refused with `unavailable`.
     pub proposals_queued_max: usize,
-    /// The change sets that are kept in memory for edges that lag behind. An edge that needs older ones gets a snapshot.
+    /// The memory for recent change sets, for edges that are behind. An edge that needs older ones gets a snapshot.
     pub window_bytes: ByteSize,
     /// The most edges that may subscribe at a time. Further ones are sent to another control node.
     pub subscribers_max: usize,
@@ -210,9 +221,10 @@ pub struct ControlLimits {
     pub snapshots_sent_max: usize,
     /// The size of one segment file of the log.
     pub log_segment_bytes: ByteSize,
-    /// The number of log entries between two snapshot files.
+    /// After this many log entries, the node considers writing a snapshot file. With a large state it waits up to eight times as long,
+    /// because each file holds all of it. A log that grows quickly in bytes gets one earlier.
     pub snapshot_entries: u64,
-    /// The most data keys that are kept unwrapped.
+    /// The most data keys that are kept decrypted in memory.
     pub deks_cached_max: usize,
 }
 

@@ -16,48 +16,45 @@ use super::{
     units::duration,
 };
 
-/// `edge.toml`.
+/// The configuration of an edge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EdgeConfig {
     pub node: Node,
     pub control: ControlPlane,
     pub listen: EdgeListen,
-    /// How the node gets its first certificate.
+    /// If `join.endpoints` is empty, the edge uses `control.endpoints`.
     pub join: Join,
-    /// The node's certificate and the CAs that it trusts.
     #[serde(default)]
     pub tls: TlsFiles,
     #[serde(default)]
     pub keys: EdgeKeys,
     pub certificates: EdgeCertificates,
     pub connections: ConnectionLimits,
-    /// Limits for memory, queues and files.
     pub limits: EdgeLimits,
     pub log: LogConfig,
     pub shutdown: Shutdown,
-    /// Which local users may read as which consumers. A caller needs one matching rule.
     pub peer: Vec<PeerRule>,
-    /// The units for which systemd may load secrets as credentials, each with its consumer.
     pub unit: Vec<UnitRule>,
 }
 
-/// How an edge finds and follows the control plane.
+/// The connection to the control plane.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlPlane {
     /// The addresses of control nodes, which are tried in turn. The edge's copy of the node registry decides which nodes may feed it.
     pub endpoints: Vec<HostPort>,
-    /// The shortest wait before a new attempt. It doubles up to the longest one, with jitter.
+    /// The wait before the first new attempt. It doubles with each further one, with jitter.
     #[serde(with = "duration")]
     pub reconnect_min: Duration,
+    /// The longest wait between two attempts.
     #[serde(with = "duration")]
     pub reconnect_max: Duration,
-    /// If a control node sends nothing new for this long, the edge moves to the next endpoint. A control node that is cut off from the
-    /// others can still be reached, but it does not learn what they decide.
+    /// If a control node sends nothing new for this long, the edge moves to the next one. A healthy one sends a checkpoint every second;
+    /// one that has lost its majority does not.
     #[serde(with = "duration")]
     pub silence_max: Duration,
-    /// How often the edge reports to the control plane which consumer read which secret.
+    /// The edge reports this often which consumer has read which secret. `"never"` turns the reports off.
     pub reads_every: DurationOrNever,
 }
 
@@ -66,10 +63,11 @@ pub struct ControlPlane {
 pub struct EdgeListen {
     /// The UNIX socket for services on this machine.
     pub unix: UnixListen,
-    /// The UNIX socket from which systemd loads credentials. It exists only if there are `[[unit]]` rules. Keep its folder out of
-    /// containers, because root in a container counts as root here.
+    /// From this socket, systemd loads credentials. It exists only if there are `[[unit]]` rules, and only root gets answers. Root in a
+    /// container counts as root here, so never mount its folder into a container. If you write this section, set `mode` too:
+    /// it would be 0660.
     pub credentials: UnixListen,
-    /// gRPC over TLS, for services on other machines.
+    /// HTTP and gRPC over TLS, for services on other machines.
     pub grpc: SocketAddr,
     /// Plain HTTP for `/livez`, `/readyz` and `/metrics`. It needs no credentials, so keep it on loopback or in a closed network.
     pub health: SocketAddr,
@@ -86,31 +84,32 @@ pub struct EdgeCertificates {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EdgeKeys {
-    /// The key that opens envelopes with key-encryption keys, with mode 0600. If it is missing, the first start creates it.
+    /// This key opens the envelopes in which the edge gets key-encryption keys. The file must have mode 0600. If it is missing, the first
+    /// start creates it.
     pub node: PathBuf,
-    /// The first set of the control plane's signing keys, as it was exported there. Before the edge has received anything, it trusts only
-    /// these keys.
+    /// The first set of the control plane's signing keys. At its first start, the edge trusts only these. Joining a cluster writes this
+    /// file.
     pub signers: PathBuf,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EdgeLimits {
-    /// The most memory for the index. When it is full, the edge stays at its last position and raises an alarm.
+    /// The memory for the index of the copy. When it is full, the edge stays at its last position and raises an alarm.
     pub index_bytes_max: ByteSize,
-    /// The most bytes of change sets that were received but not applied yet. When this is reached, the edge stops reading the stream.
+    /// The memory for change sets that were received but not applied yet. When it is full, the edge stops reading the stream.
     pub received_bytes_max: ByteSize,
     /// The size of one segment file of the log.
     pub log_segment_bytes: ByteSize,
     /// When the log is longer than this, the edge writes a snapshot file and cuts the log.
     pub log_bytes_max: ByteSize,
-    /// The size of sled's cache.
+    /// The cache of the table on disk.
     pub table_cache_bytes: ByteSize,
-    /// The most data keys that are kept unwrapped.
+    /// The most data keys that are kept decrypted in memory.
     pub deks_cached_max: usize,
-    /// The most bindings in one `GetMany`, and the most lookups in progress on one pipelined stream.
+    /// The most bindings in one `GetMany`, and the most lookups in progress on one stream.
     pub lookups_pipelined_max: usize,
-    /// The most `Watch` streams at a time.
+    /// The most open watches.
     pub watches_max: usize,
 }
 

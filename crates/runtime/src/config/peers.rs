@@ -5,26 +5,42 @@ use std::{fmt, str::FromStr};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 use types::{AccountId, ConsumerKind, ConsumerName, ParseConsumerError};
 
-/// One `[[peer]]`. Processes of this user may read as these consumers of this account.
+/// Processes of this user may read on the UNIX socket as these consumers, without a token.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerRule {
     /// The user id that the kernel reports for the connection.
+    ///
+    /// Example: `1000`
     pub uid: u32,
+    /// The account of the consumers. `cinnabar account list` shows the ids.
+    ///
+    /// Example: `"00112233445566778899aabbccddeeff"`
     #[serde(serialize_with = "show_account", deserialize_with = "parse_account")]
     pub account: AccountId,
-    /// The consumers: `KIND/NAME`, `KIND/*` or `*`. Bindings decide which secrets each of them may read.
+    /// Each is `KIND/NAME`, `KIND/*` for all of one kind, or `*` for all of the account. Bindings decide which secrets each may read.
+    ///
+    /// Example: `["worker/web", "container/*"]`
     pub consumers: Vec<ConsumerPattern>,
 }
 
-/// One `[[unit]]`. systemd may load the secrets of this consumer as credentials for this unit.
+/// systemd may load the secrets of this consumer as credentials for this unit. The unit needs a line such as
+/// `LoadCredential=DB:/run/cinnabar-credentials/socket`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UnitRule {
-    /// The name of the unit, such as `shop.service`. `shop@.service` matches all instances of the template.
+    /// The name of the unit. `shop@.service` matches all instances of the template.
+    ///
+    /// Example: `"shop.service"`
     pub name: String,
+    /// The account of the consumer.
+    ///
+    /// Example: `"00112233445566778899aabbccddeeff"`
     #[serde(serialize_with = "show_account", deserialize_with = "parse_account")]
     pub account: AccountId,
+    /// One consumer, as `KIND/NAME`.
+    ///
+    /// Example: `"worker/shop"`
     pub consumer: ConsumerPattern,
 }
 

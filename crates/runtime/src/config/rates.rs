@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Fault, check_range};
 
-/// Rate limits of this node. Each node counts separately, in memory, so a token that uses three nodes may do three times as much. 0 turns a
+/// Rate limits for one caller. A call over a limit gets `busy` and the time to wait. Each node counts separately, in memory. 0 turns a
 /// limit off.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
@@ -16,7 +16,7 @@ pub struct Rates {
     /// The number of calls with unknown tokens from one address in a minute. All of them may come at once. For IPv6, a network of 64 bits
     /// counts as one address.
     pub failed_logins_per_minute: u32,
-    /// The same for all addresses together.
+    /// The same for all addresses together. These two limits never stop a token that the node knows.
     pub failed_logins_in_all_per_minute: u32,
 }
 

@@ -17,17 +17,23 @@ use crate::tls::CERTIFICATE_NAMES_MAX;
 /// The folder in `node.data_dir` for a node's keys and certificate, unless the configuration names other paths.
 pub const IDENTITY_FOLDER: &str = "identity";
 
+/// Every file needs this section, with `name` and `data_dir`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
-    /// The node's number in the registry. The default is the number in its certificate. If both are given, they must be the same.
+    /// The node's number in the registry. By default, it is the number in its certificate. If you set it, the two must be equal.
+    ///
+    /// Example: `1`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<NodeId>,
     /// The node's name, for people.
     pub name: NodeName,
-    /// The folder for everything that the node stores. If it is missing, it is created with mode 0700.
+    /// The folder for everything that the node stores: encrypted values, and the keys that open them. Anyone who has this folder can read
+    /// all values, so encrypt the disk. If it is missing, the node creates it with mode 0700.
     pub data_dir: PathBuf,
-    /// The node's cluster. The default is the one in its certificate.
+    /// The id of the cluster. By default, it is the one in the node's certificate.
+    ///
+    /// Example: `"00112233445566778899aabbccddeeff"`
     #[serde(default, skip_serializing_if = "Option::is_none", with = "hex_id")]
     pub cluster: Option<ClusterId>,
 }
@@ -72,7 +78,7 @@ mod hex_id {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TlsFiles {
-    /// The node's certificate, followed by those that link it to the CA.
+    /// The node's certificate, followed by those that link it to the CA. It has exactly one URI name, `spiffe://CLUSTER/node/ID`.
     pub cert: PathBuf,
     /// The certificate's private key, with mode 0600.
     pub key: PathBuf,
@@ -104,14 +110,17 @@ pub(super) fn resolve_paths<'a>(data_dir: &Path, paths: impl IntoIterator<Item =
     }
 }
 
-/// How a node gets its first certificate. This is ignored when it has one.
+/// A node gets its first certificate with these settings. Once it has one, it ignores them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Join {
-    /// The file with the join token, with mode 0600. The token works only once, and the file may be deleted afterwards.
+    /// The file with the join token, with mode 0600. If it is missing or empty, the node waits for it. You can delete it after the join.
+    /// The variable `CINNABAR_JOIN_TOKEN_FILE` can name another file.
+    ///
+    /// Example: `"/etc/cinnabar/join.token"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// The control nodes to ask, in turn.
+    /// Existing control nodes, which the node asks in turn.
     pub endpoints: Vec<HostPort>,
 }
 
@@ -128,8 +137,10 @@ pub(super) fn check_names(key: &'static str, names: &[String]) -> Result<(), Fau
 #[serde(deny_unknown_fields)]
 pub struct UnixListen {
     /// The path of the socket. Its folder must exist.
+    ///
+    /// Example: `"/run/cinnabar/control.sock"`
     pub path: PathBuf,
-    /// The file mode, which decides who may connect. `[[peer]]` rules and tokens decide what a caller may read.
+    /// The mode and the group of the socket decide who may connect. The group is that of the node's user.
     #[serde(default = "socket_mode")]
     pub mode: FileMode,
 }
@@ -153,24 +164,25 @@ pub(super) const fn socket_mode() -> FileMode {
     FileMode::new(0o660)
 }
 
-/// Limits for the connections of each listener, and for their speed.
+/// Each listener has these limits for itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ConnectionLimits {
-    /// The most open connections for each listener. When all are taken, a new one replaces the oldest that has made no successful call. If
-    /// there is none, the new one is closed at once.
+    /// The most open connections. When all are in use, a new connection replaces the oldest one that has not made a successful call yet. If
+    /// there is none, it replaces a connection of an address or caller that holds more than a quarter of all, or it is closed.
     pub connections_max: usize,
     /// The most TLS handshakes in progress. When all are taken, a new one replaces the oldest, once that has lasted a second.
     pub handshakes_max: usize,
     /// The time from accepting a connection to the end of its TLS handshake.
     #[serde(with = "duration")]
     pub handshake_timeout: Duration,
-    /// A call that takes longer ends with `deadline exceeded`.
+    /// A call that takes longer ends with `deadline_exceeded`.
     #[serde(with = "duration")]
     pub request_timeout: Duration,
     /// The most calls at a time on one connection.
     pub streams_max: u32,
-    /// After this time, the server ends a connection. The client then connects again, and has to present its certificate again.
+    /// After this time, a client has to connect again and show its certificate again. An edge's stream from a control node lasts as long as
+    /// the edge's certificate.
     #[serde(with = "duration")]
     pub connection_age_max: Duration,
 }
@@ -219,12 +231,13 @@ pub enum LogFormat {
     Pretty,
 }
 
-/// `[log]`. Log lines go to standard error.
+/// Log lines go to standard error.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
+    /// `"json"` is for machines, and `"pretty"` for people.
     pub format: LogFormat,
-    /// The filter for log lines, in the syntax of tracing's `EnvFilter`, such as `info,feed=debug`.
+    /// A level for all parts, or also levels for single parts, such as `"info,feed=debug"`. The syntax is that of tracing's `EnvFilter`.
     pub filter: String,
 }
 
@@ -246,7 +259,7 @@ impl Default for LogConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Shutdown {
-    /// The time from the signal until unfinished work is dropped. It must be shorter than systemd's `TimeoutStopSec`.
+    /// After SIGTERM, work in progress has this long to finish. Keep this shorter than `TimeoutStopSec` of the systemd unit.
     #[serde(with = "duration")]
     pub deadline: Duration,
 }

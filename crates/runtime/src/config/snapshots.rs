@@ -6,14 +6,19 @@ use serde::{Deserialize, Serialize};
 
 use super::{DurationOrNever, Fault, check_range, check_range_ms};
 
+/// Scheduled backups: the leader saves an archive of the whole state, and reads it back to check it. Any control node may become the
+/// leader, so set this alike on all of them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SnapshotsConfig {
-    /// The folder for the archives. It should be on another disk than the data. If it is missing, it is created with mode 0700.
+    /// The folder for the archives. Mount another disk there, and copy the files to another place, too. If the folder is missing, the node
+    /// creates it with mode 0700. The systemd unit lets the node write only to the default; for another one, add `ReadWritePaths=` with
+    /// `systemctl edit cinnabar-control`.
     pub folder: PathBuf,
-    /// The interval, or `never`. Only the leader saves archives. Other control nodes do nothing.
+    /// The time between two archives. A restore loses up to this much. `"never"` turns backups off.
     pub every: DurationOrNever,
-    /// The number of archives to keep. The oldest are removed when a new one has been verified.
+    /// The number of archives to keep. With one an hour, 168 go back a week, and 14 only 14 hours. The oldest is removed when a new one has
+    /// been verified.
     pub keep: u32,
 }
 

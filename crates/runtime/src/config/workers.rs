@@ -11,50 +11,49 @@ use types::{AccountId, HostPattern, RoutePattern};
 
 use super::{Checks, Fault, HostPort, LogConfig, check_range, check_range_ms, units::duration};
 
-/// `workers.toml`.
+/// The configuration of `cinnabar worker run`, which runs the deployed workers beside an edge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersConfig {
-    /// The edge that says what to run.
     pub edge: WorkersEdge,
-    /// The addresses at which requests come in.
     pub listen: WorkersListen,
-    /// The program that runs scripts.
     pub workerd: Workerd,
     pub limits: WorkersLimits,
-    /// The hosts of each account, on a machine that runs the workers of several.
     pub account: Vec<AccountHosts>,
-    /// Requests that go to a worker, whatever its own routes say.
     pub route: Vec<WorkerRoute>,
+    /// The lines of a worker contain its name, and their part in the filter is `worker`.
     pub log: LogConfig,
 }
 
-/// The edge beside the workers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersEdge {
-    /// Its UNIX socket. A `[[peer]]` of the edge has to let the user of this program read as all workers of an account.
+    /// The socket of the edge that says what to run. The edge needs a `[[peer]]` rule for the user of this program, with `consumers =
+    /// ["worker/*"]`.
     pub socket: PathBuf,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersListen {
-    /// Plain HTTP for the workers' callers. Put a proxy with TLS in front.
+    /// Plain HTTP, for the callers of the workers. Put a proxy with TLS in front of it.
     pub http: SocketAddr,
-    /// Plain HTTP: `/livez`, `/readyz` and `/metrics`.
+    /// Plain HTTP for `/livez`, `/readyz` and `/metrics`.
     pub health: SocketAddr,
 }
 
-/// The settings of `workerd`, which runs the scripts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Workerd {
-    /// The program; looked for in `PATH` if it has no slash.
+    /// The program that runs scripts. It is in the npm package `workerd`. A name without a slash is searched in `PATH`.
     pub program: PathBuf,
-    /// `fetch` in a script reaches these: `public`, `private` (without this machine), `local`, `network`, or networks such as `10.0.0.0/8`.
+    /// The networks that `fetch()` and `connect()` can reach: `"public"`, `"private"`, `"local"` for this machine's loopback addresses, or
+    /// networks such as `"10.0.0.0/8"`. `"private"` does not include `"local"`.
     pub network: Vec<String>,
-    /// A proxy through which `fetch` goes instead.
+    /// If you set this, `fetch()` goes through a proxy. The proxy gets requests with complete URLs, even for https, and speaks TLS with the
+    /// target itself. workerd sends it no `Host` header, and some proxies refuse that.
+    ///
+    /// Example: `"proxy.internal:3128"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub proxy: Option<HostPort>,
 }
@@ -62,36 +61,48 @@ pub struct Workerd {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkersLimits {
-    /// Further callers wait until a connection ends.
+    /// The most open connections of callers. Further callers wait until one ends.
     pub connections_max: u32,
-    /// A worker must begin its answer within this time.
+    /// A worker must begin its answer within this time, or the caller gets 504. The body may take longer.
     #[serde(with = "duration")]
     pub answer_timeout: Duration,
-    /// A process that answers nothing for this long is restarted.
+    /// A process that answers nothing for this long is restarted, and its callers get 502.
     #[serde(with = "duration")]
     pub busy_max: Duration,
-    /// When a worker gets a new process because a worker that it calls has changed, its open connections have this long to end.
+    /// A worker gets a new process when a worker that it calls changes. Its open streams and WebSockets then have this long to end.
     #[serde(with = "duration")]
     pub drain_max: Duration,
 }
 
-/// One `[[account]]`. Only this account answers at these hosts, and it answers at no others.
+/// If this machine runs the workers of several accounts, give each its hosts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AccountHosts {
+    /// The id of the account.
+    ///
+    /// Example: `"00112233445566778899aabbccddeeff"`
     pub id: String,
-    /// Such as `example.com` and `*.example.com`.
+    /// Only this account answers at these hosts, and it answers at no others.
+    ///
+    /// Example: `["example.com", "*.example.com"]`
     pub hosts: Vec<String>,
 }
 
-/// One `[[route]]`.
+/// A route of this machine. It overrides the routes in any `wrangler.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkerRoute {
-    /// Such as `shop.example.com/*`.
+    /// The host and path of the requests.
+    ///
+    /// Example: `"shop.example.com/*"`
     pub pattern: String,
+    /// The name of the worker that answers them.
+    ///
+    /// Example: `"shop"`
     pub worker: String,
-    /// The worker's account. It is needed only if several have a worker of this name.
+    /// The id of the worker's account. You need it only if several accounts have a worker of this name.
+    ///
+    /// Example: `"00112233445566778899aabbccddeeff"`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
 }

@@ -13,44 +13,53 @@ const USUAL_FOLDER: &str = "/run/cinnabar-render";
 /// The time limit of a command, unless one of its files names another.
 const USUAL_TIME_LIMIT: Duration = Duration::from_secs(60);
 
-/// The content of `render.toml`.
+/// The configuration of `cinnabar render`, which writes secrets into files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Plan {
-    /// This consumer reads the secrets, such as `worker/shop`.
+    /// The consumer that reads the secrets. This key is required.
+    ///
+    /// Example: `"worker/shop"`
     pub(super) consumer: String,
     /// The consumer's account. It is needed only if the edge cannot tell it from the caller.
     pub(super) account: Option<String>,
-    /// The path of the edge's socket.
+    /// The path of the edge's socket, or its name in the context. By default, it is the first edge of the context, or else
+    /// `/run/cinnabar/edge.sock`.
     pub(super) edge: Option<String>,
     /// The file with the consumer's token. Without one, the edge identifies the caller by its user.
     pub(super) token_file: Option<PathBuf>,
-    /// Files without an absolute path are written here.
+    /// A relative `file.path` starts here. By default, it is the `RuntimeDirectory` of the systemd unit, or else `/run/cinnabar-render`.
+    /// Both are in memory.
     folder: Option<PathBuf>,
     pub(super) file: Vec<Target>,
 }
 
-/// A section `[[file]]`.
+/// A file to write. It needs either `file.secret` or `file.template`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Target {
+    /// The path of the file. A symbolic link is refused.
     pub(super) path: PathBuf,
     /// The file holds the value of this secret and nothing else.
     pub(super) secret: Option<String>,
-    /// The path of the template that makes the content.
+    /// The template that makes the content. A relative path starts at the folder of the configuration file.
     pub(super) template: Option<PathBuf>,
     /// The content is decoded before it is written.
     pub(super) decode: Option<Encoding>,
+    /// By default, a file that exists keeps its mode, and a new one gets 0400.
     pub(super) mode: Option<FileMode>,
-    /// The name or number of a user.
+    /// The name or number of a user. By default, a file that exists keeps its owner, and a new one belongs to the user of `render`.
     pub(super) owner: Option<String>,
-    /// The name or number of a group.
+    /// The name or number of a group. By default, a file that exists keeps its group.
     pub(super) group: Option<String>,
-    /// This command runs after the content has changed.
+    /// This command runs after the content has changed, without a shell.
+    ///
+    /// Example: `["systemctl", "try-reload-or-restart", "shop"]`
     #[serde(default)]
     pub(super) on_change: Vec<String>,
+    /// After this time the command is ended, and counts as failed. By default, it has 60 seconds.
     on_change_timeout: Option<DurationOrNever>,
-    /// Files with the same name here belong together, as do those with the same command.
+    /// Files with the same name here change together or not at all, as do those with the same command.
     set: Option<String>,
 }
 

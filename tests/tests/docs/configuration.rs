@@ -1,0 +1,134 @@
+//! Generates `docs/configuration.md` and the servers' samples in `deploy` from the code, so that a key is described in one place.
+//!
+//! The tests of `runtime::config` load the samples, which shows that the keys and defaults found here are the real ones.
+
+use std::fmt::Write as _;
+
+use crate::{
+    check_generated,
+    schema::{File, Key, Presence, Section, read_files},
+};
+
+const INTRODUCTION: &str = r#"# Configuration
+
+This page lists every key of every configuration file. A test generates it from the code (`CINNABAR_REGENERATE=1`), so do not edit it by hand.
+
+| file | usually at | for |
+|---|---|---|
+| [`control.toml`](#controltoml) | `/etc/cinnabar` | a [control node](setup.md#start-the-first-control-node) |
+| [`edge.toml`](#edgetoml) | `/etc/cinnabar` | an [edge](setup.md#add-edges) |
+| [`workers.toml`](#workerstoml) | `/etc/cinnabar` | the [runner of workers](running-workers.md) |
+| [`render.toml`](#rendertoml) | `/etc/cinnabar` | [writing secrets into files](lookups.md#write-secrets-into-files) |
+| [`contexts.toml`](#contextstoml) | `~/.config/cinnabar` | the [command line](cli.md#connect-to-a-cluster), which also has [environment variables](cli.md#environment-variables) |
+
+A key that you leave out has its default. An unknown key is an error. A server reads its file only when it starts, so
+[restart it](operating.md#restart-nodes) after a change. `deploy/` and `/usr/share/cinnabar` have samples to copy.
+
+    $ cinnabar config check --role edge /etc/cinnabar/edge.toml     # names mistakes, such as a value out of range
+    $ cinnabar config show --role edge /etc/cinnabar/edge.toml      # prints the values in force
+
+Numbers have no quotes, and all other values have them:
+
+| type | examples |
+|---|---|
+| duration | `"500ms"`, `"30s"`, `"5m"`, `"1h 30m"`, `"7d"` |
+| size | `"512B"`, `"64KiB"`, `"64MiB"`, `"1GiB"` |
+| IP:PORT | `"127.0.0.1:7400"`, `"[::]:7400"`; no names |
+| HOST:PORT | `"control-1.example:7400"`, `"10.0.0.11:7400"` |
+| mode | `"0660"`, in octal |
+| id | 32 hex digits |
+"#;
+
+/// The width of comments in a sample.
+const COLUMNS: usize = 120;
+
+fn write_page(files: &[File]) -> String {
+    let mut page = INTRODUCTION.to_owned();
+    for (number, file) in files.iter().enumerate() {
+        for section in &file.sections {
+            match section.path.as_str() {
+                "" => writeln!(page, "\n## {}.toml", file.name),
+                _ => writeln!(page, "\n### {} `{}`", file.name, section.header()),
+            }
+            .unwrap();
+            if !section.meaning.is_empty() {
+                writeln!(page, "{}", section.meaning).unwrap();
+            }
+            if section.keys.is_empty() {
+                continue;
+            }
+            let has_same_keys = |other: &Section| other.path == section.path && other.keys == section.keys;
+            match files[..number].iter().find(|earlier| earlier.sections.iter().any(has_same_keys)) {
+                Some(File { name, .. }) => writeln!(page, "\nThe keys are [those of `{name}.toml`](#{name}-{}).", section.path).unwrap(),
+                None => page += &write_table(section),
+            }
+        }
+    }
+    page
+}
+
+fn explain(key: &Key, section: &Section) -> String {
+    let is_trap = key.required && key.default.is_some() && section.presence == Presence::Defaulted;
+    format!("{}{}", key.meaning, if is_trap { " If you write this section, set this key." } else { "" })
+}
+
+fn write_table(section: &Section) -> String {
+    let mut table = String::from("\n| key | type | default | meaning |\n|---|---|---|---|\n");
+    for key in &section.keys {
+        let (default, example) = match &key.default {
+            Some(sample) if key.required && section.presence == Presence::Required => ("required".to_owned(), Some(sample)),
+            Some(default) => (format!("`{default}`"), None),
+            None => (if key.required { "required" } else { "-" }.to_owned(), key.example.as_ref()),
+        };
+        let example = example.map(|example| format!(" Example: `{example}`.")).unwrap_or_default();
+        writeln!(table, "| `{}` | {} | {default} | {}{example} |", section.qualify(&key.name), key.kind, explain(key, section)).unwrap();
+    }
+    table
+}
+
+fn write_sample(file: &File) -> String {
+    let (top, sections) = file.sections.split_first().unwrap();
+    let mut sample = write_comment(&top.meaning);
+    writeln!(
+        sample,
+        "# This sample is generated from the code. It has every key with its default value, which also applies if you leave the key out.\n\
+         # Lines that begin with \"#\" and no space are optional keys and sections, with examples. You can repeat a section in [[ ]].\n\
+         # Check your file with: cinnabar config check --role {0} {0}.toml",
+        file.name
+    )
+    .unwrap();
+    sample.extend(top.keys.iter().map(|key| write_key(key, top)));
+    for section in sections {
+        let off = if section.is_in_force() { "" } else { "#" };
+        writeln!(sample, "\n{}{off}{}", write_comment(&section.meaning), section.header()).unwrap();
+        sample.extend(section.keys.iter().map(|key| write_key(key, section)));
+    }
+    sample
+}
+
+fn write_key(key: &Key, section: &Section) -> String {
+    let is_set = section.is_in_force() && key.default.is_some();
+    let comment = write_comment(&explain(key, section));
+    format!("{comment}{}{} = {}\n", if is_set { "" } else { "#" }, key.name, key.default.as_deref().unwrap_or_else(|| key.example()))
+}
+
+fn write_comment(text: &str) -> String {
+    let mut lines: Vec<String> = Vec::new();
+    // A value in quotes needs no backticks as well.
+    for word in text.replace("`\"", "\"").replace("\"`", "\"").split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < COLUMNS => write!(line, " {word}").unwrap(),
+            _ => lines.push(format!("# {word}")),
+        }
+    }
+    lines.into_iter().map(|line| line + "\n").collect()
+}
+
+#[test]
+fn configuration_page_and_samples_have_every_key_of_the_code() {
+    let files = read_files();
+    check_generated("docs/configuration.md", &write_page(&files));
+    for file in files.iter().filter(|file| file.is_server) {
+        check_generated(&format!("deploy/{}.toml", file.name), &write_sample(file));
+    }
+}

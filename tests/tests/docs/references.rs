@@ -1,0 +1,140 @@
+//! Every link, path and configuration key that a page names must exist. The pages are all Markdown files of the repository.
+
+use std::{collections::BTreeSet, fs, path::Path, process::Command};
+
+use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+
+use crate::{
+    root,
+    schema::{Section, read_files},
+    words,
+};
+
+/// A word with one of these endings is a file and no key, even if it begins like a section, as `node.pem` does.
+const FILE_ENDINGS: &[&str] = &[".toml", ".rs", ".md", ".pem", ".key", ".sock", ".token", ".yaml", ".jsonl"];
+
+/// Lists the files of the checkout, including new ones that git does not ignore.
+fn list_files() -> Vec<String> {
+    let output = Command::new("git").args(["ls-files", "--cached", "--others", "--exclude-standard"]).current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "git ls-files: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap().lines().filter(|path| root().join(path).is_file()).map(str::to_owned).collect()
+}
+
+#[derive(Default)]
+struct Page {
+    path: String,
+    /// The targets of links and images.
+    links: Vec<String>,
+    /// The anchors that GitHub gives to the headings.
+    anchors: Vec<String>,
+    /// The text between backticks.
+    spans: Vec<String>,
+    /// The text of the examples.
+    blocks: String,
+}
+
+fn read_page(path: &str) -> Page {
+    let text = fs::read_to_string(root().join(path)).unwrap();
+    let mut page = Page { path: path.to_owned(), ..Page::default() };
+    // This collects the text since the last heading or example began.
+    let mut collected = String::new();
+    for event in Parser::new_ext(&text, Options::ENABLE_TABLES) {
+        match event {
+            Event::Start(Tag::Link { dest_url, .. } | Tag::Image { dest_url, .. }) => page.links.push(dest_url.into_string()),
+            Event::Start(Tag::Heading { .. } | Tag::CodeBlock(_)) => collected.clear(),
+            Event::Text(text) => collected += &text,
+            Event::Code(span) => {
+                collected += &span;
+                page.spans.push(span.into_string());
+            }
+            Event::End(TagEnd::Heading(_)) => {
+                page.anchors
+                    .push(collected.to_lowercase().replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""));
+            }
+            Event::End(TagEnd::CodeBlock) => page.blocks += &collected,
+            _ => {}
+        }
+    }
+    page
+}
+
+fn read_pages() -> Vec<Page> {
+    list_files().iter().filter(|path| path.ends_with(".md")).map(|path| read_page(path)).collect()
+}
+
+/// Applies `find` to each page. It returns the page's references of one kind, each with whether its target exists.
+fn check_pages(find: impl Fn(&Page) -> Vec<(String, bool)>) {
+    let pages = read_pages();
+    let found: Vec<_> = pages.iter().flat_map(|page| find(page).into_iter().map(|found| (&page.path, found))).collect();
+    assert!(found.len() > 50, "only {} references were found", found.len());
+    let wrong: Vec<_> = found.iter().filter(|(_, (_, exists))| !exists).map(|(page, (name, _))| format!("{page}: {name}")).collect();
+    assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn links_lead_to_a_file_and_a_heading() {
+    let pages = read_pages();
+    check_pages(|page| {
+        let exists = |link: &str| {
+            let (path, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let own = root().join(&page.path);
+            let Ok(target) = if path.is_empty() { own } else { own.with_file_name(path) }.canonicalize() else { return false };
+            let is_target = |page: &&Page| root().join(&page.path).canonicalize().unwrap() == target;
+            anchor.is_empty() || pages.iter().find(is_target).is_some_and(|page| page.anchors.iter().any(|known| known == anchor))
+        };
+        page.links.iter().filter(|link| !link.contains("://")).map(|link| (link.clone(), exists(link))).collect()
+    });
+}
+
+#[test]
+fn readme_links_every_page_of_the_manual() {
+    let links = read_page("README.md").links;
+    let missing: Vec<_> = list_files().into_iter().filter(|path| path.starts_with("docs/") && !links.contains(path)).collect();
+    assert!(missing.is_empty(), "README.md does not link {missing:?}");
+}
+
+/// A path counts if it begins with a folder of the top level or names a source file. It may leave out its beginning, as `api/run.rs` does.
+#[test]
+fn paths_in_pages_exist() {
+    let files = list_files();
+    let folders: BTreeSet<&str> = files.iter().filter_map(|path| Some(path.split_once('/')?.0)).collect();
+    let is_path = |word: &&str| {
+        let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
+        is_plain
+            && (word.ends_with(".rs") || word.ends_with(".proto") || word.split_once('/').is_some_and(|(top, _)| folders.contains(top)))
+    };
+    let exists = |path: &str| files.iter().flat_map(|file| Path::new(file).ancestors()).any(|known| known.ends_with(path));
+    check_pages(|page| {
+        let words = page.spans.iter().chain([&page.blocks]).flat_map(|text| text.split_whitespace());
+        words.map(|word| word.trim_start_matches("./")).filter(is_path).map(|path| (path.to_owned(), exists(path))).collect()
+    });
+}
+
+/// A page names a key as `listen.grpc` or `[listen] grpc`, and a section as `[listen]` or `[[peer]]`.
+#[test]
+fn configuration_keys_in_pages_exist() {
+    let sections: Vec<Section> = read_files().into_iter().flat_map(|file| file.sections).collect();
+    let keys = sections.iter().flat_map(|section| section.keys.iter().map(|key| section.qualify(&key.name)));
+    let known: BTreeSet<String> = keys.chain(sections.iter().map(|section| section.path.clone())).collect();
+    let is_name = |name: &str| name.split('.').all(|part| !part.is_empty() && part.chars().all(|c| c.is_ascii_lowercase() || c == '_'));
+    let read_key = |span: &String| {
+        let name = span.split(" = ").next()?.replace("] ", ".").replace(['[', ']'], "");
+        let is_in_section = name.split_once('.').is_some_and(|(first, _)| sections.iter().any(|section| section.path == first));
+        let is_file = FILE_ENDINGS.iter().any(|ending| name.ends_with(ending));
+        (is_name(&name) && !is_file && (span.starts_with('[') || is_in_section)).then_some(name)
+    };
+    check_pages(|page| page.spans.iter().filter_map(read_key).map(|name| (name.clone(), known.contains(&name))).collect());
+}
+
+/// Messages, comments, scripts and alarms send people to pages, too.
+#[test]
+fn pages_that_other_files_name_exist() {
+    let mut wrong = Vec::new();
+    // The folders of past releases never change.
+    for path in list_files().iter().filter(|path| !path.starts_with("tests/released/")) {
+        let Ok(text) = fs::read_to_string(root().join(path)) else { continue };
+        let named = words(&text, "docs/", |c| c.is_ascii_lowercase() || "/-.".contains(c)).map(|(_, name)| name.trim_end_matches('.'));
+        wrong.extend(named.filter(|name| name.ends_with(".md") && !root().join(name).exists()).map(|name| format!("{path}: {name}")));
+    }
+    assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
+}

@@ -1,0 +1,235 @@
+//! Reads the sections and keys of every configuration file from the code.
+//!
+//! The source of the structs gives names, types and meanings, because doc comments do not exist at run time. The compiled structs give the
+//! defaults. A key without a doc comment, or with a type that this file cannot name, fails the tests.
+
+use std::collections::BTreeMap;
+
+use runtime::config::{Checks, ControlConfig, EdgeConfig, WorkersConfig};
+use syn::{Attribute, Expr, GenericArgument, Item, Lit, Meta, PathArguments, Type};
+use toml::Value;
+
+/// A configuration file.
+pub(crate) struct File {
+    /// The name without `.toml`.
+    pub(crate) name: &'static str,
+    /// The top level comes first, and has an empty path.
+    pub(crate) sections: Vec<Section>,
+    /// Only the files of servers have compiled defaults and a generated sample.
+    pub(crate) is_server: bool,
+}
+
+pub(crate) struct Section {
+    /// The name with those of its parents, such as `listen.unix`.
+    pub(crate) path: String,
+    pub(crate) presence: Presence,
+    pub(crate) meaning: String,
+    pub(crate) keys: Vec<Key>,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Presence {
+    /// The file must have the section.
+    Required,
+    /// If the file leaves the section out, its defaults apply.
+    Defaulted,
+    Optional,
+    Repeated,
+}
+
+#[derive(PartialEq)]
+pub(crate) struct Key {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) meaning: String,
+    /// A file that has the section must set the key.
+    pub(crate) required: bool,
+    /// The default as TOML.
+    pub(crate) default: Option<String>,
+    /// A possible value as TOML.
+    pub(crate) example: Option<String>,
+}
+
+impl Section {
+    /// Returns true if every configuration has this section, at least by its defaults.
+    pub(crate) fn is_in_force(&self) -> bool {
+        matches!(self.presence, Presence::Required | Presence::Defaulted)
+    }
+
+    /// Returns the line that begins this section in a file.
+    pub(crate) fn header(&self) -> String {
+        if self.presence == Presence::Repeated { format!("[[{}]]", self.path) } else { format!("[{}]", self.path) }
+    }
+
+    /// Returns the full name of a key, or of a section below this one.
+    pub(crate) fn qualify(&self, name: &str) -> String {
+        if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) }
+    }
+}
+
+impl Key {
+    pub(crate) fn example(&self) -> &str {
+        self.example.as_deref().unwrap_or_else(|| panic!("the key {} has no default: end its doc comment with Example: `…`", self.name))
+    }
+}
+
+pub(crate) fn read_files() -> Vec<File> {
+    let types = Types::parse();
+    vec![
+        types.read_server_file::<ControlConfig>("control", "ControlConfig"),
+        types.read_server_file::<EdgeConfig>("edge", "EdgeConfig"),
+        types.read_server_file::<WorkersConfig>("workers", "WorkersConfig"),
+        types.read_file("render", "Plan"),
+        types.read_file("contexts", "Contexts"),
+    ]
+}
+
+/// The types from all sources that refuse unknown keys, as every configuration does.
+#[derive(Default)]
+struct Types {
+    structs: BTreeMap<String, syn::ItemStruct>,
+    /// The values of each enum that is written as one word in lower case.
+    enums: BTreeMap<String, Vec<String>>,
+}
+
+impl Types {
+    fn parse() -> Self {
+        let mut types = Self::default();
+        let sources = crate::sources().into_iter().filter(|(_, text)| text.contains("deny_unknown_fields"));
+        for item in sources.flat_map(|(_, text)| syn::parse_file(&text).unwrap().items) {
+            match item {
+                Item::Struct(item) if has_serde_option(&item.attrs, "deny_unknown_fields") => {
+                    let name = item.ident.to_string();
+                    assert!(types.structs.insert(name.clone(), item).is_none(), "two structs are called {name}");
+                }
+                Item::Enum(item) if has_serde_option(&item.attrs, "rename_all = \"lowercase\"") => {
+                    let values = item.variants.iter().map(|variant| format!("`\"{}\"`", variant.ident).to_lowercase());
+                    types.enums.insert(item.ident.to_string(), values.collect());
+                }
+                _ => {}
+            }
+        }
+        types
+    }
+
+    fn read_file(&self, name: &'static str, root: &str) -> File {
+        File { name, sections: self.read_sections(root, String::new(), Presence::Defaulted, ""), is_server: false }
+    }
+
+    fn read_server_file<C: Checks>(&self, name: &'static str, root: &str) -> File {
+        let mut sections = self.read_file(name, root).sections;
+        // A section that is absent by default shows its defaults only when the file has it.
+        let mut text = String::new();
+        for section in sections.iter().filter(|section| !section.is_in_force()) {
+            text += &(section.header() + "\n");
+            text.extend(section.keys.iter().filter(|key| key.required).map(|key| format!("{} = {}\n", key.name, key.example())));
+        }
+        let defaults = Value::try_from(toml::from_str::<C>(&text).unwrap()).unwrap();
+        for section in &mut sections {
+            let table = section.path.split_terminator('.').fold(&defaults, |table, name| table[name].get(0).unwrap_or(&table[name]));
+            if C::NEEDED.is_some_and(|(needed, _)| needed == section.path) {
+                section.presence = Presence::Required;
+            }
+            // In the other sections, the required keys hold only the examples from above.
+            let is_in_force = section.is_in_force();
+            for key in section.keys.iter_mut().filter(|key| !key.required || is_in_force) {
+                key.default = table.get(&key.name).map(Value::to_string);
+            }
+        }
+        File { name, sections, is_server: true }
+    }
+
+    /// Reads a struct as a section, followed by the sections below it. `remark` is the doc comment of the field that holds the struct.
+    fn read_sections(&self, name: &str, path: String, presence: Presence, remark: &str) -> Vec<Section> {
+        let item = &self.structs[name];
+        let meaning = format!("{} {remark}", read_doc(&item.attrs)).trim().to_owned();
+        let mut section = Section { path, presence, meaning, keys: Vec::new() };
+        let mut below = Vec::new();
+        for field in item.fields.iter().filter(|field| !has_serde_option(&field.attrs, "skip")) {
+            let (name, doc) = (field.ident.as_ref().unwrap().to_string(), read_doc(&field.attrs));
+            let path = section.qualify(&name);
+            let (outer, inner) = split_type(&field.ty);
+            let held = inner.map_or(outer.clone(), |inner| split_type(inner).0);
+            if self.structs.contains_key(&held) {
+                let (path, presence) = match outer.as_str() {
+                    "Option" => (path, Presence::Optional),
+                    "Vec" => (path, Presence::Repeated),
+                    "BTreeMap" => (path + ".NAME", Presence::Optional),
+                    _ => (path, Presence::Defaulted),
+                };
+                below.extend(self.read_sections(&held, path, presence, &doc));
+                continue;
+            }
+            let (meaning, example) = doc.split_once(" Example: ").map_or((doc.as_str(), None), |(before, rest)| (before, Some(rest)));
+            assert!(!meaning.is_empty(), "the key {path} of {} has no doc comment", item.ident);
+            let has_default = has_serde_option(&item.attrs, "default") || has_serde_option(&field.attrs, "default");
+            section.keys.push(Key {
+                name,
+                kind: self.name_type(&field.ty),
+                meaning: meaning.to_owned(),
+                required: !has_default && outer != "Option",
+                default: None,
+                example: example.map(|example| example.trim_matches('`').to_owned()),
+            });
+        }
+        below.insert(0, section);
+        below
+    }
+
+    /// Names a type in the words of the manual.
+    fn name_type(&self, of: &Type) -> String {
+        let (outer, inner) = split_type(of);
+        let word = match (outer.as_str(), inner) {
+            ("Option", Some(inner)) => return self.name_type(inner),
+            ("Vec", Some(inner)) => return format!("list of {}", self.name_type(inner)),
+            ("BTreeMap", Some(inner)) => return format!("table of {}", self.name_type(inner)),
+            (name, _) if self.enums.contains_key(name) => return self.enums[name].join(" or "),
+            ("bool", _) => "`true` or `false`",
+            ("u16" | "u32" | "u64" | "usize" | "NodeId", _) => "number",
+            ("String" | "NodeName" | "ConsumerPattern", _) => "text",
+            ("AccountId" | "ClusterId", _) => "id",
+            ("PathBuf", _) => "path",
+            ("FileMode", _) => "mode",
+            ("ByteSize", _) => "size",
+            ("Duration", _) => "duration",
+            ("DurationOrNever", _) => "duration or `\"never\"`",
+            ("SocketAddr", _) => "IP:PORT",
+            ("HostPort", _) => "HOST:PORT",
+            _ => panic!("the manual has no word for the type {outer}: add one here"),
+        };
+        word.to_owned()
+    }
+}
+
+/// Returns the name of a type and its last argument: `Vec<HostPort>` gives `Vec` and `HostPort`.
+fn split_type(of: &Type) -> (String, Option<&Type>) {
+    let Type::Path(of) = of else { panic!("a key has a type without a name") };
+    let last = of.path.segments.last().unwrap();
+    let inner = match &last.arguments {
+        PathArguments::AngleBracketed(arguments) => arguments.args.last(),
+        _ => None,
+    };
+    (last.ident.to_string(), if let Some(GenericArgument::Type(inner)) = inner { Some(inner) } else { None })
+}
+
+/// Returns a doc comment as one paragraph.
+fn read_doc(attributes: &[Attribute]) -> String {
+    let mut text = String::new();
+    for attribute in attributes.iter().filter(|attribute| attribute.path().is_ident("doc")) {
+        if let Meta::NameValue(doc) = &attribute.meta
+            && let Expr::Lit(line) = &doc.value
+            && let Lit::Str(line) = &line.lit
+        {
+            text += &line.value();
+        }
+    }
+    text.trim().to_owned()
+}
+
+/// Returns true if `#[serde(…)]` has this option, alone or with any value.
+fn has_serde_option(attributes: &[Attribute], wanted: &str) -> bool {
+    let lists = attributes.iter().filter(|attribute| attribute.path().is_ident("serde"));
+    lists.map(|list| list.meta.require_list().unwrap().tokens.to_string()).any(|options| {
+        options.split(',').filter_map(|option| option.trim().strip_prefix(wanted)).any(|rest| rest.is_empty() || rest.starts_with(" ="))
+    })
+}
