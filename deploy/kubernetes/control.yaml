@@ -1,4 +1,4 @@
-# Three control nodes. The first one founds the cluster, and the others join it. docs/kubernetes.md has the steps.
+# Three control nodes. The first one creates the cluster, and the others join it. docs/kubernetes.md has the steps.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -92,7 +92,7 @@ spec:
                 matchLabels:
                   app: cinnabar-control
       initContainers:
-        # Writes the configuration, and waits for the operator, who either founds a cluster with this node or gives it a token to join one.
+        # Writes the configuration, and waits for the operator, who either creates a cluster with this node or gives it a token to join one.
         - name: wait
           image: cinnabar
           command:

@@ -186,7 +186,7 @@ pub enum Command {
     ///
     /// The node that you ask answers from its own view. This still works for 60 s (the lease) after the node has lost its majority.
     Fleet,
-    /// Found a cluster, and manage its control nodes, CA and feature level
+    /// Create a cluster, and manage its control nodes, CA and feature level
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// List nodes, let new ones join, and shut nodes out

@@ -9,7 +9,7 @@ use crate::arguments::parse_duration;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Found a cluster: make the keys and certificates of its first control node.
+    /// Create a cluster: make the keys and certificates of its first control node.
     ///
     /// This runs offline, on the machine of that node, and refuses a data folder that is not empty. It also writes the first operator's
     /// context (`-c NAME`, else `default`).
