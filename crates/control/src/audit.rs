@@ -2,7 +2,7 @@
 //!
 //! A control node answers from its own copy, which is complete up to what the node has applied. The caller is first identified on the
 //! newest state. So the answer includes everything that was acknowledged before the question. A caller sees an entry if it has the right
-//! [`state::Operation::ReadAudit`] for what the entry is about ([`filter::reach`]).
+//! [`state::Right::ReadAudit`] for what the entry is about ([`filter::reach`]).
 //!
 //! **Invariants**
 //! 1. One scan of the log reads a bounded number of stored bytes. A caller who wants more comes back with the cursor.

@@ -1,10 +1,10 @@
-//! Permissions: roles, grants, and the table of operations.
+//! Permissions: roles, grants, and the table of rights.
 //!
-//! A grant gives a role within a reach, which is the cluster, one account or one store. A caller may do an operation on a target
-//! if one of its grants has a role with this operation and reaches the target. In addition, the caller's token must have the
-//! permission that the operation needs.
+//! A grant gives a role within a reach, which is the cluster, one account or one store. A caller has a right on a target
+//! if one of its grants has a role with this right and reaches the target. In addition, the caller's token must have the
+//! permission that the right needs.
 //!
-//! [`CommandKind::operation`](crate::CommandKind::operation) says which operation a command is. `apply` decides by that and by this table.
+//! [`CommandKind::right`](crate::CommandKind::right) says which right a command needs. `apply` decides by that and by this table.
 //! Control nodes ask the same two earlier, to save work, and a test generates `docs/permissions.md` from them.
 
 use std::fmt;
@@ -99,9 +99,9 @@ impl Grant {
         vec![Self { role: Role::Reporter, scope: GrantScope::Account(account) }]
     }
 
-    /// Returns whether the role has `operation` and the reach covers `target`.
-    pub fn allows(&self, operation: Operation, target: GrantScope) -> bool {
-        operation.roles().contains(self.role) && (self.scope.covers(target) || mutation::is_on(Mutation::ReachIgnored))
+    /// Returns whether the role has `right` and the reach covers `target`.
+    pub fn allows(&self, right: Right, target: GrantScope) -> bool {
+        right.roles().contains(self.role) && (self.scope.covers(target) || mutation::is_on(Mutation::ReachIgnored))
     }
 }
 
@@ -178,19 +178,19 @@ impl Rights {
         Self { permission, grants }
     }
 
-    /// Returns whether permission, role and reach allow `operation` on `target`.
-    pub fn allows(&self, operation: Operation, target: GrantScope) -> bool {
-        self.permits(operation) && self.has_role(operation, target)
+    /// Returns whether permission, role and reach allow `right` on `target`.
+    pub fn allows(&self, right: Right, target: GrantScope) -> bool {
+        self.permits(right) && self.has_role(right, target)
     }
 
-    /// Returns whether the permission allows `operation`. This does not look at the roles.
-    pub fn permits(&self, operation: Operation) -> bool {
-        self.permission >= operation.permission() || mutation::is_on(Mutation::ReadPermissionIgnored)
+    /// Returns whether the permission allows `right`. This does not look at the roles.
+    pub fn permits(&self, right: Right) -> bool {
+        self.permission >= right.permission() || mutation::is_on(Mutation::ReadPermissionIgnored)
     }
 
-    /// Returns whether a role allows `operation` on `target`. This does not look at the permission.
-    pub fn has_role(&self, operation: Operation, target: GrantScope) -> bool {
-        self.grants.iter().any(|grant| grant.allows(operation, target))
+    /// Returns whether a role allows `right` on `target`. This does not look at the permission.
+    pub fn has_role(&self, right: Right, target: GrantScope) -> bool {
+        self.grants.iter().any(|grant| grant.allows(right, target))
     }
 
     pub const fn permission(&self) -> Permission {
@@ -231,7 +231,7 @@ impl RoleSet {
 
 /// The things that callers may be allowed to do. Each command and each read of metadata needs one of these.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Operation {
+pub enum Right {
     /// See stores, consumers, bindings and the metadata of secrets.
     ReadMetadata,
     /// Create an account.
@@ -278,13 +278,13 @@ pub enum Operation {
     ReadAudit,
     /// See nodes, join tokens and members of the cluster.
     ReadCluster,
-    /// Upload and deploy workers. A worker that reads secrets also needs [`Operation::Bind`] in their stores.
+    /// Upload and deploy workers. A worker that reads secrets also needs [`Right::Bind`] in their stores.
     DeployWorkers,
 }
 
-struct OperationRule {
-    /// The operation's number is its place in the table. A test checks this.
-    operation: Operation,
+struct RightRule {
+    /// The right's number is its place in the table. A test checks this.
+    right: Right,
     name: &'static str,
     roles: RoleSet,
     permission: Permission,
@@ -301,53 +301,53 @@ const READ: Permission = Permission::Read;
 const EDIT: Permission = Permission::Edit;
 
 /// Keeps the rows of the table short.
-const fn row(operation: Operation, name: &'static str, roles: RoleSet, permission: Permission, nodes: bool) -> OperationRule {
-    OperationRule { operation, name, roles, permission, nodes }
+const fn row(right: Right, name: &'static str, roles: RoleSet, permission: Permission, nodes: bool) -> RightRule {
+    RightRule { right, name, roles, permission, nodes }
 }
 
-/// The table of operations. Each row has the operation, its name, the roles that may do it, the permission that it needs, and
+/// The table of rights. Each row has the right, its name, the roles that have it, the permission that it needs, and
 /// whether a control node may do it on its own.
-const TABLE: [OperationRule; 23] = [
-    row(Operation::ReadMetadata, "read metadata", ALL, READ, true),
-    row(Operation::ManageAccounts, "manage accounts", SUPER, EDIT, false),
-    row(Operation::ManageStores, "manage stores", ADMIN, EDIT, false),
-    row(Operation::ManageSecrets, "manage secrets", ADMIN, EDIT, false),
-    row(Operation::Bind, "bind", DEPLOY, EDIT, false),
-    row(Operation::ManageConsumers, "manage consumers", DEPLOY, EDIT, false),
-    row(Operation::ManageTokens, "manage tokens", SUPER, EDIT, false),
-    row(Operation::SetQuota, "set quotas", SUPER, EDIT, false),
-    row(Operation::ManageDataKeys, "manage data keys", ADMIN, EDIT, true),
-    row(Operation::ManageKekEpochs, "manage KEK epochs", SUPER, EDIT, true),
-    row(Operation::ManageNodes, "manage nodes", SUPER, EDIT, true),
-    row(Operation::RevokeNode, "revoke nodes", SUPER, EDIT, false),
-    row(Operation::RaiseLevel, "raise the feature level", SUPER, EDIT, true),
-    row(Operation::Housekeep, "run housekeeping", NONE, EDIT, true),
-    row(Operation::ManageJoinTokens, "manage join tokens", SUPER, EDIT, false),
-    row(Operation::EnrolNodes, "enrol nodes", NONE, EDIT, true),
-    row(Operation::SaveSnapshots, "save snapshots", SUPER, EDIT, false),
-    row(Operation::ManageMembership, "manage the cluster's members", SUPER, EDIT, false),
-    row(Operation::ManageAuthority, "replace the certificate authority", SUPER, EDIT, true),
-    row(Operation::ReadTokens, "list tokens and members", SUPER, READ, false),
-    row(Operation::ReadAudit, "read the audit log", SUPER, READ, false),
-    row(Operation::ReadCluster, "see nodes and members of the cluster", SUPER, READ, false),
-    row(Operation::DeployWorkers, "deploy workers", DEPLOY, EDIT, false),
+const TABLE: [RightRule; 23] = [
+    row(Right::ReadMetadata, "read metadata", ALL, READ, true),
+    row(Right::ManageAccounts, "manage accounts", SUPER, EDIT, false),
+    row(Right::ManageStores, "manage stores", ADMIN, EDIT, false),
+    row(Right::ManageSecrets, "manage secrets", ADMIN, EDIT, false),
+    row(Right::Bind, "bind", DEPLOY, EDIT, false),
+    row(Right::ManageConsumers, "manage consumers", DEPLOY, EDIT, false),
+    row(Right::ManageTokens, "manage tokens", SUPER, EDIT, false),
+    row(Right::SetQuota, "set quotas", SUPER, EDIT, false),
+    row(Right::ManageDataKeys, "manage data keys", ADMIN, EDIT, true),
+    row(Right::ManageKekEpochs, "manage KEK epochs", SUPER, EDIT, true),
+    row(Right::ManageNodes, "manage nodes", SUPER, EDIT, true),
+    row(Right::RevokeNode, "revoke nodes", SUPER, EDIT, false),
+    row(Right::RaiseLevel, "raise the feature level", SUPER, EDIT, true),
+    row(Right::Housekeep, "run housekeeping", NONE, EDIT, true),
+    row(Right::ManageJoinTokens, "manage join tokens", SUPER, EDIT, false),
+    row(Right::EnrolNodes, "enrol nodes", NONE, EDIT, true),
+    row(Right::SaveSnapshots, "save snapshots", SUPER, EDIT, false),
+    row(Right::ManageMembership, "manage the cluster's members", SUPER, EDIT, false),
+    row(Right::ManageAuthority, "replace the certificate authority", SUPER, EDIT, true),
+    row(Right::ReadTokens, "list tokens and members", SUPER, READ, false),
+    row(Right::ReadAudit, "read the audit log", SUPER, READ, false),
+    row(Right::ReadCluster, "see nodes and members of the cluster", SUPER, READ, false),
+    row(Right::DeployWorkers, "deploy workers", DEPLOY, EDIT, false),
 ];
 
-impl Operation {
+impl Right {
     pub const ALL: [Self; TABLE.len()] = {
         let (mut all, mut place) = ([Self::ReadMetadata; TABLE.len()], 0);
         while place < TABLE.len() {
-            all[place] = TABLE[place].operation;
+            all[place] = TABLE[place].right;
             place += 1;
         }
         all
     };
 
-    fn row(self) -> &'static OperationRule {
+    fn row(self) -> &'static RightRule {
         &TABLE[self as usize]
     }
 
-    /// The operation's name in refusals. The audit chain hashes it, so it never changes.
+    /// The right's name in refusals. The audit chain hashes it, so it never changes.
     pub fn name(self) -> &'static str {
         self.row().name
     }
@@ -376,9 +376,9 @@ mod tests {
     const T: StoreId = StoreId::from_bytes([4; 16]);
 
     #[test]
-    fn table_rows_stand_at_their_operations() {
+    fn table_rows_stand_at_their_rights() {
         for (place, row) in TABLE.iter().enumerate() {
-            assert_eq!(row.operation as usize, place, "{}", row.name);
+            assert_eq!(row.right as usize, place, "{}", row.name);
         }
     }
 
@@ -391,15 +391,14 @@ mod tests {
             (Role::Deployer, [true, false, false, true, true]),
             (Role::Reporter, [true, false, false, false, false]),
         ];
-        let operations =
-            [Operation::ReadMetadata, Operation::ManageStores, Operation::ManageSecrets, Operation::Bind, Operation::ManageConsumers];
+        let rights = [Right::ReadMetadata, Right::ManageStores, Right::ManageSecrets, Right::Bind, Right::ManageConsumers];
         for (role, allowed) in cases {
             let grant = Grant { role, scope: GrantScope::Account(A) };
-            assert_eq!(operations.map(|operation| grant.allows(operation, target)), allowed, "{}", role.name());
+            assert_eq!(rights.map(|right| grant.allows(right, target)), allowed, "{}", role.name());
             assert_eq!(Role::from_name(role.name()), Some(role));
         }
         for role in Role::ALL {
-            assert!(!Operation::Housekeep.roles().contains(role));
+            assert!(!Right::Housekeep.roles().contains(role));
         }
     }
 
@@ -407,10 +406,10 @@ mod tests {
     fn permission_read_allows_what_only_looks() {
         let everything = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
         let (read, edit) = (Rights::new(Permission::Read, everything.clone(), &[]), Rights::new(Permission::Edit, everything, &[]));
-        for operation in Operation::ALL {
-            let looks = [Operation::ReadMetadata, Operation::ReadTokens, Operation::ReadAudit, Operation::ReadCluster].contains(&operation);
-            assert_eq!(read.allows(operation, GrantScope::Store(A, S)), looks, "{}", operation.name());
-            assert_eq!(edit.allows(operation, GrantScope::Store(A, S)), !operation.roles().is_empty(), "{}", operation.name());
+        for right in Right::ALL {
+            let looks = [Right::ReadMetadata, Right::ReadTokens, Right::ReadAudit, Right::ReadCluster].contains(&right);
+            assert_eq!(read.allows(right, GrantScope::Store(A, S)), looks, "{}", right.name());
+            assert_eq!(edit.allows(right, GrantScope::Store(A, S)), !right.roles().is_empty(), "{}", right.name());
         }
     }
 

@@ -45,7 +45,7 @@ mod reply;
 mod state;
 pub mod statement;
 
-pub use access::{Grant, GrantScope, MemberRef, Operation, Permission, Rights, Role, RoleSet};
+pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet};
 pub use apply::Halt;
 pub use audit::{AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget};
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};

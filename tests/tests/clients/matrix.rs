@@ -1,6 +1,6 @@
 //! The matrix of permissions. It tries every REST route and every gRPC call with every role and every permission, on the caller's own
-//! account and on another one. The expected results come from the two tables behind `docs/permissions.md`: the operation that each call
-//! needs (`control::RPCS`), and the roles that have it (`state::Operation`).
+//! account and on another one. The expected results come from the two tables behind `docs/permissions.md`: the right that each call
+//! needs (`control::RPCS`), and the roles that have it (`state::Right`).
 //!
 //! The suite uses only the callers that tell one rule from another ([`Caller::tells`]). `scripts/drill matrix` uses all of them.
 //!
@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use control::{Need, RPCS, need_of};
 use futures::future::join_all;
-use state::{Operation, Permission, Role};
+use state::{Permission, Right, Role};
 use tests::process::{Extra, Fleet, raw};
 use wire::{ErrorKind, v1};
 
@@ -168,25 +168,25 @@ impl Caller {
         callers
     }
 
-    fn has(&self, operation: Operation) -> bool {
-        operation.roles().contains(self.role) && self.permission >= operation.permission()
+    fn has(&self, right: Right) -> bool {
+        right.roles().contains(self.role) && self.permission >= right.permission()
     }
 
     /// Reads from the tables what must happen to a call about an object in `account`. `named` is true if the request names this account.
     fn expected(&self, need: Need, account: &str, named: bool) -> Verdict {
-        let has = |operation: Operation| self.has(operation);
+        let has = |right: Right| self.has(right);
         let verdict = |allowed: bool| if allowed { Verdict::Allowed } else { Verdict::Refused };
         let beyond = self.account.as_ref().is_some_and(|own| own != account);
         match need {
             Need::Known if named && beyond => Verdict::Hidden,
             Need::Known => Verdict::Allowed,
-            Need::Somewhere(operation) if has(operation) && named && beyond => Verdict::Hidden,
-            Need::Somewhere(operation) => verdict(has(operation)),
+            Need::Somewhere(right) if has(right) && named && beyond => Verdict::Hidden,
+            Need::Somewhere(right) => verdict(has(right)),
             Need::Everywhere(_) if named && beyond => Verdict::Hidden,
-            Need::Everywhere(operation) => verdict(self.account.is_none() && has(operation)),
+            Need::Everywhere(right) => verdict(self.account.is_none() && has(right)),
             Need::OfSeen(see, _) if !has(see) => Verdict::Hidden,
             Need::Of(_) | Need::OfSeen(..) if beyond => Verdict::Hidden,
-            Need::Of(operation) | Need::OfSeen(_, operation) => verdict(has(operation)),
+            Need::Of(right) | Need::OfSeen(_, right) => verdict(has(right)),
         }
     }
 
@@ -211,12 +211,12 @@ async fn ground() -> (Fleet, [Tenant; 2], Vec<Caller>) {
     (fleet, tenants, callers)
 }
 
-/// Every operation that a role can have must be tried by some call.
+/// Every right that a role can have must be tried by some call.
 #[test]
-fn matrix_has_every_operation() {
-    let tried: BTreeSet<Operation> = RPCS.iter().filter_map(|(_, need)| need.operation()).collect();
-    let open = Operation::ALL.into_iter().filter(|operation| !operation.roles().is_empty());
-    let missing: Vec<_> = open.filter(|operation| !tried.contains(operation) && !operation.open_to_nodes()).collect();
+fn matrix_has_every_right() {
+    let tried: BTreeSet<Right> = RPCS.iter().filter_map(|(_, need)| need.right()).collect();
+    let open = Right::ALL.into_iter().filter(|right| !right.roles().is_empty());
+    let missing: Vec<_> = open.filter(|right| !tried.contains(right) && !right.open_to_nodes()).collect();
     assert!(missing.is_empty(), "no call stands under {missing:?}");
 }
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use seams::timeout;
 use state::{
-    Grant, GrantScope, Operation, Operator, Permission, Principal, Rights, State,
+    Grant, GrantScope, Operator, Permission, Principal, Right, Rights, State,
     record::{NodeRole, RequestOwner},
 };
 use types::{AccountId, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
@@ -31,8 +31,8 @@ pub(crate) struct Caller {
     principal: Principal,
     rights: Rights,
     identity: CallerIdentity,
-    /// The table of permissions names this operation for the call.
-    needs: Option<Operation>,
+    /// The operation that is called needs this right.
+    needs: Option<Right>,
     trace: Arc<Mutex<Trace>>,
 }
 
@@ -51,7 +51,7 @@ pub(crate) enum CallerIdentity {
 impl Caller {
     /// Finds the caller's token or node in the state. A missing token, an unknown one and an expired one get the same answer.
     pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, PublicError> {
-        let (needs, trace) = (call.need.and_then(Need::operation), call.trace.clone());
+        let (needs, trace) = (call.need.and_then(Need::right), call.trace.clone());
         match &call.credential {
             Credential::None | Credential::Malformed => Err(Self::unknown()),
             Credential::Expired => Err(Self::expired()),
@@ -123,34 +123,34 @@ impl Caller {
         self.rights.permission()
     }
 
-    /// Returns true if role, reach and permission allow `operation` on `target`.
-    pub(crate) fn may(&self, operation: Operation, target: GrantScope) -> bool {
+    /// Returns true if role, reach and permission allow `right` on `target`.
+    pub(crate) fn may(&self, right: Right, target: GrantScope) -> bool {
         match self.identity {
-            CallerIdentity::Operator { .. } => self.rights.allows(operation, target),
-            CallerIdentity::Node(_) => operation.open_to_nodes(),
+            CallerIdentity::Operator { .. } => self.rights.allows(right, target),
+            CallerIdentity::Node(_) => right.open_to_nodes(),
         }
     }
 
     /// Returns true if the caller has the right that its call needs on `target`.
     pub(crate) fn may_call(&self, target: GrantScope) -> bool {
-        self.needs.is_some_and(|operation| self.may(operation, target))
+        self.needs.is_some_and(|right| self.may(right, target))
     }
 
-    fn needed_operation(&self) -> Result<Operation, PublicError> {
+    fn needed_right(&self) -> Result<Right, PublicError> {
         let message = "the table of permissions names no right for this call, which is a bug in Cinnabar";
         self.needs.ok_or_else(|| PublicError::new(ErrorKind::Internal, message))
     }
 
     /// Refuses a caller who has the right that its call needs nowhere. For all others, a list shows what lies within their reach.
     pub(crate) fn require_somewhere(&self) -> Result<(), PublicError> {
-        let operation = self.needed_operation()?;
-        let is_relevant = |grant: &&Grant| self.may(operation, grant.scope) || self.rights.has_role(operation, grant.scope);
+        let right = self.needed_right()?;
+        let is_relevant = |grant: &&Grant| self.may(right, grant.scope) || self.rights.has_role(right, grant.scope);
         match self.grants().iter().find(is_relevant) {
             Some(grant) => self.require(grant.scope),
-            None if self.may(operation, GrantScope::Cluster) => Ok(()),
+            None if self.may(right, GrantScope::Cluster) => Ok(()),
             None => {
                 self.trace_reach(GrantScope::Cluster);
-                Err(Self::refusal(operation, "the cluster, an account or a store"))
+                Err(Self::refusal(right, "the cluster, an account or a store"))
             }
         }
     }
@@ -158,17 +158,17 @@ impl Caller {
     /// Refuses a caller who lacks the right that its call needs on `target`. For a change this only saves work, because `apply` checks
     /// again. For a read it is the only check.
     pub(crate) fn require(&self, target: GrantScope) -> Result<(), PublicError> {
-        self.require_operation(self.needed_operation()?, target)
+        self.require_right(self.needed_right()?, target)
     }
 
     /// Does the same for a second right, which only some requests of a call need.
-    pub(crate) fn require_operation(&self, operation: Operation, target: GrantScope) -> Result<(), PublicError> {
+    pub(crate) fn require_right(&self, right: Right, target: GrantScope) -> Result<(), PublicError> {
         self.trace_reach(target);
-        if self.may(operation, target) {
+        if self.may(right, target) {
             return Ok(());
         }
-        if matches!(self.identity, CallerIdentity::Operator { .. }) && self.rights.has_role(operation, target) {
-            let (what, needed) = (operation.name(), operation.permission().name());
+        if matches!(self.identity, CallerIdentity::Operator { .. }) && self.rights.has_role(right, target) {
+            let (what, needed) = (right.name(), right.permission().name());
             let message = format!("this token is for reading, so it may not {what}: use one with the permission {needed}");
             return Err(PublicError::new(ErrorKind::Denied, message));
         }
@@ -177,17 +177,17 @@ impl Caller {
             GrantScope::Account(_) => "this account",
             GrantScope::Store(..) => "this store",
         };
-        Err(Self::refusal(operation, place))
+        Err(Self::refusal(right, place))
     }
 
     /// Says which role a caller lacks.
-    fn refusal(operation: Operation, place: &str) -> PublicError {
+    fn refusal(right: Right, place: &str) -> PublicError {
         // The last role of the table that may do it has the least power.
-        let needed = operation.roles().iter().last().map_or_else(
+        let needed = right.roles().iter().last().map_or_else(
             || "only nodes of the cluster may do that".to_owned(),
             |role| format!("it needs the role {} for {place}", role.name()),
         );
-        PublicError::new(ErrorKind::Denied, format!("this token may not {}: {needed}", operation.name()))
+        PublicError::new(ErrorKind::Denied, format!("this token may not {}: {needed}", right.name()))
     }
 
     /// Tells the audit log what the caller asks about.
@@ -201,7 +201,7 @@ impl Caller {
     }
 
     pub(crate) fn sees_store(&self, account: AccountId, store: StoreId) -> bool {
-        self.may(Operation::ReadMetadata, GrantScope::Store(account, store))
+        self.may(Right::ReadMetadata, GrantScope::Store(account, store))
     }
 
     /// Returns the accounts that the caller may know about, or `None` if it may know about all of them.

@@ -23,7 +23,7 @@ const NAMED_MAX: usize = 1000;
 
 pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
     let (caller, state) = core.identify_on_newest(&call).await?;
-    show_authorities(&state, caller.may(CommandKind::RotateAuthority.operation(), GrantScope::Cluster))
+    show_authorities(&state, caller.may(CommandKind::RotateAuthority.right(), GrantScope::Cluster))
 }
 
 pub(crate) async fn rotate(

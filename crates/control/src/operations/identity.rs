@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{GrantScope, Operation, State, limits::PAGE_MAX, record::AccountRecord};
+use state::{GrantScope, Right, State, limits::PAGE_MAX, record::AccountRecord};
 use types::{AccountId, UnixMillis};
 use wire::PublicError;
 
@@ -82,7 +82,7 @@ fn show_account(state: &State, caller: &Caller, id: AccountId, record: &AccountR
         .collect();
     roles.sort_unstable();
     roles.dedup();
-    let may = caller.may(Operation::ReadMetadata, GrantScope::Account(id));
+    let may = caller.may(Right::ReadMetadata, GrantScope::Account(id));
     let quota = may.then(|| accounts::quota(state, id)).transpose()?;
     Ok(VisibleAccount { account: show::account(id, record), roles, quota })
 }

@@ -122,7 +122,7 @@ pub(crate) async fn list_with_default_store<T: Send>(
     let read = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target)?;
         let none = state.usage(account).map_err(damaged)?.stores == 0 && state.quota(account).map_err(damaged)?.stores > 0;
-        let first = none && caller.may(CommandKind::CreateStore.operation(), GrantScope::Account(account));
+        let first = none && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
         Ok((list(state, caller, account)?, first.then_some(account)))
     };
     match core.read(call, read).await? {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, Grant, GrantScope, MemberRef, Operation, State};
+use state::{CommandBody, Grant, GrantScope, MemberRef, Right, State};
 use types::{AccountId, PrincipalName};
 use wire::{
     ErrorKind, PublicError,
@@ -41,7 +41,7 @@ impl MemberTarget {
     /// callers who administer the cluster. For others it is their only account.
     pub(super) fn resolve(&self, state: &State, caller: &Caller) -> Result<MemberRef, PublicError> {
         let account = match &self.account {
-            None if caller.may(Operation::ReadTokens, GrantScope::Cluster) => None,
+            None if caller.may(Right::ReadTokens, GrantScope::Cluster) => None,
             account => Some(resolve::account(state, caller, account.as_ref())?),
         };
         let member = MemberRef { account, name: self.name.clone() };

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use state::{GrantScope, Operation};
+use state::{GrantScope, Right};
 use types::Position;
 use wire::{
     ErrorKind, PublicError,
@@ -23,7 +23,7 @@ pub(crate) async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLive
     // Every identified caller may wait, because the number of edges reveals no secret. Only callers who may read the cluster's metadata see
     // the names of edges.
     let (head, names) =
-        core.read(&call, |state, caller| Ok((state.position(), caller.may(Operation::ReadMetadata, GrantScope::Cluster)))).await?;
+        core.read(&call, |state, caller| Ok((state.position(), caller.may(Right::ReadMetadata, GrantScope::Cluster)))).await?;
     if position > head {
         return Err(FieldError::new("position", format_args!("is {position}, which does not exist yet; the newest is {head}")).into());
     }

@@ -5,7 +5,7 @@
 //! see all things of a kind gets other words: it learns for certain that the thing does not exist.
 
 use state::{
-    GrantScope, Operation, State,
+    GrantScope, Right, State,
     limits::PAGE_MAX,
     record::{AccountRecord, SecretRecord, StoreRecord},
 };
@@ -61,7 +61,7 @@ fn not_found(subject: &'static str, what: impl std::fmt::Display, sees_all: bool
 
 /// Says whether the caller sees every store of the account.
 fn sees_all_stores(caller: &Caller, account: AccountId) -> bool {
-    caller.may(Operation::ReadMetadata, GrantScope::Account(account))
+    caller.may(Right::ReadMetadata, GrantScope::Account(account))
 }
 
 /// Finds the account that the request names. If it names none, this is the only account that the caller sees.

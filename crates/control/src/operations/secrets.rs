@@ -215,8 +215,8 @@ fn has_value(
 ) -> bool {
     let Some(current) = record.current_entry() else { return false };
     let may_read = || {
-        caller.may(CommandKind::Bind.operation(), store.reach())
-            && caller.may(CommandKind::CreateConsumerToken.operation(), GrantScope::Account(store.account))
+        caller.may(CommandKind::Bind.right(), store.reach())
+            && caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(store.account))
     };
     (value_ids::is_written_by(current.value_id, id, caller.principal()) || may_read())
         && keys::open_value(core, state, id, record, current.value_id).is_ok_and(|held| held.expose() == value)

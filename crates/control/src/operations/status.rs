@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use state::{Grant, GrantScope, Operation, State, record::NodeRole};
+use state::{Grant, GrantScope, Right, State, record::NodeRole};
 use types::{AccountId, LogIndex, NodeId, UnixMillis, to_millis};
 use wire::{PublicError, v1};
 
@@ -56,7 +56,7 @@ pub(super) fn last_seen_ms(core: &Core, row: &feed::AckRow) -> u64 {
 pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
     // Use this node's own view, which works without a majority, too.
     let (caller, state) = core.identify_here(&call).await?;
-    let edges = if caller.may(Operation::ReadMetadata, GrantScope::Cluster) { list_edges(&core)? } else { Vec::new() };
+    let edges = if caller.may(Right::ReadMetadata, GrantScope::Cluster) { list_edges(&core)? } else { Vec::new() };
     let raft = core.consensus.status();
     let leader = core.leader().await.and_then(|leader| state.node(leader).ok().flatten()).map(|record| record.name.to_string());
     Ok(v1::NodeStatus {

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt::Write as _, path::Path};
 
 use control::{Need, ROUTES, RPCS, need_of};
 use prost::Message;
-use state::{Operation, Permission, Role};
+use state::{Permission, Right, Role};
 
 /// The methods that control nodes serve, as `Service.Method`.
 fn declared() -> Vec<String> {
@@ -19,10 +19,10 @@ fn declared() -> Vec<String> {
 /// The right that a call needs, in words.
 fn said(need: Need) -> String {
     match need {
-        Need::Of(operation) => operation.name().to_owned(),
-        Need::Everywhere(operation) => format!("{}, everywhere", operation.name()),
-        Need::Somewhere(operation) => format!("{}; shows what lies where the caller may", operation.name()),
-        Need::OfSeen(see, operation) => format!("{}; without the right to {} there is nothing to be found", operation.name(), see.name()),
+        Need::Of(right) => right.name().to_owned(),
+        Need::Everywhere(right) => format!("{}, everywhere", right.name()),
+        Need::Somewhere(right) => format!("{}; shows what lies where the caller may", right.name()),
+        Need::OfSeen(see, right) => format!("{}; without the right to {} there is nothing to be found", right.name(), see.name()),
         Need::Known => "any valid token; shows what lies within its reach".to_owned(),
     }
 }
@@ -44,10 +44,10 @@ fn page() -> String {
         write!(text, " {} |", role.name()).unwrap();
     }
     text += " control node, unasked |\n|---|---|---|---|---|---|---|\n";
-    for operation in Operation::ALL {
-        write!(text, "| {} | {} |", operation.name(), operation.permission().name()).unwrap();
-        Role::ALL.into_iter().for_each(|role| text += mark(operation.roles().contains(role)));
-        text += mark(operation.open_to_nodes());
+    for right in Right::ALL {
+        write!(text, "| {} | {} |", right.name(), right.permission().name()).unwrap();
+        Role::ALL.into_iter().for_each(|role| text += mark(right.roles().contains(role)));
+        text += mark(right.open_to_nodes());
         text += "\n";
     }
     text += "\n## Calls\n\n*Everywhere* means that the role must cover the whole cluster. If a caller has no role in an account, every call about\n\
@@ -82,8 +82,8 @@ fn every_call_stands_in_the_table_once() {
     assert_eq!(listed, declared);
     for (call, need) in RPCS {
         let reads = ["List", "Show", "Versions"].iter().any(|verb| call.split('.').nth(1).is_some_and(|method| method.starts_with(verb)));
-        if let (true, Some(operation)) = (reads, need.operation()) {
-            let looks = operation.permission() == Permission::Read || !operation.roles().contains(Role::Reporter);
+        if let (true, Some(right)) = (reads, need.right()) {
+            let looks = right.permission() == Permission::Read || !right.roles().contains(Role::Reporter);
             assert!(looks, "{call} only looks");
         }
     }

@@ -152,7 +152,7 @@ pub(super) fn bind(
         }
         Some(bound) => {
             // The old target may be in another store than the new one.
-            gate::permit(identity, CommandKind::Unbind.operation(), GrantScope::Store(consumer.account, bound.target.store()))?;
+            gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, bound.target.store()))?;
             remove_binding(view, consumer, name)?;
         }
         None => {}
@@ -178,7 +178,7 @@ fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef,
     let is_shadowed = |key| matches!(key, TypedKey::SecretName { name, .. } if name.as_str().replace('-', "_") == variable);
     for key in view.state.keys(&Prefix::bindings(consumer)) {
         let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
-        let may_replace = gate::permit(identity, CommandKind::Unbind.operation(), GrantScope::Store(consumer.account, store)).is_ok();
+        let may_replace = gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, store)).is_ok();
         if !may_replace && view.state.keys(&Prefix::secret_names(store)).any(is_shadowed) {
             return refuse(Reason::BindingShadows { consumer: consumer.clone(), binding: name.clone() });
         }

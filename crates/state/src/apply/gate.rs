@@ -1,4 +1,4 @@
-//! Checks who the caller is and what they may do. [`CommandKind::operation`](crate::CommandKind::operation) says which right a command
+//! Checks who the caller is and what they may do. [`CommandKind::right`](crate::CommandKind::right) says which right a command
 //! needs. This module finds the places where the caller must have it.
 
 use types::{
@@ -8,7 +8,7 @@ use types::{
 
 use super::{Stop, Verdict, View, operators, refuse};
 use crate::{
-    Command, CommandBody, CommandKind, GrantScope, Operation, Operator, Principal, Reason, RecordError, State, TokenHolder,
+    Command, CommandBody, CommandKind, GrantScope, Operator, Principal, Reason, RecordError, Right, State, TokenHolder,
     record::RequestOwner,
     state::{managed_within, member_of},
 };
@@ -59,17 +59,17 @@ pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixM
     }
 }
 
-/// Checks that a caller may do `operation` on `target`. A caller without any rights there gets the same answer as if the target
+/// Checks that a caller has `right` on `target`. A caller without any rights there gets the same answer as if the target
 /// did not exist.
-pub(super) fn permit(identity: &Identity, operation: Operation, target: GrantScope) -> Verdict<()> {
+pub(super) fn permit(identity: &Identity, right: Right, target: GrantScope) -> Verdict<()> {
     match identity {
-        Identity::System if operation == Operation::Housekeep => Ok(()),
+        Identity::System if right == Right::Housekeep => Ok(()),
         Identity::System => refuse(Reason::BootstrapOnlyFounds),
-        Identity::Node(_) if operation.open_to_nodes() => Ok(()),
-        Identity::Node(node) => refuse(Reason::NotOpenToNodes { node: *node, operation: operation.name() }),
+        Identity::Node(_) if right.open_to_nodes() => Ok(()),
+        Identity::Node(node) => refuse(Reason::NotOpenToNodes { node: *node, operation: right.name() }),
         Identity::Operator(operator) => {
             let (rights, name) = (&operator.rights, &operator.token.name);
-            if rights.allows(operation, target) {
+            if rights.allows(right, target) {
                 return Ok(());
             }
             match target {
@@ -79,13 +79,13 @@ pub(super) fn permit(identity: &Identity, operation: Operation, target: GrantSco
                 GrantScope::Store(_, store) if rights.grants().iter().all(|grant| !grant.scope.covers(target)) => {
                     refuse(Reason::NoStore { store })
                 }
-                _ if operation.roles().is_empty() => refuse(Reason::OnlyForNodes { principal: name.clone(), operation: operation.name() }),
-                _ if rights.has_role(operation, target) => refuse(Reason::TokenOnlyReads {
+                _ if right.roles().is_empty() => refuse(Reason::OnlyForNodes { principal: name.clone(), operation: right.name() }),
+                _ if rights.has_role(right, target) => refuse(Reason::TokenOnlyReads {
                     principal: name.clone(),
-                    operation: operation.name(),
-                    permission: operation.permission().name(),
+                    operation: right.name(),
+                    permission: right.permission().name(),
                 }),
-                _ => refuse(Reason::RoleMissing { principal: name.clone(), operation: operation.name() }),
+                _ => refuse(Reason::RoleMissing { principal: name.clone(), operation: right.name() }),
             }
         }
     }
@@ -98,7 +98,7 @@ fn reaches_into(grant: GrantScope, account: GrantScope) -> bool {
 
 /// Checks that the caller may do everything that a command needs.
 pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<()> {
-    let permitted = list_needs(view, body)?.into_iter().try_for_each(|(operation, target)| permit(identity, operation, target));
+    let permitted = list_needs(view, body)?.into_iter().try_for_each(|(right, target)| permit(identity, right, target));
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
         (CommandBody::InitCluster(_), _) => refuse(Reason::OnlyBootstrapFounds),
@@ -115,11 +115,11 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     }
 }
 
-/// Lists the operations that a command needs, each with its reach.
-fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Operation, GrantScope)>> {
-    let own = list_reaches(view, body)?.into_iter().map(|reach| (body.kind().operation(), reach));
+/// Lists the rights that a command needs, each with its reach.
+fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantScope)>> {
+    let own = list_reaches(view, body)?.into_iter().map(|reach| (body.kind().right(), reach));
     // A worker can read the secrets that it is bound to. So deploying it also needs the right to bind in each of their stores.
-    let bind_in = |account: AccountId| move |store| (CommandKind::Bind.operation(), GrantScope::Store(account, store));
+    let bind_in = |account: AccountId| move |store| (CommandKind::Bind.right(), GrantScope::Store(account, store));
     Ok(match body {
         CommandBody::UploadWorker { account, content, .. } => own.chain(content.bound_stores().map(bind_in(*account))).collect(),
         CommandBody::ChangeWorker { account, worker, upload } => {
@@ -128,7 +128,7 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Operation, Gr
             let content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content));
             let stores = content.iter().flat_map(|content| content.bound_stores());
             // Setting an own secret needs the same right as setting any other.
-            let writes = upload.written_secrets().map(|(store, _)| (CommandKind::SetValue.operation(), GrantScope::Store(*account, store)));
+            let writes = upload.written_secrets().map(|(store, _)| (CommandKind::SetValue.right(), GrantScope::Store(*account, store)));
             own.chain(writes).chain(stores.map(bind_in(*account))).collect()
         }
         CommandBody::DeployWorker { account, worker, deployment } | CommandBody::DeployKeepingSecrets { account, worker, deployment } => {
@@ -216,5 +216,5 @@ fn read_token_scopes(view: &View<'_>, token: TokenId) -> Verdict<Vec<GrantScope>
 /// Returns whether the caller can list a token.
 fn may_list(view: &View<'_>, identity: &Identity, token: TokenId) -> Verdict<bool> {
     let Identity::Operator(operator) = identity else { return Ok(false) };
-    Ok(read_token_scopes(view, token)?.into_iter().all(|scope| operator.rights.allows(Operation::ReadTokens, scope)))
+    Ok(read_token_scopes(view, token)?.into_iter().all(|scope| operator.rights.allows(Right::ReadTokens, scope)))
 }

@@ -4,7 +4,7 @@ use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
 use super::{Halt, Verdict, View, limits, members, refuse};
 use crate::{
-    Grant, GrantScope, Keyspace, Operation, Operator, Permission, Prefix, Reason, ReplyBody, Role, TokenHolder, TypedKey,
+    Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, TypedKey,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
     record::{MemberRecord, OperatorTokenRecord, TokenTermsRecord, TotalsRecord},
     state::{member_of, own_account},
@@ -202,7 +202,7 @@ pub(super) fn list_administrators(view: &View<'_>) -> Result<Vec<TokenId>, Halt>
     let mut found = Vec::new();
     visit_operators(view, |operator| {
         let alive = operator.token.expires.is_none_or(|expires| view.time < expires);
-        if alive && operator.rights.allows(Operation::ManageTokens, GrantScope::Cluster) {
+        if alive && operator.rights.allows(Right::ManageTokens, GrantScope::Cluster) {
             found.push(operator.token.token_id);
         }
     })?;

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 use types::FeatureLevel;
 
 use super::CommandBody;
-use crate::Operation;
+use crate::Right;
 
 macro_rules! kinds {
-    ($($kind:ident = $number:literal, $name:literal, level $level:literal, needs $operation:ident;)*) => {
+    ($($kind:ident = $number:literal, $name:literal, level $level:literal, needs $right:ident;)*) => {
         /// The kind of a command. Its number is stored in commands and audit entries, so numbers never change and are never used again.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "u16", into = "u16")]
@@ -27,10 +27,10 @@ macro_rules! kinds {
                 }
             }
 
-            /// Returns the operation that the caller must have a right to. `apply` and the early checks of control nodes both ask here.
-            pub const fn operation(self) -> Operation {
+            /// Returns the right that the caller must have. `apply` and the early checks of control nodes both ask here.
+            pub const fn right(self) -> Right {
                 match self {
-                    $(Self::$kind => Operation::$operation,)*
+                    $(Self::$kind => Right::$right,)*
                 }
             }
 

@@ -1,7 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::{AuditEntry, EnvelopeHolder, Operation, format};
+use crate::{AuditEntry, EnvelopeHolder, Right, format};
 
 const OLD: FeatureLevel = FeatureLevel::new(7);
 
@@ -39,8 +39,8 @@ fn every_frozen_sentence_gives_its_reason_back() {
 #[test]
 fn frozen_sentences_never_change() {
     let mut text: String = frozen::SENTENCES.iter().map(|(number, sentence)| format!("{number} {sentence}\n")).collect();
-    // The operations of level 7 come first.
-    text.extend(Operation::ALL.iter().take(23).map(|operation| operation.name()));
+    // The rights of level 7 come first.
+    text.extend(Right::ALL.iter().take(23).map(|right| right.name()));
     text += &format!("{:?}", [EnvelopeHolder::Node(types::NodeId::new(1)), EnvelopeHolder::Recovery]);
     assert_eq!(AuditEntry::hash_of(text.as_bytes()).to_string(), "9a1986dc8b7f4705cc65a0146af9523cd431526580d80f6e959a6d9b6e5b9487");
 }

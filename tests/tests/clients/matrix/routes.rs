@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use control::{Need, ROUTES, need_of};
 use serde_json::{Value, json};
-use state::Operation;
+use state::Right;
 use tests::clients::{Answer, Rest};
 
 use super::{TAKEN, Tenant, Verdict, calls::Fresh};
@@ -18,8 +18,8 @@ pub(super) struct Route {
     pub(super) fresh: Fresh,
     /// The JSON body. A string is sent as `multipart/form-data`.
     body: fn(&Tenant) -> Value,
-    /// Another operation that the caller also needs for this request.
-    pub(super) also: Option<Operation>,
+    /// Another right that the caller also needs for this request.
+    pub(super) also: Option<Right>,
 }
 
 /// Separates the parts of a multipart body.
@@ -144,7 +144,7 @@ fn workers() -> Vec<Route> {
         parts(&[("metadata", "application/json", metadata), ("index.js", "application/javascript+module", "export default {}")])
     };
     // These requests contain the value of a secret, so the caller must also be allowed to manage secrets.
-    let secret = |route: Route| Route { also: Some(Operation::ManageSecrets), ..route };
+    let secret = |route: Route| Route { also: Some(Right::ManageSecrets), ..route };
     vec![
         read("/accounts/{account_id}/workers/services/{worker}"),
         Route { fresh: Fresh::Worker, ..route("DELETE", "/accounts/{account_id}/workers/services/{worker}", nothing) },

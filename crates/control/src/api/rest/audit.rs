@@ -187,7 +187,7 @@ fn classify_action(name: &str) -> &'static str {
 
 /// Returns the kind of a call in a note. A change is there only if it was refused, because otherwise it has an entry of its own.
 fn classify_call(row: &CallRow) -> &'static str {
-    let needed = need_of(&row.call).and_then(Need::operation);
+    let needed = need_of(&row.call).and_then(Need::right);
     let changes = row.refused.is_some() && needed.is_some_and(|needed| needed.permission() == Permission::Edit);
     if changes { classify_action(&row.call) } else { "view" }
 }

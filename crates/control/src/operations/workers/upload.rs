@@ -161,7 +161,7 @@ impl Upload {
         let store_name: StoreName = parse::name("store", OWN_SECRETS_STORE.to_owned())?;
         let store = state.store_id(account, &store_name).map_err(damaged)?.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
         if values > 0 {
-            caller.require_operation(CommandKind::SetValue.operation(), GrantScope::Store(account, store))?;
+            caller.require_operation(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
         }
         let key = (values > 0).then(|| SealingKey::choose(core, state, account, values)).transpose()?;
         let planner = Planner { core, state, caller, worker, store, newest };
