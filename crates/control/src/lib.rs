@@ -3,7 +3,7 @@
 //! | folder | what happens there |
 //! |---|---|
 //! | `api` | gRPC and REST requests arrive; callers are identified, and their calls are counted and limited |
-//! | `operations` | each operation is one function, for every protocol; `write.rs` proposes the commands that they plan |
+//! | `operations` | each operation is one declaration and one function, for every protocol; `write.rs` proposes the commands that they plan |
 //! | `keys` | data keys and key epochs are chosen, opened, replaced and retired |
 //! | `cluster` | this node works with others: founding, enrolment, Raft calls, and the positions that edges hold |
 //! | `node` | this node looks after itself: startup, readiness, housekeeping, archives, its own lookups |
@@ -14,7 +14,8 @@
 //!
 //! **Invariants**
 //! 1. A value is sealed before it is proposed, so the log and everything that is derived from it hold only ciphertext.
-//! 2. An operation takes a `Caller`, which only authentication can make. `apply` checks the rights again for each command.
+//! 2. A door reaches an operation only through its declaration, which names the right. The operation must identify its caller and check
+//!    that right: a test tries every call as every role. `apply` checks the rights again for each command.
 //! 3. Metadata is read from the newest state, or the answer is `unavailable`. A node without a majority never claims that something is
 //!    absent.
 //! 4. An accepted change runs in a task of its own, so a client that hangs up cannot stop it between proposal and reply.
@@ -33,9 +34,9 @@ mod keys;
 mod node;
 mod operations;
 
-pub use api::permissions::{Need, ROUTES, RPCS, need_of};
 #[cfg(feature = "fuzz")]
 pub use api::rest::forms::{Form as RestForm, Read as RestRead, forms as rest_forms};
+pub use api::{need::Need, operation::Declaration, rpcs::rpcs};
 pub use audit::exported as exported_audit_entry;
 pub use cluster::bootstrap::BootstrapError;
 pub use node::options::{ControlObserver, ControlOptions};

@@ -1,5 +1,7 @@
-//! Each operation of the public API is one function for every protocol. gRPC and REST parse a request, call the operation, and show its
-//! result. Most requests and replies are the messages of gRPC.
+//! Each operation of the public API is one function for every protocol, with its [declaration](crate::api::operation) above it. gRPC and
+//! REST parse a request, run the operation, and show its result. Most requests and replies are the messages of gRPC.
+//!
+//! Each gRPC service has the module of its name. `CONTRIBUTING.md` has the steps for adding an operation.
 
 pub(crate) mod accounts;
 pub(crate) mod audit;

@@ -14,3 +14,11 @@ pub mod internal {
 
 /// The descriptors of all proto files, as an encoded `FileDescriptorSet`. gRPC reflection serves them.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/cinnabar.descriptors"));
+
+/// A request for a change. It may carry an id, by which a retry is recognised.
+pub trait Change: prost::Message {
+    /// Returns the field with the id, which is empty if there is none.
+    fn request_id(&mut self) -> &mut String;
+}
+
+include!(concat!(env!("OUT_DIR"), "/services.rs"));

@@ -14,10 +14,12 @@ use wire::{internal, parse, v1};
 use super::{Seen, Target};
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("requests", &["wire/src/parse.rs"], || seeds(REQUESTS), |bytes| read(REQUESTS, bytes)).with_words(WORDS),
-    Target::new("replies", &["wire/src/error.rs"], || seeds(REPLIES), |bytes| read(REPLIES, bytes)).with_words(WORDS),
+    Target::new("requests", &["wire/src/parse.rs"], || seeds(&[REQUESTS, CALLS]), |bytes| read(&[REQUESTS, CALLS], bytes))
+        .with_words(WORDS),
+    Target::new("replies", &["wire/src/error.rs"], || seeds(&[REPLIES, ANSWERS]), |bytes| read(&[REPLIES, ANSWERS], bytes))
+        .with_words(WORDS),
     Target::new("frames", &["wire/src/frames.rs"], frames, frame).with_words(WORDS),
-    Target::new("feed_sent", &["wire/src/parse.rs"], || seeds(FEED), |bytes| read(FEED, bytes)).with_words(WORDS),
+    Target::new("feed_sent", &["wire/src/parse.rs"], || seeds(&[FEED]), |bytes| read(&[FEED], bytes)).with_words(WORDS),
 ];
 
 const WORDS: &[&str] = &["workers", "worker/web", "00112233445566778899aabbccddeeff", "\u{0}", "\u{202e}", "..", "A", "global"];
@@ -51,6 +53,20 @@ fn said<T>(result: Result<T, parse::FieldError>) -> Option<String> {
     })
 }
 
+/// Lists the messages of all operations. The lists below add those that go on to a parser, and those of lookups.
+macro_rules! public_messages {
+    ($($_service:ident $_module:ident $_server:ident $_client:path {
+        $($_doc:literal $_retry:ident $_method:ident = $_rpc:ident $_function:ident $_operation:ident($request:ident) -> $reply:ident;)*
+    } streams {
+        $($_stream:ident = $_stream_rpc:ident $_start:ident $_stream_operation:ident($first:ident) -> $part:ident;)*
+    })*) => {
+        messages! { CALLS, v1: $($($request,)* $($first,)*)* }
+        messages! { ANSWERS, v1: $($($reply,)* $($part,)*)* }
+    };
+}
+
+wire::with_services!(public_messages);
+
 messages! {
     REQUESTS, v1:
     GetRequest => |message| said(parse::GetTarget::try_from(message)),
@@ -68,34 +84,13 @@ messages! {
     EditStoreRequest => |message: v1::EditStoreRequest| said(parse::scopes("scopes", &message.scopes)),
     CreateStoreRequest => |message: v1::CreateStoreRequest| said(parse::AccountTarget::parse_optional("account", message.account)),
     RevokeNodeRequest => |message: v1::RevokeNodeRequest| said(parse::IdOrName::<types::NodeId, types::NodeName>::parse("node", message.node)),
-    ListAccountsRequest, ShowAccountRequest, ShowQuotaRequest, SetQuotaRequest, BindRequest, UnbindRequest, ListBindingsRequest,
-    ClusterMembersRequest, ClusterStatusRequest, ClusterAddRequest, ClusterPromoteRequest, ClusterRemoveRequest, ClusterTransferRequest,
-    CreateConsumerRequest, ListConsumersRequest, DeleteConsumerRequest, CreateConsumerTokenRequest, RollConsumerTokenRequest,
-    RevokeConsumerTokenRequest, ListConsumerTokensRequest, ListFleetRequest, ShowLevelRequest, RaiseLevelRequest, ListNodesRequest,
-    CreateJoinTokenRequest, ListJoinTokensRequest, RevokeJoinTokenRequest, ExposureRequest, WaitLiveRequest, CreateSecretsRequest,
-    SetValuesRequest, ShowSecretRequest, ListVersionsRequest, ListReadersRequest, DeleteSecretsRequest, DuplicateSecretRequest, MovePointerRequest,
-    SaveSnapshotRequest, ShowStatusRequest, WhoAmIRequest, ListStoresRequest, ShowStoreRequest, DeleteStoreRequest, CreateTokenRequest, ListTokensRequest,
-    RollTokenRequest, CreateMemberRequest, ListMembersRequest, ShowMemberRequest, GrantRoleRequest, RevokeRoleRequest, DeleteMemberRequest,
-    ListAuditRequest, ExportAuditRequest, ListDeletedSecretsRequest, UndeleteSecretRequest, DestroySecretRequest,
-    ListDeletedStoresRequest, UndeleteStoreRequest, PreviewDeleteRequest, ListBoundRequest,
-    RevokeTokenRequest, RotateAuthorityRequest, FinishAuthorityRequest, ShowAuthorityRequest,
-    ListWorkersRequest, ShowWorkerRequest, ListWorkerVersionsRequest, UploadWorkerRequest, DeployWorkerRequest, EditWorkerRequest,
-    DeleteWorkerRequest, EditWorkerLimitsRequest,
+    ListBoundRequest,
 }
 
 messages! {
     REPLIES, v1:
     ErrorDetail => |message| Some(wire::PublicError::from_detail(message).to_string()),
-    Found, GetManyReply, WatchReply, StreamReply, Account, CreateAccountReply, ListAccountsReply, Quota, SetQuotaReply, BindReply,
-    UnbindReply, ListBindingsReply, ClusterMembersReply, ClusterStatusReply, ClusterChangeReply, CreateConsumerReply, ListConsumersReply,
-    DeleteConsumerReply, ConsumerTokenReply, RevokeConsumerTokenReply, ListConsumerTokensReply, ListFleetReply, ShowLevelReply,
-    RaiseLevelReply, ListNodesReply, JoinTokenReply, ListJoinTokensReply, RevokeJoinTokenReply, RevokeNodeReply, ExposureReply,
-    WaitLiveReply, CreateSecretsReply, SetValueReply, SetValuesReply, EditSecretReply, ListSecretsReply, Secret, ListVersionsReply, ListReadersReply,
-    DeleteSecretsReply, DuplicateSecretReply, MovePointerReply, SaveSnapshotReply, NodeStatus, WhoAmIReply, CreateStoreReply, ListStoresReply, Store,
-    ListAuditReply, ExportAuditReply, UndeleteSecretReply, DestroySecretReply, MemberReply, ListMembersReply, RoleMember, DeleteMemberReply,
-    DeleteStoreReply, PreviewDeleteReply, ListBoundReply, EditStoreReply, UndeleteStoreReply, TokenReply, ListTokensReply, RevokeTokenReply,
-    ShowAuthorityReply, ListWorkersReply, Worker, ListWorkerVersionsReply, UploadWorkerReply, DeployWorkerReply, EditWorkerReply,
-    DeleteWorkerReply, EditWorkerLimitsReply,
+    Found, GetManyReply, WatchReply, StreamReply, ListBoundReply,
 }
 
 messages! {
@@ -112,13 +107,13 @@ messages! {
 
 /// Lists the messages that are fuzzed, such as `v1.GetRequest`. A test finds the messages of calls that are missing here.
 pub fn messages() -> Vec<&'static str> {
-    [REQUESTS, REPLIES, FEED].into_iter().flatten().map(|(name, _)| *name).collect()
+    [REQUESTS, CALLS, REPLIES, ANSWERS, FEED].into_iter().flatten().map(|(name, _)| *name).collect()
 }
 
 /// The first byte selects the message.
-fn read(kinds: &[Kind], bytes: &[u8]) -> Seen {
+fn read(lists: &[&[Kind]], bytes: &[u8]) -> Seen {
     let Some((kind, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
-    let (name, read) = kinds[usize::from(*kind) % kinds.len()];
+    let (name, read) = lists.iter().copied().flatten().cycle().nth(usize::from(*kind)).expect("the lists are not empty");
     match read(bytes) {
         Ok(text) => Seen::Read(format!("{name}: {text}")),
         Err(text) => Seen::Refused(text),
@@ -130,7 +125,7 @@ pub fn descriptors() -> &'static FileDescriptorSet {
     DESCRIPTORS.get_or_init(|| FileDescriptorSet::decode(wire::DESCRIPTORS).expect("the descriptors decode"))
 }
 
-fn seeds(kinds: &[Kind]) -> Vec<Vec<u8>> {
+fn seeds(lists: &[&[Kind]]) -> Vec<Vec<u8>> {
     let seed = |(number, (name, _)): (usize, &Kind)| {
         let (package, name) = name.split_once('.').expect("package and name");
         let full = if package == "v1" { format!(".cinnabar.v1.{name}") } else { format!(".cinnabar.internal.v1.{name}") };
@@ -138,7 +133,7 @@ fn seeds(kinds: &[Kind]) -> Vec<Vec<u8>> {
         fill(&full, 0, &mut bytes);
         bytes
     };
-    kinds.iter().enumerate().map(seed).collect()
+    lists.iter().copied().flatten().enumerate().map(seed).collect()
 }
 
 fn find(full: &str) -> &'static DescriptorProto {
@@ -197,7 +192,7 @@ fn put_bytes(number: u32, bytes: &[u8], out: &mut Vec<u8>) {
 /// Makes one input with two requests, framed as in a pipelined stream.
 fn frames() -> Vec<Vec<u8>> {
     let mut bytes = Vec::new();
-    for seed in seeds(REQUESTS).iter().take(2) {
+    for seed in seeds(&[REQUESTS]).iter().take(2) {
         wire::frames::append_bytes(&seed[1..], &mut bytes);
     }
     vec![bytes]

@@ -1,6 +1,6 @@
 //! The matrix of permissions. It tries every REST route and every gRPC call with every role and every permission, on the caller's own
 //! account and on another one. The expected results come from the two tables behind `docs/permissions.md`: the right that each call
-//! needs (`control::RPCS`), and the roles that have it (`state::Right`).
+//! needs (`control::rpcs`), and the roles that have it (`state::Right`).
 //!
 //! The suite uses only the callers that tell one rule from another ([`Caller::tells`]). `scripts/drill matrix` uses all of them.
 //!
@@ -8,11 +8,12 @@
 //! The test only looks at the kind of refusal: a lack of permission, or the impossible request itself.
 
 mod calls;
+mod page;
 mod routes;
 
 use std::collections::BTreeSet;
 
-use control::{Need, RPCS, need_of};
+use control::{Need, rpcs};
 use futures::future::join_all;
 use state::{Permission, Right, Role};
 use tests::process::{Extra, Fleet, raw};
@@ -179,7 +180,7 @@ impl Caller {
         let beyond = self.account.as_ref().is_some_and(|own| own != account);
         match need {
             Need::Known if named && beyond => Verdict::Hidden,
-            Need::Known => Verdict::Allowed,
+            Need::Known | Need::OwnProof => Verdict::Allowed,
             Need::Somewhere(right) if has(right) && named && beyond => Verdict::Hidden,
             Need::Somewhere(right) => verdict(has(right)),
             Need::Everywhere(_) if named && beyond => Verdict::Hidden,
@@ -202,6 +203,11 @@ impl Caller {
     }
 }
 
+/// Returns what a call such as `Stores.List` is declared to need.
+fn need_of(call: &str) -> Need {
+    rpcs().find(|(rpc, _)| *rpc == call).unwrap_or_else(|| panic!("there is no call {call}")).1.need
+}
+
 /// Starts one control node without rate limits, with two accounts and all callers.
 async fn ground() -> (Fleet, [Tenant; 2], Vec<Caller>) {
     let control = "\n[rates]\nwrites_per_second = 0\nfailed_logins_per_minute = 0\nfailed_logins_in_all_per_minute = 0\n".to_owned();
@@ -214,7 +220,7 @@ async fn ground() -> (Fleet, [Tenant; 2], Vec<Caller>) {
 /// Every right that a role can have must be tried by some call.
 #[test]
 fn matrix_has_every_right() {
-    let tried: BTreeSet<Right> = RPCS.iter().filter_map(|(_, need)| need.right()).collect();
+    let tried: BTreeSet<Right> = rpcs().filter_map(|(_, declared)| declared.need.right()).collect();
     let open = Right::ALL.into_iter().filter(|right| !right.roles().is_empty());
     let missing: Vec<_> = open.filter(|right| !tried.contains(right) && !right.open_to_nodes()).collect();
     assert!(missing.is_empty(), "no call stands under {missing:?}");
@@ -235,7 +241,7 @@ async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], own: bo
     let mut channel = raw::connect(fleet.address("control-1"), &ca, None);
     let mut wrong = Vec::new();
     for call in calls::all() {
-        let need = need_of(call.name).unwrap_or_else(|| panic!("{} is in no table", call.name));
+        let need = need_of(call.name);
         for caller in callers.iter().filter(|caller| caller.tells(own)) {
             let fresh = calls::fresh(fleet, tenant, call.fresh).await;
             let message = (call.message)(tenant, &fresh);
@@ -290,7 +296,7 @@ async fn matrix_of_routes_is_as_the_table_says_and_has_every_route() {
     assert_eq!(listed, routes::declared(&mut root).await);
     let mut wrong = Vec::new();
     for route in &routes {
-        let need = route.need();
+        let need = need_of(route.call);
         for (tenant, own) in tenants.iter().zip([true, false]) {
             for caller in callers.iter().filter(|caller| caller.tells(own)) {
                 let path = route.path(tenant, &calls::fresh(&fleet, tenant, route.fresh).await);

@@ -162,7 +162,6 @@ const HARMLESS: &[(&str, &str)] = &[
         "fields are passed over by the library's own function and counted; what it may do wrong, the targets of messages show",
     ),
     ("control/src/audit/filter.rs", "one word out of a list"),
-    ("control/src/api/handed_over.rs", "messages of the API, by the library's own function, as the targets of messages do"),
     ("control/src/audit/reads.rs", "ids of one length, numbers and names, each checked by its type"),
     ("cli/src/import/api.rs", "what an API answers that the operator named, of bounded length, into types that serde derives"),
     ("edge/src/workers.rs", "JSON of the signed state, by the library's own function"),

@@ -11,7 +11,7 @@ use types::{NodeId, RequestId};
 use wire::PublicError;
 use zeroize::Zeroizing;
 
-use crate::{api::permissions::Need, core::Core};
+use crate::{api::need::Need, core::Core};
 
 /// A request label from a client may have this many bytes. A longer one is replaced.
 pub(crate) const LABEL_BYTES_MAX: usize = 64;
@@ -46,11 +46,13 @@ pub(crate) struct IdempotentRequest {
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) credential: Credential,
-    /// The call's row in the table of permissions. Without one, every check of a right refuses.
+    /// The operation that runs needs this. Before one runs, every check of a right refuses.
     pub(crate) need: Option<Need>,
     /// The audit log keeps this.
     pub(crate) origin: Origin,
-    /// This is set if the change came with a request id.
+    /// A door sets this if it has found a request id outside the message.
+    pub(crate) request_id: Option<RequestId>,
+    /// This is set once a change runs under a request id.
     pub(crate) sent: Option<IdempotentRequest>,
     /// The caller stops waiting at this time of the monotonic clock. `None` means that it has set no timeout.
     pub(crate) deadline: Option<Duration>,
@@ -73,7 +75,17 @@ pub(crate) struct Trace {
 
 impl Call {
     fn new(credential: Credential, origin: Origin) -> Self {
-        Self { credential, need: None, origin, sent: None, deadline: None, handed_over: false, trace: Arc::default(), first_try: false }
+        Self {
+            credential,
+            need: None,
+            origin,
+            request_id: None,
+            sent: None,
+            deadline: None,
+            handed_over: false,
+            trace: Arc::default(),
+            first_try: false,
+        }
     }
 
     pub(crate) fn from_grpc(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {

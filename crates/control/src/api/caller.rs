@@ -1,5 +1,5 @@
-//! Identifies callers, on a state that is new enough for the answer. Only [`Caller::identify`] makes a [`Caller`], so an operation that
-//! takes one knows that it was authenticated.
+//! Identifies callers, on a state that is new enough for the answer. Only [`Caller::identify`] makes a [`Caller`], so code that has
+//! one knows that it was authenticated.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use wire::{ErrorKind, PublicError, reason};
 use crate::{
     api::{
         call::{Call, Credential, Trace},
-        permissions::Need,
+        need::Need,
     },
     core::Core,
     error,
@@ -137,7 +137,7 @@ impl Caller {
     }
 
     fn needed_right(&self) -> Result<Right, PublicError> {
-        let message = "the table of permissions names no right for this call, which is a bug in Cinnabar";
+        let message = "this operation is declared without a right, which is a bug in Cinnabar";
         self.needs.ok_or_else(|| PublicError::new(ErrorKind::Internal, message))
     }
 

@@ -15,8 +15,9 @@ use tonic::Status;
 use wire::{ErrorKind, PublicError, REQUEST_BYTES_MAX};
 
 use crate::{
-    api::{call::Call, caller::Caller, permissions::need_of},
+    api::{call::Call, caller::Caller},
     core::Core,
+    operations::workers,
 };
 
 /// So many large uploads may be in memory at once.
@@ -36,7 +37,7 @@ pub(crate) async fn wait_for_turn(core: &Core) -> Result<OwnedSemaphorePermit, P
 /// anywhere is enough here. All other calls and callers get the usual limit.
 pub(crate) async fn limit_grpc(State(core): State<Arc<Core>>, request: Request, next: Next) -> Response {
     let may_deploy = |call: &Call| {
-        let call = Call { need: need_of("Workers.Upload"), ..call.clone() };
+        let call = Call { need: Some(workers::UPLOAD.declaration.need), ..call.clone() };
         Caller::identify(&core.consensus.local_state(), &call, core.now()).and_then(|caller| caller.require_somewhere()).is_ok()
     };
     if request.uri().path() != GRPC_UPLOAD || !request.extensions().get().is_some_and(may_deploy) {

@@ -42,8 +42,6 @@ const SEGMENT_BYTES: u64 = 256 << 10;
 const NOTE_EVERY: Duration = Duration::from_secs(1);
 /// A note of reads alone waits for this many of those pauses, which is a minute.
 const READS_WAIT: u32 = 60;
-/// Programs repeat these calls to wait or to watch. The calls say nothing about the content of an account, so they are not noted.
-const NOT_NOTED: [&str; 4] = ["status.show", "receipts.wait_live", "levels.show", "status.who_am_i"];
 
 /// Selects the refusals that are noted: the caller may not do something, or may not know of it.
 const fn noted_refusal(kind: ErrorKind) -> Option<RefusalKind> {
@@ -70,13 +68,9 @@ fn principal(core: &Core, call: &Call) -> Option<NotedPrincipal> {
     }
 }
 
-/// Notes the result of a read.
-pub(crate) fn note_read<R>(core: &Core, call: &Call, operation: &'static str, result: &Result<R, PublicError>) {
-    match result {
-        Ok(_) if NOT_NOTED.contains(&operation) => {}
-        Ok(_) => count_call(core, call, operation, None),
-        Err(error) => note_refusal(core, call, operation, error),
-    }
+/// Notes a successful call, unless it has made a command.
+pub(crate) fn note_read(core: &Core, call: &Call, operation: &'static str) {
+    count_call(core, call, operation, None);
 }
 
 /// Notes a refusal, unless the call has made a command. A command has an entry of its own.

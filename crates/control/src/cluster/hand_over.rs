@@ -37,8 +37,6 @@ const ENVELOPE_BYTES_MAX: usize = 4096;
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + ENVELOPE_BYTES_MAX;
 /// The answer waits at most this long until this node has applied the write, so that the caller can read it here.
 const APPLIED_WITHIN: Duration = Duration::from_secs(1);
-/// The name of the call that removes a node. Metrics and the audit log use it, too.
-pub(crate) const REMOVE: &str = "cluster.remove";
 
 /// The reason why a node, or every node, has not done the request.
 enum HandOverError {
@@ -83,12 +81,17 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
 
 /// Has another node remove this one from the cluster. A node that has left the log learns of nothing that comes later, so it could not
 /// finish its own removal.
-pub(crate) async fn remove_this_node(core: &Core, call: &Call, force: bool) -> Result<v1::ClusterChangeReply, PublicError> {
+pub(crate) async fn remove_this_node(
+    core: &Core,
+    call: &Call,
+    operation: &'static str,
+    force: bool,
+) -> Result<v1::ClusterChangeReply, PublicError> {
     let Credential::Token(token) = call.credential else {
         return Err(PublicError::new(ErrorKind::Denied, "only an operator may remove a node from the cluster"));
     };
     let message = v1::ClusterRemoveRequest { node: core.node.to_string(), force };
-    ask_in_turn(core, call, token, REMOVE, message, true).await.map_err(|undone| match undone {
+    ask_in_turn(core, call, token, operation, message, true).await.map_err(|undone| match undone {
         HandOverError::Refused(error) => error,
         HandOverError::Lost(node, reason) => {
             let message = format!(

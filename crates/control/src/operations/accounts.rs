@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, CommandKind, GrantScope, LimitsEdit, ReplyBody, State};
+use state::{CommandBody, CommandKind, GrantScope, LimitsEdit, ReplyBody, Right, State};
 use types::AccountId;
 use wire::{
     PublicError,
@@ -12,7 +12,11 @@ use wire::{
 
 use super::{page_token, parse_page};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::damaged,
     operations::{resolve, show, write},
@@ -42,7 +46,10 @@ pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, PublicErr
     })
 }
 
-pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccountRequest) -> Result<v1::CreateAccountReply, PublicError> {
+pub(crate) static CREATE: Operation<v1::CreateAccountRequest, v1::CreateAccountReply> =
+    Operation::change("accounts.create", Need::Everywhere(CommandKind::CreateAccount.right()), &create);
+
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccountRequest) -> Result<v1::CreateAccountReply, PublicError> {
     let name: types::AccountName = parse::name("name", message.name)?;
     let given: Option<AccountId> = if message.id.is_empty() { None } else { Some(parse::id("id", &message.id)?) };
     let account = given.unwrap_or_else(|| AccountId::from_bytes(core.entropy.id()));
@@ -53,8 +60,10 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateAccou
     Ok(v1::CreateAccountReply { account, receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static LIST: Operation<v1::ListAccountsRequest, v1::ListAccountsReply> = Operation::read("accounts.list", Need::Known, &list);
+
 /// Lists the accounts that the caller sees.
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsRequest) -> Result<v1::ListAccountsReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsRequest) -> Result<v1::ListAccountsReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id)).map_err(damaged)?;
@@ -62,12 +71,17 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsR
     Ok(v1::ListAccountsReply { accounts: seen, next_page: page_token(found.next) })
 }
 
-pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> Result<v1::Account, PublicError> {
+pub(crate) static SHOW: Operation<v1::ShowAccountRequest, v1::Account> = Operation::read("accounts.show", Need::Known, &show);
+
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> Result<v1::Account, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     core.read(&call, |state, caller| show_account(state, resolve::account(state, caller, target.as_ref())?)).await
 }
 
-pub(crate) async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuotaRequest) -> Result<v1::Quota, PublicError> {
+pub(crate) static SHOW_QUOTA: Operation<v1::ShowQuotaRequest, v1::Quota> =
+    Operation::read("accounts.show_quota", Need::Of(Right::ReadMetadata), &show_quota);
+
+async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuotaRequest) -> Result<v1::Quota, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, target.as_ref())?;
@@ -75,7 +89,10 @@ pub(crate) async fn show_quota(core: Arc<Core>, call: Call, message: v1::ShowQuo
     quota(state, account)
 }
 
-pub(crate) async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) -> Result<v1::SetQuotaReply, PublicError> {
+pub(crate) static SET_QUOTA: Operation<v1::SetQuotaRequest, v1::SetQuotaReply> =
+    Operation::change("accounts.set_quota", Need::Everywhere(CommandKind::EditLimits.right()), &set_quota);
+
+async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) -> Result<v1::SetQuotaReply, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     let narrow = |field: &str, number: Option<u64>| {
         let fits = |number| u32::try_from(number).map_err(|_| parse::FieldError::new(field, "is above 4294967295"));

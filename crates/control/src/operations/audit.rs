@@ -4,16 +4,20 @@ mod export;
 
 use std::sync::Arc;
 
-use state::State;
+use state::{Right, State};
 use wire::{PAGE_MAX, PAGE_USUAL, PublicError, parse::FieldError, v1};
 
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     audit::{Filter, Page, Sight, Span, filter, read_log, scan, show},
     core::Core,
     error::damaged,
 };
-pub(crate) use export::{Parts, export};
+pub(crate) use export::{EXPORT, Parts};
 
 /// A question about the log, with the names in it looked up on the newest state.
 pub(crate) struct AuditQuery {
@@ -39,8 +43,11 @@ pub(crate) fn require_sight(caller: &Caller) -> Result<Sight, PublicError> {
     Ok(sight)
 }
 
+pub(crate) static LIST: Operation<v1::ListAuditRequest, v1::ListAuditReply> =
+    Operation::read("audit.list", Need::Somewhere(Right::ReadAudit), &list);
+
 /// Returns a page of the log.
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Result<v1::ListAuditReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Result<v1::ListAuditReply, PublicError> {
     let cursor = match message.cursor.as_str() {
         "" => None,
         text => Some(text.parse().map_err(|_| FieldError::new("cursor", "must be a cursor that came with an earlier page"))?),

@@ -7,7 +7,11 @@ use types::UnixMillis;
 use wire::{ErrorKind, PublicError, v1};
 
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     cluster::enrol::{
         authority::{self, Terms},
         replace::{self, RenewalProgress, nodes_behind},
@@ -21,16 +25,18 @@ const KEPT_USUALLY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// An answer names at most this many nodes.
 const NAMED_MAX: usize = 1000;
 
-pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
+pub(crate) static SHOW_AUTHORITY: Operation<v1::ShowAuthorityRequest, v1::ShowAuthorityReply> =
+    Operation::read("cluster.show_authority", Need::Known, &show);
+
+async fn show(core: Arc<Core>, call: Call, _: v1::ShowAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
     let (caller, state) = core.identify_on_newest(&call).await?;
     show_authorities(&state, caller.may(CommandKind::RotateAuthority.right(), GrantScope::Cluster))
 }
 
-pub(crate) async fn rotate(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::RotateAuthorityRequest,
-) -> Result<v1::ShowAuthorityReply, PublicError> {
+pub(crate) static ROTATE_AUTHORITY: Operation<v1::RotateAuthorityRequest, v1::ShowAuthorityReply> =
+    Operation::change("cluster.rotate_authority", Need::Everywhere(CommandKind::RotateAuthority.right()), &rotate);
+
+async fn rotate(core: Arc<Core>, call: Call, message: v1::RotateAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
     if core.first_answer(&call).await?.is_some() {
         return show_authorities(&core.newest_state().await?, true);
     }
@@ -44,12 +50,11 @@ pub(crate) async fn rotate(
     Err(PublicError::new(ErrorKind::Busy, "the set of control nodes kept changing: try again"))
 }
 
+pub(crate) static FINISH_AUTHORITY: Operation<v1::FinishAuthorityRequest, v1::ShowAuthorityReply> =
+    Operation::change("cluster.finish_authority", Need::Everywhere(CommandKind::FinishAuthority.right()), &finish);
+
 /// Drops the former CAs.
-pub(crate) async fn finish(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::FinishAuthorityRequest,
-) -> Result<v1::ShowAuthorityReply, PublicError> {
+async fn finish(core: Arc<Core>, call: Call, message: v1::FinishAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         Ok(CommandBody::FinishAuthority { number: authority::issuing_number(state)?, force: message.force })

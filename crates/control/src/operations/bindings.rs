@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, Key, Page, ReplyBody, State,
+    CommandBody, CommandKind, Key, Page, ReplyBody, Right, State,
     record::{BindingRecord, BoundTo},
 };
 use types::{AccountId, BindingName, ConsumerRef};
@@ -15,10 +15,15 @@ use wire::{
 
 use super::{page_token, parse_page};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::{damaged, unexpected},
     operations::{
+        lists,
         resolve::{self, parse_required},
         show, write,
     },
@@ -30,8 +35,11 @@ enum BindTarget {
     Store(StoreTarget),
 }
 
+pub(crate) static BIND: Operation<v1::BindRequest, v1::BindReply> =
+    Operation::change("bindings.bind", Need::Of(CommandKind::Bind.right()), &bind);
+
 /// Lets a consumer read a secret or a store. A lookup needs two permissions: this binding and the secret's scope.
-pub(crate) async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v1::BindReply, PublicError> {
+async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v1::BindReply, PublicError> {
     let wanted: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: BindingName = parse::name("name", message.name)?;
     let target = match message.target {
@@ -80,7 +88,10 @@ async fn missing_scope(core: &Core, call: &Call, consumer: &ConsumerTarget, targ
     found.await.ok()?
 }
 
-pub(crate) async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Result<v1::UnbindReply, PublicError> {
+pub(crate) static UNBIND: Operation<v1::UnbindRequest, v1::UnbindReply> =
+    Operation::change("bindings.unbind", Need::Of(CommandKind::Unbind.right()), &unbind);
+
+async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Result<v1::UnbindReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let name: BindingName = parse::name("name", message.name)?;
     let plan = |state: &State, caller: &Caller| {
@@ -92,8 +103,12 @@ pub(crate) async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindReque
     Ok(v1::UnbindReply { receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static LIST: Operation<v1::ListBindingsRequest, v1::ListBindingsReply> =
+    Operation::read("bindings.list", Need::Of(Right::ReadMetadata), &list);
+pub(crate) static LIST_NUMBERED: Operation<lists::BindingsQuery, lists::CountedPage<v1::Binding>> = LIST.variant(&lists::bindings);
+
 /// Lists the bindings of one consumer, or of a whole account.
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListBindingsRequest) -> Result<v1::ListBindingsReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListBindingsRequest) -> Result<v1::ListBindingsReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let consumer = message.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
     let (after, size) = parse_page(message.page)?;

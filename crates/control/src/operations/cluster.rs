@@ -10,13 +10,17 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::{ChangeError, Membership, Overview};
 use seams::timeout;
-use state::{GrantScope, MemberChange, State, record::NodeRole};
+use state::{CommandKind, GrantScope, MemberChange, Right, State, record::NodeRole};
 use types::{LogIndex, NodeId, to_millis};
 use wire::{ErrorKind, PublicError, reason, v1};
 
 use self::notes::note_change;
+pub(crate) use super::authority::{FINISH_AUTHORITY, ROTATE_AUTHORITY, SHOW_AUTHORITY};
 use crate::{
-    api::call::Call,
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
     cluster::{enrol::signers, hand_over},
     core::Core,
     error::{damaged, not_read},
@@ -107,7 +111,10 @@ fn member_ids(members: &Membership) -> impl Iterator<Item = NodeId> {
     members.voters.iter().chain(&members.learners).map(|(node, _)| *node)
 }
 
-pub(crate) async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRequest) -> Result<v1::ClusterMembersReply, PublicError> {
+pub(crate) static MEMBERS: Operation<v1::ClusterMembersRequest, v1::ClusterMembersReply> =
+    Operation::read("cluster.members", Need::Everywhere(Right::ReadCluster), &members);
+
+async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRequest) -> Result<v1::ClusterMembersReply, PublicError> {
     // Use this node's own view: the command is needed most when there is no majority.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
@@ -116,7 +123,10 @@ pub(crate) async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRe
     Ok(v1::ClusterMembersReply { members: rows, joint: members.joint })
 }
 
-pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Result<v1::ClusterStatusReply, PublicError> {
+pub(crate) static STATUS: Operation<v1::ClusterStatusRequest, v1::ClusterStatusReply> =
+    Operation::read("cluster.status", Need::Everywhere(Right::ReadCluster), &status);
+
+async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Result<v1::ClusterStatusReply, PublicError> {
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
     let overview = fetch_overview(&core).await?;
@@ -144,7 +154,10 @@ pub(crate) async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequ
     })
 }
 
-pub(crate) async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Result<v1::ClusterChangeReply, PublicError> {
+pub(crate) static ADD: Operation<v1::ClusterAddRequest, v1::ClusterChangeReply> =
+    Operation::repeatable_change("cluster.add", Need::Everywhere(CommandKind::NoteMembership.right()), &add);
+
+async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
     let precondition = |text: String| PublicError::new(ErrorKind::Precondition, text);
@@ -169,11 +182,10 @@ pub(crate) async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequ
     Ok(show_changed_member(&core, node))
 }
 
-pub(crate) async fn promote(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ClusterPromoteRequest,
-) -> Result<v1::ClusterChangeReply, PublicError> {
+pub(crate) static PROMOTE: Operation<v1::ClusterPromoteRequest, v1::ClusterChangeReply> =
+    Operation::repeatable_change("cluster.promote", Need::Everywhere(CommandKind::NoteMembership.right()), &promote);
+
+async fn promote(core: Arc<Core>, call: Call, message: v1::ClusterPromoteRequest) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
     let consensus = core.consensus.clone();
@@ -183,11 +195,14 @@ pub(crate) async fn promote(
     Ok(show_changed_member(&core, node))
 }
 
-pub(crate) async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemoveRequest) -> Result<v1::ClusterChangeReply, PublicError> {
+pub(crate) static REMOVE: Operation<v1::ClusterRemoveRequest, v1::ClusterChangeReply> =
+    Operation::repeatable_change("cluster.remove", Need::Everywhere(CommandKind::NoteMembership.right()), &remove).open_to_hand_over();
+
+async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemoveRequest) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let (node, force) = (find_node(&state, &message.node)?, message.force);
     if node == core.node && member_ids(&core.consensus.membership()).any(|other| other != node) {
-        return hand_over::remove_this_node(&core, &call, force).await;
+        return hand_over::remove_this_node(&core, &call, REMOVE.name(), force).await;
     }
     let (removing, asked) = (core.clone(), call.clone());
     let work = async move { remove_member(&removing, &asked, node, force).await };
@@ -196,11 +211,10 @@ pub(crate) async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemo
     Ok(show_changed_member(&core, node))
 }
 
-pub(crate) async fn transfer(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ClusterTransferRequest,
-) -> Result<v1::ClusterChangeReply, PublicError> {
+pub(crate) static TRANSFER: Operation<v1::ClusterTransferRequest, v1::ClusterChangeReply> =
+    Operation::repeatable_change("cluster.transfer", Need::Everywhere(CommandKind::NoteMembership.right()), &transfer);
+
+async fn transfer(core: Arc<Core>, call: Call, message: v1::ClusterTransferRequest) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
     let to = if message.node.is_empty() { None } else { Some(find_node(&state, &message.node)?) };
     let consensus = core.consensus.clone();

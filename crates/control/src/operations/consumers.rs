@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use seal::ConsumerToken;
-use state::{CommandBody, GrantScope, State, record::ConsumerRecord};
+use state::{CommandBody, CommandKind, GrantScope, Right, State, record::ConsumerRecord};
 use types::{ConsumerRef, TokenId, UnixMillis};
 use wire::{
     PublicError,
@@ -13,7 +13,11 @@ use wire::{
 
 use super::{compute_end, page_token, parse_page};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::{damaged, unexpected},
     keys,
@@ -30,11 +34,10 @@ fn find_managed(state: &State, caller: &Caller, target: &ConsumerTarget) -> Resu
     Ok(consumer)
 }
 
-pub(crate) async fn create(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::CreateConsumerRequest,
-) -> Result<v1::CreateConsumerReply, PublicError> {
+pub(crate) static CREATE: Operation<v1::CreateConsumerRequest, v1::CreateConsumerReply> =
+    Operation::change("consumers.create", Need::Of(CommandKind::CreateConsumer.right()), &create);
+
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateConsumerRequest) -> Result<v1::CreateConsumerReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
@@ -48,7 +51,10 @@ pub(crate) async fn create(
     Ok(v1::CreateConsumerReply { consumer: shown, receipt: Some(reply.position.into()) })
 }
 
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListConsumersRequest) -> Result<v1::ListConsumersReply, PublicError> {
+pub(crate) static LIST: Operation<v1::ListConsumersRequest, v1::ListConsumersReply> =
+    Operation::read("consumers.list", Need::Of(Right::ReadMetadata), &list);
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListConsumersRequest) -> Result<v1::ListConsumersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
@@ -59,11 +65,10 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListConsumers
     Ok(v1::ListConsumersReply { consumers, next_page: page_token(found.next) })
 }
 
-pub(crate) async fn delete(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::DeleteConsumerRequest,
-) -> Result<v1::DeleteConsumerReply, PublicError> {
+pub(crate) static DELETE: Operation<v1::DeleteConsumerRequest, v1::DeleteConsumerReply> =
+    Operation::change("consumers.delete", Need::Of(CommandKind::DeleteConsumer.right()), &delete);
+
+async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteConsumerRequest) -> Result<v1::DeleteConsumerReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
@@ -73,11 +78,10 @@ pub(crate) async fn delete(
     Ok(v1::DeleteConsumerReply { receipt: Some(reply.position.into()) })
 }
 
-pub(crate) async fn create_token(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::CreateConsumerTokenRequest,
-) -> Result<v1::ConsumerTokenReply, PublicError> {
+pub(crate) static CREATE_TOKEN: Operation<v1::CreateConsumerTokenRequest, v1::ConsumerTokenReply> =
+    Operation::change("consumers.create_token", Need::Of(CommandKind::CreateConsumerToken.right()), &create_token);
+
+async fn create_token(core: Arc<Core>, call: Call, message: v1::CreateConsumerTokenRequest) -> Result<v1::ConsumerTokenReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let token = ConsumerToken::generate(&*core.entropy);
     let (id, hash) = (TokenId::from_bytes(core.entropy.id()), token.hash());
@@ -90,11 +94,10 @@ pub(crate) async fn create_token(
     token_reply(&core, &token, id, body, &reply)
 }
 
-pub(crate) async fn roll_token(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::RollConsumerTokenRequest,
-) -> Result<v1::ConsumerTokenReply, PublicError> {
+pub(crate) static ROLL_TOKEN: Operation<v1::RollConsumerTokenRequest, v1::ConsumerTokenReply> =
+    Operation::change("consumers.roll_token", Need::Of(CommandKind::RollConsumerToken.right()), &roll_token);
+
+async fn roll_token(core: Arc<Core>, call: Call, message: v1::RollConsumerTokenRequest) -> Result<v1::ConsumerTokenReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let replaces: TokenId = parse::id("token_id", &message.token_id)?;
     let token = ConsumerToken::generate(&*core.entropy);
@@ -109,7 +112,10 @@ pub(crate) async fn roll_token(
     token_reply(&core, &token, id, body, &reply)
 }
 
-pub(crate) async fn revoke_token(
+pub(crate) static REVOKE_TOKEN: Operation<v1::RevokeConsumerTokenRequest, v1::RevokeConsumerTokenReply> =
+    Operation::change("consumers.revoke_token", Need::Of(CommandKind::RevokeConsumerToken.right()), &revoke_token);
+
+async fn revoke_token(
     core: Arc<Core>,
     call: Call,
     message: v1::RevokeConsumerTokenRequest,
@@ -124,7 +130,10 @@ pub(crate) async fn revoke_token(
     Ok(v1::RevokeConsumerTokenReply { receipt: Some(reply.position.into()) })
 }
 
-pub(crate) async fn list_tokens(
+pub(crate) static LIST_TOKENS: Operation<v1::ListConsumerTokensRequest, v1::ListConsumerTokensReply> =
+    Operation::read("consumers.list_tokens", Need::Of(Right::ReadMetadata), &list_tokens);
+
+async fn list_tokens(
     core: Arc<Core>,
     call: Call,
     message: v1::ListConsumerTokensRequest,

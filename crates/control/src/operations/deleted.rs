@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, Reminder, ReminderEdit, State, record::DeletedRecord};
+use state::{CommandBody, CommandKind, Reminder, ReminderEdit, Right, State, record::DeletedRecord};
 use types::{SecretId, UnixMillis, Version};
 use wire::{
     PublicError,
@@ -12,10 +12,15 @@ use wire::{
 
 use super::{page_token, parse_page};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::damaged,
     operations::{
+        lists,
         resolve::{self, parse_required},
         show, write,
     },
@@ -40,8 +45,12 @@ fn number(number: u64) -> Option<u64> {
     (number > 0).then_some(number)
 }
 
+pub(crate) static LIST_DELETED: Operation<v1::ListDeletedSecretsRequest, v1::ListSecretsReply> =
+    Operation::read("secrets.list_deleted", Need::Of(Right::ReadMetadata), &list);
+pub(crate) static LIST_NUMBERED: Operation<lists::DeletedQuery, lists::CountedPage<v1::Secret>> = LIST_DELETED.variant(&lists::deleted);
+
 /// Lists the deleted secrets of a store that can be brought back, sorted by id.
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListDeletedSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListDeletedSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
@@ -55,11 +64,10 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListDeletedSe
     })
 }
 
-pub(crate) async fn undelete(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::UndeleteSecretRequest,
-) -> Result<v1::UndeleteSecretReply, PublicError> {
+pub(crate) static UNDELETE: Operation<v1::UndeleteSecretRequest, v1::UndeleteSecretReply> =
+    Operation::change("secrets.undelete", Need::Of(CommandKind::Undelete.right()), &undelete);
+
+async fn undelete(core: Arc<Core>, call: Call, message: v1::UndeleteSecretRequest) -> Result<v1::UndeleteSecretReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let plan = |state: &State, caller: &Caller| {
         let (store, secret) = resolve::deleted(state, caller, &target)?;
@@ -75,8 +83,11 @@ pub(crate) async fn undelete(
     Ok(v1::UndeleteSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static DESTROY: Operation<v1::DestroySecretRequest, v1::DestroySecretReply> =
+    Operation::change("secrets.destroy", Need::Of(CommandKind::Destroy.right()), &destroy);
+
 /// Destroys a deleted secret, or one version of a secret.
-pub(crate) async fn destroy(core: Arc<Core>, call: Call, message: v1::DestroySecretRequest) -> Result<v1::DestroySecretReply, PublicError> {
+async fn destroy(core: Arc<Core>, call: Call, message: v1::DestroySecretRequest) -> Result<v1::DestroySecretReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let version = number(message.version).map(Version::new);
     let plan = |state: &State, caller: &Caller| {

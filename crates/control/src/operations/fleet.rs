@@ -4,19 +4,29 @@ use std::sync::Arc;
 
 use feed::Via;
 use state::{
-    GrantScope, State,
+    GrantScope, Right, State,
     record::{NodeRecord, NodeRole},
 };
 use types::{NodeId, Position, UnixMillis, to_millis};
 use wire::{PublicError, v1};
 
 use super::{nodes::show_role, page_token, parse_page, status::last_seen_ms};
-use crate::{api::call::Call, core::Core, error::damaged};
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::damaged,
+};
 
 /// The fleet shows this instead of a node's name for the control node that leads.
 const LEADER: &str = "leader";
 
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, PublicError> {
+pub(crate) static LIST: Operation<v1::ListFleetRequest, v1::ListFleetReply> =
+    Operation::read("fleet.list", Need::Everywhere(Right::ReadMetadata), &list);
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     // Use this node's own view, which works without a majority, too. The command is needed most then.
     let (caller, state) = core.identify_here(&call).await?;

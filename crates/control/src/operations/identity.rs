@@ -14,6 +14,7 @@ use crate::{
     api::{
         call::Call,
         caller::{Caller, CallerIdentity},
+        operation::{Need, Operation},
     },
     core::Core,
     error::damaged,
@@ -28,7 +29,10 @@ pub(crate) struct Identity {
     pub(crate) expires: Option<UnixMillis>,
 }
 
-pub(crate) async fn identity(core: Arc<Core>, call: Call, (): ()) -> Result<Identity, PublicError> {
+pub(crate) static USER: Operation<(), Identity> = Operation::read("identity.user", Need::Known, &identity);
+pub(crate) static VERIFY_TOKEN: Operation<(), Identity> = Operation::read("tokens.verify", Need::Known, &identity);
+
+async fn identity(core: Arc<Core>, call: Call, (): ()) -> Result<Identity, PublicError> {
     let (caller, _) = core.identify_on_newest(&call).await?;
     Ok(match caller.identity() {
         CallerIdentity::Operator { token, expires, .. } => Identity { id: token.to_string(), name: caller.name(), expires: *expires },
@@ -50,8 +54,10 @@ pub(crate) struct AccountsQuery {
     pub(crate) window: Window,
 }
 
+pub(crate) static ACCOUNTS: Operation<AccountsQuery, CountedPage<VisibleAccount>> = super::accounts::LIST.variant(&accounts);
+
 /// Lists the accounts that the caller sees, sorted by name.
-pub(crate) async fn accounts(
+async fn accounts(
     core: Arc<Core>,
     call: Call,
     AccountsQuery { name, window }: AccountsQuery,
@@ -66,7 +72,9 @@ pub(crate) async fn accounts(
     window.select(all.into_iter().map(Ok), |(id, record)| show_account(state, caller, id, &record))
 }
 
-pub(crate) async fn account(core: Arc<Core>, call: Call, account: String) -> Result<VisibleAccount, PublicError> {
+pub(crate) static ACCOUNT: Operation<String, VisibleAccount> = super::accounts::SHOW.variant(&account);
+
+async fn account(core: Arc<Core>, call: Call, account: String) -> Result<VisibleAccount, PublicError> {
     let target = wire::parse::AccountTarget::parse_optional("account", account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let id = resolve::account(state, caller, target.as_ref())?;

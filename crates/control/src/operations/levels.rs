@@ -5,13 +5,17 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use state::{CommandBody, GrantScope, ReplyBody, State, record::NodeRole};
+use state::{CommandBody, CommandKind, GrantScope, ReplyBody, Right, State, record::NodeRole};
 use types::{FeatureLevel, NodeId};
 use wire::{ErrorKind, PublicError, v1};
 
 use super::nodes::show_role;
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::{damaged, unexpected},
     operations::write,
@@ -66,14 +70,20 @@ fn next_level(level: FeatureLevel) -> FeatureLevel {
     level.next().unwrap_or(level)
 }
 
-pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, PublicError> {
+pub(crate) static SHOW: Operation<v1::ShowLevelRequest, v1::ShowLevelReply> =
+    Operation::read("levels.show", Need::Everywhere(Right::ReadMetadata), &show).polled();
+
+async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, PublicError> {
     let (_, state) = &core.require_everywhere(&call).await?;
     let (in_force, nodes) = (state.feature_level().map_err(damaged)?, list_node_levels(&core, state)?);
     let blockers = list_blockers(&core, &nodes, next_level(in_force));
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
 }
 
-pub(crate) async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> Result<v1::RaiseLevelReply, PublicError> {
+pub(crate) static RAISE: Operation<v1::RaiseLevelRequest, v1::RaiseLevelReply> =
+    Operation::change("levels.raise", Need::Everywhere(CommandKind::RaiseFeatureLevel.right()), &raise);
+
+async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> Result<v1::RaiseLevelReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
         // Check the caller first, because the blockers contain names of nodes.
         caller.require(GrantScope::Cluster)?;

@@ -89,7 +89,7 @@ pub(crate) struct StoresQuery {
 }
 
 /// Lists the stores that the caller may see.
-pub(crate) async fn stores(core: Arc<Core>, call: Call, wanted: StoresQuery) -> Result<CountedPage<v1::Store>, PublicError> {
+pub(super) async fn stores(core: Arc<Core>, call: Call, wanted: StoresQuery) -> Result<CountedPage<v1::Store>, PublicError> {
     let target = AccountTarget::parse_optional("account", wanted.account)?;
     let order: fn(&StoreRecord) -> types::UnixMillis = match wanted.window.order.as_str() {
         "" | "name" => |_| types::UnixMillis::default(),
@@ -156,7 +156,7 @@ pub(crate) struct SecretsQuery {
     pub(crate) scopes: Vec<String>,
 }
 
-pub(crate) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
+pub(super) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
     let target: StoreTarget = parse_required("store", Some(wanted.store))?;
     let order = match wanted.window.order.as_str() {
         "" | "name" => Order::Name,
@@ -211,7 +211,7 @@ pub(crate) struct DeletedQuery {
 }
 
 /// Lists the deleted secrets of a store that can be brought back. All of them are read to count them, but quotas keep their number small.
-pub(crate) async fn deleted(core: Arc<Core>, call: Call, wanted: DeletedQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
+pub(super) async fn deleted(core: Arc<Core>, call: Call, wanted: DeletedQuery) -> Result<CountedPage<v1::Secret>, PublicError> {
     let target: StoreTarget = parse_required("store", Some(wanted.store))?;
     let window = wanted.window;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
@@ -231,7 +231,7 @@ pub(crate) struct BindingsQuery {
 }
 
 /// Lists bindings to stores that the caller may see. If it may not see all stores of the account, all bindings are read to count them.
-pub(crate) async fn bindings(core: Arc<Core>, call: Call, wanted: BindingsQuery) -> Result<CountedPage<v1::Binding>, PublicError> {
+pub(super) async fn bindings(core: Arc<Core>, call: Call, wanted: BindingsQuery) -> Result<CountedPage<v1::Binding>, PublicError> {
     let account = AccountTarget::parse_optional("account", wanted.account)?;
     let consumer = wanted.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
     let (caller, state) = core.identify_on_newest(&call).await?;

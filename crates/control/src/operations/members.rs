@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, Grant, GrantScope, MemberRef, Right, State};
+use state::{CommandBody, CommandKind, Grant, GrantScope, MemberRef, Right, State};
 use types::{AccountId, PrincipalName};
 use wire::{
     ErrorKind, PublicError,
@@ -15,7 +15,11 @@ use super::{
     tokens::{GrantTarget, show_grant},
 };
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::damaged,
     operations::{resolve, write},
@@ -92,7 +96,10 @@ async fn change_member(
     Ok(v1::MemberReply { member })
 }
 
-pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -> Result<v1::MemberReply, PublicError> {
+pub(crate) static CREATE: Operation<v1::CreateMemberRequest, v1::MemberReply> =
+    Operation::change("members.create", Need::Of(CommandKind::CreateMember.right()), &create);
+
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateMemberRequest) -> Result<v1::MemberReply, PublicError> {
     let wanted = MemberTarget::required("member", message.member)?;
     parse::new_principal("member.name", wanted.name.to_string())?;
     let roles = GrantTarget::read_all("roles", message.roles, true)?;
@@ -103,8 +110,11 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateMembe
     .await
 }
 
+pub(crate) static LIST: Operation<v1::ListMembersRequest, v1::ListMembersReply> =
+    Operation::read("members.list", Need::Somewhere(Right::ReadTokens), &list);
+
 /// Lists the members that the caller may see.
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRequest) -> Result<v1::ListMembersReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRequest) -> Result<v1::ListMembersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
@@ -117,7 +127,10 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRe
     Ok(v1::ListMembersReply { members, next_page: page_token(found.next) })
 }
 
-pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Result<v1::RoleMember, PublicError> {
+pub(crate) static SHOW: Operation<v1::ShowMemberRequest, v1::RoleMember> =
+    Operation::read("members.show", Need::Of(Right::ReadTokens), &show);
+
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberRequest) -> Result<v1::RoleMember, PublicError> {
     let wanted = MemberTarget::required("member", message.member)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let member = wanted.resolve(state, caller)?;
@@ -125,7 +138,10 @@ pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowMemberReq
     show_member(state, &member)?.ok_or_else(missing)
 }
 
-pub(crate) async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Result<v1::MemberReply, PublicError> {
+pub(crate) static GRANT: Operation<v1::GrantRoleRequest, v1::MemberReply> =
+    Operation::change("members.grant", Need::Of(CommandKind::GrantRole.right()), &grant);
+
+async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleRequest) -> Result<v1::MemberReply, PublicError> {
     let wanted = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
     change_member(&core, &call, &wanted, |state, caller, member| {
@@ -135,7 +151,10 @@ pub(crate) async fn grant(core: Arc<Core>, call: Call, message: v1::GrantRoleReq
     .await
 }
 
-pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleRequest) -> Result<v1::MemberReply, PublicError> {
+pub(crate) static REVOKE: Operation<v1::RevokeRoleRequest, v1::MemberReply> =
+    Operation::change("members.revoke", Need::Of(CommandKind::RevokeRole.right()), &revoke);
+
+async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleRequest) -> Result<v1::MemberReply, PublicError> {
     let wanted = MemberTarget::required("member", message.member)?;
     let role = GrantTarget::read("role", parse::required("role", message.role)?, true)?;
     change_member(&core, &call, &wanted, |state, caller, member| {
@@ -145,8 +164,11 @@ pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeRoleR
     .await
 }
 
+pub(crate) static DELETE: Operation<v1::DeleteMemberRequest, v1::DeleteMemberReply> =
+    Operation::change("members.delete", Need::Of(CommandKind::DeleteMember.right()), &delete);
+
 /// Deletes a member. Its tokens stop working.
-pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -> Result<v1::DeleteMemberReply, PublicError> {
+async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -> Result<v1::DeleteMemberReply, PublicError> {
     let wanted = MemberTarget::required("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
         let member = wanted.resolve(state, caller)?;

@@ -12,7 +12,7 @@ use std::{
 
 use seal::JoinToken;
 use state::{
-    CommandBody, GrantScope, NewJoinToken, ReplyBody, State,
+    CommandBody, CommandKind, GrantScope, NewJoinToken, ReplyBody, Right, State,
     limits::PAGE_MAX,
     record::{JoinTokenRecord, NodeRecord, NodeRole},
 };
@@ -25,7 +25,11 @@ use wire::{
 
 use super::{page_token, parse_page};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     cluster::enrol::replace,
     core::Core,
     error::{damaged, unexpected},
@@ -128,7 +132,10 @@ fn generate_token(core: &Core, state: &State) -> Result<JoinToken, PublicError> 
     Ok(JoinToken::generate(&*core.entropy, core.cluster, ca, first))
 }
 
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, PublicError> {
+pub(crate) static LIST: Operation<v1::ListNodesRequest, v1::ListNodesReply> =
+    Operation::read("nodes.list", Need::Everywhere(Right::ReadCluster), &list);
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
     let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
@@ -136,11 +143,10 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequ
     Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
 }
 
-pub(crate) async fn create_join_token(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::CreateJoinTokenRequest,
-) -> Result<v1::JoinTokenReply, PublicError> {
+pub(crate) static CREATE_JOIN_TOKEN: Operation<v1::CreateJoinTokenRequest, v1::JoinTokenReply> =
+    Operation::change("nodes.create_join_token", Need::Everywhere(CommandKind::CreateJoinToken.right()), &create_join_token);
+
+async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinTokenRequest) -> Result<v1::JoinTokenReply, PublicError> {
     let role = parse_role(message.role)?;
     let name = Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
@@ -167,11 +173,10 @@ pub(crate) async fn create_join_token(
     Ok(v1::JoinTokenReply { token_id: made.to_string(), token: String::new(), expires_ms })
 }
 
-pub(crate) async fn list_join_tokens(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ListJoinTokensRequest,
-) -> Result<v1::ListJoinTokensReply, PublicError> {
+pub(crate) static LIST_JOIN_TOKENS: Operation<v1::ListJoinTokensRequest, v1::ListJoinTokensReply> =
+    Operation::read("nodes.list_join_tokens", Need::Everywhere(Right::ReadCluster), &list_join_tokens);
+
+async fn list_join_tokens(core: Arc<Core>, call: Call, message: v1::ListJoinTokensRequest) -> Result<v1::ListJoinTokensReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
     let found = state.join_tokens(after.as_ref(), size).map_err(damaged)?;
@@ -180,7 +185,10 @@ pub(crate) async fn list_join_tokens(
     Ok(v1::ListJoinTokensReply { tokens, next_page: page_token(found.next) })
 }
 
-pub(crate) async fn revoke_join_token(
+pub(crate) static REVOKE_JOIN_TOKEN: Operation<v1::RevokeJoinTokenRequest, v1::RevokeJoinTokenReply> =
+    Operation::change("nodes.revoke_join_token", Need::Everywhere(CommandKind::RevokeJoinToken.right()), &revoke_join_token);
+
+async fn revoke_join_token(
     core: Arc<Core>,
     call: Call,
     message: v1::RevokeJoinTokenRequest,
@@ -194,7 +202,10 @@ pub(crate) async fn revoke_join_token(
     Ok(v1::RevokeJoinTokenReply {})
 }
 
-pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> Result<v1::RevokeNodeReply, PublicError> {
+pub(crate) static REVOKE: Operation<v1::RevokeNodeRequest, v1::RevokeNodeReply> =
+    Operation::change("nodes.revoke", Need::Everywhere(CommandKind::RevokeNode.right()), &revoke);
+
+async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> Result<v1::RevokeNodeReply, PublicError> {
     let (node, reply) = revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
     let state = core.consensus.local_state();
     let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
@@ -203,7 +214,10 @@ pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeR
     Ok(v1::RevokeNodeReply { node: Some(show_node(node, record)), receipt: Some(reply.position.into()), join_tokens })
 }
 
-pub(crate) async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> Result<v1::ExposureReply, PublicError> {
+pub(crate) static EXPOSURE: Operation<v1::ExposureRequest, v1::ExposureReply> =
+    Operation::read("nodes.exposure", Need::Everywhere(Right::ReadCluster), &exposure);
+
+async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> Result<v1::ExposureReply, PublicError> {
     let target = IdOrName::parse("node", message.node)?;
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;

@@ -10,15 +10,24 @@ use wire::{
     v1,
 };
 
-use crate::{api::call::Call, core::Core};
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    core::Core,
+};
 
 /// The wait ends this long before the request's time is over, so that the answer still arrives.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// A reply names at most this many edges that are behind, and this many control nodes that are silent.
 const NAMES_MAX: usize = 100;
 
+pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
+    Operation::read("receipts.wait_live", Need::Known, &wait_live).polled();
+
 /// Waits until a position is live on all edges, or until the time is over.
-pub(crate) async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, PublicError> {
+async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, PublicError> {
     let position = Position::from(required("position", message.position)?);
     // Every identified caller may wait, because the number of edges reveals no secret. Only callers who may read the cluster's metadata see
     // the names of edges.

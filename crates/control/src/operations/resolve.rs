@@ -266,7 +266,10 @@ mod tests {
     use types::{TokenId, UnixMillis};
 
     use super::*;
-    use crate::api::call::{Call, Credential};
+    use crate::api::{
+        call::{Call, Credential},
+        need::Need,
+    };
 
     const OTHERS: AccountId = AccountId::from_bytes([0x41; 16]);
     const STORE_OF_OTHERS: StoreId = StoreId::from_bytes([0x42; 16]);
@@ -277,15 +280,14 @@ mod tests {
     }
 
     #[test]
-    fn call_without_a_right_in_the_table_is_refused_whoever_calls() {
+    fn call_without_a_declared_right_is_refused_whoever_calls() {
         let (world, mut call) = (World::new(1), Call::for_test(Credential::Token(TOKEN_HASH)));
-        for (name, expected) in
-            [("nodes.list", Ok(())), ("nodes.lsit", Err(ErrorKind::Internal)), ("status.show", Err(ErrorKind::Internal))]
-        {
-            call.need = crate::api::permissions::need_of_any(name);
+        let (declared, known) = (Some(Need::Everywhere(Right::ReadCluster)), Some(Need::Known));
+        for (need, expected) in [(declared, Ok(())), (None, Err(ErrorKind::Internal)), (known, Err(ErrorKind::Internal))] {
+            call.need = need;
             let caller = Caller::identify(&world.state, &call, UnixMillis::new(0)).unwrap();
-            assert_eq!(caller.require(GrantScope::Cluster).map_err(|error| error.kind), expected, "{name}");
-            assert_eq!(caller.may_call(GrantScope::Cluster), expected.is_ok(), "{name}");
+            assert_eq!(caller.require(GrantScope::Cluster).map_err(|error| error.kind), expected, "{need:?}");
+            assert_eq!(caller.may_call(GrantScope::Cluster), expected.is_ok(), "{need:?}");
         }
     }
 

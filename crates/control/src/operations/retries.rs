@@ -37,7 +37,11 @@ use wire::{
 };
 
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::damaged,
     operations::resolve::{self, parse_required},
@@ -99,8 +103,11 @@ impl CountedRequest {
     }
 }
 
+pub(crate) static FIND_REQUEST_ID: Operation<CountedRequest, Option<RequestId>> =
+    Operation::read("requests.find", Need::Known, &find_request_id);
+
 /// Returns the id under which the request is remembered. It is none if the request is not remembered.
-pub(crate) async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -> Result<Option<RequestId>, PublicError> {
+async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -> Result<Option<RequestId>, PublicError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
     // If the target does not exist, the operation itself refuses the request.
     let Ok(evidence) = counted.effect.read_evidence(state, caller) else { return Ok(None) };

@@ -7,7 +7,7 @@ mod together;
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
-    CommandBody, CommandKind, GrantScope, NewSecret, PointerMove, Principal, Reminder, ReminderEdit, ReplyBody, Stage, State,
+    CommandBody, CommandKind, GrantScope, NewSecret, PointerMove, Principal, Reminder, ReminderEdit, ReplyBody, Right, Stage, State,
     limits::ITEMS_MAX, record::SecretRecord,
 };
 use types::{Comment, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
@@ -18,14 +18,20 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-pub(crate) use self::together::set_values;
+pub(crate) use self::together::SET_VALUES;
+pub(crate) use super::deleted::{DESTROY, LIST_DELETED, UNDELETE};
 use super::{deleted, page_token, parse_page};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{KeyUse, Need, Operation},
+    },
     core::Core,
     error::{damaged, unexpected},
     keys::{self, SealingKey},
     operations::{
+        lists,
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
         show, value_ids,
         write::{commit, commit_command},
@@ -126,8 +132,11 @@ async fn with_subject(core: &Core, call: &Call, target: &StoreTarget, names: &[S
     }
 }
 
+pub(crate) static CREATE: Operation<v1::CreateSecretsRequest, v1::CreateSecretsReply> =
+    Operation::change("secrets.create", Need::Of(CommandKind::CreateSecrets.right()), &create).with_keys(|_| KeyUse::SEALS_VALUE);
+
 /// Creates secrets: all of them, or none.
-pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) -> Result<v1::CreateSecretsReply, PublicError> {
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) -> Result<v1::CreateSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("secrets", message.secrets.len(), "is empty: name at least one secret")?;
     let items = NewItem::parse_all("secrets", message.secrets)?;
@@ -156,8 +165,11 @@ pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecre
     Ok(v1::CreateSecretsReply { secrets, receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static SET_VALUE: Operation<v1::SetValueRequest, v1::SetValueReply> =
+    Operation::change("secrets.set_value", Need::Of(CommandKind::SetValue.right()), &set_value).with_keys(|_| KeyUse::SEALS_VALUE);
+
 /// Gives a secret a new value. If it already has this value, only scopes and comment are changed.
-pub(crate) async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) -> Result<v1::SetValueReply, PublicError> {
+async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) -> Result<v1::SetValueReply, PublicError> {
     let value = Zeroizing::new(message.value);
     parse::value("value", &value)?;
     let target: SecretTarget = parse_required("secret", message.secret)?;
@@ -243,8 +255,11 @@ async fn find_equal_version(
     }
 }
 
+pub(crate) static EDIT: Operation<v1::EditSecretRequest, v1::EditSecretReply> =
+    Operation::change("secrets.edit", Need::Of(CommandKind::EditSecret.right()), &edit);
+
 /// Changes scopes, comment or reminder.
-pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Result<v1::EditSecretReply, PublicError> {
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Result<v1::EditSecretReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
     let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
@@ -264,8 +279,12 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretReq
     Ok(v1::EditSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static LIST: Operation<v1::ListSecretsRequest, v1::ListSecretsReply> =
+    Operation::read("secrets.list", Need::Of(Right::ReadMetadata), &list);
+pub(crate) static LIST_NUMBERED: Operation<lists::SecretsQuery, lists::CountedPage<v1::Secret>> = LIST.variant(&lists::secrets);
+
 /// Lists the secrets of a store, sorted by name.
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
@@ -278,22 +297,31 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRe
     Ok(v1::ListSecretsReply { secrets, next_page: page_token(found.next), readers_since_ms })
 }
 
+pub(crate) static SHOW: Operation<v1::ShowSecretRequest, v1::Secret> =
+    Operation::read("secrets.show", Need::Of(Right::ReadMetadata), &show);
+
 /// Shows a secret without its value.
-pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowSecretRequest) -> Result<v1::Secret, PublicError> {
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowSecretRequest) -> Result<v1::Secret, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
     show::secret_now(&core, state, secret.id, &secret.record)
 }
 
-pub(crate) async fn versions(core: Arc<Core>, call: Call, message: v1::ListVersionsRequest) -> Result<v1::ListVersionsReply, PublicError> {
+pub(crate) static VERSIONS: Operation<v1::ListVersionsRequest, v1::ListVersionsReply> =
+    Operation::read("secrets.versions", Need::Of(Right::ReadMetadata), &versions);
+
+async fn versions(core: Arc<Core>, call: Call, message: v1::ListVersionsRequest) -> Result<v1::ListVersionsReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     Ok(v1::ListVersionsReply { versions: show::versions(&resolve::secret(state, caller, &target)?.record) })
 }
 
+pub(crate) static READERS: Operation<v1::ListReadersRequest, v1::ListReadersReply> =
+    Operation::read("secrets.readers", Need::Of(Right::ReadMetadata), &readers);
+
 /// Lists who read the secret lately.
-pub(crate) async fn readers(core: Arc<Core>, call: Call, message: v1::ListReadersRequest) -> Result<v1::ListReadersReply, PublicError> {
+async fn readers(core: Arc<Core>, call: Call, message: v1::ListReadersRequest) -> Result<v1::ListReadersReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
@@ -302,8 +330,11 @@ pub(crate) async fn readers(core: Arc<Core>, call: Call, message: v1::ListReader
     Ok(v1::ListReadersReply { readers, since_ms: state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get) })
 }
 
+pub(crate) static DELETE: Operation<v1::DeleteSecretsRequest, v1::DeleteSecretsReply> =
+    Operation::change("secrets.delete", Need::Of(CommandKind::DeleteSecrets.right()), &delete);
+
 /// Deletes secrets: all of them, or none.
-pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteSecretsRequest) -> Result<v1::DeleteSecretsReply, PublicError> {
+async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteSecretsRequest) -> Result<v1::DeleteSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("secrets", message.secrets.len(), "is empty: name the secrets to delete")?;
     let secrets = parse_each(message.secrets)?;
@@ -321,12 +352,11 @@ pub(super) fn parse_each(secrets: Vec<String>) -> Result<Vec<IdOrName<SecretId, 
     secrets.into_iter().enumerate().map(|(place, text)| IdOrName::parse(&format!("secrets[{place}]"), text)).collect()
 }
 
+pub(crate) static DUPLICATE: Operation<v1::DuplicateSecretRequest, v1::DuplicateSecretReply> =
+    Operation::change("secrets.duplicate", Need::Of(CommandKind::DuplicateSecret.right()), &duplicate).with_keys(|_| KeyUse::COPIES_VALUE);
+
 /// Copies a secret under a new name.
-pub(crate) async fn duplicate(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::DuplicateSecretRequest,
-) -> Result<v1::DuplicateSecretReply, PublicError> {
+async fn duplicate(core: Arc<Core>, call: Call, message: v1::DuplicateSecretRequest) -> Result<v1::DuplicateSecretReply, PublicError> {
     let source: SecretTarget = parse_required("source", message.source)?;
     let name: SecretName = parse::name("name", message.name)?;
     let scopes = parse::new_scopes("scopes", &message.scopes)?;
@@ -357,12 +387,11 @@ pub(crate) async fn duplicate(
     Ok(v1::DuplicateSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static MOVE_POINTER: Operation<v1::MovePointerRequest, v1::MovePointerReply> =
+    Operation::change("secrets.move_pointer", Need::Of(CommandKind::MovePointer.right()), &move_pointer);
+
 /// Changes which version is current (rollback, promote, revert), or drops the candidate.
-pub(crate) async fn move_pointer(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::MovePointerRequest,
-) -> Result<v1::MovePointerReply, PublicError> {
+async fn move_pointer(core: Arc<Core>, call: Call, message: v1::MovePointerRequest) -> Result<v1::MovePointerReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let to = match v1::PointerMove::try_from(message.r#move) {
         Ok(v1::PointerMove::Rollback) => PointerMove::Rollback { to: Version::new(message.version) },

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use archive::ArchiveError;
-use state::GrantScope;
+use state::{GrantScope, Right};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -11,7 +11,12 @@ use wire::{ErrorKind, PublicError, v1};
 
 use super::send_part;
 use crate::{
-    api::{call::Call, caller::Caller, limits::take_place},
+    api::{
+        call::Call,
+        caller::Caller,
+        limits::take_place,
+        operation::{Need, Operation},
+    },
     core::Core,
     node::snapshots::draft_archive,
 };
@@ -23,9 +28,12 @@ const PARTS_WAITING: usize = 2;
 
 pub(crate) type Parts = ReceiverStream<Result<v1::SaveSnapshotReply, Status>>;
 
+pub(crate) static SAVE: Operation<v1::SaveSnapshotRequest, Parts> =
+    Operation::read("snapshots.save", Need::Everywhere(Right::SaveSnapshots), &save);
+
 /// Begins to save the state, and returns the stream of its archive. The work ends with the next part if the receiver goes away, or if the
 /// caller's token is revoked, expires or loses the right to save snapshots, however slowly the parts are read.
-pub(crate) async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
+async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
     let (caller, state) = core.require_everywhere(&call).await?;
     // Log this before the transfer starts: a caller who receives only a part of the state matters, too.

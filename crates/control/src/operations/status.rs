@@ -12,7 +12,11 @@ use wire::{PublicError, v1};
 
 use super::{fleet::lag, tokens};
 use crate::{
-    api::{call::Call, caller::CallerIdentity},
+    api::{
+        call::Call,
+        caller::CallerIdentity,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::damaged,
 };
@@ -53,7 +57,9 @@ pub(super) fn last_seen_ms(core: &Core, row: &feed::AckRow) -> u64 {
     row.unseen_for.map_or(0, ago)
 }
 
-pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
+pub(crate) static SHOW: Operation<v1::ShowStatusRequest, v1::NodeStatus> = Operation::read("status.show", Need::Known, &show).polled();
+
+async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
     // Use this node's own view, which works without a majority, too.
     let (caller, state) = core.identify_here(&call).await?;
     let edges = if caller.may(Right::ReadMetadata, GrantScope::Cluster) { list_edges(&core)? } else { Vec::new() };
@@ -82,7 +88,10 @@ pub(crate) async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) 
     })
 }
 
-pub(crate) async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, PublicError> {
+pub(crate) static WHO_AM_I: Operation<v1::WhoAmIRequest, v1::WhoAmIReply> =
+    Operation::read("status.who_am_i", Need::Known, &who_am_i).polled();
+
+async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, PublicError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let accounts: Option<BTreeSet<AccountId>> = caller.grants().iter().map(|grant| grant.scope.account()).collect();
     let roles: BTreeSet<&str> = caller.grants().iter().map(|grant| grant.role.name()).collect();

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use state::{CommandBody, ReplyBody, State};
+use state::{CommandBody, CommandKind, ReplyBody, Right, State};
 use types::{SecretScopes, StoreId, StoreName};
 use wire::{
     PublicError,
@@ -12,7 +12,11 @@ use wire::{
 
 use super::{lists, page_token, parse_page, secrets};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::damaged,
     operations::{
@@ -21,7 +25,10 @@ use crate::{
     },
 };
 
-pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) -> Result<v1::CreateStoreReply, PublicError> {
+pub(crate) static CREATE: Operation<v1::CreateStoreRequest, v1::CreateStoreReply> =
+    Operation::change("stores.create", Need::Of(CommandKind::CreateStore.right()), &create);
+
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) -> Result<v1::CreateStoreReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let name: StoreName = parse::name("name", message.name)?;
     let store = StoreId::from_bytes(core.entropy.id());
@@ -48,7 +55,10 @@ fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, 
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
 
-pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, PublicError> {
+pub(crate) static EDIT: Operation<v1::EditStoreRequest, v1::EditStoreReply> =
+    Operation::change("stores.edit", Need::Of(CommandKind::EditStore.right()), &edit);
+
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let SecretScopes::Own(scopes) = parse::scopes("scopes", &message.scopes)? else {
         return Err(
@@ -67,8 +77,12 @@ pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequ
     Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static LIST: Operation<v1::ListStoresRequest, v1::ListStoresReply> =
+    Operation::read("stores.list", Need::Of(Right::ReadMetadata), &list);
+pub(crate) static LIST_NUMBERED: Operation<lists::StoresQuery, lists::CountedPage<v1::Store>> = LIST.variant(&lists::stores);
+
 /// Lists the stores that the caller may see, sorted by name.
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     lists::list_with_default_store(&core, &call, account.as_ref(), |state, caller, account| {
@@ -80,15 +94,20 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresReq
     .await
 }
 
-pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowStoreRequest) -> Result<v1::Store, PublicError> {
+pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> = Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
+
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowStoreRequest) -> Result<v1::Store, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let store = resolve::store(state, caller, &target)?;
     show::present_store(state, store.id, &store.record)
 }
 
+pub(crate) static DELETE: Operation<v1::DeleteStoreRequest, v1::DeleteStoreReply> =
+    Operation::change("stores.delete", Need::Of(CommandKind::DeleteStore.right()), &delete);
+
 /// Deletes a store. With `force`, its secrets are deleted, too. The reply says what can be brought back.
-pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStoreRequest) -> Result<v1::DeleteStoreReply, PublicError> {
+async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStoreRequest) -> Result<v1::DeleteStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let force = message.force;
     let plan = |state: &State, caller: &Caller| {
@@ -101,12 +120,11 @@ pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStore
     Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept: kept.map(|found| show::deleted_store(store, &found)) })
 }
 
+pub(crate) static PREVIEW_DELETE: Operation<v1::PreviewDeleteRequest, v1::PreviewDeleteReply> =
+    Operation::read("stores.preview_delete", Need::Of(Right::ReadMetadata), &preview_delete);
+
 /// Counts what a deletion would destroy for good, so that people can be asked first.
-pub(crate) async fn preview_delete(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::PreviewDeleteRequest,
-) -> Result<v1::PreviewDeleteReply, PublicError> {
+async fn preview_delete(core: Arc<Core>, call: Call, message: v1::PreviewDeleteRequest) -> Result<v1::PreviewDeleteReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let secrets = secrets::parse_each(message.secrets)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
@@ -117,12 +135,11 @@ pub(crate) async fn preview_delete(
     Ok(v1::PreviewDeleteReply { secrets: preview.secrets as u64, kept: preview.kept as u64, displaced: preview.displaced as u64 })
 }
 
+pub(crate) static LIST_DELETED: Operation<v1::ListDeletedStoresRequest, v1::ListStoresReply> =
+    Operation::read("stores.list_deleted", Need::Of(Right::ReadMetadata), &list_deleted);
+
 /// Lists the deleted stores of an account that can be brought back and that the caller may see, sorted by id.
-pub(crate) async fn list_deleted(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ListDeletedStoresRequest,
-) -> Result<v1::ListStoresReply, PublicError> {
+async fn list_deleted(core: Arc<Core>, call: Call, message: v1::ListDeletedStoresRequest) -> Result<v1::ListStoresReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
@@ -147,11 +164,10 @@ async fn wait_until_cleared(core: &Core, call: &Call, target: &StoreTarget) {
     }
 }
 
-pub(crate) async fn undelete(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::UndeleteStoreRequest,
-) -> Result<v1::UndeleteStoreReply, PublicError> {
+pub(crate) static UNDELETE: Operation<v1::UndeleteStoreRequest, v1::UndeleteStoreReply> =
+    Operation::change("stores.undelete", Need::Of(CommandKind::UndeleteStore.right()), &undelete);
+
+async fn undelete(core: Arc<Core>, call: Call, message: v1::UndeleteStoreRequest) -> Result<v1::UndeleteStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let name: Option<StoreName> = (!message.name.is_empty()).then(|| parse::name("name", message.name)).transpose()?;
     let plan = |state: &State, caller: &Caller| {

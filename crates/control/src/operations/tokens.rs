@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use seal::OperatorToken;
-use state::{CommandBody, Grant, GrantScope, Operator, Permission, Reply, ReplyBody, Role, State, TokenHolder, limits::PAGE_MAX};
+use state::{
+    CommandBody, CommandKind, Grant, GrantScope, Operator, Permission, Reply, ReplyBody, Right, Role, State, TokenHolder, limits::PAGE_MAX,
+};
 use types::{PrincipalName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
     ErrorKind, PublicError,
@@ -13,7 +15,11 @@ use wire::{
 
 use super::{compute_end, members, page_token, parse_page};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::{damaged, unexpected},
     keys,
@@ -131,7 +137,10 @@ fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result
     }
 }
 
-pub(crate) async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) -> Result<v1::TokenReply, PublicError> {
+pub(crate) static CREATE: Operation<v1::CreateTokenRequest, v1::TokenReply> =
+    Operation::change("tokens.create", Need::Of(CommandKind::CreateToken.right()), &create);
+
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) -> Result<v1::TokenReply, PublicError> {
     let member = message.member.map(|member| members::MemberTarget::read("member", member)).transpose()?;
     if member.is_some() && !(message.name.is_empty() && message.grants.is_empty()) {
         return Err(
@@ -196,8 +205,11 @@ fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply
     })
 }
 
+pub(crate) static LIST: Operation<v1::ListTokensRequest, v1::ListTokensReply> =
+    Operation::read("tokens.list", Need::Somewhere(Right::ReadTokens), &list);
+
 /// Lists the tokens that the caller may see.
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Result<v1::ListTokensReply, PublicError> {
+async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Result<v1::ListTokensReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     caller.require_somewhere()?;
@@ -225,8 +237,11 @@ fn check_exists(state: &State, token: TokenId) -> Result<(), PublicError> {
     found.map(drop).ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no token {token}")))
 }
 
+pub(crate) static ROLL: Operation<v1::RollTokenRequest, v1::TokenReply> =
+    Operation::change("tokens.roll", Need::OfSeen(Right::ReadTokens, CommandKind::RollOperatorToken.right()), &roll);
+
 /// Replaces a token by a new one.
-pub(crate) async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Result<v1::TokenReply, PublicError> {
+async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Result<v1::TokenReply, PublicError> {
     let meant = find_token(&core, &call, message.token_id).await?;
     let token = OperatorToken::generate(&*core.entropy);
     let (fresh, hash) = (TokenId::from_bytes(core.entropy.id()), token.hash());
@@ -243,7 +258,10 @@ pub(crate) async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequ
     show_new_token(&core, &token, id, &reply)
 }
 
-pub(crate) async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeTokenRequest) -> Result<v1::RevokeTokenReply, PublicError> {
+pub(crate) static REVOKE: Operation<v1::RevokeTokenRequest, v1::RevokeTokenReply> =
+    Operation::change("tokens.revoke", Need::OfSeen(Right::ReadTokens, CommandKind::RevokeOperatorToken.right()), &revoke);
+
+async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeTokenRequest) -> Result<v1::RevokeTokenReply, PublicError> {
     let Some(token) = find_token(&core, &call, message.token_id).await? else { return Ok(v1::RevokeTokenReply {}) };
     let plan = |state: &State, _: &Caller| {
         check_exists(state, token)?;

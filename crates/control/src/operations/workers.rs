@@ -7,7 +7,7 @@ mod upload;
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, GrantScope, NewDeployment, State, WorkerEdit, WorkerLimitsEdit,
+    CommandBody, CommandKind, GrantScope, NewDeployment, Right, State, WorkerEdit, WorkerLimitsEdit,
     record::{VersionShare, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
 use types::{AccountId, DeploymentId, RoutePattern, WorkerName, WorkerVersionId};
@@ -18,9 +18,13 @@ use wire::{
 };
 
 use self::show::{show_deployment, show_limits, show_version, show_worker};
-pub(crate) use self::upload::upload;
+pub(crate) use self::upload::UPLOAD;
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     core::Core,
     error::damaged,
     operations::{resolve, write},
@@ -53,8 +57,11 @@ fn find_worker(state: &State, caller: &Caller, target: &NamedWorker) -> Result<(
     Ok((account, record))
 }
 
+pub(crate) static ADMIT: Operation<String, ()> =
+    Operation::read("workers.admit", Need::Of(CommandKind::UploadWorker.right()), &check_deployer);
+
 /// Refuses callers who may not deploy workers, before anything else is done for them.
-pub(crate) async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), PublicError> {
+async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), PublicError> {
     let account = AccountTarget::parse_optional("account", account)?;
     let check = |state: &State, caller: &Caller| caller.require(GrantScope::Account(resolve::account(state, caller, account.as_ref())?));
     core.find(&call, check).await
@@ -79,8 +86,11 @@ fn list_versions(
     Ok(all)
 }
 
+pub(crate) static DEPLOY: Operation<v1::DeployWorkerRequest, v1::DeployWorkerReply> =
+    Operation::change("workers.deploy", Need::Of(CommandKind::DeployWorker.right()), &deploy);
+
 /// Decides which versions answer requests from now on.
-pub(crate) async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -> Result<v1::DeployWorkerReply, PublicError> {
+async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -> Result<v1::DeployWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let shares = message.shares.iter().enumerate().map(|(place, share)| {
         let version = parse_version_id(&share.version_id)
@@ -116,8 +126,11 @@ pub(crate) async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorke
     Ok(v1::DeployWorkerReply { deployment: shown, receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static EDIT: Operation<v1::EditWorkerRequest, v1::EditWorkerReply> =
+    Operation::change("workers.edit", Need::Of(CommandKind::EditWorker.right()), &edit);
+
 /// Changes how a worker is labelled and reached. Omitted fields keep their values.
-pub(crate) async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Result<v1::EditWorkerReply, PublicError> {
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Result<v1::EditWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let labels = |list: Option<v1::WorkerLabels>| list.map(|list| list.labels);
     let (routes, path_routes, domains) = (labels(message.routes), labels(message.path_routes), labels(message.domains));
@@ -182,8 +195,11 @@ fn list_callers(state: &State, account: AccountId, callee: &WorkerName) -> Resul
     Ok(callers)
 }
 
+pub(crate) static DELETE: Operation<v1::DeleteWorkerRequest, v1::DeleteWorkerReply> =
+    Operation::change("workers.delete", Need::Of(CommandKind::DeleteWorker.right()), &delete);
+
 /// Deletes a worker with all its versions and its own secrets.
-pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteWorkerRequest) -> Result<v1::DeleteWorkerReply, PublicError> {
+async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteWorkerRequest) -> Result<v1::DeleteWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let plan = |state: &State, caller: &Caller| {
         let (account, _) = find_worker(state, caller, &target)?;
@@ -198,12 +214,11 @@ pub(crate) async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteWorke
     Ok(v1::DeleteWorkerReply { receipt: Some(reply.position.into()) })
 }
 
+pub(crate) static EDIT_LIMITS: Operation<v1::EditWorkerLimitsRequest, v1::EditWorkerLimitsReply> =
+    Operation::change("workers.edit_limits", Need::Everywhere(CommandKind::EditWorkerLimits.right()), &edit_limits);
+
 /// Changes how much an account may upload. Omitted fields keep their values.
-pub(crate) async fn edit_limits(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::EditWorkerLimitsRequest,
-) -> Result<v1::EditWorkerLimitsReply, PublicError> {
+async fn edit_limits(core: Arc<Core>, call: Call, message: v1::EditWorkerLimitsRequest) -> Result<v1::EditWorkerLimitsReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let edit = WorkerLimitsEdit { version_bytes: message.version_bytes, versions: message.versions };
     let plan = |state: &State, caller: &Caller| {
@@ -223,7 +238,10 @@ pub(crate) async fn edit_limits(
     Ok(v1::EditWorkerLimitsReply { limits, receipt: Some(reply.position.into()) })
 }
 
-pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRequest) -> Result<v1::ListWorkersReply, PublicError> {
+pub(crate) static LIST: Operation<v1::ListWorkersRequest, v1::ListWorkersReply> =
+    Operation::read("workers.list", Need::Of(Right::ReadMetadata), &list);
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRequest) -> Result<v1::ListWorkersReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
@@ -233,7 +251,10 @@ pub(crate) async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRe
     Ok(v1::ListWorkersReply { workers, limits: Some(show_limits(state, account)?) })
 }
 
-pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Result<v1::Worker, PublicError> {
+pub(crate) static SHOW: Operation<v1::ShowWorkerRequest, v1::Worker> =
+    Operation::read("workers.show", Need::Of(Right::ReadMetadata), &show);
+
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerRequest) -> Result<v1::Worker, PublicError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, record) = find_worker(state, caller, &target)?;
@@ -241,11 +262,10 @@ pub(crate) async fn show(core: Arc<Core>, call: Call, message: v1::ShowWorkerReq
     Ok(v1::Worker { callers: list_callers(state, account, &target.name)?, ..shown })
 }
 
-pub(crate) async fn versions(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::ListWorkerVersionsRequest,
-) -> Result<v1::ListWorkerVersionsReply, PublicError> {
+pub(crate) static VERSIONS: Operation<v1::ListWorkerVersionsRequest, v1::ListWorkerVersionsReply> =
+    Operation::read("workers.versions", Need::Of(Right::ReadMetadata), &versions);
+
+async fn versions(core: Arc<Core>, call: Call, message: v1::ListWorkerVersionsRequest) -> Result<v1::ListWorkerVersionsReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, _) = find_worker(state, caller, &target)?;
@@ -254,12 +274,12 @@ pub(crate) async fn versions(
     Ok(v1::ListWorkerVersionsReply { newest_id, versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
 }
 
+/// Only those who may replace a script may read it.
+pub(crate) static CONTENT: Operation<(Option<v1::WorkerRef>, String), v1::WorkerScript> =
+    Operation::read("workers.content", Need::Of(CommandKind::UploadWorker.right()), &script);
+
 /// Returns the script of a version with its modules' content. An empty id stands for the newest version.
-pub(crate) async fn script(
-    core: Arc<Core>,
-    call: Call,
-    (worker, wanted): (Option<v1::WorkerRef>, String),
-) -> Result<v1::WorkerScript, PublicError> {
+async fn script(core: Arc<Core>, call: Call, (worker, wanted): (Option<v1::WorkerRef>, String)) -> Result<v1::WorkerScript, PublicError> {
     let worker = parse_worker(worker)?;
     let found = core.read(&call, |state, caller| {
         let (account, _) = find_worker(state, caller, &worker)?;

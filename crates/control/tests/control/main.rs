@@ -16,7 +16,6 @@ mod lookups;
 mod members;
 mod mutations;
 mod pages;
-mod permissions;
 mod rates;
 mod requests;
 mod rest;

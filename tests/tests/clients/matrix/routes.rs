@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use control::{Need, ROUTES, need_of};
 use serde_json::{Value, json};
 use state::Right;
 use tests::clients::{Answer, Rest};
@@ -13,6 +12,8 @@ pub(super) struct Route {
     pub(super) method: &'static str,
     /// The path as it stands in the OpenAPI description.
     pub(super) path: &'static str,
+    /// The gRPC call that does the same. The route must need the same right.
+    pub(super) call: &'static str,
     /// The query string, with its question mark.
     query: &'static str,
     pub(super) fresh: Fresh,
@@ -26,11 +27,21 @@ pub(super) struct Route {
 const BOUNDARY: &str = "between-parts";
 
 impl Route {
-    /// The permission that this route needs. It is the same as for the gRPC call that does the same.
-    pub(super) fn need(&self) -> Need {
-        let row = ROUTES.iter().find(|(method, path, _)| (*method, *path) == (self.method, self.path));
-        let found = row.and_then(|(.., call)| need_of(call));
-        found.unwrap_or_else(|| panic!("{} {} is in no table", self.method, self.path))
+    const fn body(self, body: fn(&Tenant) -> Value) -> Self {
+        Self { body, ..self }
+    }
+
+    /// Sets a body with the value of a secret, for which the caller must also be allowed to manage secrets.
+    const fn with_value(self, body: fn(&Tenant) -> Value) -> Self {
+        Self { body, also: Some(Right::ManageSecrets), ..self }
+    }
+
+    const fn query(self, query: &'static str) -> Self {
+        Self { query, ..self }
+    }
+
+    const fn using_up(self, fresh: Fresh) -> Self {
+        Self { fresh, ..self }
     }
 
     pub(super) async fn ask(&self, rest: &mut Rest, path: &str, tenant: &Tenant) -> Answer {
@@ -63,69 +74,106 @@ impl Route {
     }
 }
 
-const fn route(method: &'static str, path: &'static str, body: fn(&Tenant) -> Value) -> Route {
-    Route { method, path, query: "", fresh: Fresh::Nothing, body, also: None }
+const fn route(method: &'static str, path: &'static str, call: &'static str) -> Route {
+    Route { method, path, call, query: "", fresh: Fresh::Nothing, body: |_| Value::Null, also: None }
 }
 
-const fn read(path: &'static str) -> Route {
-    route("GET", path, |_| Value::Null)
-}
-
+/// `docs/permissions.md` lists the routes in this order.
 pub(super) fn all() -> Vec<Route> {
-    let nothing: fn(&Tenant) -> Value = |_| Value::Null;
-    let stores = "/accounts/{account_id}/secrets_store/stores";
-    let store = "/accounts/{account_id}/secrets_store/stores/{store_id}";
-    let secrets = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets";
-    let secret = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}";
-    let copy = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate";
-    let back = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/rollback";
-    let bindings = "/accounts/{account_id}/secrets_store/bindings";
     vec![
-        read("/accounts"),
-        read("/accounts/{account_id}"),
-        read("/memberships"),
-        read("/user"),
-        read("/user/tokens/verify"),
-        read("/receipts/{position}"),
-        read("/accounts/{account_id}/secrets_store/quota"),
-        read(stores),
-        route("POST", stores, |_| json!({ "name": "store" })),
-        read(store),
+        route("GET", "/user", "Status.WhoAmI"),
+        route("GET", "/user/tokens/verify", "Status.WhoAmI"),
+        route("GET", "/accounts", "Accounts.List"),
+        route("GET", "/memberships", "Accounts.List"),
+        route("GET", "/accounts/{account_id}", "Accounts.Show"),
+        route("GET", "/accounts/{account_id}/secrets_store/quota", "Accounts.ShowQuota"),
+        route("GET", "/accounts/{account_id}/secrets_store/stores", "Stores.List"),
+        route("POST", "/accounts/{account_id}/secrets_store/stores", "Stores.Create").body(|_| json!({ "name": "store" })),
+        route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}", "Stores.Show"),
         // Refused, because the store holds secrets.
-        route("DELETE", store, nothing),
-        read(secrets),
-        route("POST", secrets, |_| json!([{ "name": TAKEN, "value": "v", "scopes": ["workers"] }])),
+        route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}", "Stores.Delete"),
+        route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.List"),
+        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Create")
+            .body(|_| json!([{ "name": TAKEN, "value": "v", "scopes": ["workers"] }])),
         // Refused, because the secret is bound.
-        route("DELETE", secrets, |tenant| json!({ "ids": [tenant.secret] })),
-        read(secret),
-        route("PATCH", secret, |_| json!({ "comment": "the same" })),
-        route("DELETE", secret, nothing),
-        route("POST", copy, |_| json!({ "name": TAKEN, "scopes": ["workers"] })),
-        read("/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/versions"),
-        route("POST", back, |_| json!({ "version": 999 })),
-        read("/accounts/{account_id}/secrets_store/stores/{store_id}/deleted_secrets"),
-        Route {
-            fresh: Fresh::Deleted,
-            ..route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/undelete", nothing)
-        },
-        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy", |_| json!({ "version": 999 })),
-        read(bindings),
-        route("POST", bindings, |tenant| {
+        route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Delete")
+            .body(|tenant| json!({ "ids": [tenant.secret] })),
+        route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Show"),
+        // With a value this is `Secrets.SetValue`, which needs the same right.
+        route("PATCH", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Edit")
+            .body(|_| json!({ "comment": "the same" })),
+        route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Delete"),
+        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/duplicate", "Secrets.Duplicate")
+            .body(|_| json!({ "name": TAKEN, "scopes": ["workers"] })),
+        route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/versions", "Secrets.Versions"),
+        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/rollback", "Secrets.MovePointer")
+            .body(|_| json!({ "version": 999 })),
+        route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/deleted_secrets", "Secrets.ListDeleted"),
+        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/undelete", "Secrets.Undelete")
+            .using_up(Fresh::Deleted),
+        route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/destroy", "Secrets.Destroy")
+            .body(|_| json!({ "version": 999 })),
+        route("GET", "/accounts/{account_id}/secrets_store/bindings", "Bindings.List"),
+        route("POST", "/accounts/{account_id}/secrets_store/bindings", "Bindings.Bind").body(|tenant| {
             let consumer = json!({ "kind": "worker", "name": tenant.consumer });
             json!({ "consumer": consumer, "name": tenant.binding, "store_id": tenant.store, "secret_name": "KEPT" })
         }),
-        Route {
-            fresh: Fresh::Binding,
-            ..route("DELETE", "/accounts/{account_id}/secrets_store/bindings/{kind}/{consumer}/{name}", nothing)
-        },
-        Route { query: "?since=2026-01-01&before=2100-01-01", ..read("/accounts/{account_id}/logs/audit") },
-        read("/accounts/{account_id}/logs/audit/{audit_log_id}/history"),
-        read("/accounts/{account_id}/logs/audit/product_categories"),
-        read("/accounts/{account_id}/audit_logs"),
+        route("DELETE", "/accounts/{account_id}/secrets_store/bindings/{kind}/{consumer}/{name}", "Bindings.Unbind")
+            .using_up(Fresh::Binding),
+        route("GET", "/accounts/{account_id}/logs/audit", "Audit.List").query("?since=2026-01-01&before=2100-01-01"),
+        route("GET", "/accounts/{account_id}/logs/audit/{audit_log_id}/history", "Audit.List"),
+        route("GET", "/accounts/{account_id}/logs/audit/product_categories", "Audit.List"),
+        route("GET", "/accounts/{account_id}/audit_logs", "Audit.List"),
+        route("GET", "/receipts/{position}", "Receipts.WaitLive"),
+        route("GET", "/accounts/{account_id}/workers/services/{worker}", "Workers.Show"),
+        route("DELETE", "/accounts/{account_id}/workers/services/{worker}", "Workers.Delete").using_up(Fresh::Worker),
+        route("GET", "/accounts/{account_id}/workers/workers/{worker}", "Workers.Show"),
+        route("PATCH", "/accounts/{account_id}/workers/workers/{worker}/versions/latest", "Workers.Upload")
+            .with_value(|_| json!({ "secrets": { "OWN": { "text": "v" } } })),
+        route("GET", "/accounts/{account_id}/workers/scripts", "Workers.List"),
+        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Upload").body(script),
+        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Delete").using_up(Fresh::Worker),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/settings", "Workers.Show"),
+        route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/settings", "Workers.Upload")
+            .with_value(|_| parts(&[("settings", "application/json", r#"{"bindings":[{"name":"OWN","text":"v"}]}"#)])),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/script-settings", "Workers.Show"),
+        route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/script-settings", "Workers.Edit")
+            .body(|_| json!({ "tags": ["one"] })),
+        // The content of a script is for those who may replace it.
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}", "Workers.Upload"),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/content/v2", "Workers.Upload"),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/versions", "Workers.Versions"),
+        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/versions", "Workers.Upload").body(script),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/versions/{version}", "Workers.Versions"),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/deployments", "Workers.Show"),
+        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/deployments", "Workers.Deploy")
+            .body(|_| json!({ "versions": [{ "version_id": "0".repeat(32), "percentage": 100 }] })),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Versions"),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Versions").using_up(Fresh::Binding),
+        // A value for a worker's own secret also needs the right of `Secrets.SetValue`.
+        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/secrets", "Workers.Upload")
+            .with_value(|_| json!({ "name": "OWN", "text": "v" })),
+        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", "Workers.Upload").using_up(Fresh::Binding),
+        route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/secrets-bulk", "Workers.Upload")
+            .with_value(|_| json!({ "secrets": { "OWN": { "text": "v" } } })),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Show"),
+        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Edit"),
+        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", "Workers.Edit"),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/schedules", "Workers.Show"),
+        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/schedules", "Workers.Show").body(|_| json!([])),
+        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/routes", "Workers.Edit").body(|_| json!([])),
+        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/domains/records", "Workers.Edit").body(|_| json!({ "origins": [] })),
+        route("GET", "/accounts/{account_id}/workers/scripts/{worker}/references", "Workers.Show"),
+        route("GET", "/zones/{account_id}/workers/routes", "Workers.List"),
+        route("GET", "/zones", "Status.WhoAmI"),
+        // These answer the same for each account.
+        route("GET", "/accounts/{account_id}/workers/subdomain", "Accounts.Show"),
+        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/domains/changeset", "Accounts.Show"),
+        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/tails", "Accounts.Show"),
+        route("GET", "/accounts/{account_id}/workers/tails/by-consumer/{worker}", "Accounts.Show"),
+        route("GET", "/accounts/{account_id}/workers/durable_objects/namespaces", "Accounts.Show"),
+        route("GET", "/accounts/{account_id}/storage/kv/namespaces", "Accounts.Show"),
     ]
-    .into_iter()
-    .chain(workers())
-    .collect()
 }
 
 /// A multipart body. Each part has a name, a content type and its content.
@@ -137,69 +185,9 @@ fn parts(parts: &[(&str, &str, &str)]) -> Value {
     Value::String(format!("{}--{BOUNDARY}--\r\n", parts.iter().map(part).collect::<String>()))
 }
 
-fn workers() -> Vec<Route> {
-    let nothing: fn(&Tenant) -> Value = |_| Value::Null;
-    let script: fn(&Tenant) -> Value = |_| {
-        let metadata = r#"{"main_module":"index.js","compatibility_date":"2025-09-01"}"#;
-        parts(&[("metadata", "application/json", metadata), ("index.js", "application/javascript+module", "export default {}")])
-    };
-    // These requests contain the value of a secret, so the caller must also be allowed to manage secrets.
-    let secret = |route: Route| Route { also: Some(Right::ManageSecrets), ..route };
-    vec![
-        read("/accounts/{account_id}/workers/services/{worker}"),
-        Route { fresh: Fresh::Worker, ..route("DELETE", "/accounts/{account_id}/workers/services/{worker}", nothing) },
-        read("/accounts/{account_id}/workers/workers/{worker}"),
-        secret(route(
-            "PATCH",
-            "/accounts/{account_id}/workers/workers/{worker}/versions/latest",
-            |_| json!({ "secrets": { "OWN": { "text": "v" } } }),
-        )),
-        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}", script),
-        read("/accounts/{account_id}/workers/scripts"),
-        read("/accounts/{account_id}/workers/scripts/{worker}"),
-        Route { fresh: Fresh::Worker, ..route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}", nothing) },
-        read("/accounts/{account_id}/workers/scripts/{worker}/content/v2"),
-        Route { fresh: Fresh::Binding, ..read("/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}") },
-        route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", nothing),
-        read("/accounts/{account_id}/workers/scripts/{worker}/schedules"),
-        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/schedules", |_| json!([])),
-        read("/accounts/{account_id}/workers/scripts/{worker}/settings"),
-        secret(route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/settings", |_| {
-            parts(&[("settings", "application/json", r#"{"bindings":[{"name":"OWN","text":"v"}]}"#)])
-        })),
-        read("/accounts/{account_id}/workers/scripts/{worker}/script-settings"),
-        route("PATCH", "/accounts/{account_id}/workers/scripts/{worker}/script-settings", |_| json!({ "tags": ["one"] })),
-        read("/accounts/{account_id}/workers/scripts/{worker}/versions"),
-        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/versions", script),
-        read("/accounts/{account_id}/workers/scripts/{worker}/versions/{version}"),
-        read("/accounts/{account_id}/workers/scripts/{worker}/deployments"),
-        route(
-            "POST",
-            "/accounts/{account_id}/workers/scripts/{worker}/deployments",
-            |_| json!({ "versions": [{ "version_id": "0".repeat(32), "percentage": 100 }] }),
-        ),
-        read("/accounts/{account_id}/workers/scripts/{worker}/secrets"),
-        secret(route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/secrets", |_| json!({ "name": "OWN", "text": "v" }))),
-        Route { fresh: Fresh::Binding, ..route("DELETE", "/accounts/{account_id}/workers/scripts/{worker}/secrets/{name}", nothing) },
-        secret(route(
-            "PATCH",
-            "/accounts/{account_id}/workers/scripts/{worker}/secrets-bulk",
-            |_| json!({ "secrets": { "OWN": { "text": "v" } } }),
-        )),
-        read("/accounts/{account_id}/workers/scripts/{worker}/subdomain"),
-        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/subdomain", nothing),
-        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/routes", |_| json!([])),
-        route("PUT", "/accounts/{account_id}/workers/scripts/{worker}/domains/records", |_| json!({ "origins": [] })),
-        read("/zones/{account_id}/workers/routes"),
-        read("/zones"),
-        read("/accounts/{account_id}/workers/subdomain"),
-        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/domains/changeset", nothing),
-        read("/accounts/{account_id}/workers/scripts/{worker}/references"),
-        route("POST", "/accounts/{account_id}/workers/scripts/{worker}/tails", nothing),
-        read("/accounts/{account_id}/workers/tails/by-consumer/{worker}"),
-        read("/accounts/{account_id}/workers/durable_objects/namespaces"),
-        read("/accounts/{account_id}/storage/kv/namespaces"),
-    ]
+fn script(_: &Tenant) -> Value {
+    let metadata = r#"{"main_module":"index.js","compatibility_date":"2025-09-01"}"#;
+    parts(&[("metadata", "application/json", metadata), ("index.js", "application/javascript+module", "export default {}")])
 }
 
 /// The routes in the server's own OpenAPI description.

@@ -1,26 +1,22 @@
 //! A handler gets its request as an [`Ask`]. This node's state knows the sender, and the body has been read.
 
 use crate::{
-    api::{
-        call::Call,
-        door, large,
-        run::{Change, run_change, run_read},
-    },
+    api::{call::Call, door, large, operation::Operation},
     cluster::scripts,
     core::Core,
     operations::{
+        identity,
         lists::Window,
         retries::{self, CountedRequest, Effect},
         workers,
     },
 };
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use axum::{
     body::{Body, HttpBody},
     extract::{FromRequest, FromRequestParts, RawPathParams, Request},
 };
-use prost::Message;
 use runtime::listen::Peer;
 use tokio::sync::OwnedSemaphorePermit;
 use wire::{ErrorKind, PublicError, REQUEST_BYTES_MAX, v1};
@@ -43,30 +39,18 @@ pub(super) struct Ask {
 }
 
 impl Ask {
-    /// Runs a change, under the request id if there is one.
-    pub(super) async fn change<M, R, F>(
-        &mut self,
-        operation: &'static str,
-        mut message: M,
-        run: impl FnOnce(Arc<Core>, Call, M) -> F,
-    ) -> Result<R, Failure>
-    where
-        M: Change + 'static,
-        R: Message + Default + 'static,
-        F: Future<Output = Result<R, PublicError>> + Send + 'static,
-    {
-        if let Some(id) = self.retry.id {
-            *message.request_id() = id.to_string();
-        }
-        let call = self.call.clone();
-        run_change(&self.core, operation, call, message, run).await.map_err(|mut error| {
-            if error.kind == ErrorKind::DeadlineExceeded {
+    /// Runs an operation. A change runs under the request id, if there is one.
+    pub(super) async fn run<M: Send, R: Send>(&self, operation: &'static Operation<M, R>, message: M) -> Result<R, Failure> {
+        let changes = operation.declaration.changes;
+        let call = Call { request_id: self.retry.id.filter(|_| changes), ..self.call.clone() };
+        operation.run(&self.core, call, message).await.map_err(|mut error| {
+            if changes && error.kind == ErrorKind::DeadlineExceeded {
                 error.message.push_str(match self.retry.id {
                     Some(_) => "; send the same request again, with its Idempotency-Key if it had one: it will not be done twice",
                     None => "; check whether it was done before you send it again",
                 });
             }
-            Failure::for_operation(operation, error)
+            Failure::for_operation(operation.name(), error)
         })
     }
 
@@ -82,7 +66,7 @@ impl Ask {
         let Some(count) = self.retry.count.filter(|_| self.retry.id.is_none()) else { return Ok(()) };
         let what = [operation].into_iter().chain(target.iter().copied()).map(str::to_owned).chain(names.iter().cloned()).collect();
         let again = count > 0;
-        self.retry.id = self.read("requests.find", CountedRequest { what, again, effect }, retries::find_request_id).await?;
+        self.retry.id = self.run(&retries::FIND_REQUEST_ID, CountedRequest { what, again, effect }).await?;
         self.call.first_try = !again && self.retry.id.is_some();
         Ok(())
     }
@@ -96,18 +80,6 @@ impl Ask {
     ) -> Result<(), Failure> {
         let v1::SecretRef { account, store, secret } = self.secret();
         self.recognise_retry(operation, &[&account, &store, &secret], names, effect).await
-    }
-
-    pub(super) async fn read<M, R, F>(
-        &self,
-        operation: &'static str,
-        asked: M,
-        run: impl FnOnce(Arc<Core>, Call, M) -> F,
-    ) -> Result<R, Failure>
-    where
-        F: Future<Output = Result<R, PublicError>> + Send,
-    {
-        run_read(&self.core, operation, self.call.clone(), asked, run).await.map_err(|error| Failure::for_operation(operation, error))
     }
 
     /// Returns the part of a list that the query asks for.
@@ -158,7 +130,7 @@ impl FromRequest<Arc<Core>> for LargeAsk {
         let (mut ask, sent) = Ask::read_head(request, core).await?;
         let is_small = sent.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_UPLOAD_BYTES_MAX);
         let admit = async {
-            ask.read("workers.admit", ask.param("account_id"), workers::check_deployer).await?;
+            ask.run(&workers::ADMIT, ask.param("account_id")).await?;
             Ok(if is_small { None } else { Some(large::wait_for_turn(core).await?) })
         };
         match admit.await {
@@ -177,7 +149,7 @@ impl Ask {
         let (mut parts, sent) = request.into_parts();
         let call = parts.extensions.get::<Call>().cloned().ok_or_else(|| Failure::no_route(parts.uri.path()))?;
         let label = call.origin.request.clone();
-        let operation = if parts.uri.path().ends_with("/user/tokens/verify") { "tokens.verify" } else { "" };
+        let operation = if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
         let labelled = |error: PublicError| Failure::for_operation(operation, error.with_request_id(label.clone()));
         // Refuse strangers before anything of the request is read.
         door::check_caller(core, &call, &parts.extensions).map_err(labelled)?;

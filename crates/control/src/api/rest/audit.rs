@@ -8,7 +8,7 @@ use std::sync::Arc;
 use axum::{http::StatusCode, response::Response};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
-use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, Permission, State};
+use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, State};
 use types::{AccountId, UnixMillis};
 use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError, parse::FieldError, v1};
@@ -21,14 +21,11 @@ use super::{
     objects::time,
 };
 use crate::{
-    api::{
-        call::Call,
-        permissions::{Need, need_of},
-    },
+    api::{call::Call, operation::Operation, rpcs::find_operation},
     audit::{self, Page, SearchResult, Sight, Span},
     core::Core,
     error::damaged,
-    operations::audit::{AuditQuery, resolve_query},
+    operations::audit::{AuditQuery, LIST, resolve_query},
 };
 
 /// A page has this many events if the query does not say, and at most `LIMIT_MAX`.
@@ -110,6 +107,13 @@ const FIELDS_V2: [(&str, &str); 22] = [
 const FIELDS_V1: [(&str, &str); 4] =
     [("id", "/id"), ("action.type", "/action/type"), ("actor.email", "/actor/email"), ("actor.ip", "/actor/ip")];
 
+static SEARCH_EVENTS: Operation<EventQuery, SearchResult<Value>> = LIST.variant(&search_events);
+static CHECK_FILTER: Operation<v1::AuditFilter, ()> = LIST.variant(&check_filter);
+
+async fn check_filter(core: Arc<Core>, call: Call, filter: v1::AuditFilter) -> Result<(), PublicError> {
+    resolve_query(&core, &call, Some(filter)).await.map(drop)
+}
+
 async fn search_events(core: Arc<Core>, call: Call, wanted: EventQuery) -> Result<SearchResult<Value>, PublicError> {
     let named = v1::AuditFilter { account: wanted.account.clone(), ..Default::default() };
     let AuditQuery { sight, filter, state } = resolve_query(&core, &call, Some(named)).await?;
@@ -187,8 +191,7 @@ fn classify_action(name: &str) -> &'static str {
 
 /// Returns the kind of a call in a note. A change is there only if it was refused, because otherwise it has an entry of its own.
 fn classify_call(row: &CallRow) -> &'static str {
-    let needed = need_of(&row.call).and_then(Need::right);
-    let changes = row.refused.is_some() && needed.is_some_and(|needed| needed.permission() == Permission::Edit);
+    let changes = row.refused.is_some() && find_operation(&row.call).is_some_and(|operation| operation.declaration().changes);
     if changes { classify_action(&row.call) } else { "view" }
 }
 
@@ -464,7 +467,7 @@ pub(super) async fn list(ask: Ask) -> Result<Response, Failure> {
         filters: FieldFilter::from_query(&ask, &FIELDS_V2),
         history_of: None,
     };
-    Ok(respond_with_cursor(ask.read("audit.list", wanted, search_events).await?))
+    Ok(respond_with_cursor(ask.run(&SEARCH_EVENTS, wanted).await?))
 }
 
 fn is_newest_first(ask: &Ask) -> Result<bool, PublicError> {
@@ -503,7 +506,7 @@ pub(super) async fn history(ask: Ask) -> Result<Response, Failure> {
         filters: Vec::new(),
         history_of: Some((sequence, id)),
     };
-    Ok(respond_with_cursor(ask.read("audit.list", wanted, search_events).await?))
+    Ok(respond_with_cursor(ask.run(&SEARCH_EVENTS, wanted).await?))
 }
 
 /// Lists the products that have events in the log.
@@ -513,7 +516,7 @@ pub(super) async fn history(ask: Ask) -> Result<Response, Failure> {
 )]
 pub(super) async fn product_categories(ask: Ask) -> Result<Answer<Vec<Logged>>, Failure> {
     let filter = v1::AuditFilter { account: ask.param("account_id"), ..Default::default() };
-    ask.read("audit.list", filter, async |core, call, filter| resolve_query(&core, &call, Some(filter)).await.map(drop)).await?;
+    ask.run(&CHECK_FILTER, filter).await?;
     Ok(Answer::new(vec![Logged(json!({"name": "Secrets Store", "products": [PRODUCT]}))]))
 }
 
@@ -542,7 +545,7 @@ pub(super) async fn list_v1(ask: Ask) -> Result<Response, Failure> {
     let limit = usize::try_from(reach.min(DEPTH_MAX)).unwrap_or(usize::MAX);
     let span = Span { since: bound("since")?, before: bound("before")?, cursor: None, newest_first: is_newest_first(&ask)?, limit };
     let wanted = EventQuery { account: ask.param("account_id"), span, least: limit, form: Form::V1, filters, history_of: None };
-    let SearchResult { items: events, next } = ask.read("audit.list", wanted, search_events).await?;
+    let SearchResult { items: events, next } = ask.run(&SEARCH_EVENTS, wanted).await?;
     let wanted_from = usize::try_from(reach - per_page).unwrap_or(usize::MAX);
     // A page past the end of the log is empty. While the log goes on, an empty page would wrongly look like its end.
     if reach > DEPTH_MAX && next.is_some() {

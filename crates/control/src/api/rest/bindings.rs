@@ -98,7 +98,7 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Binding>>, Failure> {
     let account = ask.param("account_id");
     let consumer = ask.query.get("consumer").map(|text| parse_consumer(text, account.clone())).transpose()?;
     let wanted = lists::BindingsQuery { account, consumer, window: ask.window()? };
-    let found = ask.read("bindings.list", wanted, lists::bindings).await?;
+    let found = ask.run(&operations::bindings::LIST_NUMBERED, wanted).await?;
     Ok(Answer::from_page(&ask.query, found, Binding::from))
 }
 
@@ -114,9 +114,9 @@ pub(super) fn parse_consumer(text: &str, account: String) -> Result<v1::Consumer
     request_body = NewBinding,
     responses((status = 200, body = Envelope<Binding>)),
 )]
-pub(super) async fn create(mut ask: Ask) -> Result<Answer<Binding>, Failure> {
+pub(super) async fn create(ask: Ask) -> Result<Answer<Binding>, Failure> {
     let message = read_binding(ask.param("account_id"), &ask.body)?;
-    let reply = ask.change("bindings.bind", message, operations::bindings::bind).await?;
+    let reply = ask.run(&operations::bindings::BIND, message).await?;
     Ok(Answer::new(reply.binding.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
@@ -141,13 +141,12 @@ pub(super) fn read_binding(account: String, body: &[u8]) -> Result<v1::BindReque
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    const OPERATION: &str = "bindings.unbind";
     let (account, kind, name) = (ask.param("account_id"), ask.param("kind"), ask.param("name"));
     let consumer = Consumer { kind, name: ask.param("consumer") };
     let said = [consumer.kind.clone(), consumer.name.clone(), name.clone()];
-    let consumer = consumer.parse(account.clone()).map_err(|error| Failure::for_operation(OPERATION, error))?;
-    ask.recognise_retry(OPERATION, &[&account], &said, Effect::Unbound(consumer.clone(), name.clone())).await?;
+    let consumer = consumer.parse(account.clone()).map_err(|error| Failure::for_operation(operations::bindings::UNBIND.name(), error))?;
+    ask.recognise_retry(operations::bindings::UNBIND.name(), &[&account], &said, Effect::Unbound(consumer.clone(), name.clone())).await?;
     let message = v1::UnbindRequest { consumer: Some(consumer), name, ..Default::default() };
-    let reply = ask.change(OPERATION, message, operations::bindings::unbind).await?;
+    let reply = ask.run(&operations::bindings::UNBIND, message).await?;
     Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }

@@ -31,7 +31,7 @@ pub(super) struct Destruction {
 )]
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
     let wanted = lists::DeletedQuery { store: ask.store(), window: ask.window()? };
-    let found = ask.read("secrets.list_deleted", wanted, lists::deleted).await?;
+    let found = ask.run(&operations::deleted::LIST_NUMBERED, wanted).await?;
     Ok(Answer::from_page(&ask.query, found, Secret::from))
 }
 
@@ -42,9 +42,9 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn undelete(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
-    ask.recognise_secret_retry("secrets.undelete", &[], Effect::Versions(ask.secret())).await?;
+    ask.recognise_secret_retry(operations::secrets::UNDELETE.name(), &[], Effect::Versions(ask.secret())).await?;
     let message = v1::UndeleteSecretRequest { secret: Some(ask.secret()), ..Default::default() };
-    let reply = ask.change("secrets.undelete", message, operations::deleted::undelete).await?;
+    let reply = ask.run(&operations::secrets::UNDELETE, message).await?;
     Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
@@ -60,8 +60,9 @@ pub(super) async fn destroy(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
         Destruction { version: Some(0) } => return Err(FieldError::new("version", "must be 1 or higher").into()),
         Destruction { version } => version.unwrap_or_default(),
     };
-    ask.recognise_secret_retry("secrets.destroy", &[version.to_string()], Effect::Destroyed(ask.secret(), version)).await?;
+    ask.recognise_secret_retry(operations::secrets::DESTROY.name(), &[version.to_string()], Effect::Destroyed(ask.secret(), version))
+        .await?;
     let message = v1::DestroySecretRequest { secret: Some(ask.secret()), version, ..Default::default() };
-    let reply = ask.change("secrets.destroy", message, operations::deleted::destroy).await?;
+    let reply = ask.run(&operations::secrets::DESTROY, message).await?;
     Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }

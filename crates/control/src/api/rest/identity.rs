@@ -110,7 +110,7 @@ impl Account {
 /// Shows the caller.
 #[utoipa::path(get, path = "/user", tag = "identity", responses((status = 200, body = Envelope<User>)))]
 pub(super) async fn user(ask: Ask) -> Result<Answer<User>, Failure> {
-    let Identity { id, name, .. } = ask.read("identity.user", (), identity::identity).await?;
+    let Identity { id, name, .. } = ask.run(&identity::USER, ()).await?;
     Ok(Answer::new(User { id, email: name.clone(), username: name }))
 }
 
@@ -120,7 +120,7 @@ pub(super) async fn user(ask: Ask) -> Result<Answer<User>, Failure> {
     responses((status = 200, body = Envelope<Verified>)),
 )]
 pub(super) async fn verify(ask: Ask) -> Result<Answer<Verified>, Failure> {
-    let Identity { id, expires, .. } = ask.read("tokens.verify", (), identity::identity).await?;
+    let Identity { id, expires, .. } = ask.run(&identity::VERIFY_TOKEN, ()).await?;
     Ok(Answer::new(Verified { id, status: "active".to_owned(), expires_on: expires.map(|at| time(at.get())) }))
 }
 
@@ -137,7 +137,7 @@ pub(super) async fn verify(ask: Ask) -> Result<Answer<Verified>, Failure> {
 )]
 pub(super) async fn accounts(ask: Ask) -> Result<Answer<Vec<Account>>, Failure> {
     let wanted = AccountsQuery { name: ask.query.get("name").map(str::to_owned), window: ask.window()? };
-    let found = ask.read("accounts.list", wanted, identity::accounts).await?;
+    let found = ask.run(&identity::ACCOUNTS, wanted).await?;
     Ok(Answer::from_page(&ask.query, found, |seat| Account::new(seat.account, seat.quota)))
 }
 
@@ -147,7 +147,7 @@ pub(super) async fn accounts(ask: Ask) -> Result<Answer<Vec<Account>>, Failure> 
     responses((status = 200, body = Envelope<Account>)),
 )]
 pub(super) async fn account(ask: Ask) -> Result<Answer<Account>, Failure> {
-    let seat = ask.read("accounts.show", ask.param("account_id"), identity::account).await?;
+    let seat = ask.run(&identity::ACCOUNT, ask.param("account_id")).await?;
     Ok(Answer::new(Account::new(seat.account, seat.quota)))
 }
 
@@ -163,7 +163,7 @@ pub(super) async fn account(ask: Ask) -> Result<Answer<Account>, Failure> {
 )]
 pub(super) async fn memberships(ask: Ask) -> Result<Answer<Vec<Membership>>, Failure> {
     let wanted = AccountsQuery { name: None, window: ask.window()? };
-    let found = ask.read("accounts.list", wanted, identity::accounts).await?;
+    let found = ask.run(&identity::ACCOUNTS, wanted).await?;
     let membership = |VisibleAccount { account, roles, .. }: VisibleAccount| Membership {
         id: account.id.clone(),
         status: "accepted".to_owned(),
@@ -180,5 +180,5 @@ pub(super) async fn memberships(ask: Ask) -> Result<Answer<Vec<Membership>>, Fai
 )]
 pub(super) async fn quota(ask: Ask) -> Result<Answer<Quota>, Failure> {
     let wanted = v1::ShowQuotaRequest { account: ask.param("account_id") };
-    Ok(Answer::new(ask.read("accounts.show_quota", wanted, operations::accounts::show_quota).await?.into()))
+    Ok(Answer::new(ask.run(&operations::accounts::SHOW_QUOTA, wanted).await?.into()))
 }

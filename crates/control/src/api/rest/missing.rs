@@ -25,7 +25,7 @@ const PATHS: [(&str, &str); 13] = [
 pub(super) const WAY_OUT: &str = "run this worker with a workerd of your own, which `cinnabar worker config` connects to your secrets";
 
 pub(super) fn unsupported(message: String) -> Failure {
-    Failure::for_operation("workers.upload", PublicError::new(ErrorKind::Unsupported, message))
+    Failure::for_operation(crate::operations::workers::UPLOAD.name(), PublicError::new(ErrorKind::Unsupported, message))
 }
 
 pub(super) fn refuse_feature(feature: &str) -> Failure {

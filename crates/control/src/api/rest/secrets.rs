@@ -135,7 +135,7 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
         search: ask.query.get("search").unwrap_or_default().to_owned(),
         scopes: ask.query.all("scopes"),
     };
-    let found = ask.read("secrets.list", wanted, lists::secrets).await?;
+    let found = ask.run(&operations::secrets::LIST_NUMBERED, wanted).await?;
     Ok(Answer::from_page(&ask.query, found, Secret::from))
 }
 
@@ -149,9 +149,9 @@ pub(super) async fn create(mut ask: Ask) -> Result<Answer<InKind<Secret>>, Failu
     let (many, wanted) = read_new_secrets(&ask.body)?;
     let names: Vec<String> = wanted.iter().map(|secret| secret.name.clone()).collect();
     let (account, store) = (ask.param("account_id"), ask.param("store_id"));
-    ask.recognise_retry("secrets.create", &[&account, &store], &names, Effect::Created(Some(ask.store()))).await?;
+    ask.recognise_retry(operations::secrets::CREATE.name(), &[&account, &store], &names, Effect::Created(Some(ask.store()))).await?;
     let message = v1::CreateSecretsRequest { store: Some(ask.store()), secrets: new_secrets(wanted)?, ..Default::default() };
-    let reply = ask.change("secrets.create", message, operations::secrets::create).await?;
+    let reply = ask.run(&operations::secrets::CREATE, message).await?;
     let mut made = reply.secrets.into_iter().map(Secret::from);
     let made = match many {
         true => InKind::Many(made.collect()),
@@ -192,14 +192,14 @@ pub(super) async fn delete_many(mut ask: Ask) -> Result<Answer<Nothing>, Failure
 async fn delete_secrets(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
     let (store, force) = (ask.store(), ask.query.flag("force")?);
     ask.recognise_retry(
-        "secrets.delete",
+        operations::secrets::DELETE.name(),
         &[&store.account, &store.store, &force.to_string()],
         &secrets,
         Effect::Deleted(store.clone(), secrets.clone()),
     )
     .await?;
     let message = v1::DeleteSecretsRequest { store: Some(store), secrets, force, ..Default::default() };
-    Ok(ask.change("secrets.delete", message, operations::secrets::delete).await?.receipt)
+    Ok(ask.run(&operations::secrets::DELETE, message).await?.receipt)
 }
 
 /// Shows a secret, without its value.
@@ -209,7 +209,7 @@ async fn delete_secrets(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1
 )]
 pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
     let wanted = v1::ShowSecretRequest { secret: Some(ask.secret()) };
-    Ok(Answer::new(ask.read("secrets.show", wanted, operations::secrets::show).await?.into()))
+    Ok(Answer::new(ask.run(&operations::secrets::SHOW, wanted).await?.into()))
 }
 
 /// Changes a secret.
@@ -231,17 +231,18 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
         }
         Some(value) => {
             if let Some(version) = expect_version {
-                ask.recognise_secret_retry("secrets.set_value", &[version.to_string()], Effect::Versions(ask.secret())).await?;
+                ask.recognise_secret_retry(operations::secrets::SET_VALUE.name(), &[version.to_string()], Effect::Versions(ask.secret()))
+                    .await?;
             }
             let value = value.into_bytes();
             let message = v1::SetValueRequest { secret, value, expect_version, scopes, comment, ..Default::default() };
-            let reply = ask.change("secrets.set_value", message, operations::secrets::set_value).await?;
+            let reply = ask.run(&operations::secrets::SET_VALUE, message).await?;
             (reply.secret, reply.receipt)
         }
         None if expect_version.is_some() => return Err(FieldError::new("expect_version", "can only be sent with a new value").into()),
         None => {
             let message = v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
-            let reply = ask.change("secrets.edit", message, operations::secrets::edit).await?;
+            let reply = ask.run(&operations::secrets::EDIT, message).await?;
             (reply.secret, reply.receipt)
         }
     };
@@ -254,7 +255,7 @@ async fn refuse_moves(ask: &Ask, name: Option<String>, store_id: Option<String>)
     if name.is_none() && store_id.is_none() {
         return Ok(());
     }
-    let now = ask.read("secrets.show", v1::ShowSecretRequest { secret: Some(ask.secret()) }, operations::secrets::show).await?;
+    let now = ask.run(&operations::secrets::SHOW, v1::ShowSecretRequest { secret: Some(ask.secret()) }).await?;
     if name.is_some_and(|name| name != now.name) {
         let reason = "cannot be changed: copy the secret under the new name with `POST …/duplicate`, and delete this one";
         return Err(FieldError::new("name", reason).into());
@@ -293,8 +294,8 @@ pub(super) async fn duplicate(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     let DuplicateBody { name, scopes, comment } = body::json(&ask.body)?;
     let (scopes, comment) = (scope_names(scopes), comment.unwrap_or_default());
     let effect = Effect::Created(Some(ask.store()));
-    ask.recognise_secret_retry("secrets.duplicate", std::slice::from_ref(&name), effect).await?;
+    ask.recognise_secret_retry(operations::secrets::DUPLICATE.name(), std::slice::from_ref(&name), effect).await?;
     let message = v1::DuplicateSecretRequest { source: Some(ask.secret()), name, scopes, comment, ..Default::default() };
-    let reply = ask.change("secrets.duplicate", message, operations::secrets::duplicate).await?;
+    let reply = ask.run(&operations::secrets::DUPLICATE, message).await?;
     Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }

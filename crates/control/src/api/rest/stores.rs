@@ -44,7 +44,7 @@ pub(super) enum InKind<T> {
 )]
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Store>>, Failure> {
     let wanted = lists::StoresQuery { account: ask.param("account_id"), window: ask.window()? };
-    let found = ask.read("stores.list", wanted, lists::stores).await?;
+    let found = ask.run(&operations::stores::LIST_NUMBERED, wanted).await?;
     Ok(Answer::from_page(&ask.query, found, Store::from))
 }
 
@@ -57,9 +57,9 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Store>>, Failure> {
 pub(super) async fn create(mut ask: Ask) -> Result<Answer<InKind<Store>>, Failure> {
     let (many, NewStore { name }) = read_new_store(&ask.body)?;
     let account = ask.param("account_id");
-    ask.recognise_retry("stores.create", &[&account], std::slice::from_ref(&name), Effect::Created(None)).await?;
+    ask.recognise_retry(operations::stores::CREATE.name(), &[&account], std::slice::from_ref(&name), Effect::Created(None)).await?;
     let message = v1::CreateStoreRequest { account, name, ..Default::default() };
-    let reply = ask.change("stores.create", message, operations::stores::create).await?;
+    let reply = ask.run(&operations::stores::CREATE, message).await?;
     let made = Store::from(reply.store.unwrap_or_default());
     Ok(Answer::new(if many { InKind::Many(vec![made]) } else { InKind::One(made) }).with_receipt(reply.receipt))
 }
@@ -82,7 +82,7 @@ pub(super) fn read_new_store(body: &[u8]) -> Result<(bool, NewStore), PublicErro
 )]
 pub(super) async fn show(ask: Ask) -> Result<Answer<Store>, Failure> {
     let wanted = v1::ShowStoreRequest { store: Some(ask.store()) };
-    Ok(Answer::new(ask.read("stores.show", wanted, operations::stores::show).await?.into()))
+    Ok(Answer::new(ask.run(&operations::stores::SHOW, wanted).await?.into()))
 }
 
 /// Deletes an empty store. With `force`, deletes a store and everything in it.
@@ -93,9 +93,14 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Store>, Failure> {
 )]
 pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     let (store, force) = (ask.store(), ask.query.flag("force")?);
-    ask.recognise_retry("stores.delete", &[&store.account, &store.store, &force.to_string()], &[], Effect::StoreDeleted(store.clone()))
-        .await?;
+    ask.recognise_retry(
+        operations::stores::DELETE.name(),
+        &[&store.account, &store.store, &force.to_string()],
+        &[],
+        Effect::StoreDeleted(store.clone()),
+    )
+    .await?;
     let message = v1::DeleteStoreRequest { store: Some(store), force, ..Default::default() };
-    let reply = ask.change("stores.delete", message, operations::stores::delete).await?;
+    let reply = ask.run(&operations::stores::DELETE, message).await?;
     Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }

@@ -59,7 +59,7 @@ pub(super) struct Arrival {
 )]
 pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Version>>, Failure> {
     let wanted = v1::ListVersionsRequest { secret: Some(ask.secret()) };
-    let reply = ask.read("secrets.versions", wanted, operations::secrets::versions).await?;
+    let reply = ask.run(&operations::secrets::VERSIONS, wanted).await?;
     let shown = |one: v1::SecretVersion| {
         let v1::SecretVersion { version, created_ms, current, previous, candidate, tag } = one;
         Version { version, tag: format!("{tag:016x}"), created: time(created_ms), current, previous, candidate }
@@ -77,11 +77,11 @@ pub(super) async fn rollback(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     let Rollback { version } = body::json_if_any(&ask.body)?;
     if version.is_none() {
         // Current and previous version change places. If that is done twice, nothing has changed.
-        ask.recognise_secret_retry("secrets.move_pointer", &[], Effect::Versions(ask.secret())).await?;
+        ask.recognise_secret_retry(operations::secrets::MOVE_POINTER.name(), &[], Effect::Versions(ask.secret())).await?;
     }
     let (way, version) = version.map_or((v1::PointerMove::Revert, 0), |version| (v1::PointerMove::Rollback, version));
     let message = v1::MovePointerRequest { secret: Some(ask.secret()), r#move: way.into(), version, ..Default::default() };
-    let reply = ask.change("secrets.move_pointer", message, operations::secrets::move_pointer).await?;
+    let reply = ask.run(&operations::secrets::MOVE_POINTER, message).await?;
     Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
@@ -99,7 +99,7 @@ pub(super) async fn receipt(ask: Ask) -> Result<Answer<Arrival>, Failure> {
     let wait = Duration::from_secs(ask.query.number("wait_seconds")?.unwrap_or_default());
     let deadline_ms = to_millis(wait);
     let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms };
-    let reply = ask.read("receipts.wait_live", wanted, operations::receipts::wait_live).await?;
+    let reply = ask.run(&operations::receipts::WAIT_LIVE, wanted).await?;
     let (live, v1::WaitLiveReply { edges_live, edges_known, .. }) = (reply.is_everywhere(), reply);
     Ok(Answer::new(Arrival { position: position.to_string(), live, edges_live, edges_known }))
 }

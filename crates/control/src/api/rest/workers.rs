@@ -89,18 +89,18 @@ fn worker_in_path(ask: &Ask) -> v1::WorkerRef {
 }
 
 async fn read_worker(ask: &Ask) -> Result<v1::Worker, Failure> {
-    ask.read("workers.show", v1::ShowWorkerRequest { worker: Some(worker_in_path(ask)) }, workers::show).await
+    ask.run(&workers::SHOW, v1::ShowWorkerRequest { worker: Some(worker_in_path(ask)) }).await
 }
 
 async fn read_newest_script(ask: &Ask) -> Result<v1::WorkerScript, Failure> {
     let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(ask)) };
-    let v1::ListWorkerVersionsReply { versions, newest_id } = ask.read("workers.versions", wanted, workers::versions).await?;
+    let v1::ListWorkerVersionsReply { versions, newest_id } = ask.run(&workers::VERSIONS, wanted).await?;
     Ok(versions.into_iter().find(|version| version.id == newest_id).and_then(|version| version.script).unwrap_or_default())
 }
 
 async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
     let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(ask)) };
-    Ok(ask.read("workers.versions", wanted, workers::versions).await?.versions)
+    Ok(ask.run(&workers::VERSIONS, wanted).await?.versions)
 }
 
 /// Lists the workers of an account.
@@ -110,7 +110,7 @@ async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
 )]
 async fn list_scripts(ask: Ask) -> JsonResult {
     let wanted = v1::ListWorkersRequest { account: ask.param("account_id") };
-    let workers = ask.read("workers.list", wanted, workers::list).await?.workers;
+    let workers = ask.run(&workers::LIST, wanted).await?.workers;
     let render = |worker: v1::Worker| {
         let modified_ms = worker.deployments.first().map_or(worker.created_ms, |deployment| deployment.created_ms);
         let routes = worker.routes.iter().map(|route| json!({ "id": route, "pattern": route, "script": worker.name }));
@@ -144,9 +144,9 @@ async fn show_service(ask: Ask) -> JsonResult {
     params(("force" = Option<bool>, Query, description = "Delete it even if other workers call it")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
-async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
+async fn delete(ask: Ask) -> Result<Answer<Nothing>, Failure> {
     let message = v1::DeleteWorkerRequest { worker: Some(worker_in_path(&ask)), force: ask.query.flag("force")?, ..Default::default() };
-    let reply = ask.change("workers.delete", message, workers::delete).await?;
+    let reply = ask.run(&workers::DELETE, message).await?;
     Ok(Answer::new(Nothing).with_receipt(reply.receipt))
 }
 
@@ -196,12 +196,12 @@ pub(super) struct ScriptSettings {
     request_body = ScriptSettings,
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn edit_settings(mut ask: Ask) -> JsonResult {
+async fn edit_settings(ask: Ask) -> JsonResult {
     let ScriptSettings { tags } = body::json_if_any(&ask.body)?;
     let Some(labels) = tags else { return Ok(answer(json!({}))) };
     let message =
         v1::EditWorkerRequest { worker: Some(worker_in_path(&ask)), tags: Some(v1::WorkerLabels { labels }), ..Default::default() };
-    let reply = ask.change("workers.edit", message, workers::edit).await?;
+    let reply = ask.run(&workers::EDIT, message).await?;
     Ok(answer(json!({ "tags": reply.worker.unwrap_or_default().tags })).with_receipt(reply.receipt))
 }
 
@@ -227,7 +227,7 @@ async fn show_version(ask: Ask) -> JsonResult {
     let found = found.ok_or_else(|| {
         let error =
             PublicError::new(ErrorKind::NotFound, "this worker has no such version: `wrangler versions list` shows those that are kept");
-        Failure::for_operation("workers.versions", error.with_subject("worker"))
+        Failure::for_operation(workers::VERSIONS.name(), error.with_subject("worker"))
     })?;
     Ok(answer(render_version(&found)))
 }
@@ -307,7 +307,7 @@ pub(super) struct NewShare {
     request_body = NewDeployment,
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn deploy(mut ask: Ask) -> JsonResult {
+async fn deploy(ask: Ask) -> JsonResult {
     let NewDeployment { versions, annotations } = body::json(&ask.body)?;
     let share = |share: NewShare| {
         let hundredths = (share.percentage * 100.0).round();
@@ -322,13 +322,13 @@ async fn deploy(mut ask: Ask) -> JsonResult {
     let message = annotations.get("workers/message").cloned().flatten().unwrap_or_default();
     let (worker, force) = (Some(worker_in_path(&ask)), ask.query.flag("force")?);
     let message = v1::DeployWorkerRequest { worker, shares, message, force, ..Default::default() };
-    let deployed = ask.change("workers.deploy", message, workers::deploy).await?;
+    let deployed = ask.run(&workers::DEPLOY, message).await?;
     Ok(answer(render_deployment(&deployed.deployment.unwrap_or_default())).with_receipt(deployed.receipt))
 }
 
 /// Uploads a version, and returns it with the receipt.
-async fn upload_version(ask: &mut Ask, message: v1::UploadWorkerRequest) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
+async fn upload_version(ask: &Ask, message: v1::UploadWorkerRequest) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
     let message = v1::UploadWorkerRequest { worker: Some(worker_in_path(ask)), ..message };
-    let reply = ask.change("workers.upload", message, workers::upload).await?;
+    let reply = ask.run(&workers::UPLOAD, message).await?;
     Ok((reply.version.unwrap_or_default(), reply.receipt))
 }

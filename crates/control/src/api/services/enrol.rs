@@ -1,42 +1,64 @@
 //! `Enrol` serves nodes that join or renew, and operators who have lost their tokens. Each call has its own checks.
 
-use std::sync::Arc;
+use std::{net::IpAddr, sync::Arc};
 
 use runtime::listen::Peer;
 use tonic::{Request, Response, Status, async_trait};
-use wire::internal::{JoinReply, JoinRequest, RecoverReply, RecoverRequest, RenewReply, RenewRequest, enrol_server::Enrol};
+use wire::{
+    PublicError,
+    internal::{JoinReply, JoinRequest, RecoverReply, RecoverRequest, RenewReply, RenewRequest, enrol_server::Enrol},
+};
 
 use super::{Services, answer_grpc};
 use crate::{
-    api::{door::peer_ip, run::run_read},
-    cluster::enrol::{join::join, recover::recover, renew::renew},
+    api::{
+        call::Call,
+        door::peer_ip,
+        operation::{Need, Operation},
+    },
+    cluster::enrol,
     core::Core,
 };
+
+/// A message with the address of the stranger who sent it.
+type FromVisitor<M> = (Option<IpAddr>, M);
+
+static JOIN: Operation<FromVisitor<JoinRequest>, JoinReply> = Operation::repeatable_change("enrol.join", Need::OwnProof, &join);
+
+async fn join(core: Arc<Core>, call: Call, (from, message): FromVisitor<JoinRequest>) -> Result<JoinReply, PublicError> {
+    let _permit = core.enrolment.visitors.enter(from, core.clock.monotonic())?;
+    // This future is boxed because it is large.
+    Box::pin(enrol::join::join(&core, &call, message)).await
+}
+
+static RECOVER: Operation<FromVisitor<RecoverRequest>, RecoverReply> =
+    Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);
+
+async fn recover(core: Arc<Core>, call: Call, (from, message): FromVisitor<RecoverRequest>) -> Result<RecoverReply, PublicError> {
+    let _permit = core.enrolment.visitors.enter(from, core.clock.monotonic())?;
+    enrol::recover::recover(&core, &call, message).await
+}
+
+static RENEW: Operation<(Option<Peer>, RenewRequest), RenewReply> = Operation::repeatable_change("enrol.renew", Need::OwnProof, &renew);
+
+async fn renew(core: Arc<Core>, call: Call, (peer, message): (Option<Peer>, RenewRequest)) -> Result<RenewReply, PublicError> {
+    enrol::renew::renew(&core, &call, peer.as_ref(), message).await
+}
 
 #[async_trait]
 impl Enrol for Services {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
         let from = peer_ip(request.extensions());
-        let run = async |core: Arc<Core>, call, message| {
-            let _place = core.enrolment.visitors.enter(from, core.clock.monotonic())?;
-            // This future is boxed because it is large.
-            Box::pin(join(&core, &call, message)).await
-        };
-        answer_grpc(&self.0, request, |call, message| run_read(&self.0, "enrol.join", call, message, run)).await
+        answer_grpc(&self.0, &JOIN, request.map(|message| (from, message))).await
     }
 
     async fn recover(&self, request: Request<RecoverRequest>) -> Result<Response<RecoverReply>, Status> {
         let from = peer_ip(request.extensions());
-        let run = async |core: Arc<Core>, call, message| {
-            let _place = core.enrolment.visitors.enter(from, core.clock.monotonic())?;
-            recover(&core, &call, message).await
-        };
-        answer_grpc(&self.0, request, |call, message| run_read(&self.0, "enrol.recover", call, message, run)).await
+        answer_grpc(&self.0, &RECOVER, request.map(|message| (from, message))).await
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
-        let run = async |core: Arc<Core>, call, message| renew(&core, &call, peer.as_ref(), message).await;
-        answer_grpc(&self.0, request, |call, message| run_read(&self.0, "enrol.renew", call, message, run)).await
+        answer_grpc(&self.0, &RENEW, request.map(|message| (peer, message))).await
     }
 }

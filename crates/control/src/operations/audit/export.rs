@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use consensus::{AuditCut, audit_head_signing_bytes};
-use state::AuditEntry;
+use state::{AuditEntry, Right};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -13,7 +13,11 @@ use wire::{ErrorKind, PublicError, reason, v1};
 
 use super::{AuditQuery, require_sight, resolve_query};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     audit::{filter::reach, show, take_reader_place, unread},
     core::Core,
     error::damaged,
@@ -50,9 +54,12 @@ fn show_cut(cut: AuditCut) -> v1::AuditCut {
     }
 }
 
+pub(crate) static EXPORT: Operation<v1::ExportAuditRequest, Parts> =
+    Operation::read("audit.export", Need::Somewhere(Right::ReadAudit), &export);
+
 /// Begins an export, and returns its stream. If the receiver goes away, the work ends with the next part. If the caller's token is revoked
 /// or expires, or loses a right to read the log, it ends with the next read of the log.
-pub(crate) async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, PublicError> {
+async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, PublicError> {
     let asked = resolve_query(&core, &call, message.filter).await?;
     let places = (take_reader_place(&core.audit.long)?, take_reader_place(&core.audit.readers)?);
     tracing::info!(request = call.origin.request, peer = call.origin.peer, "exporting the audit log");

@@ -15,7 +15,7 @@ use types::NodeId;
 use wire::PublicError;
 
 use crate::{
-    api::{call::Call, run::run_detached},
+    api::{call::Call, operation::run_detached},
     core::Core,
 };
 

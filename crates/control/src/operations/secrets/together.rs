@@ -16,7 +16,11 @@ use zeroize::Zeroizing;
 
 use super::{NewItem, changeable_store, check_count, has_value};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{KeyUse, Need, Operation},
+    },
     core::Core,
     error::{damaged, unexpected},
     keys::SealingKey,
@@ -44,8 +48,11 @@ struct FoundSecret {
     same_as: Option<Version>,
 }
 
+pub(crate) static SET_VALUES: Operation<v1::SetValuesRequest, v1::SetValuesReply> =
+    Operation::change("secrets.set_values", Need::Of(CommandKind::SetValues.right()), &set_values).with_keys(|_| KeyUse::SEALS_VALUE);
+
 /// Gives secrets new values and creates others: all of them, or none.
-pub(crate) async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) -> Result<v1::SetValuesReply, PublicError> {
+async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) -> Result<v1::SetValuesReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     check_count("values", message.values.len() + message.create.len(), "is empty: name at least one secret")?;
     let parse = |(place, new)| parse_value(new).map_err(|error| error.under(format_args!("values[{place}]")));

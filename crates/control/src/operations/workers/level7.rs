@@ -19,7 +19,7 @@ use super::{
     upload::{Upload, Wanted, name_own_secret, show_uploaded},
 };
 use crate::{
-    api::{call::Call, caller::Caller, run::run_change},
+    api::{call::Call, caller::Caller},
     core::Core,
     error::{damaged, from_refusal, unexpected},
     operations::{resolve, secrets, stores, write},
@@ -52,7 +52,7 @@ pub(super) async fn upload(
         let shares = vec![v1::WorkerShare { version_id: version.id.clone(), basis_points: 10_000 }];
         let message =
             v1::DeployWorkerRequest { worker: Some(worker), shares, request_id: request_id.unwrap_or_default(), ..Default::default() };
-        receipt = run_change(core, "workers.deploy", call.clone(), message, super::deploy).await?.receipt;
+        receipt = super::DEPLOY.run(core, call.clone(), message).await?.receipt;
     }
     Ok(v1::UploadWorkerReply { version, receipt })
 }
@@ -89,14 +89,14 @@ async fn store_value(
     let (account, store) = (worker.account.clone(), OWN_SECRETS_STORE.to_owned());
     let secret = v1::SecretRef { account: account.clone(), store: store.clone(), secret: name.clone() };
     let message = v1::SetValueRequest { secret: Some(secret), value: value.to_vec(), ..Default::default() };
-    let missing = match run_change(core, "secrets.set_value", call.clone(), message, secrets::set_value).await {
+    let missing = match secrets::SET_VALUE.run(core, call.clone(), message).await {
         Ok(reply) => return Ok(reply.version),
         Err(error) if error.kind == ErrorKind::NotFound => error,
         Err(error) => return Err(error),
     };
     if missing.subject == "store" {
         let message = v1::CreateStoreRequest { account: account.clone(), name: store.clone(), ..Default::default() };
-        match run_change(core, "stores.create", call.clone(), message, stores::create).await {
+        match stores::CREATE.run(core, call.clone(), message).await {
             // Somebody else may have created it a moment ago.
             Err(error) if error.kind != ErrorKind::AlreadyExists => return Err(error),
             _ => {}
@@ -105,6 +105,6 @@ async fn store_value(
     let comment = format!("{binding} of the worker {}", worker.name);
     let new = v1::NewSecret { name, value: value.to_vec(), scopes: vec!["workers".to_owned()], comment };
     let message = v1::CreateSecretsRequest { store: Some(v1::StoreRef { account, store }), secrets: vec![new], ..Default::default() };
-    run_change(core, "secrets.create", call.clone(), message, secrets::create).await?;
+    secrets::CREATE.run(core, call.clone(), message).await?;
     Ok(1)
 }

@@ -22,7 +22,11 @@ use zeroize::Zeroizing;
 
 use super::{NamedWorker, level7, not_found, parse_worker, show::show_version};
 use crate::{
-    api::{call::Call, caller::Caller},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{KeyUse, Need, Operation},
+    },
     core::Core,
     error::{damaged, unexpected},
     keys::{self, SealingKey},
@@ -45,8 +49,18 @@ pub(super) enum Wanted {
     Other(Option<Target>),
 }
 
+pub(crate) static UPLOAD: Operation<v1::UploadWorkerRequest, v1::UploadWorkerReply> =
+    Operation::change("workers.upload", Need::Of(CommandKind::UploadWorker.right()), &upload).with_keys(key_use);
+
+fn key_use(message: &v1::UploadWorkerRequest) -> KeyUse {
+    let mut bindings = message.script.iter().flat_map(|script| &script.bindings);
+    let holds_value = bindings.any(|binding| matches!(binding.target, Some(v1::worker_binding::Target::OwnValue(_))));
+    // A larger upload cannot be handed over. Its sender is told to use another node.
+    KeyUse { holds_value, needs_keys: holds_value && prost::Message::encoded_len(message) <= wire::REQUEST_BYTES_MAX }
+}
+
 /// Adds a version, and deploys it if the request asks for that.
-pub(crate) async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -> Result<v1::UploadWorkerReply, PublicError> {
+async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -> Result<v1::UploadWorkerReply, PublicError> {
     let (upload, contents) = parse_upload(&core, message)?;
     let (_, state) = core.identify_on_newest(&call).await?;
     let is_one_command = state.feature_level().map_err(damaged)? >= CommandKind::ChangeWorker.level();
@@ -161,7 +175,7 @@ impl Upload {
         let store_name: StoreName = parse::name("store", OWN_SECRETS_STORE.to_owned())?;
         let store = state.store_id(account, &store_name).map_err(damaged)?.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
         if values > 0 {
-            caller.require_operation(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
+            caller.require_right(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
         }
         let key = (values > 0).then(|| SealingKey::choose(core, state, account, values)).transpose()?;
         let planner = Planner { core, state, caller, worker, store, newest };

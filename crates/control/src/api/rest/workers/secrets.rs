@@ -73,7 +73,7 @@ pub(super) async fn show_secret(ask: Ask) -> JsonResult {
         return Ok(answer(render_own_secret(&name)));
     }
     let refusal = Reason::NoOwnSecret { binding: name.escape_debug().to_string() };
-    Err(Failure::for_operation("workers.versions", crate::error::from_refusal(refusal.into())))
+    Err(Failure::for_operation(crate::operations::workers::VERSIONS.name(), crate::error::from_refusal(refusal.into())))
 }
 
 /// Returns the names of the newest version's own secrets, including those that another binding hides.
@@ -89,11 +89,11 @@ async fn read_secret_names(ask: &Ask) -> Result<BTreeSet<String>, Failure> {
     request_body = OwnSecret,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn put_secret(mut ask: Ask) -> JsonResult {
+pub(super) async fn put_secret(ask: Ask) -> JsonResult {
     let secret: OwnSecret = body::json(&ask.body)?;
     let shown = render_own_secret(&secret.name);
     let changes = Changes { secrets: [(secret.name.clone(), Some(secret))].into(), annotations: BTreeMap::new() };
-    let (_, receipt) = apply_changes(&mut ask, changes, true).await?;
+    let (_, receipt) = apply_changes(&ask, changes, true).await?;
     Ok(answer(shown).with_receipt(receipt))
 }
 
@@ -103,9 +103,9 @@ pub(super) async fn put_secret(mut ask: Ask) -> JsonResult {
     params(("name" = String, Path, description = "The name of the secret in `env`")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn delete_secret(mut ask: Ask) -> JsonResult {
+pub(super) async fn delete_secret(ask: Ask) -> JsonResult {
     let changes = Changes { secrets: [(ask.param("name"), None)].into(), annotations: BTreeMap::new() };
-    let (_, receipt) = apply_changes(&mut ask, changes, true).await?;
+    let (_, receipt) = apply_changes(&ask, changes, true).await?;
     Ok(answer(Value::Null).with_receipt(receipt))
 }
 
@@ -115,9 +115,9 @@ pub(super) async fn delete_secret(mut ask: Ask) -> JsonResult {
     request_body = Changes,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn change_secrets(mut ask: Ask) -> JsonResult {
+pub(super) async fn change_secrets(ask: Ask) -> JsonResult {
     let changes = body::json(&ask.body)?;
-    let (_, receipt) = apply_changes(&mut ask, changes, true).await?;
+    let (_, receipt) = apply_changes(&ask, changes, true).await?;
     Ok(answer(json!({})).with_receipt(receipt))
 }
 
@@ -127,9 +127,9 @@ pub(super) async fn change_secrets(mut ask: Ask) -> JsonResult {
     request_body = Changes,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn patch_latest(mut ask: Ask) -> JsonResult {
+pub(super) async fn patch_latest(ask: Ask) -> JsonResult {
     let changes = body::json(&ask.body)?;
-    let (changed, _) = apply_changes(&mut ask, changes, false).await?;
+    let (changed, _) = apply_changes(&ask, changes, false).await?;
     Ok(answer(json!({ "id": uuid_of(&changed.id), "number": changed.number })))
 }
 
@@ -148,13 +148,13 @@ pub(super) async fn edit_bindings(mut ask: Ask) -> JsonResult {
     // The client has read its list a moment ago. A secret that somebody has set since is not in it, and must not get lost.
     let keep_bindings = vec![BindingKind::OwnSecret.name().to_owned()];
     let message = v1::UploadWorkerRequest { script, patch: true, keep_bindings, deploy: true, ..Default::default() };
-    let (version, receipt) = upload_version(&mut ask, message).await?;
+    let (version, receipt) = upload_version(&ask, message).await?;
     Ok(answer(json!({ "bindings": render_bindings(&version.script.unwrap_or_default()) })).with_receipt(receipt))
 }
 
 /// Adds a version of the worker with other secrets, and may deploy it.
 async fn apply_changes(
-    ask: &mut Ask,
+    ask: &Ask,
     Changes { secrets, annotations }: Changes,
     deploy: bool,
 ) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {

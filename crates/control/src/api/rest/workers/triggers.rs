@@ -44,7 +44,7 @@ pub(super) struct Domains {
 /// Gives an answer that is the same for all accounts, if the caller may see this one.
 async fn answer_if_account_visible(ask: &Ask, value: Value) -> JsonResult {
     let account = v1::ShowAccountRequest { account: ask.param("account_id") };
-    ask.read("accounts.show", account, accounts::show).await?;
+    ask.run(&accounts::SHOW, account).await?;
     Ok(answer(value))
 }
 
@@ -93,9 +93,9 @@ pub(super) struct Subdomain {
     request_body = Subdomain,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn enable_subdomain(mut ask: Ask) -> JsonResult {
+pub(super) async fn enable_subdomain(ask: Ask) -> JsonResult {
     let Subdomain { enabled } = body::json_if_any(&ask.body)?;
-    set_private(&mut ask, enabled == Some(false)).await
+    set_private(&ask, enabled == Some(false)).await
 }
 
 /// Lets only routes and service bindings reach a worker.
@@ -103,11 +103,11 @@ pub(super) async fn enable_subdomain(mut ask: Ask) -> JsonResult {
     delete, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn disable_subdomain(mut ask: Ask) -> JsonResult {
-    set_private(&mut ask, true).await
+pub(super) async fn disable_subdomain(ask: Ask) -> JsonResult {
+    set_private(&ask, true).await
 }
 
-async fn set_private(ask: &mut Ask, private: bool) -> JsonResult {
+async fn set_private(ask: &Ask, private: bool) -> JsonResult {
     let worker = match edit_worker(ask, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
         // Wrangler sends this before the routes of every worker that has any. Those deploys must go on working until the level is raised.
         Err(failure) if failure.kind() == ErrorKind::Level => {
@@ -153,12 +153,12 @@ pub(super) async fn set_schedules(ask: Ask) -> JsonResult {
     request_body = Vec<Route>,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn routes(mut ask: Ask) -> JsonResult {
+pub(super) async fn routes(ask: Ask) -> JsonResult {
     let wanted: Vec<Route> = body::list(&ask.body)?;
     // A pattern without a slash is a domain to us.
     let pattern = |route: Route| if WorkerEdit::is_domain(&route.pattern) { format!("{}/", route.pattern) } else { route.pattern };
     let path_routes = Some(v1::WorkerLabels { labels: wanted.into_iter().map(pattern).collect() });
-    let worker = edit_worker(&mut ask, v1::EditWorkerRequest { path_routes, ..Default::default() }).await?;
+    let worker = edit_worker(&ask, v1::EditWorkerRequest { path_routes, ..Default::default() }).await?;
     let shown = worker.routes.iter().filter(|route| !WorkerEdit::is_domain(route));
     Ok(answer(shown.map(|route| json!({ "id": route, "pattern": route, "script": worker.name })).collect::<Vec<_>>().into()))
 }
@@ -178,16 +178,16 @@ pub(super) async fn domains(ask: Ask) -> JsonResult {
     request_body = Domains,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn domain_records(mut ask: Ask) -> JsonResult {
+pub(super) async fn domain_records(ask: Ask) -> JsonResult {
     let Domains { origins } = body::json(&ask.body)?;
     let wanted = Some(v1::WorkerLabels { labels: origins.into_iter().map(|domain| domain.hostname).collect() });
-    edit_worker(&mut ask, v1::EditWorkerRequest { domains: wanted, ..Default::default() }).await?;
+    edit_worker(&ask, v1::EditWorkerRequest { domains: wanted, ..Default::default() }).await?;
     Ok(answer(Value::Null))
 }
 
-async fn edit_worker(ask: &mut Ask, message: v1::EditWorkerRequest) -> Result<v1::Worker, Failure> {
+async fn edit_worker(ask: &Ask, message: v1::EditWorkerRequest) -> Result<v1::Worker, Failure> {
     let message = v1::EditWorkerRequest { worker: Some(worker_in_path(ask)), ..message };
-    Ok(ask.change("workers.edit", message, workers::edit).await?.worker.unwrap_or_default())
+    Ok(ask.run(&workers::EDIT, message).await?.worker.unwrap_or_default())
 }
 
 /// Finds the zone of a domain: the account, whatever the domain is.
@@ -209,7 +209,7 @@ pub(super) async fn zones(ask: Ask) -> JsonResult {
 )]
 pub(super) async fn zone_routes(ask: Ask) -> JsonResult {
     let wanted = v1::ListWorkersRequest { account: ask.param("account_id") };
-    let workers = ask.read("workers.list", wanted, workers::list).await?.workers;
+    let workers = ask.run(&workers::LIST, wanted).await?.workers;
     let all = workers.iter().flat_map(|worker| worker.routes.iter().map(move |route| (route, &worker.name)));
     Ok(answer_list(&ask, all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })), Value::from))
 }

@@ -151,7 +151,7 @@ fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> 
 )]
 pub(super) async fn content(ask: Ask) -> Result<Response<Body>, Failure> {
     let wanted = (Some(worker_in_path(&ask)), ask.query.get("version").unwrap_or_default().to_owned());
-    let script = ask.read("workers.content", wanted, workers::script).await?;
+    let script = ask.run(&workers::CONTENT, wanted).await?;
     let part = |module: v1::WorkerModule| {
         let content_type =
             MODULES.into_iter().find(|(kind, _)| *kind == module.kind).map(|(_, known)| known.to_owned()).unwrap_or_default();

@@ -4,9 +4,13 @@
 //! which must neither stay in a shared buffer nor keep one alive. So their fields become `Vec<u8>`. They get no derived `Debug`, either:
 //! `src/redact.rs` has one that shows only lengths. A test compares the list with the descriptors.
 
+#![allow(clippy::print_stdout, reason = "cargo reads its orders from stdout")]
+
+mod services;
+
 use std::{error::Error, fs, io, path::PathBuf};
 
-include!("src/carriers.rs");
+include!("../src/carriers.rs");
 
 const PROTO: &str = "../../proto";
 const FILES: [&str; 25] = [
@@ -54,6 +58,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     let out = PathBuf::from(std::env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set: run through cargo"))?);
     fs::write(out.join("cinnabar.descriptors"), compiler.encode_file_descriptor_set())?;
+    fs::write(out.join("services.rs"), services::generate(&descriptors)?)?;
     let mut builder = tonic_prost_build::configure().codec_path("crate::codec::FieldLimitCodec");
     builder = builder.btree_map(".cinnabar.v1.ErrorDetail").btree_map(".cinnabar.v1.AuditEntry");
     for message in &messages {

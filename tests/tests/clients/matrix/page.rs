@@ -1,20 +1,11 @@
-//! `docs/permissions.md` is generated from the table of operations. Run this test with `CINNABAR_REGENERATE=1` to write it.
+//! `docs/permissions.md` is generated from the table of rights and the declarations of operations. Run this test with `CINNABAR_REGENERATE=1` to write it.
 
 use std::{collections::BTreeMap, fmt::Write as _, path::Path};
 
-use control::{Need, ROUTES, RPCS, need_of};
-use prost::Message;
-use state::{Permission, Right, Role};
+use control::{Need, rpcs};
+use state::{Right, Role};
 
-/// The methods that control nodes serve, as `Service.Method`.
-fn declared() -> Vec<String> {
-    let schema = prost_types::FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap();
-    let public = schema.file.iter().filter(|file| file.package() == "cinnabar.v1").flat_map(|file| &file.service);
-    let methods = public
-        .filter(|service| service.name() != "Lookup")
-        .flat_map(|service| service.method.iter().map(move |method| format!("{}.{}", service.name(), method.name())));
-    methods.collect()
-}
+use super::{need_of, routes};
 
 /// The right that a call needs, in words.
 fn said(need: Need) -> String {
@@ -24,6 +15,7 @@ fn said(need: Need) -> String {
         Need::Somewhere(right) => format!("{}; shows what lies where the caller may", right.name()),
         Need::OfSeen(see, right) => format!("{}; without the right to {} there is nothing to be found", right.name(), see.name()),
         Need::Known => "any valid token; shows what lies within its reach".to_owned(),
+        Need::OwnProof => "no token; checks a proof of its own".to_owned(),
     }
 }
 
@@ -52,55 +44,22 @@ fn page() -> String {
     }
     text += "\n## Calls\n\n*Everywhere* means that the role must cover the whole cluster. If a caller has no role in an account, every call about\n\
              that account answers that it was not found.\n\n| call of `cinnabar.v1` | needs |\n|---|---|\n";
-    let calls: BTreeMap<_, _> = RPCS.iter().copied().collect();
+    let calls: BTreeMap<_, _> = rpcs().map(|(rpc, declared)| (rpc, declared.need)).collect();
     for (call, need) in calls {
         writeln!(text, "| `{call}` | {} |", said(need)).unwrap();
     }
     text += "\n## Routes of REST\n\nBelow `/client/v4`. Each does the same as a call, and needs the same.\n\n| method and path | call | needs |\n|---|---|---|\n";
-    for (method, path, call) in ROUTES {
-        let need = need_of(call).unwrap_or_else(|| panic!("no call {call}"));
-        writeln!(text, "| {method} `{path}` | `{call}` | {} |", said(need)).unwrap();
+    for routes::Route { method, path, call, .. } in routes::all() {
+        writeln!(text, "| {method} `{path}` | `{call}` | {} |", said(need_of(call))).unwrap();
     }
     text
 }
 
 #[test]
 fn page_of_permissions_says_what_the_table_says() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/permissions.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/permissions.md");
     if std::env::var_os("CINNABAR_REGENERATE").is_some() {
         std::fs::write(&path, page()).unwrap();
     }
     assert_eq!(std::fs::read_to_string(path).unwrap(), page(), "run this test with CINNABAR_REGENERATE=1");
-}
-
-#[test]
-fn every_call_stands_in_the_table_once() {
-    let mut listed: Vec<_> = RPCS.iter().map(|(call, _)| (*call).to_owned()).collect();
-    let mut declared = declared();
-    listed.sort();
-    declared.sort();
-    assert_eq!(listed, declared);
-    for (call, need) in RPCS {
-        let reads = ["List", "Show", "Versions"].iter().any(|verb| call.split('.').nth(1).is_some_and(|method| method.starts_with(verb)));
-        if let (true, Some(right)) = (reads, need.right()) {
-            let looks = right.permission() == Permission::Read || !right.roles().contains(Role::Reporter);
-            assert!(looks, "{call} only looks");
-        }
-    }
-}
-
-#[test]
-fn every_route_stands_in_the_table_once() {
-    let api = std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json")).unwrap();
-    let api: serde_json::Value = serde_json::from_str(&api).unwrap();
-    let methods = api["paths"]
-        .as_object()
-        .unwrap()
-        .iter()
-        .flat_map(|(path, methods)| methods.as_object().unwrap().keys().map(move |method| (method.to_uppercase(), path.clone())));
-    let mut described: Vec<_> = methods.collect();
-    let mut listed: Vec<_> = ROUTES.iter().map(|(method, path, _)| ((*method).to_owned(), (*path).to_owned())).collect();
-    described.sort();
-    listed.sort();
-    assert_eq!(listed, described);
 }

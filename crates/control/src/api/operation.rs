@@ -1,0 +1,261 @@
+//! An [`Operation`] is one thing that a caller can ask for. It is declared once, beside its function:
+//!
+//! ```text
+//! pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> = Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
+//! ```
+//!
+//! Every door calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a door cannot pair it with another right,
+//! or skip its limits, metrics and audit notes.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{FutureExt, future::BoxFuture};
+use prost::Message;
+use seams::{Spawn, timeout};
+use types::RequestId;
+use wire::{Change, ErrorKind, PublicError, parse};
+use zeroize::Zeroizing;
+
+pub(crate) use crate::api::need::Need;
+use crate::{
+    api::{
+        call::{Call, IdempotentRequest},
+        limits::take_place,
+    },
+    audit,
+    cluster::hand_over::hand_over,
+    core::Core,
+    keys,
+};
+
+pub(crate) type Pending<R> = BoxFuture<'static, Result<R, PublicError>>;
+
+/// Every `async fn(Arc<Core>, Call, M) -> Result<R, PublicError>` has this trait.
+pub(crate) trait Function<M, R>: Sync {
+    fn start(&self, core: Arc<Core>, call: Call, message: M) -> Pending<R>;
+}
+
+impl<M, R, F, Work> Function<M, R> for F
+where
+    F: Fn(Arc<Core>, Call, M) -> Work + Sync,
+    Work: Future<Output = Result<R, PublicError>> + Send + 'static,
+{
+    fn start(&self, core: Arc<Core>, call: Call, message: M) -> Pending<R> {
+        Box::pin(self(core, call, message))
+    }
+}
+
+/// The part of an operation that does not depend on its messages.
+#[derive(Clone, Copy, Debug)]
+pub struct Declaration {
+    /// Metrics and the audit log use this name, such as `stores.list_deleted`.
+    pub name: &'static str,
+    pub need: Need,
+    /// This is false if the operation only looks.
+    pub changes: bool,
+}
+
+/// Says how a change depends on the cluster's keys.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct KeyUse {
+    /// The message carries a secret's value, so only a keyed hash of it may be remembered.
+    pub(crate) holds_value: bool,
+    /// A node that lacks the keys hands the message to one that has them.
+    pub(crate) needs_keys: bool,
+}
+
+impl KeyUse {
+    pub(crate) const SEALS_VALUE: Self = Self { holds_value: true, needs_keys: true };
+    pub(crate) const COPIES_VALUE: Self = Self { holds_value: false, needs_keys: true };
+}
+
+/// Takes a message `M` and replies with `R`.
+pub(crate) struct Operation<M: 'static, R: 'static> {
+    pub(crate) declaration: Declaration,
+    function: &'static dyn Function<M, R>,
+    /// This is [`run_attached`] or [`run_change`].
+    runner: Runner<M, R, M, R>,
+    /// This is set if another control node may hand the operation over.
+    encoded_runner: Option<Runner<M, R, Bytes, Bytes>>,
+    key_use: fn(&M) -> KeyUse,
+    notes_success: bool,
+}
+
+type Runner<M, R, In, Out> = fn(&'static Operation<M, R>, Arc<Core>, Call, In) -> Pending<Out>;
+
+impl<M: Send, R: Send> Operation<M, R> {
+    /// Declares an operation that only looks. It ends when the caller hangs up, or when its time is over.
+    pub(crate) const fn read(name: &'static str, need: Need, function: &'static dyn Function<M, R>) -> Self {
+        Self {
+            declaration: Declaration { name, need, changes: false },
+            function,
+            runner: |operation, core, call, message| Box::pin(run_attached(operation, core, call, message)),
+            encoded_runner: None,
+            key_use: |_| KeyUse::default(),
+            notes_success: true,
+        }
+    }
+
+    /// Declares a change without a request id, which does nothing more when it is repeated. It ends with its caller as a read does, so its
+    /// function must pass to [`run_detached`] whatever may not stop halfway.
+    pub(crate) const fn repeatable_change(name: &'static str, need: Need, function: &'static dyn Function<M, R>) -> Self {
+        Self { declaration: Declaration { name, need, changes: true }, ..Self::read(name, need, function) }
+    }
+
+    /// Declares another form of this read, with the same name and right. REST, for example, numbers the pages of its lists.
+    pub(crate) const fn variant<N: Send, S: Send>(&self, function: &'static dyn Function<N, S>) -> Operation<N, S> {
+        assert!(!self.declaration.changes, "only a read has variants");
+        Operation { notes_success: self.notes_success, ..Operation::read(self.declaration.name, self.declaration.need, function) }
+    }
+
+    /// Keeps successful reads out of the audit log. Use it for calls that programs repeat to wait or to watch, and that say nothing about the
+    /// content of an account.
+    pub(crate) const fn polled(self) -> Self {
+        Self { notes_success: false, ..self }
+    }
+
+    pub(crate) const fn name(&self) -> &'static str {
+        self.declaration.name
+    }
+
+    /// Runs the operation, whatever door the call came by. The call is counted, its time is limited, its error is labelled, and the audit
+    /// log may get a note.
+    pub(crate) fn run(&'static self, core: &Arc<Core>, mut call: Call, message: M) -> Pending<R> {
+        call.need = Some(self.declaration.need);
+        (self.runner)(self, core.clone(), call, message)
+    }
+}
+
+impl<M: Message + Default, R: Message + Default> Operation<M, R> {
+    /// Declares a change. It runs in a task of its own, so a client that hangs up cannot stop it between proposal and reply. A retry is
+    /// recognised by its request id.
+    pub(crate) const fn change(name: &'static str, need: Need, function: &'static dyn Function<M, R>) -> Self
+    where
+        M: Change,
+    {
+        let runner: Runner<M, R, M, R> = |operation, core, call, message| Box::pin(run_change(operation, core, call, message));
+        Self { runner, ..Self::repeatable_change(name, need, function) }
+    }
+
+    /// Says which messages of this change need the cluster's keys.
+    pub(crate) const fn with_keys(self, key_use: fn(&M) -> KeyUse) -> Self {
+        Self { key_use, ..self.open_to_hand_over() }
+    }
+
+    /// Lets another control node ask for this operation in the name of its caller.
+    pub(crate) const fn open_to_hand_over(self) -> Self {
+        let runner: Runner<M, R, Bytes, Bytes> = |operation, core, call, message| match M::decode(message) {
+            Ok(message) => operation.run(&core, call, message).map(|reply| Ok(reply?.encode_to_vec().into())).boxed(),
+            Err(_) => std::future::ready(Err(unknown_hand_over())).boxed(),
+        };
+        Self { encoded_runner: Some(runner), ..self }
+    }
+}
+
+/// An operation whose messages the user of this trait does not know.
+pub(crate) trait AnyOperation: Sync {
+    fn declaration(&self) -> Declaration;
+
+    /// Runs an encoded message and encodes the reply. Returns `None` if the operation is not open to hand-over.
+    fn run_handed_over(&'static self, core: &Arc<Core>, call: Call, message: Bytes) -> Option<Pending<Bytes>>;
+}
+
+impl<M, R> AnyOperation for Operation<M, R> {
+    fn declaration(&self) -> Declaration {
+        self.declaration
+    }
+
+    fn run_handed_over(&'static self, core: &Arc<Core>, call: Call, message: Bytes) -> Option<Pending<Bytes>> {
+        self.encoded_runner.map(|runner| runner(self, core.clone(), call, message))
+    }
+}
+
+pub(crate) fn unknown_hand_over() -> PublicError {
+    PublicError::new(
+        ErrorKind::InvalidArgument,
+        "this node does not understand a request that another control node handed over: run the same version of Cinnabar on both",
+    )
+}
+
+async fn run_attached<M, R>(operation: &'static Operation<M, R>, core: Arc<Core>, call: Call, message: M) -> Result<R, PublicError> {
+    let (name, started, limit) = (operation.declaration.name, core.clock.monotonic(), call.time_left(&core));
+    let work = operation.function.start(core.clone(), call.clone(), message);
+    let late = || Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no answer within {limit:.1?}")));
+    let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(late);
+    let result = record_outcome(&core, name, &call, started, result);
+    match &result {
+        Ok(_) if operation.notes_success => audit::note_read(&core, &call, name),
+        Ok(_) => {}
+        Err(error) => audit::note_refusal(&core, &call, name, error),
+    }
+    result
+}
+
+async fn run_change<M: Change, R: Message + Default>(
+    operation: &'static Operation<M, R>,
+    core: Arc<Core>,
+    mut call: Call,
+    mut message: M,
+) -> Result<R, PublicError> {
+    let (name, started, received) = (operation.declaration.name, core.clock.monotonic(), call.clone());
+    let result = async {
+        call.count_change(&core)?;
+        let in_message = parse::request_id(&std::mem::take(message.request_id()))?;
+        let (id, key_use) = (call.request_id.take().or(in_message), (operation.key_use)(&message));
+        call.sent = id.map(|id| encode_request(id, name, &message, key_use));
+        let busy = "this node is busy with too many changes at once: try again in a moment";
+        let place = take_place(&core.changes, busy, Duration::from_millis(50))?;
+        // A call that was handed over is not handed on, so that it cannot go in circles.
+        let work = if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(&core) {
+            // Send the id along, so that the other node recognises a retry as this one would.
+            *message.request_id() = id.map(|id| id.to_string()).unwrap_or_default();
+            hand_over(core.clone(), call, name, message).boxed()
+        } else {
+            operation.function.start(core.clone(), call, message)
+        };
+        run_detached(&core, name, work.inspect(|_| drop(place)).boxed()).await
+    }
+    .await;
+    record_outcome(&core, name, &received, started, result).inspect_err(|error| audit::note_refusal(&core, &received, name, error))
+}
+
+fn encode_request(id: RequestId, operation: &str, message: &impl Message, key_use: KeyUse) -> IdempotentRequest {
+    let mut content = Zeroizing::new(Vec::with_capacity(operation.len() + 1 + message.encoded_len()));
+    content.extend_from_slice(operation.as_bytes());
+    content.push(0);
+    // The buffer has room for the message. So this cannot fail, and no copy of a value is left behind.
+    let _ = message.encode(&mut *content);
+    IdempotentRequest { id, content, holds_value: key_use.holds_value }
+}
+
+/// Runs `work` in a tracked task and waits for its result. The work goes on if the caller hangs up.
+pub(crate) async fn run_detached<R: Send + 'static>(
+    core: &Core,
+    name: &'static str,
+    work: BoxFuture<'static, Result<R, PublicError>>,
+) -> Result<R, PublicError> {
+    let (send, answer) = tokio::sync::oneshot::channel();
+    core.tasks.spawn(name, Box::pin(async move { drop(send.send(work.await)) }));
+    answer.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another")))
+}
+
+/// Records the duration and the outcome of a call, and labels its error.
+fn record_outcome<R>(
+    core: &Core,
+    operation: &'static str,
+    call: &Call,
+    started: Duration,
+    result: Result<R, PublicError>,
+) -> Result<R, PublicError> {
+    let outcome = result.as_ref().map_or_else(|error| error.kind.name(), |_| "ok");
+    metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
+    metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation).record((core.clock.monotonic() - started).as_secs_f64());
+    result.map_err(|error| {
+        // Log what a known caller was refused. Refusals of strangers are only counted, because they would fill the log.
+        if error.kind == ErrorKind::Denied {
+            tracing::info!(operation, request = call.origin.request, "refused: not granted");
+        }
+        error.with_request_id(call.origin.request.clone())
+    })
+}
