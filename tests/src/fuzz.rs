@@ -35,7 +35,6 @@ mod target;
 pub use corpus::{committed, file as corpus_file, hex};
 pub use engine::{Plan, Report, fuzz};
 pub use protocol::{descriptors, messages};
-pub use replicated::record_kinds;
 pub use rest::end_node;
 use target::reread;
 pub use target::{BYTES_PER_BYTE, Seen, Target};

@@ -1,10 +1,6 @@
 //! Verifies an archive: partly without a key, and completely with one.
 
-use state::{
-    FormatError, Key, Keyspace, State,
-    limits::PAGE_MAX,
-    record::{self, KekState},
-};
+use state::{Key, Keyspace, State, limits::PAGE_MAX, record::KekState};
 use std::{collections::BTreeMap, io::Read};
 
 use bytes::Bytes;
@@ -177,7 +173,10 @@ fn check_and_count_records(records: &[(Key, Bytes)]) -> Result<Contents, Archive
     for (key, value) in records {
         let Some(keyspace) = key.keyspace() else { continue };
         *counts.entry(keyspace.number()).or_insert(0) += 1;
-        check_record(keyspace, value).map_err(|source| state::RecordError::Format { key: key.clone(), source })?;
+        // The earliest archives have a shorter form of the recovery record, and must still open. A restore reads it.
+        if keyspace != Keyspace::Recovery {
+            keyspace.check_record(value).map_err(|source| state::RecordError::Format { key: key.clone(), source })?;
+        }
     }
     let count = |keyspace: Keyspace| counts.get(&keyspace.number()).copied().unwrap_or_default();
     Ok(Contents {
@@ -189,75 +188,6 @@ fn check_and_count_records(records: &[(Key, Bytes)]) -> Result<Contents, Archive
         nodes: count(Keyspace::Node),
         operator_tokens: count(Keyspace::OperatorToken),
     })
-}
-
-/// Checks that a record can be read. A sealed value is checked with its record. The match has no wildcard, so that a new keyspace
-/// must be given its place.
-fn check_record(keyspace: Keyspace, value: &[u8]) -> Result<(), FormatError> {
-    match keyspace {
-        Keyspace::Settings => record::SettingsRecord::decode(value).map(drop),
-        Keyspace::SignerSet => record::SignerSetRecord::decode(value).map(drop),
-        Keyspace::Node => record::NodeRecord::decode(value).map(drop),
-        Keyspace::KekEpoch => record::KekEpochRecord::decode(value).map(drop),
-        Keyspace::Account => record::AccountRecord::decode(value).map(drop),
-        Keyspace::Dek => record::DekRecord::decode(value).map(drop),
-        Keyspace::Store => record::StoreRecord::decode(value).map(drop),
-        Keyspace::Secret => record::SecretRecord::decode(value).map(drop),
-        Keyspace::Value => record::ValueRecord::decode(value).map(drop),
-        Keyspace::Consumer => record::ConsumerRecord::decode(value).map(drop),
-        Keyspace::ConsumerToken => record::ConsumerTokenRecord::decode(value).map(drop),
-        Keyspace::Binding => record::BindingRecord::decode(value).map(drop),
-        Keyspace::OperatorToken => record::OperatorTokenRecord::decode(value).map(drop),
-        Keyspace::AuditHead => record::AuditHeadRecord::decode(value).map(drop),
-        Keyspace::Request => record::RequestRecord::decode(value).map(drop),
-        Keyspace::RequestAge => record::RequestAgeRecord::decode(value).map(drop),
-        Keyspace::Envelope => record::EnvelopeRecord::decode(value).map(drop),
-        Keyspace::Job => record::JobRecord::decode(value).map(drop),
-        Keyspace::Usage => record::UsageRecord::decode(value).map(drop),
-        Keyspace::Totals => record::TotalsRecord::decode(value).map(drop),
-        Keyspace::ConsumerUsage => record::ConsumerUsageRecord::decode(value).map(drop),
-        Keyspace::Member => record::MemberRecord::decode(value).map(drop),
-        Keyspace::TokenTerms => record::TokenTermsRecord::decode(value).map(drop),
-        Keyspace::Limits => record::LimitsRecord::decode(value).map(drop),
-        Keyspace::Holdings => record::HoldingsRecord::decode(value).map(drop),
-        Keyspace::Deleted => record::DeletedRecord::decode(value).map(drop),
-        Keyspace::DeletedValue => record::ValueRecord::decode(value).map(drop),
-        Keyspace::Reminder => record::ReminderRecord::decode(value).map(drop),
-        Keyspace::DeletedStore => record::DeletedStoreRecord::decode(value).map(drop),
-        Keyspace::Worker => record::WorkerRecord::decode(value).map(drop),
-        Keyspace::WorkerVersion => record::WorkerVersionRecord::decode(value).map(drop),
-        Keyspace::Generation => record::GenerationRecord::decode(value).map(drop),
-        Keyspace::Trust => record::TrustRecord::decode(value).map(drop),
-        Keyspace::Authority => record::AuthorityRecord::decode(value).map(drop),
-        Keyspace::JoinToken => record::JoinTokenRecord::decode(value).map(drop),
-        Keyspace::Certified => record::CertifiedRecord::decode(value).map(drop),
-        Keyspace::Readers => record::ReadersRecord::decode(value).map(drop),
-        Keyspace::ReadersSince => record::ReadersSinceRecord::decode(value).map(drop),
-        Keyspace::WorkerServing => record::WorkerServingRecord::decode(value).map(drop),
-        Keyspace::WorkerUsage => record::WorkerUsageRecord::decode(value).map(drop),
-        Keyspace::WorkerLimits => record::WorkerLimitsRecord::decode(value).map(drop),
-        // The earliest archives have a shorter form of this record, and must still open. A restore reads it.
-        Keyspace::Recovery => Ok(()),
-        // The head is read when the state is loaded. The others hold only ids, counts, limits or scopes.
-        Keyspace::Head
-        | Keyspace::SecretOwner
-        | Keyspace::ScriptQuota
-        | Keyspace::StoreName
-        | Keyspace::SecretName
-        | Keyspace::StoreScopes
-        | Keyspace::OperatorTokenId
-        | Keyspace::DekUses
-        | Keyspace::EpochUses
-        | Keyspace::Quota
-        | Keyspace::BoundBy
-        | Keyspace::ConsumerTokenId
-        | Keyspace::JoinTokenId
-        | Keyspace::MemberToken
-        | Keyspace::DeletedUntil
-        | Keyspace::DeletedOf
-        | Keyspace::Due
-        | Keyspace::DeletedStoreScopes => Ok(()),
-    }
 }
 
 #[cfg(test)]

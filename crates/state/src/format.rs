@@ -83,6 +83,14 @@ pub(crate) trait Stored: Serialize + DeserializeOwned {
     const WHAT: &'static str;
     /// The format that this build writes, and the newest that it reads.
     const FORMAT: u8;
+
+    fn to_stored(&self) -> Bytes {
+        encode(Self::FORMAT, self)
+    }
+
+    fn from_stored(bytes: &[u8]) -> Result<Self, FormatError> {
+        decode(Self::WHAT, Self::FORMAT, bytes)
+    }
 }
 
 macro_rules! stored_values {
@@ -116,11 +124,11 @@ macro_rules! stored {
         impl $type {
             /// Returns the stored bytes: one format byte (1), then the fields in order as postcard.
             pub fn encode(&self) -> bytes::Bytes {
-                $crate::format::encode(<Self as $crate::format::Stored>::FORMAT, self)
+                $crate::format::Stored::to_stored(self)
             }
 
             pub fn decode(bytes: &[u8]) -> Result<Self, $crate::FormatError> {
-                $crate::format::decode(<Self as $crate::format::Stored>::WHAT, <Self as $crate::format::Stored>::FORMAT, bytes)
+                $crate::format::Stored::from_stored(bytes)
             }
         }
     };

@@ -4,8 +4,8 @@ use std::sync::OnceLock;
 
 use bytes::Bytes;
 use state::{
-    AuditEntry, BatchStatement, ChangeSet, CheckpointStatement, Command, GenerationStatement, Key, Signed, SignedGeneration, State,
-    Statement, record, statement::ArchiveStatement,
+    AuditEntry, BatchStatement, ChangeSet, CheckpointStatement, Command, GenerationStatement, Key, Keyspace, Signed, SignedGeneration,
+    State, Statement, statement::ArchiveStatement,
 };
 use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, Position, Revision, SealedValue, UnixMillis};
 
@@ -110,48 +110,21 @@ fn change_set(bytes: &[u8]) -> Seen {
     }
 }
 
-/// Lists the types of records. The first byte of an input selects one.
-macro_rules! kinds {
-    ($($kind:ty,)*) => {
-        /// Returns the names of the types that are fuzzed, as `state` has them. A test finds types that are missing here.
-        pub fn record_kinds() -> &'static [&'static str] {
-            &[$(stringify!($kind)),*]
-        }
-
-        const KINDS: &[fn(&[u8]) -> Seen] = &[
-            $(|bytes| reread(bytes, <$kind>::decode, |record| record.encode().to_vec(), stringify!($kind)),)*
-        ];
-    };
-}
-
-kinds! {
-    record::SettingsRecord, record::NodeRecord, record::SignerSetRecord, record::GenerationRecord, record::AuthorityRecord,
-    record::RecoveryRecord, record::JoinTokenRecord, record::HeadRecord, record::OperatorTokenRecord, record::AuditHeadRecord,
-    record::RequestRecord, record::RequestAgeRecord, record::JobRecord, record::UsageRecord, record::TotalsRecord,
-    record::ConsumerUsageRecord, record::KekEpochRecord, record::DekRecord, record::EnvelopeRecord, record::AccountRecord,
-    record::StoreRecord, record::SecretRecord, record::ValueRecord, record::ConsumerRecord, record::ConsumerTokenRecord,
-    record::BindingRecord, record::TrustRecord, record::CertifiedRecord, record::MemberRecord, record::TokenTermsRecord,
-    record::LimitsRecord, record::HoldingsRecord, record::DeletedRecord, record::ReminderRecord, record::DeletedStoreRecord,
-    record::ReadersRecord, record::ReadersSinceRecord,
-    record::WorkerRecord, record::WorkerVersionRecord, record::WorkerContent, record::WorkerLimitsRecord,
-    record::WorkerServingRecord, record::WorkerUsageRecord,
-}
-
-/// Makes up to eight inputs for each type, from the stored records that it can read. The same bytes may fit several types.
+/// Makes up to eight inputs for each keyspace, from the stored records that it can read. The same bytes may fit several keyspaces.
 fn records() -> Vec<Vec<u8>> {
     let mut seeds: Vec<Vec<u8>> = Vec::new();
-    for (number, read) in KINDS.iter().enumerate() {
-        let fitting = history().records.iter().filter(|(_, value)| matches!(read(value), Seen::Read(_)));
+    for (number, keyspace) in Keyspace::ALL.iter().enumerate() {
+        let fitting = history().records.iter().filter(|(_, value)| keyspace.check_record(value).is_ok());
         seeds.extend(fitting.take(8).map(|(_, value)| [&[number as u8][..], value].concat()));
     }
     seeds
 }
 
+/// The first byte selects the keyspace.
 fn record(bytes: &[u8]) -> Seen {
-    match bytes.split_first() {
-        Some((kind, bytes)) => KINDS[usize::from(*kind) % KINDS.len()](bytes),
-        None => Seen::Refused("empty".into()),
-    }
+    let Some((number, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let keyspace = Keyspace::ALL[usize::from(*number) % Keyspace::ALL.len()];
+    reread(bytes, |bytes| keyspace.rewrite_record(bytes), |record| record.to_vec(), &format!("{keyspace:?}"))
 }
 
 fn keys() -> Vec<Vec<u8>> {

@@ -198,18 +198,6 @@ fn decoder_of_every_crate_has_a_target() {
 }
 
 #[test]
-fn record_of_every_kind_has_a_target() {
-    let known = fuzz::record_kinds();
-    let mut files = Vec::new();
-    sources(&crates().join("state/src/record"), &mut files);
-    let text: String = files.iter().map(|file| fs::read_to_string(file).expect("a source")).collect();
-    let stored: Vec<&str> = text.split("\nstored!(").skip(1).filter_map(|rest| rest.split(',').next()).collect();
-    assert!(stored.len() > 20, "{stored:?}");
-    let missing: Vec<_> = stored.iter().filter(|kind| !known.iter().any(|known| known.ends_with(&format!("::{kind}")))).collect();
-    assert!(missing.is_empty(), "records that nothing fuzzes: {missing:?}");
-}
-
-#[test]
 fn message_of_every_call_has_a_target() {
     let known: BTreeSet<&str> = fuzz::messages().into_iter().collect();
     let mut missing = BTreeSet::new();

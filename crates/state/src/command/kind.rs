@@ -9,7 +9,7 @@ use super::CommandBody;
 use crate::Right;
 
 macro_rules! kinds {
-    ($($kind:ident = $number:literal, $name:literal, level $level:literal, needs $right:ident;)*) => {
+    ($($(#[$arm:meta])? $kind:ident = $number:literal, $name:literal, level $level:literal, needs $right:ident;)*) => {
         /// The kind of a command. Its number is stored in commands and audit entries, so numbers never change and are never used again.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
         #[serde(try_from = "u16", into = "u16")]
@@ -37,6 +37,14 @@ macro_rules! kinds {
             pub const fn name(self) -> &'static str {
                 match self {
                     $(Self::$kind => $name,)*
+                }
+            }
+        }
+
+        impl CommandBody {
+            pub const fn kind(&self) -> CommandKind {
+                match self {
+                    $($(#[$arm])? Self::$kind { .. } => CommandKind::$kind,)*
                 }
             }
         }
@@ -83,6 +91,8 @@ kinds! {
     FinishAuthority = 37, "finish-authority", level 1, needs ManageAuthority;
     NoteCertificate = 38, "note-certificate", level 1, needs ManageNodes;
     NoteMembership = 39, "change-membership", level 1, needs ManageMembership;
+    // A restore writes this kind into the audit log. No command has it, so `CommandBody::kind` gets no arm for it.
+    #[cfg(false)]
     BeginGeneration = 40, "begin-generation", level 1, needs Housekeep;
     CreateMember = 41, "create-member", level 3, needs ManageTokens;
     DeleteMember = 42, "delete-member", level 3, needs ManageTokens;
@@ -121,80 +131,6 @@ impl CommandKind {
 
     pub fn from_number(number: u16) -> Option<Self> {
         Self::ALL.iter().copied().find(|kind| kind.number() == number)
-    }
-}
-
-impl CommandBody {
-    pub const fn kind(&self) -> CommandKind {
-        match self {
-            Self::InitCluster(_) => CommandKind::InitCluster,
-            Self::CreateAccount { .. } => CommandKind::CreateAccount,
-            Self::CreateStore { .. } => CommandKind::CreateStore,
-            Self::DeleteStore { .. } => CommandKind::DeleteStore,
-            Self::CreateSecrets { .. } => CommandKind::CreateSecrets,
-            Self::SetValue { .. } => CommandKind::SetValue,
-            Self::EditSecret { .. } => CommandKind::EditSecret,
-            Self::DeleteSecrets { .. } => CommandKind::DeleteSecrets,
-            Self::DuplicateSecret { .. } => CommandKind::DuplicateSecret,
-            Self::MovePointer { .. } => CommandKind::MovePointer,
-            Self::ResealValue { .. } => CommandKind::ResealValue,
-            Self::CreateConsumer { .. } => CommandKind::CreateConsumer,
-            Self::DeleteConsumer { .. } => CommandKind::DeleteConsumer,
-            Self::CreateConsumerToken { .. } => CommandKind::CreateConsumerToken,
-            Self::RollConsumerToken { .. } => CommandKind::RollConsumerToken,
-            Self::RevokeConsumerToken { .. } => CommandKind::RevokeConsumerToken,
-            Self::Bind { .. } => CommandKind::Bind,
-            Self::Unbind { .. } => CommandKind::Unbind,
-            Self::MintDek { .. } => CommandKind::MintDek,
-            Self::RewrapDeks { .. } => CommandKind::RewrapDeks,
-            Self::KekEpoch { .. } => CommandKind::KekEpoch,
-            Self::RegisterNode { .. } => CommandKind::RegisterNode,
-            Self::RevokeNode { .. } => CommandKind::RevokeNode,
-            Self::SetSignerSet { .. } => CommandKind::SetSignerSet,
-            Self::CreateOperatorToken { .. } => CommandKind::CreateOperatorToken,
-            Self::RevokeOperatorToken { .. } => CommandKind::RevokeOperatorToken,
-            Self::SetQuota { .. } => CommandKind::SetQuota,
-            Self::RaiseFeatureLevel { .. } => CommandKind::RaiseFeatureLevel,
-            Self::Tick => CommandKind::Tick,
-            Self::Step { .. } => CommandKind::Step,
-            Self::EditQuota { .. } => CommandKind::EditQuota,
-            Self::CreateJoinToken { .. } => CommandKind::CreateJoinToken,
-            Self::RevokeJoinToken { .. } => CommandKind::RevokeJoinToken,
-            Self::EnrolNode(_) => CommandKind::EnrolNode,
-            Self::UpdateNode { .. } => CommandKind::UpdateNode,
-            Self::RotateAuthority(_) => CommandKind::RotateAuthority,
-            Self::FinishAuthority { .. } => CommandKind::FinishAuthority,
-            Self::NoteCertificate { .. } => CommandKind::NoteCertificate,
-            Self::NoteMembership(_) => CommandKind::NoteMembership,
-            Self::CreateMember { .. } => CommandKind::CreateMember,
-            Self::DeleteMember { .. } => CommandKind::DeleteMember,
-            Self::GrantRole { .. } => CommandKind::GrantRole,
-            Self::RevokeRole { .. } => CommandKind::RevokeRole,
-            Self::CreateToken { .. } => CommandKind::CreateToken,
-            Self::RollOperatorToken { .. } => CommandKind::RollOperatorToken,
-            Self::EditLimits { .. } => CommandKind::EditLimits,
-            Self::Undelete { .. } => CommandKind::Undelete,
-            Self::Destroy { .. } => CommandKind::Destroy,
-            Self::CreateWithReminders { .. } => CommandKind::CreateWithReminders,
-            Self::EditWithReminder { .. } => CommandKind::EditWithReminder,
-            Self::NoteCalls(_) => CommandKind::NoteCalls,
-            Self::RevokeLostNode { .. } => CommandKind::RevokeLostNode,
-            Self::UndeleteStore { .. } => CommandKind::UndeleteStore,
-            Self::EditStore { .. } => CommandKind::EditStore,
-            Self::RecoverAccess { .. } => CommandKind::RecoverAccess,
-            Self::NoteReads { .. } => CommandKind::NoteReads,
-            Self::UploadWorker { .. } => CommandKind::UploadWorker,
-            Self::DeployWorker { .. } => CommandKind::DeployWorker,
-            Self::DeleteWorker { .. } => CommandKind::DeleteWorker,
-            Self::EditWorker { .. } => CommandKind::EditWorker,
-            Self::EditWorkerLimits { .. } => CommandKind::EditWorkerLimits,
-            Self::SetValues { .. } => CommandKind::SetValues,
-            Self::ChangeWorker { .. } => CommandKind::ChangeWorker,
-            Self::DeployKeepingSecrets { .. } => CommandKind::DeployKeepingSecrets,
-            Self::ConfigureWorker { .. } => CommandKind::ConfigureWorker,
-            Self::RetireWorkerVersions { .. } => CommandKind::RetireWorkerVersions,
-            Self::EditScriptQuota { .. } => CommandKind::EditScriptQuota,
-        }
     }
 }
 

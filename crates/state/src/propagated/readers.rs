@@ -8,7 +8,7 @@ use types::{
 use super::Propagated;
 use crate::{
     Content, FormatError, Key, Prefix, TypedKey, Unreadable,
-    format::{self, Stored},
+    format::Stored,
     record::{
         AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, GenerationRecord, KekEpochRecord, KekState,
         NodeRecord, RecoveryRecord, SecretRecord, SettingsRecord, SignerSetRecord, StoreRecord, TrustRecord, ValueRecord, WorkerRecord,
@@ -36,7 +36,7 @@ pub enum RecordError {
 }
 
 pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, RecordError> {
-    format::decode(T::WHAT, T::FORMAT, bytes).map_err(|source| RecordError::Format { key: key.clone(), source })
+    T::from_stored(bytes).map_err(|source| RecordError::Format { key: key.clone(), source })
 }
 
 /// Decodes a record, wherever its bytes are.

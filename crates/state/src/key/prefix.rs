@@ -1,0 +1,123 @@
+//! The prefixes by which related records are listed.
+
+use std::fmt;
+
+use types::{AccountId, ConsumerRef, KekEpoch, KeyDomain, StoreId, WorkerName};
+
+use super::{BoundTo, Key, Keyspace, codec::Writer};
+use crate::MemberRef;
+
+/// The first bytes that related keys have in common, such as the keys of all secrets of a store.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Prefix(Key);
+
+impl Prefix {
+    pub(crate) fn is_propagated(&self) -> bool {
+        self.0.is_propagated()
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        self.0.as_bytes()
+    }
+
+    /// All keys of a keyspace.
+    pub fn keyspace(keyspace: Keyspace) -> Self {
+        Self(Writer::new(keyspace).end_prefix())
+    }
+
+    /// All stores of an account, by name.
+    pub fn store_names(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::StoreName).part(&account).end_prefix())
+    }
+
+    /// All secrets of a store, by id.
+    pub fn secrets(store: StoreId) -> Self {
+        Self(Writer::new(Keyspace::Secret).part(&store).end_prefix())
+    }
+
+    /// All secrets of a store, by name.
+    pub fn secret_names(store: StoreId) -> Self {
+        Self(Writer::new(Keyspace::SecretName).part(&store).end_prefix())
+    }
+
+    /// All consumers of an account, by kind and name.
+    pub fn consumers(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::Consumer).part(&account).end_prefix())
+    }
+
+    /// All workers of an account, by name.
+    pub fn workers(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::Worker).part(&account).end_prefix())
+    }
+
+    /// The bytes that each worker of an account holds.
+    pub fn worker_usages(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::WorkerUsage).part(&account).end_prefix())
+    }
+
+    /// All versions of a worker, by id.
+    pub fn worker_versions(account: AccountId, worker: &WorkerName) -> Self {
+        Self(Writer::new(Keyspace::WorkerVersion).part(&account).part(worker).end_prefix())
+    }
+
+    /// All bindings of an account.
+    pub fn bindings_of_account(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::Binding).part(&account).end_prefix())
+    }
+
+    /// All bindings of a consumer.
+    pub fn bindings(consumer: &ConsumerRef) -> Self {
+        Self(Writer::new(Keyspace::Binding).part(consumer).end_prefix())
+    }
+
+    /// All KEK epochs of a domain.
+    pub fn kek_epochs(domain: &KeyDomain) -> Self {
+        Self(Writer::new(Keyspace::KekEpoch).part(domain).end_prefix())
+    }
+
+    /// All envelopes of a KEK epoch.
+    pub fn envelopes(domain: &KeyDomain, epoch: KekEpoch) -> Self {
+        Self(Writer::new(Keyspace::Envelope).part(domain).part(&epoch).end_prefix())
+    }
+
+    /// All bindings to a secret or store.
+    pub fn bound_by(target: BoundTo) -> Self {
+        Self(Writer::new(Keyspace::BoundBy).part(&target).end_prefix())
+    }
+
+    /// All members of an account, by name. `None` stands for the members of the cluster.
+    pub fn members(account: Option<AccountId>) -> Self {
+        Self(Writer::new(Keyspace::Member).part(&account).end_prefix())
+    }
+
+    /// All tokens of a member.
+    pub fn member_tokens(member: &MemberRef) -> Self {
+        Self(Writer::new(Keyspace::MemberToken).part(member).end_prefix())
+    }
+
+    /// All deleted secrets of a store, by id.
+    pub fn deleted(store: StoreId) -> Self {
+        Self(Writer::new(Keyspace::Deleted).part(&store).end_prefix())
+    }
+
+    /// All deleted secrets of an account, the oldest first.
+    pub fn deleted_of(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::DeletedOf).part(&account).end_prefix())
+    }
+
+    /// All deleted stores of an account, by id.
+    pub fn deleted_stores(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::DeletedStore).part(&account).end_prefix())
+    }
+
+    /// All tokens of a consumer.
+    pub fn consumer_tokens(consumer: &ConsumerRef) -> Self {
+        Self(Writer::new(Keyspace::ConsumerTokenId).part(consumer).end_prefix())
+    }
+}
+
+impl fmt::Debug for Prefix {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Prefix({:#04x}, {} bytes)", self.as_bytes().first().copied().unwrap_or_default(), self.as_bytes().len())
+    }
+}

@@ -1,0 +1,248 @@
+//! Declares each keyspace once: its number, the parts of its keys, and the type of its records.
+//!
+//! A row makes a variant of [`Keyspace`], a variant of [`TypedKey`], and a struct of the same name. Code reads and writes with the struct,
+//! as in `view.put(key::Store { store }, &record)`. The struct names the type of the record, so a record of another type does not compile.
+
+use bytes::Bytes;
+use types::{
+    AccountId, BindingName, ConsumerRef, DekId, KeyDomain, LogIndex, NodeId, RequestId, ScopeSet, SecretId, StoreId, TokenId, UnixMillis,
+    ValueId, WorkerName, WorkerVersionId,
+};
+
+use super::{
+    BoundTo, EnvelopeHolder, JobId, Key, KeyError, ReminderKind, RequestOwner,
+    codec::{Reader, Writer},
+};
+use crate::{FormatError, MemberRef, format::Stored, limits, record};
+
+/// A key that knows the type of its record.
+pub(crate) trait RecordKey: Into<TypedKey> + Clone {
+    type Record: Stored;
+
+    /// Returns `None` for a key of another keyspace.
+    fn from_typed(key: TypedKey) -> Option<Self>;
+
+    fn encode(self) -> Key {
+        self.into().encode()
+    }
+}
+
+macro_rules! keyspaces {
+    ($($(#[$doc:meta])* $number:literal => $name:ident $({ $($part:ident: $type:ty),* })?: $record:ty,)*) => {
+        /// The kind of record that a key leads to, and the first byte of the key.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        #[repr(u8)]
+        pub enum Keyspace {
+            $($(#[$doc])* $name = $number,)*
+        }
+
+        /// A key of any keyspace, with its parts decoded. Typed keys sort in the same order as their bytes.
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum TypedKey {
+            $($(#[$doc])* $name $({ $($part: $type),* })?,)*
+        }
+
+        impl Keyspace {
+            /// All keyspaces, in the order of their numbers.
+            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+
+            /// Checks that stored bytes are a record of this keyspace.
+            pub fn check_record(self, bytes: &[u8]) -> Result<(), FormatError> {
+                match self {
+                    $(Self::$name => <$record>::from_stored(bytes).map(drop),)*
+                }
+            }
+
+            /// Decodes a record of this keyspace, and encodes it again.
+            pub fn rewrite_record(self, bytes: &[u8]) -> Result<Bytes, FormatError> {
+                match self {
+                    $(Self::$name => <$record>::from_stored(bytes).map(|record| record.to_stored()),)*
+                }
+            }
+
+            pub(super) fn read_parts(self, key: &mut Reader<'_>) -> Result<TypedKey, KeyError> {
+                Ok(match self {
+                    $(Self::$name => TypedKey::$name $({ $($part: key.part(stringify!($part))?),* })?,)*
+                })
+            }
+        }
+
+        impl TypedKey {
+            pub const fn keyspace(&self) -> Keyspace {
+                match self {
+                    $(Self::$name { .. } => Keyspace::$name,)*
+                }
+            }
+
+            pub fn encode(&self) -> Key {
+                let key = Writer::new(self.keyspace());
+                match self {
+                    $(Self::$name $({ $($part),* })? => key $($(.part($part))*)?,)*
+                }
+                .end()
+            }
+        }
+
+        $(
+            keyspaces!(@struct $(#[$doc])* $name $({ $($part: $type),* })?);
+
+            impl RecordKey for $name {
+                type Record = $record;
+
+                fn from_typed(key: TypedKey) -> Option<Self> {
+                    let TypedKey::$name $({ $($part),* })? = key else { return None };
+                    Some(Self $({ $($part),* })?)
+                }
+            }
+
+            impl From<$name> for TypedKey {
+                fn from($name $({ $($part),* })?: $name) -> Self {
+                    Self::$name $({ $($part),* })?
+                }
+            }
+        )*
+    };
+    (@struct $(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone)]
+        pub(crate) struct $name;
+    };
+    (@struct $(#[$doc:meta])* $name:ident { $($part:ident: $type:ty),* }) => {
+        $(#[$doc])*
+        #[derive(Clone)]
+        pub(crate) struct $name { $(pub(crate) $part: $type),* }
+    };
+}
+
+// The numbers are stored, so they never change. 0x10 to 0x1f are reserved for versions of workers, deployments and rollouts.
+keyspaces! {
+    /// The cluster's settings, one record.
+    0x01 => Settings: record::SettingsRecord,
+    /// Signer sets by version.
+    0x02 => SignerSet { version: u32 }: record::SignerSetRecord,
+    /// The node registry.
+    0x03 => Node { node: NodeId }: record::NodeRecord,
+    /// KEK epochs, their public part.
+    0x04 => KekEpoch { domain: KeyDomain, epoch: types::KekEpoch }: record::KekEpochRecord,
+    0x05 => Account { account: AccountId }: record::AccountRecord,
+    /// Wrapped data keys.
+    0x06 => Dek { account: AccountId, dek: DekId }: record::DekRecord,
+    0x07 => Store { store: StoreId }: record::StoreRecord,
+    /// Store ids by name.
+    0x08 => StoreName { account: AccountId, name: types::StoreName }: StoreId,
+    0x09 => Secret { store: StoreId, secret: SecretId }: record::SecretRecord,
+    /// Secret ids by name.
+    0x0a => SecretName { store: StoreId, name: types::SecretName }: SecretId,
+    /// Sealed values.
+    0x0b => Value { secret: SecretId, value: ValueId }: record::ValueRecord,
+    0x0c => Consumer { consumer: ConsumerRef }: record::ConsumerRecord,
+    /// Consumers' tokens by hash.
+    0x0d => ConsumerToken { hash: [u8; 32] }: record::ConsumerTokenRecord,
+    0x0e => Binding { consumer: ConsumerRef, name: BindingName }: record::BindingRecord,
+    /// The public halves of the offline recovery key, one record.
+    0x0f => Recovery: record::RecoveryRecord,
+    0x10 => Worker { account: AccountId, worker: WorkerName }: record::WorkerRecord,
+    /// Versions of workers.
+    0x11 => WorkerVersion { account: AccountId, worker: WorkerName, version: WorkerVersionId }: record::WorkerVersionRecord,
+    /// How workers are reached, and their replaced versions that still run.
+    0x12 => WorkerServing { account: AccountId, worker: WorkerName }: record::WorkerServingRecord,
+    /// The signed statements that began each generation after the first.
+    0x20 => Generation { generation: types::Generation }: record::GenerationRecord,
+    /// The certificate authorities that nodes trust, one record.
+    0x21 => Trust: record::TrustRecord,
+    /// Scopes of stores, unless they are the default, `workers`.
+    0x22 => StoreScopes { store: StoreId }: ScopeSet,
+    /// Applied index, log time and head of the chain, one record.
+    0x80 => Head: record::HeadRecord,
+    /// Operators' tokens by hash.
+    0x81 => OperatorToken { hash: [u8; 32] }: record::OperatorTokenRecord,
+    /// Hashes of operators' tokens by token id.
+    0x82 => OperatorTokenId { token: TokenId }: [u8; 32],
+    /// Head of the audit chain, one record.
+    0x83 => AuditHead: record::AuditHeadRecord,
+    /// Remembered requests.
+    0x84 => Request { owner: RequestOwner, request: RequestId }: record::RequestRecord,
+    /// Remembered requests by age.
+    0x85 => RequestAge { index: LogIndex }: record::RequestAgeRecord,
+    /// Envelopes of KEK epochs, one per recipient.
+    0x86 => Envelope { domain: KeyDomain, epoch: types::KekEpoch, recipient: EnvelopeHolder }: record::EnvelopeRecord,
+    /// The number of values that a data key has sealed.
+    0x87 => DekUses { account: AccountId, dek: DekId }: u64,
+    /// The number of data keys that an epoch wraps.
+    0x88 => EpochUses { domain: KeyDomain, epoch: types::KekEpoch }: u64,
+    /// Unfinished background jobs.
+    0x89 => Job { job: JobId }: record::JobRecord,
+    /// Quotas that differ from the default.
+    0x8a => Quota { account: AccountId }: limits::Quota,
+    /// The number of objects that an account holds, for its quota.
+    0x8b => Usage { account: AccountId }: record::UsageRecord,
+    /// The number of objects that the cluster holds, one record.
+    0x8c => Totals: record::TotalsRecord,
+    /// Bindings by their target.
+    0x8d => BoundBy { target: BoundTo, consumer: ConsumerRef, name: BindingName }: (),
+    /// The number of bindings and tokens that a consumer has.
+    0x8e => ConsumerUsage { consumer: ConsumerRef }: record::ConsumerUsageRecord,
+    /// Hashes of consumers' tokens by consumer and token id.
+    0x8f => ConsumerTokenId { consumer: ConsumerRef, token: TokenId }: [u8; 32],
+    /// The cluster's certificate authority, one record.
+    0x90 => Authority: record::AuthorityRecord,
+    /// Join tokens by hash.
+    0x91 => JoinToken { hash: [u8; 32] }: record::JoinTokenRecord,
+    /// Hashes of join tokens by token id.
+    0x92 => JoinTokenId { token: TokenId }: [u8; 32],
+    /// The number of the authority that issued a node's certificate.
+    0x93 => Certified { node: NodeId }: record::CertifiedRecord,
+    /// Members by home and name.
+    0x94 => Member { member: MemberRef }: record::MemberRecord,
+    /// Tokens of members.
+    0x95 => MemberToken { member: MemberRef, token: TokenId }: (),
+    /// The member, the permission and the reach of operators' tokens.
+    0x96 => TokenTerms { token: TokenId }: record::TokenTermsRecord,
+    /// Limits that were set for an account, or as the default for all accounts.
+    0x97 => Limits { account: Option<AccountId> }: record::LimitsRecord,
+    /// The number of objects that an account or the cluster holds, for these limits.
+    0x98 => Holdings { account: Option<AccountId> }: record::HoldingsRecord,
+    /// Deleted secrets that can be undeleted.
+    0x99 => Deleted { store: StoreId, secret: SecretId }: record::DeletedRecord,
+    /// Sealed values of deleted secrets.
+    0x9a => DeletedValue { secret: SecretId, value: ValueId }: record::ValueRecord,
+    /// Deleted secrets by the time at which they are destroyed.
+    0x9b => DeletedUntil { until: UnixMillis, store: StoreId, secret: SecretId }: (),
+    /// Deleted secrets of an account, by age.
+    0x9c => DeletedOf { account: AccountId, index: LogIndex, store: StoreId, secret: SecretId }: (),
+    /// When people want to be reminded of a secret.
+    0x9d => Reminder { store: StoreId, secret: SecretId }: record::ReminderRecord,
+    /// Reminders by the time at which they are due.
+    0x9e => Due { at: UnixMillis, kind: ReminderKind, store: StoreId, secret: SecretId }: (),
+    /// Deleted stores that can be undeleted.
+    0x9f => DeletedStore { account: AccountId, store: StoreId }: record::DeletedStoreRecord,
+    /// Scopes of deleted stores, unless they are the default.
+    0xa0 => DeletedStoreScopes { store: StoreId }: ScopeSet,
+    /// The consumers that read a secret lately.
+    0xa1 => Readers { store: StoreId, secret: SecretId }: record::ReadersRecord,
+    /// The time since which these readers are recorded, one record.
+    0xa2 => ReadersSince: record::ReadersSinceRecord,
+    /// Limits of workers that differ from the default.
+    0xa3 => WorkerLimits { account: AccountId }: record::WorkerLimitsRecord,
+    /// The workers that own secrets belong to.
+    0xa4 => SecretOwner { secret: SecretId }: WorkerName,
+    /// The bytes that workers hold.
+    0xa5 => WorkerUsage { account: AccountId, worker: WorkerName }: record::WorkerUsageRecord,
+    /// The most bytes of all scripts of an account, unless that is the default.
+    0xa6 => ScriptQuota { account: AccountId }: u64,
+}
+
+impl Keyspace {
+    pub const fn number(self) -> u8 {
+        self as u8
+    }
+
+    pub fn from_number(number: u8) -> Option<Self> {
+        Self::ALL.iter().copied().find(|keyspace| keyspace.number() == number)
+    }
+
+    /// Returns whether edges hold its records too.
+    pub const fn is_propagated(self) -> bool {
+        self.number() < 0x80
+    }
+}
