@@ -26,13 +26,13 @@ pub(crate) use preview::trim_to_fit;
 
 use crate::{
     AuditEntry, ChangeSet, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError, Refusal, Reply, TypedKey,
-    format::Stored,
+    key::{self, RecordKey},
     limits::Quota,
     map::Records,
     propagated::decode_content,
     record::{
-        AuditHeadRecord, AuthorityRecord, CertifiedRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord,
-        OperatorTokenRecord, RequestOwner, RequestRecord, TotalsRecord, UsageRecord,
+        AuditHeadRecord, AuthorityRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord, OperatorTokenRecord,
+        RequestOwner, RequestRecord, TotalsRecord, UsageRecord,
     },
 };
 
@@ -141,7 +141,7 @@ impl State {
         content.and_then(Content::inline)
     }
 
-    pub(crate) fn read_control<T: Stored>(&self, key: TypedKey) -> Result<Option<T>, RecordError> {
+    pub(crate) fn read_control<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, RecordError> {
         let key = key.encode();
         self.control.get(&key).map(|content| decode_content(&key, content)).transpose()
     }
@@ -156,6 +156,11 @@ impl State {
         records.scan(prefix.as_bytes(), None).filter_map(|(key, _)| key.decode().ok())
     }
 
+    /// Like [`State::keys`], for a prefix within the keyspace of `K`. The keys can be used to read their records.
+    pub(crate) fn keys_of<'a, K: RecordKey>(&'a self, prefix: &'a Prefix) -> impl Iterator<Item = K> {
+        self.keys(prefix).filter_map(K::from_typed)
+    }
+
     pub(crate) fn scan_control_after<'a>(
         &'a self,
         prefix: &'a Prefix,
@@ -166,12 +171,12 @@ impl State {
 
     /// Finds an operator's token by its SHA-256, even if it has expired.
     pub fn operator_by_token(&self, hash: [u8; 32]) -> Result<Option<OperatorTokenRecord>, RecordError> {
-        self.read_control(TypedKey::OperatorToken { hash })
+        self.read_control(key::OperatorToken { hash })
     }
 
     /// Finds an operator's token by its public id, even if it has expired.
     pub fn operator_by_id(&self, token: TokenId) -> Result<Option<OperatorTokenRecord>, RecordError> {
-        match self.read_control(TypedKey::OperatorTokenId { token })? {
+        match self.read_control(key::OperatorTokenId { token })? {
             Some(hash) => self.operator_by_token(hash),
             None => Ok(None),
         }
@@ -179,32 +184,32 @@ impl State {
 
     /// Finds a join token by the hash of its secret, even if it can no longer be used.
     pub fn join_token(&self, hash: [u8; 32]) -> Result<Option<JoinTokenRecord>, RecordError> {
-        self.read_control(TypedKey::JoinToken { hash })
+        self.read_control(key::JoinToken { hash })
     }
 
     /// The certificate authority that issues now; `None` in an empty state.
     pub fn authority(&self) -> Result<Option<AuthorityRecord>, RecordError> {
-        self.read_control(TypedKey::Authority)
+        self.read_control(key::Authority)
     }
 
     /// The number of the certificate authority that issued a node's certificate.
     pub fn certified_by(&self, node: NodeId) -> Result<u32, RecordError> {
-        let record: Option<CertifiedRecord> = self.read_control(TypedKey::Certified { node })?;
+        let record = self.read_control(key::Certified { node })?;
         Ok(record.map_or(1, |record| record.authority))
     }
 
     pub fn audit_head(&self) -> Result<AuditHeadRecord, RecordError> {
-        Ok(self.read_control(TypedKey::AuditHead)?.unwrap_or_default())
+        Ok(self.read_control(key::AuditHead)?.unwrap_or_default())
     }
 
     /// The envelope of a KEK epoch for one recipient.
     pub fn envelope(&self, domain: &KeyDomain, epoch: KekEpoch, recipient: EnvelopeHolder) -> Result<Option<EnvelopeRecord>, RecordError> {
-        self.read_control(TypedKey::Envelope { domain: domain.clone(), epoch, recipient })
+        self.read_control(key::Envelope { domain: domain.clone(), epoch, recipient })
     }
 
     /// The quota in force for an account: its own, or the cluster's default.
     pub fn quota(&self, account: AccountId) -> Result<Quota, RecordError> {
-        match self.read_control(TypedKey::Quota { account })? {
+        match self.read_control(key::Quota { account })? {
             Some(quota) => Ok(quota),
             None => Ok(self.settings()?.map(|settings| settings.quota).unwrap_or_default()),
         }
@@ -217,12 +222,12 @@ impl State {
 
     /// How many stores, secrets and consumers an account has.
     pub fn usage(&self, account: AccountId) -> Result<UsageRecord, RecordError> {
-        Ok(self.read_control(TypedKey::Usage { account })?.unwrap_or_default())
+        Ok(self.read_control(key::Usage { account })?.unwrap_or_default())
     }
 
     /// How many accounts, nodes, operator tokens and remembered requests the cluster has.
     pub fn totals(&self) -> Result<TotalsRecord, RecordError> {
-        Ok(self.read_control(TypedKey::Totals)?.unwrap_or_default())
+        Ok(self.read_control(key::Totals)?.unwrap_or_default())
     }
 
     /// The oldest unfinished background job. The leader proposes a [`Step`](crate::CommandBody::Step) for it until no job is left.
@@ -235,7 +240,7 @@ impl State {
 
     /// How many values were sealed under a data key.
     pub fn dek_uses(&self, account: AccountId, dek: DekId) -> Result<u64, RecordError> {
-        Ok(self.read_control(TypedKey::DekUses { account, dek })?.unwrap_or_default())
+        Ok(self.read_control(key::DekUses { account, dek })?.unwrap_or_default())
     }
 
     /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply` refuses a key for
@@ -256,7 +261,7 @@ impl State {
 
     /// The answer that a request got the first time; `None` if it is not remembered.
     pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, RecordError> {
-        self.read_control(TypedKey::Request { owner, request })
+        self.read_control(key::Request { owner, request })
     }
 
     /// Returns whether a store has secrets that are not being deleted.

@@ -7,7 +7,7 @@ use types::NodeId;
 
 use super::{Identity, Verdict, View, enrolment, refuse};
 use crate::{
-    EnvelopeHolder, Keyspace, List, Prefix, Reason, ReplyBody, RotateAuthority, TypedKey,
+    EnvelopeHolder, Keyspace, List, Prefix, Reason, ReplyBody, RotateAuthority, key,
     limits::{FORMER_AUTHORITIES_MAX, WRAP_BYTES_MAX},
     record::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, TrustRecord},
 };
@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 8;
 /// The current authorities, even if none of them was ever replaced.
 fn read_authorities(view: &View<'_>) -> Verdict<(TrustRecord, AuthorityRecord)> {
     let authority = view.authority()?;
-    let trust = view.read(TypedKey::Trust)?.unwrap_or_else(|| TrustRecord::first(authority.certificate.clone()));
+    let trust = view.read(key::Trust)?.unwrap_or_else(|| TrustRecord::first(authority.certificate.clone()));
     Ok((trust, authority))
 }
 
@@ -60,7 +60,7 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
     trust.since = view.time;
     trust.version = trust.version.saturating_add(1);
     enrolment::put_authority(view, new.authority.clone())?;
-    view.put(TypedKey::Trust, &trust);
+    view.put(key::Trust, &trust);
     void_join_tokens(view)?;
     Ok(ReplyBody::AuthorityRotated { authority: new.number })
 }
@@ -87,8 +87,8 @@ fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRe
 /// Revokes the join tokens, because they pin the old authority. With its stolen key, somebody could pose as the cluster and take
 /// the token from a joining node.
 fn void_join_tokens(view: &mut View<'_>) -> Verdict<()> {
-    for key in view.state.keys(&Prefix::keyspace(Keyspace::JoinToken)) {
-        if let Some(token) = view.read::<JoinTokenRecord>(key.clone())?
+    for key in view.state.keys_of::<key::JoinToken>(&Prefix::keyspace(Keyspace::JoinToken)) {
+        if let Some(token) = view.read(key.clone())?
             && token.is_usable(view.time)
         {
             view.put(key, &JoinTokenRecord { revoked: Some(view.time), ..token });
@@ -122,7 +122,7 @@ pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, forc
         }
     }
     trust.version = trust.version.saturating_add(1);
-    view.put(TypedKey::Trust, &trust);
+    view.put(key::Trust, &trust);
     Ok(ReplyBody::AuthoritiesDropped)
 }
 
@@ -147,14 +147,14 @@ pub(super) fn note_certificate(view: &mut View<'_>, node: NodeId, authority: u32
     if authority == 0 || authority > trust.issuing {
         return refuse(Reason::NoAuthority { authority });
     }
-    view.put(TypedKey::Certified { node }, &CertifiedRecord { authority });
+    view.put(key::Certified { node }, &CertifiedRecord { authority });
     Ok(ReplyBody::CertificateNoted)
 }
 
 /// Records that a joining node has got its certificate from the new authority, if there was a replacement.
 pub(super) fn note_joined_node(view: &mut View<'_>, node: NodeId) -> Verdict<()> {
-    if let Some(trust) = view.read::<TrustRecord>(TypedKey::Trust)? {
-        view.put(TypedKey::Certified { node }, &CertifiedRecord { authority: trust.issuing });
+    if let Some(trust) = view.read(key::Trust)? {
+        view.put(key::Certified { node }, &CertifiedRecord { authority: trust.issuing });
     }
     Ok(())
 }
@@ -164,7 +164,7 @@ pub(super) fn mark_exposed(view: &mut View<'_>) -> Verdict<()> {
     let (mut trust, _) = read_authorities(view)?;
     trust.exposed = Some(view.time);
     trust.version = trust.version.saturating_add(1);
-    view.put(TypedKey::Trust, &trust);
+    view.put(key::Trust, &trust);
     Ok(())
 }
 

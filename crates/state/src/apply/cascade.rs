@@ -15,9 +15,9 @@ use super::{
     secrets::{SecretRef, find_secret},
 };
 use crate::{
-    JobId, List, Optional, Prefix, Reason, ReplyBody, TypedKey,
+    JobId, List, Optional, Prefix, Reason, ReplyBody, TypedKey, key,
     limits::{ITEMS_MAX, STEP_CHANGES_MAX},
-    record::{BoundTo, JobKind, JobRecord, SecretRecord, StoreRecord, UsageRecord},
+    record::{BoundTo, JobKind, JobRecord, SecretRecord, StoreRecord},
 };
 
 pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: StoreId, force: bool) -> Verdict<ReplyBody> {
@@ -28,10 +28,10 @@ pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: Store
     if !force && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Store(store))? {
         return refuse(Reason::StoreInUse { store: record.name, bindings, more, draining, standing_in });
     }
-    view.update(TypedKey::Usage { account }, |usage: &mut UsageRecord| usage.stores = usage.stores.saturating_sub(1))?;
-    view.delete(TypedKey::StoreName { account, name: record.name.clone() });
+    view.update(key::Usage { account }, |usage| usage.stores = usage.stores.saturating_sub(1))?;
+    view.delete(key::StoreName { account, name: record.name.clone() });
     deleted::keep_store(view, store, &record)?;
-    view.put(TypedKey::Store { store }, &StoreRecord { deleting: true, modified: view.time, ..record });
+    view.put(key::Store { store }, &StoreRecord { deleting: true, modified: view.time, ..record });
     let job = begin_job(view, JobRecord { account, kind: JobKind::ClearStore { store } })?;
     Ok(ReplyBody::StoreDeleted { store, job })
 }
@@ -54,7 +54,7 @@ pub(super) fn delete_secrets(
             return refuse(Reason::SecretInUse { secret: record.name, bindings, more, draining, standing_in });
         }
         release_secret(view, at, &record, Some(&mut trash))?;
-        view.put(TypedKey::Secret { store, secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
+        view.put(key::Secret { store, secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
     }
     let job = begin_job(view, JobRecord { account, kind: JobKind::ClearSecrets { store, secrets: secrets.to_vec() } })?;
     Ok(ReplyBody::SecretsDeleted { job })
@@ -66,10 +66,10 @@ pub(super) fn destroy_secrets(view: &mut View<'_>, secrets: Vec<(SecretRef, Secr
     let kind = JobKind::ClearSecrets { store, secrets: secrets.iter().map(|(at, _)| at.secret).collect() };
     for (at, record) in secrets {
         release_secret(view, at, &record, None)?;
-        view.put(TypedKey::Secret { store, secret: at.secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
+        view.put(key::Secret { store, secret: at.secret }, &SecretRecord { deleting: true, modified: view.time, ..record });
     }
     let job = JobId::new(view.index);
-    view.put(TypedKey::Job { job }, &JobRecord { account, kind });
+    view.put(key::Job { job }, &JobRecord { account, kind });
     Ok(())
 }
 
@@ -105,16 +105,16 @@ fn find_users(view: &View<'_>, target: BoundTo) -> Result<Option<Users>, Halt> {
 fn begin_job(view: &mut View<'_>, record: JobRecord) -> Verdict<Option<JobId>> {
     let job = JobId::new(view.index);
     let Some(rest) = clear_records(view, record)? else { return Ok(None) };
-    view.put(TypedKey::Job { job }, &rest);
+    view.put(key::Job { job }, &rest);
     Ok(Some(job))
 }
 
 pub(super) fn step_job(view: &mut View<'_>, job: JobId) -> Verdict<ReplyBody> {
-    let record: JobRecord = view.require(TypedKey::Job { job }, || Reason::NoJob { job })?;
+    let record: JobRecord = view.require(key::Job { job }, || Reason::NoJob { job })?;
     let rest = clear_records(view, record)?;
     match &rest {
-        Some(rest) => view.put(TypedKey::Job { job }, rest),
-        None => view.delete(TypedKey::Job { job }),
+        Some(rest) => view.put(key::Job { job }, rest),
+        None => view.delete(key::Job { job }),
     }
     Ok(ReplyBody::Stepped { done: rest.is_none() })
 }
@@ -168,14 +168,14 @@ fn first_secrets(view: &View<'_>, prefix: &Prefix) -> Vec<SecretId> {
 
 /// Returns whether a secret exists and is marked as deleting.
 fn is_marked(view: &View<'_>, store: StoreId, secret: SecretId) -> Result<bool, Halt> {
-    Ok(view.read::<SecretRecord>(TypedKey::Secret { store, secret })?.is_some_and(|record| record.deleting))
+    Ok(view.read(key::Secret { store, secret })?.is_some_and(|record| record.deleting))
 }
 
 /// Removes a secret with all its versions, if the remaining changes suffice. Returns whether the secret is gone. If it was not
 /// deleted before, `trash` keeps a copy.
 fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: Option<&mut Trash>, left: &mut usize) -> Result<bool, Halt> {
-    let key = TypedKey::Secret { store, secret };
-    let Some(record) = view.read::<SecretRecord>(key.clone())? else { return Ok(true) };
+    let key = key::Secret { store, secret };
+    let Some(record) = view.read(key.clone())? else { return Ok(true) };
     let changes = record.versions.len() + 2;
     // An own secret of a worker can have a few more values than a step has changes. It then gets a step of its own.
     if changes > *left && *left < STEP_CHANGES_MAX {
@@ -186,7 +186,7 @@ fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: O
         release_secret(view, SecretRef { account: record.account, store, secret }, &record, trash)?;
     }
     for version in &record.versions {
-        view.delete(TypedKey::Value { secret, value: version.value_id });
+        view.delete(key::Value { secret, value: version.value_id });
     }
     view.delete(key);
     Ok(true)
@@ -194,14 +194,14 @@ fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: O
 
 /// Frees the name of a secret and its place in the quota, and removes its reminder and its readers. `trash` keeps a copy.
 fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, trash: Option<&mut Trash>) -> Result<(), Halt> {
-    let (owner, usage) = (TypedKey::SecretOwner { secret: at.secret }, TypedKey::Usage { account: record.account });
+    let (owner, usage) = (key::SecretOwner { secret: at.secret }, key::Usage { account: record.account });
     // An own secret of a worker has no place in the quota.
     if view.has(owner.clone()) {
         view.delete(owner);
     } else {
-        view.update(usage, |usage: &mut UsageRecord| usage.secrets = usage.secrets.saturating_sub(1))?;
+        view.update(usage, |usage| usage.secrets = usage.secrets.saturating_sub(1))?;
     }
-    view.delete(TypedKey::SecretName { store: at.store, name: record.name.clone() });
+    view.delete(key::SecretName { store: at.store, name: record.name.clone() });
     let reminder = reminders::take(view, at)?;
     readers::forget(view, at);
     trash.map_or(Ok(()), |trash| trash.keep_secret(view, at, record, reminder))

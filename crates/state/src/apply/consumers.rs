@@ -9,9 +9,9 @@ use super::{
     secrets::{SecretRef, find_secret},
 };
 use crate::{
-    CommandKind, GrantScope, Prefix, Reason, ReplyBody, TypedKey,
+    CommandKind, GrantScope, Prefix, Reason, ReplyBody, TypedKey, key,
     limits::{BINDINGS_PER_CONSUMER_MAX, CONSUMERS_PER_ACCOUNT_MAX, TOKENS_PER_CONSUMER_MAX},
-    record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, UsageRecord},
+    record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord},
 };
 
 /// The level since which a binding cannot take the place of a secret in a store that is beyond the caller's reach.
@@ -20,7 +20,7 @@ const SHADOWS_LEVEL: FeatureLevel = FeatureLevel::new(8);
 pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
     let account = consumer.account;
     view.account(account)?;
-    let key = TypedKey::Consumer { consumer: consumer.clone() };
+    let key = key::Consumer { consumer: consumer.clone() };
     if view.has(key.clone()) {
         return refuse(Reason::ConsumerExists { consumer: consumer.clone() });
     }
@@ -29,7 +29,7 @@ pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
         return refuse(Reason::TooManyConsumers { max: CONSUMERS_PER_ACCOUNT_MAX });
     }
     usage.consumers += 1;
-    view.put(TypedKey::Usage { account }, &usage);
+    view.put(key::Usage { account }, &usage);
     view.put(key, &ConsumerRecord { created: view.time });
     Ok(ReplyBody::ConsumerCreated)
 }
@@ -37,37 +37,35 @@ pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
 /// Deletes a consumer with everything that belongs to it. The limits ensure that this fits into one change set.
 pub(super) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<ReplyBody> {
     check_consumer_exists(view, consumer)?;
-    for key in view.state.keys(&Prefix::bindings(consumer)) {
-        if let TypedKey::Binding { name, .. } = key {
-            remove_binding(view, consumer, &name)?;
-        }
+    for key::Binding { name, .. } in view.state.keys_of::<key::Binding>(&Prefix::bindings(consumer)) {
+        remove_binding(view, consumer, &name)?;
     }
-    for key in view.state.keys(&Prefix::consumer_tokens(consumer)) {
+    for key in view.state.keys_of::<key::ConsumerTokenId>(&Prefix::consumer_tokens(consumer)) {
         if let Some(hash) = view.read(key.clone())? {
-            view.delete(TypedKey::ConsumerToken { hash });
+            view.delete(key::ConsumerToken { hash });
         }
         view.delete(key);
     }
     let account = consumer.account;
-    view.update(TypedKey::Usage { account }, |usage: &mut UsageRecord| usage.consumers = usage.consumers.saturating_sub(1))?;
-    view.delete(TypedKey::ConsumerUsage { consumer: consumer.clone() });
-    view.delete(TypedKey::Consumer { consumer: consumer.clone() });
+    view.update(key::Usage { account }, |usage| usage.consumers = usage.consumers.saturating_sub(1))?;
+    view.delete(key::ConsumerUsage { consumer: consumer.clone() });
+    view.delete(key::Consumer { consumer: consumer.clone() });
     Ok(ReplyBody::ConsumerDeleted)
 }
 
 fn check_consumer_exists(view: &View<'_>, consumer: &ConsumerRef) -> Verdict<()> {
-    if view.has(TypedKey::Consumer { consumer: consumer.clone() }) {
+    if view.has(key::Consumer { consumer: consumer.clone() }) {
         return Ok(());
     }
     refuse(Reason::NoConsumer { consumer: consumer.clone() })
 }
 
 fn read_usage(view: &View<'_>, consumer: &ConsumerRef) -> Result<ConsumerUsageRecord, Halt> {
-    Ok(view.read(TypedKey::ConsumerUsage { consumer: consumer.clone() })?.unwrap_or_default())
+    Ok(view.read(key::ConsumerUsage { consumer: consumer.clone() })?.unwrap_or_default())
 }
 
 fn put_usage(view: &mut View<'_>, consumer: &ConsumerRef, usage: ConsumerUsageRecord) {
-    let key = TypedKey::ConsumerUsage { consumer: consumer.clone() };
+    let key = key::ConsumerUsage { consumer: consumer.clone() };
     if usage == ConsumerUsageRecord::default() { view.delete(key) } else { view.put(key, &usage) }
 }
 
@@ -81,8 +79,8 @@ pub(super) fn create_token(
     check_consumer_exists(view, consumer)?;
     check_expiry(view, expires)?;
     drop_expired(view, consumer)?;
-    let key = TypedKey::ConsumerToken { hash };
-    let by_id = TypedKey::ConsumerTokenId { consumer: consumer.clone(), token };
+    let key = key::ConsumerToken { hash };
+    let by_id = key::ConsumerTokenId { consumer: consumer.clone(), token };
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return refuse(Reason::TokenExists { token });
     }
@@ -99,10 +97,10 @@ pub(super) fn create_token(
 
 /// Ends a token, at once or at a later time.
 pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, until: Option<UnixMillis>) -> Verdict<()> {
-    let by_id = TypedKey::ConsumerTokenId { consumer: consumer.clone(), token };
+    let by_id = key::ConsumerTokenId { consumer: consumer.clone(), token };
     let hash: [u8; 32] = view.require(by_id.clone(), || Reason::NoConsumerToken { consumer: consumer.clone(), token })?;
-    let key = TypedKey::ConsumerToken { hash };
-    match (until.filter(|until| *until > view.time), view.read::<ConsumerTokenRecord>(key.clone())?) {
+    let key = key::ConsumerToken { hash };
+    match (until.filter(|until| *until > view.time), view.read(key.clone())?) {
         (Some(until), Some(record)) => {
             let expires = Some(record.expires.map_or(until, |expires| expires.min(until)));
             view.put(key, &ConsumerTokenRecord { expires, ..record });
@@ -113,8 +111,8 @@ pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: T
 }
 
 fn remove_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, hash: [u8; 32]) -> Result<(), Halt> {
-    view.delete(TypedKey::ConsumerToken { hash });
-    view.delete(TypedKey::ConsumerTokenId { consumer: consumer.clone(), token });
+    view.delete(key::ConsumerToken { hash });
+    view.delete(key::ConsumerTokenId { consumer: consumer.clone(), token });
     let mut usage = read_usage(view, consumer)?;
     usage.tokens = usage.tokens.saturating_sub(1);
     put_usage(view, consumer, usage);
@@ -123,10 +121,10 @@ fn remove_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, has
 
 /// Removes the expired tokens of a consumer, so that they do not count.
 fn drop_expired(view: &mut View<'_>, consumer: &ConsumerRef) -> Result<(), Halt> {
-    for key in view.state.keys(&Prefix::consumer_tokens(consumer)) {
-        let TypedKey::ConsumerTokenId { token, .. } = key else { continue };
-        let Some(hash) = view.read::<[u8; 32]>(key)? else { continue };
-        let record = view.read::<ConsumerTokenRecord>(TypedKey::ConsumerToken { hash })?;
+    for key in view.state.keys_of::<key::ConsumerTokenId>(&Prefix::consumer_tokens(consumer)) {
+        let token = key.token;
+        let Some(hash) = view.read(key)? else { continue };
+        let record = view.read(key::ConsumerToken { hash })?;
         if record.and_then(|record| record.expires).is_some_and(|expires| expires <= view.time) {
             remove_token(view, consumer, token, hash)?;
         }
@@ -144,8 +142,8 @@ pub(super) fn bind(
 ) -> Verdict<ReplyBody> {
     check_consumer_exists(view, consumer)?;
     let target = resolve_target(view, consumer, store, target)?;
-    let key = TypedKey::Binding { consumer: consumer.clone(), name: name.clone() };
-    match view.read::<BindingRecord>(key.clone())? {
+    let key = key::Binding { consumer: consumer.clone(), name: name.clone() };
+    match view.read(key.clone())? {
         Some(bound) if bound.target == target => return Ok(ReplyBody::Bound { target }),
         Some(_) if !replace => {
             return refuse(Reason::BindingExists { consumer: consumer.clone(), binding: name.clone() });
@@ -167,7 +165,7 @@ pub(super) fn bind(
     usage.bindings += 1;
     put_usage(view, consumer, usage);
     view.put(key, &BindingRecord { target: target.clone(), created: view.time });
-    view.put(TypedKey::BoundBy { target: target.bound_to(), consumer: consumer.clone(), name: name.clone() }, &());
+    view.put(key::BoundBy { target: target.bound_to(), consumer: consumer.clone(), name: name.clone() }, &());
     Ok(ReplyBody::Bound { target })
 }
 
@@ -176,7 +174,7 @@ pub(super) fn bind(
 fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef, name: &BindingName) -> Verdict<()> {
     let variable = name.as_str().replace('$', "_");
     let is_shadowed = |key| matches!(key, TypedKey::SecretName { name, .. } if name.as_str().replace('-', "_") == variable);
-    for key in view.state.keys(&Prefix::bindings(consumer)) {
+    for key in view.state.keys_of::<key::Binding>(&Prefix::bindings(consumer)) {
         let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
         let may_replace = gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, store)).is_ok();
         if !may_replace && view.state.keys(&Prefix::secret_names(store)).any(is_shadowed) {
@@ -205,7 +203,7 @@ pub(super) fn resolve_target(view: &View<'_>, consumer: &ConsumerRef, store: Sto
 }
 
 pub(super) fn unbind(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingName) -> Verdict<ReplyBody> {
-    if !view.has(TypedKey::Binding { consumer: consumer.clone(), name: name.clone() }) {
+    if !view.has(key::Binding { consumer: consumer.clone(), name: name.clone() }) {
         return refuse(Reason::NoBinding { consumer: consumer.clone(), binding: name.clone() });
     }
     remove_binding(view, consumer, name)?;
@@ -213,9 +211,9 @@ pub(super) fn unbind(view: &mut View<'_>, consumer: &ConsumerRef, name: &Binding
 }
 
 fn remove_binding(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingName) -> Result<(), Halt> {
-    let key = TypedKey::Binding { consumer: consumer.clone(), name: name.clone() };
-    let Some(bound) = view.read::<BindingRecord>(key.clone())? else { return Ok(()) };
-    view.delete(TypedKey::BoundBy { target: bound.target.bound_to(), consumer: consumer.clone(), name: name.clone() });
+    let key = key::Binding { consumer: consumer.clone(), name: name.clone() };
+    let Some(bound) = view.read(key.clone())? else { return Ok(()) };
+    view.delete(key::BoundBy { target: bound.target.bound_to(), consumer: consumer.clone(), name: name.clone() });
     view.delete(key);
     let mut usage = read_usage(view, consumer)?;
     usage.bindings = usage.bindings.saturating_sub(1);

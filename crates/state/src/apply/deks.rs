@@ -9,7 +9,7 @@ use types::{
 
 use super::{Halt, Verdict, View, refuse};
 use crate::{
-    NewDek, Reason, Refusal, RefusalKind, ReplyBody, Rewrap, SealedInput, TypedKey,
+    NewDek, Reason, Refusal, RefusalKind, ReplyBody, Rewrap, SealedInput, key,
     limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
     record::{AccountRecord, DekRecord, DekState, PreviousDek, WrappedDek},
 };
@@ -22,7 +22,7 @@ pub(super) fn count_use(view: &mut View<'_>, account: AccountId, value: &SealedI
     if record.current_dek != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
         return refuse(Reason::DataKeyNotCurrent);
     }
-    let Some(dek) = view.read::<DekRecord>(TypedKey::Dek { account, dek: value.dek })? else {
+    let Some(dek) = view.read(key::Dek { account, dek: value.dek })? else {
         return Err(Halt::Broken { what: "an account names a data key that is not there" }.into());
     };
     if dek.era != settings.dek_era {
@@ -31,7 +31,7 @@ pub(super) fn count_use(view: &mut View<'_>, account: AccountId, value: &SealedI
     if dek.wrap(&value.domain).is_none() {
         return refuse(Reason::DataKeyOfOtherDomain { domain: value.domain.clone() });
     }
-    let key = TypedKey::DekUses { account, dek: value.dek };
+    let key = key::DekUses { account, dek: value.dek };
     let uses: u64 = view.read(key.clone())?.unwrap_or(0);
     if uses >= settings.dek_uses_max {
         return refuse(Reason::DataKeyUsedUp);
@@ -60,7 +60,7 @@ fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, s
     if new.replaces != record.current_dek {
         return refuse(Refusal::from(Reason::DataKeyReplaced).with_kind(stale));
     }
-    let key = TypedKey::Dek { account, dek: new.id };
+    let key = key::Dek { account, dek: new.id };
     if view.has(key.clone()) {
         return refuse(Reason::DataKeyIdTaken { key: new.id });
     }
@@ -69,7 +69,7 @@ fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, s
         view.change_count(epoch_uses_key(wrap), |uses| uses.checked_add(1))?;
     }
     replace_current(view, account, &mut record, new, grace)?;
-    view.put(TypedKey::Account { account }, &record);
+    view.put(key::Account { account }, &record);
     let dek =
         DekRecord { account, id: new.id, wraps: new.wraps.clone(), created: view.time, state: DekState::Active, era: settings.dek_era };
     view.put(key, &dek);
@@ -83,8 +83,8 @@ fn replace_current(view: &mut View<'_>, account: AccountId, record: &mut Account
     record.previous_dek = kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) });
     record.current_dek = Some(new.id);
     for dek in before.into_iter().chain(dropped) {
-        let key = TypedKey::Dek { account, dek };
-        if let Some(old) = view.read::<DekRecord>(key.clone())? {
+        let key = key::Dek { account, dek };
+        if let Some(old) = view.read(key.clone())? {
             view.put(key, &DekRecord { state: DekState::Retired, ..old });
         }
     }
@@ -113,8 +113,8 @@ fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RefusalKind) -> Verdict
     }
 }
 
-fn epoch_uses_key(wrap: &WrappedDek) -> TypedKey {
-    TypedKey::EpochUses { domain: wrap.domain.clone(), epoch: wrap.epoch }
+fn epoch_uses_key(wrap: &WrappedDek) -> key::EpochUses {
+    key::EpochUses { domain: wrap.domain.clone(), epoch: wrap.epoch }
 }
 
 /// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody else has done the work.
@@ -125,7 +125,7 @@ pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody
     let mut count = 0;
     for item in items {
         check_wrap(view, &item.wrap, RefusalKind::Precondition)?;
-        let key = TypedKey::Dek { account: item.account, dek: item.dek };
+        let key = key::Dek { account: item.account, dek: item.dek };
         let mut dek: DekRecord = view.require(key.clone(), || Reason::NoDataKey { key: item.dek })?;
         let Some(wrap) = dek.wraps.iter_mut().find(|wrap| wrap.domain == item.wrap.domain && wrap.epoch == item.from) else { continue };
         view.change_count(epoch_uses_key(wrap), |uses| uses.checked_sub(1))?;

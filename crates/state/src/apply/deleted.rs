@@ -13,7 +13,7 @@
 
 use std::collections::VecDeque;
 
-use types::{AccountId, FeatureLevel, ScopeSet, SecretId, StoreId, StoreName, Version};
+use types::{AccountId, FeatureLevel, SecretId, StoreId, StoreName, Version};
 
 use super::{
     Halt, Verdict, View, limits, refuse, reminders,
@@ -21,7 +21,7 @@ use super::{
     stores,
 };
 use crate::{
-    Key, Keyspace, Prefix, Reason, Reminder, ReplyBody, TypedKey,
+    Key, Keyspace, Prefix, Reason, Reminder, ReplyBody, TypedKey, key,
     limits::{DELETED_SWEPT_MAX, Limits},
     record::{DeletedRecord, DeletedStoreRecord, HoldingsRecord, SecretRecord, StoreRecord},
     state::trim_to_fit,
@@ -63,19 +63,19 @@ impl Trash {
         let bytes_of = |value| view.stored(&TypedKey::Value { secret, value }.encode()).map_or(0, |bytes| bytes.len() as u64);
         let Some((copy, bytes)) = trim_to_fit(record, limits.undelete_bytes, bytes_of) else { return Ok(()) };
         for entry in &copy.versions {
-            view.copy_record(TypedKey::Value { secret, value: entry.value_id }, TypedKey::DeletedValue { secret, value: entry.value_id });
+            view.copy_record(key::Value { secret, value: entry.value_id }, key::DeletedValue { secret, value: entry.value_id });
         }
         let until = view.time.plus(std::time::Duration::from_millis(limits.undelete_window_ms));
         let (deleted, index) = (view.time, view.index);
         let record = DeletedRecord { secret: copy, reminder, deleted, until, index, bytes };
-        view.put(TypedKey::Deleted { store, secret }, &record);
-        view.put(TypedKey::DeletedUntil { until, store, secret }, &());
-        view.put(TypedKey::DeletedOf { account, index, store, secret }, &());
+        view.put(key::Deleted { store, secret }, &record);
+        view.put(key::DeletedUntil { until, store, secret }, &());
+        view.put(key::DeletedOf { account, index, store, secret }, &());
         self.kept.push_back((store, secret));
         let mut held = limits::holdings(view, account)?;
         held.deleted_secrets += 1;
         held.deleted_bytes += bytes;
-        view.put(TypedKey::Holdings { account: Some(account) }, &held);
+        view.put(key::Holdings { account: Some(account) }, &held);
         self.make_room(view, limits)
     }
 
@@ -100,18 +100,18 @@ impl Trash {
 
 /// Destroys the copy of a deleted secret. Returns how many records it had.
 pub(super) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> Result<usize, Halt> {
-    let Some(record) = view.read::<DeletedRecord>(TypedKey::Deleted { store, secret })? else { return Ok(1) };
+    let Some(record) = view.read(key::Deleted { store, secret })? else { return Ok(1) };
     for entry in &record.secret.versions {
-        view.delete(TypedKey::DeletedValue { secret, value: entry.value_id });
+        view.delete(key::DeletedValue { secret, value: entry.value_id });
     }
     let account = record.secret.account;
-    view.delete(TypedKey::Deleted { store, secret });
-    view.delete(TypedKey::DeletedUntil { until: record.until, store, secret });
-    view.delete(TypedKey::DeletedOf { account, index: record.index, store, secret });
+    view.delete(key::Deleted { store, secret });
+    view.delete(key::DeletedUntil { until: record.until, store, secret });
+    view.delete(key::DeletedOf { account, index: record.index, store, secret });
     let mut held = limits::holdings(view, account)?;
     held.deleted_secrets = held.deleted_secrets.saturating_sub(1);
     held.deleted_bytes = held.deleted_bytes.saturating_sub(record.bytes);
-    view.put(TypedKey::Holdings { account: Some(account) }, &held);
+    view.put(key::Holdings { account: Some(account) }, &held);
     forget_store(view, account, store);
     Ok(record.secret.versions.len() + 3)
 }
@@ -119,7 +119,7 @@ pub(super) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> 
 pub(super) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Result<(), Halt> {
     if view.level()? >= STORES_LEVEL {
         let deleted = DeletedStoreRecord { store: record.clone(), deleted: view.time };
-        view.put(TypedKey::DeletedStore { account: record.account, store }, &deleted);
+        view.put(key::DeletedStore { account: record.account, store }, &deleted);
     }
     Ok(())
 }
@@ -127,25 +127,25 @@ pub(super) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreReco
 /// Returns whether a store that is being removed can be undeleted. This depends on the level at which it was deleted, not on the
 /// current one.
 pub(super) fn is_store_kept(view: &View<'_>, account: AccountId, store: StoreId) -> bool {
-    view.has(TypedKey::DeletedStore { account, store })
+    view.has(key::DeletedStore { account, store })
 }
 
 /// Forgets a deleted store when its data is removed and none of its secrets is kept.
 pub(super) fn forget_store(view: &mut View<'_>, account: AccountId, store: StoreId) {
-    let key = TypedKey::DeletedStore { account, store };
-    if view.has(key.clone()) && !view.has(TypedKey::Store { store }) && !view.any(&Prefix::deleted(store)) {
+    let key = key::DeletedStore { account, store };
+    if view.has(key.clone()) && !view.has(key::Store { store }) && !view.any(&Prefix::deleted(store)) {
         view.delete(key);
-        view.delete(TypedKey::DeletedStoreScopes { store });
+        view.delete(key::DeletedStoreScopes { store });
     }
 }
 
 /// Deletes the record of a store whose secrets are removed. Its scopes are kept if it can be undeleted.
 pub(super) fn remove_store(view: &mut View<'_>, account: AccountId, store: StoreId) -> Result<(), Halt> {
-    if let Some(scopes) = view.read::<ScopeSet>(TypedKey::StoreScopes { store })? {
-        view.delete(TypedKey::StoreScopes { store });
-        view.put(TypedKey::DeletedStoreScopes { store }, &scopes);
+    if let Some(scopes) = view.read(key::StoreScopes { store })? {
+        view.delete(key::StoreScopes { store });
+        view.put(key::DeletedStoreScopes { store }, &scopes);
     }
-    view.delete(TypedKey::Store { store });
+    view.delete(key::Store { store });
     forget_store(view, account, store);
     Ok(())
 }
@@ -153,23 +153,23 @@ pub(super) fn remove_store(view: &mut View<'_>, account: AccountId, store: Store
 /// Undeletes a store, under its own name or another one. Its secrets stay deleted.
 pub(super) fn undelete_store(view: &mut View<'_>, (account, store): (AccountId, StoreId), name: Option<&StoreName>) -> Verdict<ReplyBody> {
     view.account(account)?;
-    let key = TypedKey::DeletedStore { account, store };
-    let record = match view.read::<DeletedStoreRecord>(key.clone())? {
+    let key = key::DeletedStore { account, store };
+    let record = match view.read(key.clone())? {
         Some(record) if view.state.keeps_any(store, view.time)? => record,
         _ => return refuse(Reason::NoDeletedStore { store }),
     };
     let name = name.unwrap_or(&record.store.name).clone();
-    if view.has(TypedKey::Store { store }) {
+    if view.has(key::Store { store }) {
         return refuse(Reason::StoreBeingCleared { store: name.clone() });
     }
-    if view.has(TypedKey::StoreName { account, name: name.clone() }) {
+    if view.has(key::StoreName { account, name: name.clone() }) {
         return refuse(Reason::DeletedStoreNameTaken { store: name.clone() });
     }
     stores::insert(view, store, &StoreRecord { name, modified: view.time, ..record.store })?;
     view.delete(key);
-    if let Some(scopes) = view.read::<ScopeSet>(TypedKey::DeletedStoreScopes { store })? {
-        view.delete(TypedKey::DeletedStoreScopes { store });
-        view.put(TypedKey::StoreScopes { store }, &scopes);
+    if let Some(scopes) = view.read(key::DeletedStoreScopes { store })? {
+        view.delete(key::DeletedStoreScopes { store });
+        view.put(key::StoreScopes { store }, &scopes);
     }
     Ok(ReplyBody::StoreUndeleted { store })
 }
@@ -190,7 +190,7 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
 /// Finds a deleted secret of this account and store that can be undeleted.
 fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef) -> Verdict<DeletedRecord> {
     view.store(account, store)?;
-    match view.read::<DeletedRecord>(TypedKey::Deleted { store, secret })? {
+    match view.read(key::Deleted { store, secret })? {
         Some(record) if record.secret.account == account && view.time < record.until => Ok(record),
         _ => refuse(Reason::NoDeletedSecret { secret }),
     }
@@ -199,17 +199,17 @@ fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef
 pub(super) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody> {
     let record = find_deleted(view, at)?;
     let SecretRef { account, store, secret } = at;
-    let (key, name) = (TypedKey::Secret { store, secret }, record.secret.name.clone());
+    let (key, name) = (key::Secret { store, secret }, record.secret.name.clone());
     if view.has(key.clone()) {
         return refuse(Reason::SecretBeingCleared { secret: name.clone() });
     }
-    let by_name = TypedKey::SecretName { store, name: name.clone() };
+    let by_name = key::SecretName { store, name: name.clone() };
     if view.has(by_name.clone()) {
         return refuse(Reason::DeletedSecretNameTaken { secret: name.clone() });
     }
     reserve_quota(view, account, 1)?;
     for entry in &record.secret.versions {
-        view.copy_record(TypedKey::DeletedValue { secret, value: entry.value_id }, TypedKey::Value { secret, value: entry.value_id });
+        view.copy_record(key::DeletedValue { secret, value: entry.value_id }, key::Value { secret, value: entry.value_id });
     }
     destroy(view, store, secret)?;
     let back = SecretRecord { modified: view.time, ..record.secret };
@@ -237,11 +237,11 @@ pub(super) fn destroy_secret_or_version(view: &mut View<'_>, at: SecretRef, vers
     let Some(entry) = record.version(version).copied() else {
         return refuse(Reason::NoVersion { secret: record.name.clone(), version });
     };
-    view.delete(TypedKey::Value { secret: at.secret, value: entry.value_id });
+    view.delete(key::Value { secret: at.secret, value: entry.value_id });
     record.versions.retain(|entry| entry.version != version);
     record.previous = record.previous.filter(|previous| *previous != version);
     record.candidate = record.candidate.filter(|candidate| *candidate != version);
     record.modified = view.time;
-    view.put(TypedKey::Secret { store: at.store, secret: at.secret }, &record);
+    view.put(key::Secret { store: at.store, secret: at.secret }, &record);
     Ok(ReplyBody::SecretDestroyed)
 }

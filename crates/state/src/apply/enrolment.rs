@@ -4,9 +4,9 @@ use types::{NodeId, TokenId};
 
 use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, refuse};
 use crate::{
-    EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody, TypedKey,
+    EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody, key,
     limits::{JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, WRAP_BYTES_MAX},
-    record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
+    record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekState, NodeRole},
 };
 
 pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJoinToken, hash: [u8; 32]) -> Verdict<ReplyBody> {
@@ -19,7 +19,7 @@ pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJo
     if kept >= JOIN_TOKENS_MAX {
         return refuse(Reason::TooManyJoinTokens { max: JOIN_TOKENS_MAX });
     }
-    let (key, by_id) = (TypedKey::JoinToken { hash }, TypedKey::JoinTokenId { token: new.id });
+    let (key, by_id) = (key::JoinToken { hash }, key::JoinTokenId { token: new.id });
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return refuse(Reason::JoinTokenExists { token: new.id });
     }
@@ -56,11 +56,11 @@ fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
 /// Removes tokens that expired so long ago that nobody needs to see them. Returns how many are left.
 fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
     let mut kept = 0;
-    for key in view.state.keys(&Prefix::keyspace(Keyspace::JoinToken)) {
-        match view.read::<JoinTokenRecord>(key.clone())? {
+    for key in view.state.keys_of::<key::JoinToken>(&Prefix::keyspace(Keyspace::JoinToken)) {
+        match view.read(key.clone())? {
             Some(token) if token.expires.plus(JOIN_TOKEN_KEPT) <= view.time => {
                 view.delete(key);
-                view.delete(TypedKey::JoinTokenId { token: token.token_id });
+                view.delete(key::JoinTokenId { token: token.token_id });
             }
             _ => kept += 1,
         }
@@ -69,14 +69,14 @@ fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
 }
 
 pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
-    let Some(hash) = view.read(TypedKey::JoinTokenId { token })? else {
+    let Some(hash) = view.read(key::JoinTokenId { token })? else {
         return refuse(Reason::NoJoinToken { token });
     };
-    let Some(record) = view.read::<JoinTokenRecord>(TypedKey::JoinToken { hash })? else {
+    let Some(record) = view.read(key::JoinToken { hash })? else {
         return Err(Halt::Broken { what: "a join token's id names a token that is not there" }.into());
     };
     if record.revoked.is_none() {
-        view.put(TypedKey::JoinToken { hash }, &JoinTokenRecord { revoked: Some(view.time), ..record });
+        view.put(key::JoinToken { hash }, &JoinTokenRecord { revoked: Some(view.time), ..record });
     }
     Ok(ReplyBody::JoinTokenRevoked)
 }
@@ -84,8 +84,8 @@ pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<Reply
 /// Lets a node join in one command: it uses the token, and gives the node its registration, its envelopes and its place in the
 /// signer set. If a node missed the answer and asks again, it gets the same answer, and the token is not used again.
 pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody> {
-    let key = TypedKey::JoinToken { hash: enrol.token };
-    let Some(mut token) = view.read::<JoinTokenRecord>(key.clone())? else { return refuse_token() };
+    let key = key::JoinToken { hash: enrol.token };
+    let Some(mut token) = view.read(key.clone())? else { return refuse_token() };
     if let Some(node) = find_enrolled_node(view, &token, &enrol.node.public_key)? {
         return Ok(ReplyBody::NodeEnrolled { node });
     }
@@ -93,7 +93,7 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
         return refuse_token();
     }
     check_node_matches_token(&token, &enrol.node)?;
-    if view.has(TypedKey::Node { node: enrol.node.id }) {
+    if view.has(key::Node { node: enrol.node.id }) {
         return refuse(Reason::JoiningIdTaken { node: enrol.node.id });
     }
     nodes::register(view, &enrol.node)?;
@@ -113,7 +113,7 @@ fn refuse_token<T>() -> Verdict<T> {
 /// Finds the node that has joined with this token and this key, unless it was revoked.
 fn find_enrolled_node(view: &View<'_>, token: &JoinTokenRecord, public_key: &[u8]) -> Result<Option<NodeId>, Halt> {
     for node in &token.enrolled {
-        let record = view.read::<NodeRecord>(TypedKey::Node { node: *node })?;
+        let record = view.read(key::Node { node: *node })?;
         if record.is_some_and(|record| record.public_key == public_key && record.revoked.is_none()) {
             return Ok(Some(*node));
         }
@@ -135,7 +135,7 @@ fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
         return refuse(Reason::RelayWithEnvelope);
     }
     for one in &enrol.envelopes {
-        let epoch = view.read::<KekEpochRecord>(TypedKey::KekEpoch { domain: one.domain.clone(), epoch: one.epoch })?;
+        let epoch = view.read(key::KekEpoch { domain: one.domain.clone(), epoch: one.epoch })?;
         // An epoch that was destroyed meanwhile is not needed any more.
         if epoch.is_some_and(|epoch| epoch.state != KekState::Destroyed) {
             keks::put_envelopes(view, &one.domain, one.epoch, &[(EnvelopeHolder::Node(node), one.envelope.clone())])?;
@@ -163,7 +163,7 @@ fn share_authority(view: &mut View<'_>, node: NodeId, envelope: &EnvelopeRecord)
 
 /// Deletes a node's envelope of the authority's key. Returns whether it had one.
 pub(super) fn unshare_authority(view: &mut View<'_>, node: NodeId) -> Verdict<bool> {
-    let Some(mut authority) = view.read::<AuthorityRecord>(TypedKey::Authority)? else { return Ok(false) };
+    let Some(mut authority) = view.read(key::Authority)? else { return Ok(false) };
     if authority.envelope(EnvelopeHolder::Node(node)).is_none() {
         return Ok(false);
     }
@@ -180,6 +180,6 @@ pub(super) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord)
     if !fits(&authority.certificate) || !authority.envelopes.iter().all(|(_, envelope)| fits(&envelope.bytes)) || !distinct {
         return refuse(Reason::AuthorityMalformed { max_bytes: WRAP_BYTES_MAX });
     }
-    view.put(TypedKey::Authority, &authority);
+    view.put(key::Authority, &authority);
     Ok(())
 }

@@ -5,7 +5,7 @@ use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
 use super::{Halt, Identity, View, operators};
 use crate::{
     AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, Grant, GrantScope, MemberRef,
-    Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, TypedKey,
+    Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, key,
     limits::{GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord},
     state::{member_of, own_account},
@@ -30,7 +30,7 @@ pub(super) fn append_audit_entry(
     ) {
         return Ok(None);
     }
-    let head: AuditHeadRecord = view.read(TypedKey::AuditHead)?.unwrap_or_default();
+    let head: AuditHeadRecord = view.read(key::AuditHead)?.unwrap_or_default();
     let (mut target, mut detail) = (describe_target(&command.body), describe_detail(&command.body));
     if view.level()? >= RIGHTS_LEVEL
         && let Some(about) = find_affected_rights(view, &command.body)?
@@ -58,7 +58,7 @@ pub(super) fn append_audit_entry(
         origin: Origin { peer: truncate_text(&command.origin.peer), request: truncate_text(&command.origin.request) },
         detail,
     };
-    view.put(TypedKey::AuditHead, &AuditHeadRecord { sequence: entry.sequence, hash: AuditEntry::hash_of(&entry.encode()) });
+    view.put(key::AuditHead, &AuditHeadRecord { sequence: entry.sequence, hash: AuditEntry::hash_of(&entry.encode()) });
     Ok(Some(entry))
 }
 

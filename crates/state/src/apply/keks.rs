@@ -4,9 +4,9 @@ use types::{KekEpoch, KeyDomain};
 
 use super::{Verdict, View, refuse};
 use crate::{
-    EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, TypedKey,
+    EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, key,
     limits::{ENVELOPES_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
-    record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRecord, NodeRole},
+    record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRole},
 };
 
 pub(super) fn step_epoch(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch, step: &KekStep) -> Verdict<ReplyBody> {
@@ -36,8 +36,8 @@ pub(super) fn step_epoch(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoc
 /// Creates the next epoch of a domain.
 pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> Verdict<()> {
     let (mut newest, mut pending) = (None, None);
-    for key in view.state.keys(&Prefix::kek_epochs(&new.domain)) {
-        if let Some(record) = view.read::<KekEpochRecord>(key)? {
+    for key in view.state.keys_of::<key::KekEpoch>(&Prefix::kek_epochs(&new.domain)) {
+        if let Some(record) = view.read(key)? {
             newest = Some(record.n);
             pending = pending.or((record.state == KekState::Announced).then_some(record.n));
         }
@@ -69,8 +69,8 @@ pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
 /// Counts the epochs of all domains that are not destroyed. A node with a full key ring could not take another one.
 fn count_open_epochs(view: &View<'_>) -> Verdict<usize> {
     let mut open = 0;
-    for key in view.state.keys(&Prefix::keyspace(Keyspace::KekEpoch)) {
-        open += usize::from(view.read::<KekEpochRecord>(key)?.is_some_and(|epoch| epoch.state != KekState::Destroyed));
+    for key in view.state.keys_of::<key::KekEpoch>(&Prefix::keyspace(Keyspace::KekEpoch)) {
+        open += usize::from(view.read(key)?.is_some_and(|epoch| epoch.state != KekState::Destroyed));
     }
     Ok(open)
 }
@@ -85,7 +85,7 @@ fn activate(view: &mut View<'_>, record: KekEpochRecord) -> Verdict<()> {
 
 fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<()> {
     let record = find_epoch(view, domain, epoch, &[KekState::Retired])?;
-    let uses = view.read(TypedKey::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
+    let uses = view.read(key::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
     if uses > 0 {
         return refuse(Reason::EpochInUse { epoch, domain: domain.clone(), count: uses });
     }
@@ -95,11 +95,11 @@ fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<
 }
 
 fn put_epoch(view: &mut View<'_>, record: KekEpochRecord) {
-    view.put(TypedKey::KekEpoch { domain: record.domain.clone(), epoch: record.n }, &record);
+    view.put(key::KekEpoch { domain: record.domain.clone(), epoch: record.n }, &record);
 }
 
 fn find_epoch(view: &View<'_>, domain: &KeyDomain, epoch: KekEpoch, states: &[KekState]) -> Verdict<KekEpochRecord> {
-    match view.read::<KekEpochRecord>(TypedKey::KekEpoch { domain: domain.clone(), epoch })? {
+    match view.read(key::KekEpoch { domain: domain.clone(), epoch })? {
         Some(record) if states.contains(&record.state) => Ok(record),
         Some(record) => {
             refuse(Reason::EpochInOtherState { epoch, domain: domain.clone(), state: format!("{:?}", record.state).to_lowercase() })
@@ -124,14 +124,14 @@ pub(super) fn put_envelopes(
         if let EnvelopeHolder::Node(node) = recipient {
             check_key_holder(view, *node)?;
         }
-        view.put(TypedKey::Envelope { domain: domain.clone(), epoch, recipient: *recipient }, envelope);
+        view.put(key::Envelope { domain: domain.clone(), epoch, recipient: *recipient }, envelope);
     }
     Ok(())
 }
 
 /// Only control nodes and edges in good standing may have key epochs. A node that was revoked a moment ago must not get one.
 fn check_key_holder(view: &View<'_>, node: types::NodeId) -> Verdict<()> {
-    match view.read::<NodeRecord>(TypedKey::Node { node })? {
+    match view.read(key::Node { node })? {
         Some(record) if record.revoked.is_none() && record.role != NodeRole::Relay => Ok(()),
         _ => refuse(Reason::NodeMayHoldNoKey { node }),
     }

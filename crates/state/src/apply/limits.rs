@@ -6,7 +6,7 @@ use types::{AccountId, FeatureLevel};
 
 use super::{Halt, Verdict, View, operators, refuse, stores};
 use crate::{
-    LimitsEdit, Reason, ReplyBody, TypedKey,
+    LimitsEdit, Reason, ReplyBody, key,
     limits::{UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX},
     record::{HoldingsRecord, LimitsRecord},
     state::own_account,
@@ -46,13 +46,13 @@ pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &Limit
             undelete_secrets: undelete_secrets.or(now.undelete_secrets),
             undelete_bytes: undelete_bytes.or(now.undelete_bytes),
         };
-        view.put(TypedKey::Limits { account }, &limits);
+        view.put(key::Limits { account }, &limits);
     }
     Ok(ReplyBody::LimitsSet)
 }
 
 pub(super) fn holdings(view: &View<'_>, account: AccountId) -> Result<HoldingsRecord, Halt> {
-    Ok(view.read(TypedKey::Holdings { account: Some(account) })?.unwrap_or_default())
+    Ok(view.read(key::Holdings { account: Some(account) })?.unwrap_or_default())
 }
 
 /// Counts a new token that belongs to an account. If there is no room for it, expired tokens are removed.
@@ -70,7 +70,7 @@ pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> 
         return refuse(Reason::TokenQuotaReached { count: held.tokens, max: most });
     }
     held.tokens += 1;
-    view.put(TypedKey::Holdings { account: Some(account) }, &held);
+    view.put(key::Holdings { account: Some(account) }, &held);
     Ok(())
 }
 
@@ -80,7 +80,7 @@ pub(super) fn release_token(view: &mut View<'_>, account: Option<AccountId>) -> 
     if view.level()? < LEVEL {
         return Ok(());
     }
-    view.update(TypedKey::Holdings { account: Some(account) }, |held: &mut HoldingsRecord| held.tokens = held.tokens.saturating_sub(1))
+    view.update(key::Holdings { account: Some(account) }, |held| held.tokens = held.tokens.saturating_sub(1))
 }
 
 /// Counts the existing tokens when the cluster reaches [`LEVEL`].
@@ -92,7 +92,7 @@ pub(super) fn count_existing_tokens(view: &mut View<'_>) -> Result<(), Halt> {
         }
     })?;
     for (account, tokens) in tokens {
-        view.update(TypedKey::Holdings { account: Some(account) }, |held: &mut HoldingsRecord| held.tokens = tokens)?;
+        view.update(key::Holdings { account: Some(account) }, |held| held.tokens = tokens)?;
     }
     Ok(())
 }

@@ -5,14 +5,14 @@
 
 use super::{Verdict, View, operators, refuse};
 use crate::{
-    Grant, GrantScope, MemberRef, Reason, ReplyBody, TypedKey,
+    Grant, GrantScope, MemberRef, Reason, ReplyBody, key,
     limits::{GRANTS_MAX, MEMBERS_MAX},
     record::{HoldingsRecord, MemberRecord},
 };
 
 pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) -> Verdict<ReplyBody> {
     operators::check_scope_exists(view, member.home())?;
-    let key = TypedKey::Member { member: member.clone() };
+    let key = key::Member { member: member.clone() };
     if view.has(key.clone()) {
         return refuse(Reason::MemberExists { member: member.name.clone() });
     }
@@ -20,7 +20,7 @@ pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
     for grant in grants {
         add_grant(view, member, &mut record, *grant)?;
     }
-    let holdings = TypedKey::Holdings { account: member.account };
+    let holdings = key::Holdings { account: member.account };
     let mut held: HoldingsRecord = view.read(holdings.clone())?.unwrap_or_default();
     if held.members >= MEMBERS_MAX {
         return refuse(Reason::TooManyMembers { max: MEMBERS_MAX });
@@ -36,13 +36,13 @@ pub(super) fn delete(view: &mut View<'_>, member: &MemberRef) -> Verdict<ReplyBo
     let before = operators::list_administrators(view)?;
     let mut voided = 0;
     for token in view.state.member_tokens(member) {
-        if let Some(hash) = view.read(TypedKey::OperatorTokenId { token })? {
+        if let Some(hash) = view.read(key::OperatorTokenId { token })? {
             operators::remove(view, token, hash)?;
             voided += 1;
         }
     }
-    view.delete(TypedKey::Member { member: member.clone() });
-    view.update(TypedKey::Holdings { account: member.account }, |held: &mut HoldingsRecord| held.members = held.members.saturating_sub(1))?;
+    view.delete(key::Member { member: member.clone() });
+    view.update(key::Holdings { account: member.account }, |held| held.members = held.members.saturating_sub(1))?;
     check_administrator_left(view, &before)?;
     Ok(ReplyBody::MemberDeleted { tokens: voided })
 }
@@ -51,7 +51,7 @@ pub(super) fn grant(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Ve
     let mut record = find_member(view, member)?;
     if add_grant(view, member, &mut record, grant)? {
         record.modified = view.time;
-        view.put(TypedKey::Member { member: member.clone() }, &record);
+        view.put(key::Member { member: member.clone() }, &record);
     }
     Ok(ReplyBody::RoleGranted)
 }
@@ -64,7 +64,7 @@ pub(super) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> V
     let before = operators::list_administrators(view)?;
     record.grants.remove(place);
     record.modified = view.time;
-    view.put(TypedKey::Member { member: member.clone() }, &record);
+    view.put(key::Member { member: member.clone() }, &record);
     check_administrator_left(view, &before)?;
     Ok(ReplyBody::RoleRevoked)
 }
@@ -94,7 +94,7 @@ pub(super) fn refuse_beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Ve
 }
 
 pub(super) fn find_member(view: &View<'_>, member: &MemberRef) -> Verdict<MemberRecord> {
-    view.require(TypedKey::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() })
+    view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() })
 }
 
 /// Refuses to take away the last token that can administer the cluster.

@@ -7,7 +7,7 @@ use types::{FeatureLevel, NodeId, VALUE_BYTES_MAX};
 use super::{Verdict, View, authorities, enrolment, keks, limits, readers, refuse};
 use crate::{
     CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode,
-    NewSignerSet, Prefix, Reason, ReplyBody, Role, TypedKey,
+    NewSignerSet, Prefix, Reason, ReplyBody, Role, TypedKey, key,
     limits::{ADDRESS_BYTES_MAX, LABELS_MAX, NODES_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
     record::{KekState, NodeRecord, NodeRole, OperatorTokenRecord, SettingsRecord, SignerSetRecord},
 };
@@ -33,7 +33,7 @@ pub(super) fn note_calls(notes: &CallNotes) -> Verdict<ReplyBody> {
 }
 
 pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody> {
-    if view.has(TypedKey::Settings) {
+    if view.has(key::Settings) {
         return refuse(Reason::ClusterExists);
     }
     check_settings(init)?;
@@ -41,19 +41,19 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
     if keys.len() != init.nodes.len() {
         return refuse(Reason::FoundersShareKey);
     }
-    view.put(TypedKey::Settings, &init.settings);
+    view.put(key::Settings, &init.settings);
     for node in &init.nodes {
         register(view, node)?;
     }
     let set = SignerSetRecord { version: 1, threshold: init.threshold, keys: init.signers.clone(), signatures: Vec::new() };
     check_signers(view, &set)?;
-    view.put(TypedKey::SignerSet { version: 1 }, &set);
+    view.put(key::SignerSet { version: 1 }, &set);
     enrolment::put_authority(view, init.authority.clone())?;
     if let Some(recovery) = &init.recovery {
         if recovery.envelope_key.is_empty() || recovery.envelope_key.len() > WRAP_BYTES_MAX {
             return refuse(Reason::RecoveryKeyLength);
         }
-        view.put(TypedKey::Recovery, recovery);
+        view.put(key::Recovery, recovery);
     }
     let epoch = NewEpoch {
         domain: init.domain.clone(),
@@ -96,11 +96,11 @@ fn check_settings(init: &InitCluster) -> Verdict<()> {
 
 pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody> {
     check_node(node)?;
-    if view.has(TypedKey::Node { node: node.id }) {
+    if view.has(key::Node { node: node.id }) {
         return refuse(Reason::NodeIdTaken { node: node.id });
     }
-    for key in view.state.keys(&Prefix::keyspace(Keyspace::Node)) {
-        let Some(other) = view.read::<NodeRecord>(key)? else { continue };
+    for key in view.state.keys_of::<key::Node>(&Prefix::keyspace(Keyspace::Node)) {
+        let Some(other) = view.read(key)? else { continue };
         if other.public_key == node.public_key {
             return refuse(Reason::NodeKeyTaken { node: other.name.clone() });
         }
@@ -113,8 +113,8 @@ pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody
         return refuse(Reason::TooManyNodes { max: NODES_MAX });
     }
     totals.nodes += 1;
-    view.put(TypedKey::Totals, &totals);
-    view.put(TypedKey::Node { node: node.id }, &node.to_record(view.time));
+    view.put(key::Totals, &totals);
+    view.put(key::Node { node: node.id }, &node.to_record(view.time));
     Ok(ReplyBody::NodeRegistered { node: node.id })
 }
 
@@ -150,7 +150,7 @@ pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>
         return refuse(Reason::NodeRevoked { node });
     }
     check_address(record.role, address)?;
-    view.put(TypedKey::Node { node }, &NodeRecord { address: address.cloned(), feature_level, ..record });
+    view.put(key::Node { node }, &NodeRecord { address: address.cloned(), feature_level, ..record });
     Ok(ReplyBody::NodeUpdated)
 }
 
@@ -183,14 +183,14 @@ pub(super) fn revoke(
     if domains.len() != epochs.len() {
         return refuse(Reason::RevocationRepeatsDomain);
     }
-    view.put(TypedKey::Node { node }, &NodeRecord { revoked: Some(view.time), ..record });
+    view.put(key::Node { node }, &NodeRecord { revoked: Some(view.time), ..record });
     let mut settings = view.settings()?;
     settings.dek_era = settings.dek_era.saturating_add(1);
-    view.put(TypedKey::Settings, &settings);
+    view.put(key::Settings, &settings);
     if enrolment::unshare_authority(view, node)? && keys == NodeKeys::Exposed {
         authorities::mark_exposed(view)?;
     }
-    view.delete(TypedKey::Certified { node });
+    view.delete(key::Certified { node });
     stop_signing(view, node, signer_set)?;
     let opened = drop_envelopes(view, node)?;
     for epoch in epochs {
@@ -239,7 +239,7 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
     if settings.signer_set.checked_add(1) != Some(*version) {
         return refuse(Reason::SignerSetNotNext { version: *version, current: settings.signer_set });
     }
-    let Some(before) = view.read::<SignerSetRecord>(TypedKey::SignerSet { version: settings.signer_set })? else {
+    let Some(before) = view.read(key::SignerSet { version: settings.signer_set })? else {
         return Err(super::Halt::Broken { what: "the signer set in force is not there" }.into());
     };
     let set = SignerSetRecord { version: *version, threshold: *threshold, keys: keys.clone(), signatures: signatures.clone() };
@@ -254,9 +254,9 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
             needed: before.threshold,
         });
     }
-    view.put(TypedKey::SignerSet { version: *version }, &set);
+    view.put(key::SignerSet { version: *version }, &set);
     settings.signer_set = *version;
-    view.put(TypedKey::Settings, &settings);
+    view.put(key::Settings, &settings);
     Ok(ReplyBody::SignerSetAdopted { version: *version })
 }
 
@@ -284,7 +284,7 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
         }
     }
     settings.feature_level = to;
-    view.put(TypedKey::Settings, &settings);
+    view.put(key::Settings, &settings);
     if to == limits::LEVEL {
         limits::count_existing_tokens(view)?;
     }

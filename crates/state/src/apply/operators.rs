@@ -4,9 +4,9 @@ use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
 use super::{Halt, Verdict, View, limits, members, refuse};
 use crate::{
-    Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, TypedKey,
+    Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
-    record::{MemberRecord, OperatorTokenRecord, TokenTermsRecord, TotalsRecord},
+    record::{OperatorTokenRecord, TokenTermsRecord},
     state::{member_of, own_account},
 };
 
@@ -107,7 +107,7 @@ pub(super) fn check_scope_exists(view: &View<'_>, scope: GrantScope) -> Verdict<
 /// Stores a token under its hash and its id.
 pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorTokenRecord, terms: Option<&TokenTermsRecord>) -> Verdict<()> {
     let token = record.token_id;
-    let (key, by_id) = (TypedKey::OperatorToken { hash }, TypedKey::OperatorTokenId { token });
+    let (key, by_id) = (key::OperatorToken { hash }, key::OperatorTokenId { token });
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return refuse(Reason::TokenExists { token });
     }
@@ -120,13 +120,13 @@ pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorToken
         return refuse(Reason::TooManyTokens { max: OPERATOR_TOKENS_MAX });
     }
     totals.operator_tokens += 1;
-    view.put(TypedKey::Totals, &totals);
+    view.put(key::Totals, &totals);
     view.put(key, record);
     view.put(by_id, &hash);
     if let Some(terms) = terms {
-        view.put(TypedKey::TokenTerms { token }, terms);
+        view.put(key::TokenTerms { token }, terms);
         if let Some(member) = &terms.member {
-            view.put(TypedKey::MemberToken { member: member.clone(), token }, &());
+            view.put(key::MemberToken { member: member.clone(), token }, &());
         }
     }
     Ok(())
@@ -140,7 +140,7 @@ pub(super) fn check_expiry(view: &View<'_>, expires: Option<UnixMillis>) -> Verd
 }
 
 pub(super) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
-    let Some(hash) = view.read(TypedKey::OperatorTokenId { token })? else { return refuse_unknown_token(token) };
+    let Some(hash) = view.read(key::OperatorTokenId { token })? else { return refuse_unknown_token(token) };
     let before = list_administrators(view)?;
     if before == [token] {
         return refuse(Reason::LastAdministratorToken);
@@ -151,18 +151,18 @@ pub(super) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> 
 
 /// Removes a token with everything that belongs to it.
 pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Result<(), Halt> {
-    let record: Option<OperatorTokenRecord> = view.read(TypedKey::OperatorToken { hash })?;
-    let terms: Option<TokenTermsRecord> = view.read(TypedKey::TokenTerms { token })?;
+    let record = view.read(key::OperatorToken { hash })?;
+    let terms = view.read(key::TokenTerms { token })?;
     if let Some(record) = &record {
         limits::release_token(view, own_account(&record.grants, member_of(terms.as_ref())))?;
     }
-    view.update(TypedKey::Totals, |totals: &mut TotalsRecord| totals.operator_tokens = totals.operator_tokens.saturating_sub(1))?;
-    view.delete(TypedKey::OperatorToken { hash });
-    view.delete(TypedKey::OperatorTokenId { token });
+    view.update(key::Totals, |totals| totals.operator_tokens = totals.operator_tokens.saturating_sub(1))?;
+    view.delete(key::OperatorToken { hash });
+    view.delete(key::OperatorTokenId { token });
     if let Some(terms) = terms {
-        view.delete(TypedKey::TokenTerms { token });
+        view.delete(key::TokenTerms { token });
         if let Some(member) = terms.member {
-            view.delete(TypedKey::MemberToken { member, token });
+            view.delete(key::MemberToken { member, token });
         }
     }
     Ok(())
@@ -170,9 +170,9 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
 
 /// Creates a token that replaces another one and has the same rights.
 pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_until: Option<UnixMillis>) -> Verdict<ReplyBody> {
-    let Some(hash) = view.read(TypedKey::OperatorTokenId { token: replaces })? else { return refuse_unknown_token(replaces) };
-    let Some(old) = view.read::<OperatorTokenRecord>(TypedKey::OperatorToken { hash })? else { return refuse_unknown_token(replaces) };
-    let terms: Option<TokenTermsRecord> = view.read(TypedKey::TokenTerms { token: replaces })?;
+    let Some(hash) = view.read(key::OperatorTokenId { token: replaces })? else { return refuse_unknown_token(replaces) };
+    let Some(old) = view.read(key::OperatorToken { hash })? else { return refuse_unknown_token(replaces) };
+    let terms = view.read(key::TokenTerms { token: replaces })?;
     let expires = new.expires.or(old.expires);
     check_expiry(view, expires)?;
     let old_until = old_until.filter(|until| *until > view.time);
@@ -183,7 +183,7 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
         }
         Some(until) => {
             let until = old.expires.map_or(until, |expires| expires.min(until));
-            view.put(TypedKey::OperatorToken { hash }, &OperatorTokenRecord { expires: Some(until), ..old.clone() });
+            view.put(key::OperatorToken { hash }, &OperatorTokenRecord { expires: Some(until), ..old.clone() });
         }
     }
     let record = OperatorTokenRecord { token_id: new.token, created: view.time, expires, ..old };
@@ -221,7 +221,7 @@ pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> b
         expired.truncate(EXPIRED_REMOVED_MAX);
     }
     for token in &expired {
-        if let Some(hash) = view.read(TypedKey::OperatorTokenId { token: *token })? {
+        if let Some(hash) = view.read(key::OperatorTokenId { token: *token })? {
             remove(view, *token, hash)?;
         }
     }
@@ -230,11 +230,11 @@ pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> b
 
 /// Calls `look` for each token that existed before this command. It sees the changes that this command has made to them.
 pub(super) fn visit_operators(view: &View<'_>, mut look: impl FnMut(&Operator)) -> Result<(), Halt> {
-    for key in view.state.keys(&Prefix::keyspace(Keyspace::OperatorToken)) {
-        let Some(record) = view.read::<OperatorTokenRecord>(key)? else { continue };
-        let terms: Option<TokenTermsRecord> = view.read(TypedKey::TokenTerms { token: record.token_id })?;
+    for key in view.state.keys_of::<key::OperatorToken>(&Prefix::keyspace(Keyspace::OperatorToken)) {
+        let Some(record) = view.read(key)? else { continue };
+        let terms = view.read(key::TokenTerms { token: record.token_id })?;
         let member = match member_of(terms.as_ref()) {
-            Some(member) => view.read::<MemberRecord>(TypedKey::Member { member: member.clone() })?,
+            Some(member) => view.read(key::Member { member: member.clone() })?,
             None => None,
         };
         look(&Operator::new(record, terms, member));

@@ -18,9 +18,9 @@ use super::{
     workers::{Versions, WorkerRef},
 };
 use crate::{
-    BindingSource, NewSecret, Reason, Stage, TypedKey, WorkerUpload,
+    BindingSource, NewSecret, Reason, Stage, TypedKey, WorkerUpload, key,
     limits::{OWN_SECRETS_KEPT_MAX, OWN_SECRETS_MAX, OWN_VALUES_DROPPED_MAX},
-    record::{BoundTo, OWN_SECRETS_STORE, SecretRecord, UsageRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
+    record::{BoundTo, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
 };
 
 /// The own secrets that some versions name, each with the versions of its value.
@@ -33,7 +33,7 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
         let BindingSource::Value { store, secret, name, value } = &new.source else { continue };
         let (store, secret) = (*store, *secret);
         prepare_store(view, at, store)?;
-        let version = match view.read::<SecretId>(TypedKey::SecretName { store, name: name.clone() })? {
+        let version = match view.read(key::SecretName { store, name: name.clone() })? {
             Some(known) if known == secret => {
                 if let Some(owner) = read_owner(view, secret)?.filter(|owner| owner != at.worker) {
                     return refuse(Reason::SecretOfOtherWorker { secret: name.clone(), worker: owner, binding: new.name.clone() });
@@ -45,7 +45,7 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
             None if !view.has(TypedKey::Secret { store, secret }) && !view.has(TypedKey::Deleted { store, secret }) => {
                 let comment = Comment::new(format!("{} of the worker {}", new.name, at.worker)).unwrap_or_default();
                 let item = NewSecret { id: secret, name: name.clone(), scopes: ScopeSet::WORKERS.into(), comment, value: value.clone() };
-                view.put(TypedKey::SecretOwner { secret }, at.worker);
+                view.put(key::SecretOwner { secret }, at.worker);
                 secrets::insert(view, at.account, store, &item)?
             }
             // The seal binds the value to the secret's id.
@@ -61,7 +61,7 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
 /// Creates the store for own secrets if it is missing. If it has another id than the sealer expected, the value must be sealed again.
 fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verdict<()> {
     let name = StoreName::new(OWN_SECRETS_STORE).map_err(|_| Halt::Broken { what: "the store of own secrets has no valid name" })?;
-    match view.read::<StoreId>(TypedKey::StoreName { account: at.account, name: name.clone() })? {
+    match view.read(key::StoreName { account: at.account, name: name.clone() })? {
         Some(known) if known == store => Ok(()),
         None if !view.has(TypedKey::Store { store }) => stores::create_store(view, at.account, store, &name).map(drop),
         _ => refuse(Reason::OwnStoreChanged),
@@ -69,17 +69,15 @@ fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verd
 }
 
 fn read_owner(view: &View<'_>, secret: SecretId) -> Result<Option<WorkerName>, Halt> {
-    view.read(TypedKey::SecretOwner { secret })
+    view.read(key::SecretOwner { secret })
 }
 
 /// Gives a worker those of a version's own secrets that nobody owns yet. They come from an older level, or were made or undeleted by hand.
 pub(super) fn adopt(view: &mut View<'_>, at: WorkerRef<'_>, content: &WorkerContent) -> Result<(), Halt> {
     for (_, (store, secret, _)) in content.own_values() {
         if read_owner(view, secret)?.is_none() && view.live_secret(store, secret)?.is_some() {
-            view.put(TypedKey::SecretOwner { secret }, at.worker);
-            view.update(TypedKey::Usage { account: at.account }, |usage: &mut UsageRecord| {
-                usage.secrets = usage.secrets.saturating_sub(1)
-            })?;
+            view.put(key::SecretOwner { secret }, at.worker);
+            view.update(key::Usage { account: at.account }, |usage| usage.secrets = usage.secrets.saturating_sub(1))?;
         }
     }
     Ok(())
@@ -120,8 +118,8 @@ pub(super) fn remove_unused(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versi
             (Some(_), true) => {}
             (Some(versions), false) => drop_values(view, place, record, versions, &mut values_left),
             (None, true) => {
-                view.delete(TypedKey::SecretOwner { secret });
-                view.update(TypedKey::Usage { account: at.account }, |usage: &mut UsageRecord| usage.secrets += 1)?;
+                view.delete(key::SecretOwner { secret });
+                view.update(key::Usage { account: at.account }, |usage| usage.secrets += 1)?;
             }
             (None, false) => unused.push((place, record)),
         }
@@ -141,10 +139,10 @@ fn drop_values(view: &mut View<'_>, at: SecretRef, mut record: SecretRecord, nam
     let unused: Vec<_> = record.versions.iter().filter(|entry| is_unused(&entry.version)).take(*left).copied().collect();
     *left -= unused.len();
     for entry in &unused {
-        view.delete(TypedKey::Value { secret: at.secret, value: entry.value_id });
+        view.delete(key::Value { secret: at.secret, value: entry.value_id });
     }
     record.versions.retain(|entry| !unused.contains(entry));
-    view.put(TypedKey::Secret { store: at.store, secret: at.secret }, &record);
+    view.put(key::Secret { store: at.store, secret: at.secret }, &record);
 }
 
 /// Adds up the stored bytes of the values that these versions name.

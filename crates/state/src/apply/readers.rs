@@ -4,9 +4,9 @@ use types::FeatureLevel;
 
 use super::{Verdict, View, refuse, secrets::SecretRef};
 use crate::{
-    Reason, ReplyBody, ReportedRead, TypedKey,
+    Reason, ReplyBody, ReportedRead, key,
     limits::READS_NOTED_MAX,
-    record::{ReadersRecord, ReadersSinceRecord, SecretRecord},
+    record::{ReadersRecord, ReadersSinceRecord},
 };
 
 /// The level since which readers are recorded.
@@ -15,7 +15,7 @@ pub(super) const LEVEL: FeatureLevel = FeatureLevel::new(6);
 /// Remembers when recording began. A secret without readers may have been read before that.
 pub(super) fn begin_recording(view: &mut View<'_>) {
     let since = view.time;
-    view.put(TypedKey::ReadersSince, &ReadersSinceRecord { since });
+    view.put(key::ReadersSince, &ReadersSinceRecord { since });
 }
 
 pub(super) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict<ReplyBody> {
@@ -25,11 +25,11 @@ pub(super) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict
     for read in reads {
         let (store, secret) = (read.store, read.secret);
         // The secret may have been deleted since it was read.
-        let record: Option<SecretRecord> = view.read(TypedKey::Secret { store, secret })?;
+        let record = view.read(key::Secret { store, secret })?;
         if record.is_none_or(|record| record.deleting) {
             continue;
         }
-        let key = TypedKey::Readers { store, secret };
+        let key = key::Readers { store, secret };
         let mut readers: ReadersRecord = view.read(key.clone())?.unwrap_or_default();
         if readers.add(read, view.time) {
             view.put(key, &readers);
@@ -40,7 +40,7 @@ pub(super) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict
 
 /// Forgets the readers of a secret that is deleted.
 pub(super) fn forget(view: &mut View<'_>, SecretRef { store, secret, .. }: SecretRef) {
-    let key = TypedKey::Readers { store, secret };
+    let key = key::Readers { store, secret };
     if view.has(key.clone()) {
         view.delete(key);
     }

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use super::{Halt, Verdict, View, refuse, secrets::SecretRef};
 use crate::{
-    Reason, Reminder, ReminderEdit, ReminderKind, TypedKey,
+    Reason, Reminder, ReminderEdit, ReminderKind, key,
     limits::{ROTATE_EVERY_MAX_MS, ROTATE_EVERY_MIN_MS},
     record::{ReminderRecord, SecretRecord},
 };
 
-const fn key(at: SecretRef) -> TypedKey {
-    TypedKey::Reminder { store: at.store, secret: at.secret }
+const fn key(at: SecretRef) -> key::Reminder {
+    key::Reminder { store: at.store, secret: at.secret }
 }
 
 /// Gives a reminder to a secret that has none.
@@ -25,7 +25,7 @@ pub(super) fn put(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, rem
 
 /// Removes the reminder of a secret, and returns it.
 pub(super) fn take(view: &mut View<'_>, at: SecretRef) -> Result<Reminder, Halt> {
-    let Some(record) = view.read::<ReminderRecord>(key(at))? else { return Ok(Reminder::default()) };
+    let Some(record) = view.read(key(at))? else { return Ok(Reminder::default()) };
     update_index(view, at, &record, false);
     view.delete(key(at));
     Ok(record.reminder)
@@ -67,7 +67,7 @@ fn make_record(secret: &SecretRecord, reminder: Reminder) -> ReminderRecord {
 fn update_index(view: &mut View<'_>, SecretRef { store, secret, .. }: SecretRef, record: &ReminderRecord, there: bool) {
     let dues = [(ReminderKind::Expiry, record.reminder.expires), (ReminderKind::Rotation, record.rotate_due)];
     for (kind, at) in dues.into_iter().filter_map(|(kind, at)| Some((kind, at?))) {
-        let key = TypedKey::Due { at, kind, store, secret };
+        let key = key::Due { at, kind, store, secret };
         if there { view.put(key, &()) } else { view.delete(key) }
     }
 }

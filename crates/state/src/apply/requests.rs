@@ -9,16 +9,16 @@ use types::mutation::{self, Mutation};
 
 use super::{Halt, Identity, Verdict, View, refuse};
 use crate::{
-    Command, Keyspace, Prefix, Reason, Refusal, RefusalKind, Reply, TypedKey,
+    Command, Keyspace, Prefix, Reason, Refusal, RefusalKind, Reply, key,
     limits::{REQUEST_AGE, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
-    record::{RequestAgeRecord, RequestRecord, TotalsRecord},
+    record::{RequestAgeRecord, RequestRecord},
 };
 
 /// Returns the first answer if this is a retry, and `None` if the request is new. Refuses an id that was used for a different request.
 pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Command) -> Verdict<Option<Result<Reply, Refusal>>> {
     let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(None) };
-    let first: Option<RequestRecord> = view.read(TypedKey::Request { owner, request: request.id })?;
+    let first = view.read(key::Request { owner, request: request.id })?;
     match first.filter(|first| view.time < first.expires) {
         None => Ok(None),
         Some(first) if first.fingerprint == request.fingerprint => Ok(Some(first.result)),
@@ -40,9 +40,9 @@ pub(super) fn remember_answer(
     }
     let expires = view.time.plus(REQUEST_AGE);
     let record = RequestRecord { fingerprint: request.fingerprint, expires, result: result.clone() };
-    view.put(TypedKey::Request { owner, request: request.id }, &record);
-    view.put(TypedKey::RequestAge { index: view.index }, &RequestAgeRecord { owner, request: request.id, expires });
-    view.update(TypedKey::Totals, |totals: &mut TotalsRecord| totals.requests += 1)
+    view.put(key::Request { owner, request: request.id }, &record);
+    view.put(key::RequestAge { index: view.index }, &RequestAgeRecord { owner, request: request.id, expires });
+    view.update(key::Totals, |totals| totals.requests += 1)
 }
 
 /// Forgets a few requests that have expired, or the oldest ones if there are too many.
@@ -58,15 +58,15 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
         }
         let Ok(age_key) = key.decode() else { return Err(Halt::Broken { what: "a request's age lies under a key that is none" }) };
         view.delete(age_key);
-        let request = TypedKey::Request { owner: age.owner, request: age.request };
+        let request = key::Request { owner: age.owner, request: age.request };
         // If the id was used again since, the new request has an age record of its own.
-        if view.read::<RequestRecord>(request.clone())?.is_some_and(|record| record.expires == age.expires) {
+        if view.read(request.clone())?.is_some_and(|record| record.expires == age.expires) {
             view.delete(request);
         }
         totals.requests = totals.requests.saturating_sub(1);
     }
     if totals != before {
-        view.put(TypedKey::Totals, &totals);
+        view.put(key::Totals, &totals);
     }
     Ok(())
 }

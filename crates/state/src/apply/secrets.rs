@@ -9,7 +9,7 @@ use types::{
 
 use super::{Halt, Verdict, View, deks, refuse, reminders};
 use crate::{
-    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, TypedKey,
+    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, key,
     limits::{ITEMS_MAX, VERSIONS_MAX},
     record::{SecretRecord, ValueRecord, VersionEntry},
 };
@@ -26,8 +26,8 @@ pub(super) struct SecretRef {
 }
 
 impl SecretRef {
-    const fn key(self) -> TypedKey {
-        TypedKey::Secret { store: self.store, secret: self.secret }
+    const fn key(self) -> key::Secret {
+        key::Secret { store: self.store, secret: self.secret }
     }
 }
 
@@ -90,7 +90,7 @@ pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize
         return refuse(Reason::SecretQuotaReached { count: usage.secrets, max: quota.secrets });
     }
     usage.secrets += more as u32;
-    view.put(TypedKey::Usage { account }, &usage);
+    view.put(key::Usage { account }, &usage);
     Ok(())
 }
 
@@ -98,12 +98,12 @@ pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize
 pub(super) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, item: &NewSecret) -> Verdict<Version> {
     let at = SecretRef { account, store, secret: item.id };
     check_scopes(view, item.scopes)?;
-    let by_name = TypedKey::SecretName { store, name: item.name.clone() };
+    let by_name = key::SecretName { store, name: item.name.clone() };
     if view.has(by_name.clone()) {
         return refuse(Reason::SecretExists { secret: item.name.clone() });
     }
     // A deleted secret that can be undeleted still owns its id.
-    if view.has(at.key()) || view.has(TypedKey::Deleted { store, secret: item.id }) {
+    if view.has(at.key()) || view.has(key::Deleted { store, secret: item.id }) {
         return refuse(Reason::SecretIdTaken { secret: item.id });
     }
     store_value(view, at, &item.value)?;
@@ -136,7 +136,7 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
         return refuse(Reason::ValueTooLarge { bytes: length, max });
     }
     deks::count_use(view, at.account, value)?;
-    let key = TypedKey::Value { secret: at.secret, value: value.value_id };
+    let key = key::Value { secret: at.secret, value: value.value_id };
     if view.has(key.clone()) {
         return refuse(Reason::ValueIdTaken { value: value.value_id });
     }
@@ -155,7 +155,7 @@ fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
 /// Finds a secret of this account and store, unless it is being deleted.
 pub(super) fn find_secret(view: &View<'_>, at: SecretRef) -> Verdict<SecretRecord> {
     view.store(at.account, at.store)?;
-    match view.read::<SecretRecord>(at.key())? {
+    match view.read(at.key())? {
         Some(record) if !record.deleting => Ok(record),
         _ => refuse(Reason::NoSecret { secret: at.secret }),
     }
@@ -274,7 +274,7 @@ fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord)
         return Ok(());
     }
     if let Some(entry) = record.version(staged) {
-        view.delete(TypedKey::Value { secret: at.secret, value: entry.value_id });
+        view.delete(key::Value { secret: at.secret, value: entry.value_id });
     }
     record.versions.retain(|entry| entry.version != staged);
     Ok(())
@@ -296,7 +296,7 @@ fn prune_versions(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord)
         && let Some(oldest) = record.versions.iter().position(|entry| !needed.contains(&entry.version))
     {
         let dropped = record.versions.remove(oldest);
-        view.delete(TypedKey::Value { secret: at.secret, value: dropped.value_id });
+        view.delete(key::Value { secret: at.secret, value: dropped.value_id });
     }
     Ok(())
 }
@@ -346,7 +346,7 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
         }
     }
     let moved = ReplyBody::PointersMoved { current: record.current, previous: record.previous, candidate: record.candidate };
-    if view.read::<SecretRecord>(at.key())?.as_ref() != Some(&record) {
+    if view.read(at.key())?.as_ref() != Some(&record) {
         record.modified = view.time;
         view.put(at.key(), &record);
         reminders::update_due_time(view, at, &record)?;
@@ -362,7 +362,7 @@ pub(super) fn reseal(view: &mut View<'_>, at: SecretRef, version: Version, repla
     };
     entry.value_id = value.value_id;
     store_value(view, at, value)?;
-    view.delete(TypedKey::Value { secret: at.secret, value: replaces });
+    view.delete(key::Value { secret: at.secret, value: replaces });
     view.put(at.key(), &record);
     Ok(ReplyBody::ValueResealed { version })
 }

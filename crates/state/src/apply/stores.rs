@@ -4,14 +4,14 @@ use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MA
 
 use super::{Verdict, View, refuse};
 use crate::{
-    LimitsEdit, Prefix, Reason, ReplyBody, TypedKey,
+    LimitsEdit, Prefix, Reason, ReplyBody, key,
     limits::{ACCOUNTS_MAX, Quota},
     record::{AccountRecord, StoreRecord},
 };
 
 pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &AccountName) -> Verdict<ReplyBody> {
     view.settings()?;
-    if view.has(TypedKey::Account { account }) {
+    if view.has(key::Account { account }) {
         return refuse(Reason::AccountExists { account });
     }
     let mut totals = view.totals()?;
@@ -19,19 +19,19 @@ pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &Acc
         return refuse(Reason::TooManyAccounts { max: ACCOUNTS_MAX });
     }
     totals.accounts += 1;
-    view.put(TypedKey::Totals, &totals);
+    view.put(key::Totals, &totals);
     let record = AccountRecord { name: name.clone(), created: view.time, current_dek: None, previous_dek: None };
-    view.put(TypedKey::Account { account }, &record);
+    view.put(key::Account { account }, &record);
     Ok(ReplyBody::AccountCreated { account })
 }
 
 pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: StoreId, name: &StoreName) -> Verdict<ReplyBody> {
     view.account(account)?;
     // Deleted secrets that can be undeleted are stored under the id of their store.
-    if view.has(TypedKey::Store { store }) || view.any(&Prefix::deleted(store)) {
+    if view.has(key::Store { store }) || view.any(&Prefix::deleted(store)) {
         return refuse(Reason::StoreIdTaken { store });
     }
-    if view.has(TypedKey::StoreName { account, name: name.clone() }) {
+    if view.has(key::StoreName { account, name: name.clone() }) {
         return refuse(Reason::StoreExists { store: name.clone() });
     }
     let record = StoreRecord { account, name: name.clone(), created: view.time, modified: view.time, deleting: false };
@@ -42,14 +42,14 @@ pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: Store
 /// Changes the scopes of a store.
 pub(super) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scopes: ScopeSet) -> Verdict<ReplyBody> {
     let record = view.store(account, store)?;
-    let key = TypedKey::StoreScopes { store };
+    let key = key::StoreScopes { store };
     if view.read(key.clone())?.unwrap_or(ScopeSet::WORKERS) != scopes {
         if scopes == ScopeSet::WORKERS {
             view.delete(key)
         } else {
             view.put(key, &scopes)
         }
-        view.put(TypedKey::Store { store }, &StoreRecord { modified: view.time, ..record });
+        view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
     }
     Ok(ReplyBody::StoreEdited)
 }
@@ -62,17 +62,17 @@ pub(super) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) 
         return refuse(Reason::StoreQuotaReached { count: usage.stores, max: quota.stores });
     }
     usage.stores += 1;
-    view.put(TypedKey::Usage { account }, &usage);
-    view.put(TypedKey::StoreName { account, name: record.name.clone() }, &store);
-    view.put(TypedKey::Store { store }, record);
+    view.put(key::Usage { account }, &usage);
+    view.put(key::StoreName { account, name: record.name.clone() }, &store);
+    view.put(key::Store { store }, record);
     Ok(())
 }
 
 pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Quota>) -> Verdict<ReplyBody> {
     view.account(account)?;
     match quota {
-        None => view.delete(TypedKey::Quota { account }),
-        Some(quota) if quota.value_bytes as usize <= VALUE_BYTES_MAX => view.put(TypedKey::Quota { account }, &quota),
+        None => view.delete(key::Quota { account }),
+        Some(quota) if quota.value_bytes as usize <= VALUE_BYTES_MAX => view.put(key::Quota { account }, &quota),
         Some(quota) => {
             return refuse(Reason::ValueQuotaTooLarge { bytes: quota.value_bytes, max: VALUE_BYTES_MAX });
         }

@@ -12,7 +12,8 @@ use super::{Halt, Verdict, refuse};
 use crate::{
     Change, ChangeSet, Key, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
-    format::{self, Stored},
+    format::Stored,
+    key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     propagated::decode,
     record::{AccountRecord, AuthorityRecord, NodeRecord, SecretRecord, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord},
@@ -33,33 +34,33 @@ impl<'a> View<'a> {
         Self { state, index, time, overlay: BTreeMap::new() }
     }
 
-    pub(super) fn read<T: Stored>(&self, key: TypedKey) -> Result<Option<T>, Halt> {
+    pub(super) fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, Halt> {
         let key = key.encode();
         Ok(self.stored(&key).map(|bytes| decode(&key, bytes)).transpose()?)
     }
 
     /// Like [`View::read`], but refuses the command if there is no such record.
-    pub(super) fn require<T: Stored>(&self, key: TypedKey, missing: impl FnOnce() -> Reason) -> Verdict<T> {
+    pub(super) fn require<K: RecordKey>(&self, key: K, missing: impl FnOnce() -> Reason) -> Verdict<K::Record> {
         match self.read(key)? {
             Some(record) => Ok(record),
             None => refuse(missing()),
         }
     }
 
-    pub(super) fn has(&self, key: TypedKey) -> bool {
-        self.stored(&key.encode()).is_some()
+    pub(super) fn has(&self, key: impl Into<TypedKey>) -> bool {
+        self.stored(&key.into().encode()).is_some()
     }
 
     pub(super) fn stored(&self, key: &Key) -> Option<&Bytes> {
         self.overlay.get(key).map_or_else(|| self.state.stored(key), Option::as_ref)
     }
 
-    pub(super) fn put<T: Stored>(&mut self, key: TypedKey, record: &T) {
-        self.overlay.insert(key.encode(), Some(format::encode(T::FORMAT, record)));
+    pub(super) fn put<K: RecordKey>(&mut self, key: K, record: &K::Record) {
+        self.overlay.insert(key.encode(), Some(record.to_stored()));
     }
 
     /// Changes a record, which starts from its default if it does not exist yet.
-    pub(super) fn update<T: Stored + Default>(&mut self, key: TypedKey, change: impl FnOnce(&mut T)) -> Result<(), Halt> {
+    pub(super) fn update<K: RecordKey<Record: Default>>(&mut self, key: K, change: impl FnOnce(&mut K::Record)) -> Result<(), Halt> {
         let mut record = self.read(key.clone())?.unwrap_or_default();
         change(&mut record);
         self.put(key, &record);
@@ -67,12 +68,12 @@ impl<'a> View<'a> {
     }
 
     /// Stores a record under a second key. Both share its bytes.
-    pub(super) fn copy_record(&mut self, from: TypedKey, to: TypedKey) {
+    pub(super) fn copy_record<K: RecordKey>(&mut self, from: K, to: impl RecordKey<Record = K::Record>) {
         self.overlay.insert(to.encode(), self.stored(&from.encode()).cloned());
     }
 
-    pub(super) fn delete(&mut self, key: TypedKey) {
-        self.overlay.insert(key.encode(), None);
+    pub(super) fn delete(&mut self, key: impl Into<TypedKey>) {
+        self.overlay.insert(key.into().encode(), None);
     }
 
     /// Returns whether a prefix has any records. It must be a prefix of records that only control nodes hold.
@@ -88,7 +89,7 @@ impl<'a> View<'a> {
 
     /// The settings. Only the very first command finds a cluster without them.
     pub(super) fn settings(&self) -> Verdict<SettingsRecord> {
-        match self.read(TypedKey::Settings)? {
+        match self.read(key::Settings)? {
             Some(settings) => Ok(settings),
             None => refuse(Reason::ClusterNotFounded),
         }
@@ -96,17 +97,17 @@ impl<'a> View<'a> {
 
     /// The feature level in force; 1 before there are settings.
     pub(super) fn level(&self) -> Result<FeatureLevel, Halt> {
-        let settings: Option<SettingsRecord> = self.read(TypedKey::Settings)?;
+        let settings = self.read(key::Settings)?;
         Ok(settings.map_or(FeatureLevel::new(1), |settings| settings.feature_level))
     }
 
     pub(super) fn account(&self, account: AccountId) -> Verdict<AccountRecord> {
-        self.require(TypedKey::Account { account }, || Reason::NoAccount { account })
+        self.require(key::Account { account }, || Reason::NoAccount { account })
     }
 
     /// Finds a store of this account, unless it is being deleted.
     pub(super) fn store(&self, account: AccountId, store: StoreId) -> Verdict<StoreRecord> {
-        match self.read::<StoreRecord>(TypedKey::Store { store })? {
+        match self.read(key::Store { store })? {
             Some(record) if record.account == account && !record.deleting => Ok(record),
             _ => refuse(Reason::NoStore { store }),
         }
@@ -114,39 +115,39 @@ impl<'a> View<'a> {
 
     /// Finds a secret, unless it or its store is being deleted.
     pub(super) fn live_secret(&self, store: StoreId, secret: SecretId) -> Result<Option<SecretRecord>, Halt> {
-        let has_store = self.read::<StoreRecord>(TypedKey::Store { store })?.is_some_and(|record| !record.deleting);
-        Ok(self.read::<SecretRecord>(TypedKey::Secret { store, secret })?.filter(|record| has_store && !record.deleting))
+        let has_store = self.read(key::Store { store })?.is_some_and(|record| !record.deleting);
+        Ok(self.read(key::Secret { store, secret })?.filter(|record| has_store && !record.deleting))
     }
 
     /// Finds a node, even if it was revoked.
     pub(super) fn node(&self, node: NodeId) -> Verdict<NodeRecord> {
-        self.require(TypedKey::Node { node }, || Reason::NoNode { node })
+        self.require(key::Node { node }, || Reason::NoNode { node })
     }
 
     pub(super) fn is_active_control_node(&self, node: NodeId) -> Result<bool, Halt> {
-        Ok(self.read::<NodeRecord>(TypedKey::Node { node })?.is_some_and(|record| record.is_active_control()))
+        Ok(self.read(key::Node { node })?.is_some_and(|record| record.is_active_control()))
     }
 
     pub(super) fn authority(&self) -> Result<AuthorityRecord, Halt> {
-        self.read(TypedKey::Authority)?.ok_or(Halt::Broken { what: "the certificate authority is not there" })
+        self.read(key::Authority)?.ok_or(Halt::Broken { what: "the certificate authority is not there" })
     }
 
     /// Returns the scopes that count for a secret: its own, or those of its store.
     pub(super) fn scopes_of(&self, secret: &SecretRecord) -> Result<ScopeSet, Halt> {
-        let of_store = self.read(TypedKey::StoreScopes { store: secret.store })?;
+        let of_store = self.read(key::StoreScopes { store: secret.store })?;
         Ok(secret.scopes.within(of_store.unwrap_or(ScopeSet::WORKERS)))
     }
 
     pub(super) fn usage(&self, account: AccountId) -> Result<UsageRecord, Halt> {
-        Ok(self.read(TypedKey::Usage { account })?.unwrap_or_default())
+        Ok(self.read(key::Usage { account })?.unwrap_or_default())
     }
 
     pub(super) fn totals(&self) -> Result<TotalsRecord, Halt> {
-        Ok(self.read(TypedKey::Totals)?.unwrap_or_default())
+        Ok(self.read(key::Totals)?.unwrap_or_default())
     }
 
     /// Changes a count. There is no record for a count of zero.
-    pub(super) fn change_count(&mut self, key: TypedKey, change: impl FnOnce(u64) -> Option<u64>) -> Result<(), Halt> {
+    pub(super) fn change_count(&mut self, key: impl RecordKey<Record = u64>, change: impl FnOnce(u64) -> Option<u64>) -> Result<(), Halt> {
         let count = self.read(key.clone())?.unwrap_or(0_u64);
         match change(count).ok_or(Halt::Broken { what: "a count would leave its range" })? {
             0 => self.delete(key),

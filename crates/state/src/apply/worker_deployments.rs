@@ -17,7 +17,7 @@ use super::{
     workers::{LEVEL, WorkerRef, author},
 };
 use crate::{
-    List, NewDeployment, Reason, ReplyBody, TypedKey,
+    List, NewDeployment, Reason, ReplyBody, key,
     limits::{WORKER_DEPLOYMENTS_KEPT, WORKER_REPLACED_BINDINGS_MAX, WORKER_REPLACED_MAX, WORKER_SHARES_MAX},
     record::{BoundTo, Deployment, ReplacedVersion, WorkerServingRecord, WorkerVersionRecord},
 };
@@ -157,7 +157,7 @@ fn find_version(view: &View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) ->
 }
 
 fn has_identity(view: &View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> bool {
-    view.has(TypedKey::Consumer { consumer: ConsumerRef::worker_version(at.account, at.worker, version) })
+    view.has(key::Consumer { consumer: ConsumerRef::worker_version(at.account, at.worker, version) })
 }
 
 pub(super) fn take_identity(view: &mut View<'_>, at: WorkerRef<'_>, version: WorkerVersionId) -> Verdict<()> {

@@ -26,7 +26,7 @@ pub(super) fn upload(
     content: &WorkerContent,
 ) -> Verdict<ReplyBody> {
     view.account(at.account)?;
-    let number = match view.read::<WorkerVersionRecord>(at.version_key(version))? {
+    let number = match view.read(at.version_key(version))? {
         Some(known) => known.number,
         None => add_version(view, identity, at, version, content.clone())?,
     };
@@ -61,7 +61,7 @@ fn add_version(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, id: 
     let limits = view.state.worker_limits(at.account)?;
     check_content(&content, &limits)?;
     check_secrets(view, at, &content)?;
-    let mut record = match view.read::<WorkerRecord>(at.key())? {
+    let mut record = match view.read(at.key())? {
         Some(record) => record,
         None => new_record(view, at)?,
     };
@@ -176,7 +176,7 @@ fn drop_old_versions(view: &mut View<'_>, at: WorkerRef<'_>, record: &mut Worker
 
 /// Counts the bytes that the kept versions of a worker hold, if the account has room. A worker that does not grow always has room.
 fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Verdict<()> {
-    let (before, after) = (view.read::<WorkerUsageRecord>(at.usage_key())?.unwrap_or_default(), measure_usage(view, kept)?);
+    let (before, after) = (view.read(at.usage_key())?.unwrap_or_default(), measure_usage(view, kept)?);
     let account = view.state.worker_usage(at.account)?;
     let exceeds = |all: u64, before, after, max| Some(all.saturating_sub(before) + after).filter(|total| after > before && *total > max);
     let max = view.state.script_quota(at.account)?;

@@ -5,7 +5,7 @@ use types::{AccountId, FeatureLevel, PrincipalName, RoutePattern, WorkerName, Wo
 
 use super::{Halt, Identity, Verdict, View, own_secrets, refuse, worker_deployments::take_identity};
 use crate::{
-    CommandKind, Reason, ReplyBody, TypedKey, WorkerEdit, WorkerLimitsEdit,
+    CommandKind, Reason, ReplyBody, WorkerEdit, WorkerLimitsEdit, key,
     limits::{WORKER_LABELS_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX},
     record::{WorkerLimitsRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord},
 };
@@ -23,20 +23,20 @@ pub(super) struct WorkerRef<'a> {
 }
 
 impl WorkerRef<'_> {
-    pub(super) fn key(self) -> TypedKey {
-        TypedKey::Worker { account: self.account, worker: self.worker.clone() }
+    pub(super) fn key(self) -> key::Worker {
+        key::Worker { account: self.account, worker: self.worker.clone() }
     }
 
-    pub(super) fn version_key(self, version: WorkerVersionId) -> TypedKey {
-        TypedKey::WorkerVersion { account: self.account, worker: self.worker.clone(), version }
+    pub(super) fn version_key(self, version: WorkerVersionId) -> key::WorkerVersion {
+        key::WorkerVersion { account: self.account, worker: self.worker.clone(), version }
     }
 
-    pub(super) fn serving_key(self) -> TypedKey {
-        TypedKey::WorkerServing { account: self.account, worker: self.worker.clone() }
+    pub(super) fn serving_key(self) -> key::WorkerServing {
+        key::WorkerServing { account: self.account, worker: self.worker.clone() }
     }
 
-    pub(super) fn usage_key(self) -> TypedKey {
-        TypedKey::WorkerUsage { account: self.account, worker: self.worker.clone() }
+    pub(super) fn usage_key(self) -> key::WorkerUsage {
+        key::WorkerUsage { account: self.account, worker: self.worker.clone() }
     }
 
     pub(super) fn find(self, view: &View<'_>) -> Verdict<WorkerRecord> {
@@ -128,12 +128,12 @@ pub(super) fn edit_limits(view: &mut View<'_>, account: AccountId, edit: &Worker
         version_bytes: edit.version_bytes.unwrap_or(now.version_bytes),
         versions: edit.versions.unwrap_or(now.versions),
     };
-    view.put(TypedKey::WorkerLimits { account }, &limits);
+    view.put(key::WorkerLimits { account }, &limits);
     Ok(ReplyBody::LimitsSet)
 }
 
 /// Changes the limits, and also how many bytes all scripts of the account may have together.
 pub(super) fn edit_script_quota(view: &mut View<'_>, account: AccountId, edit: &WorkerLimitsEdit, bytes: u64) -> Verdict<ReplyBody> {
-    view.put(TypedKey::ScriptQuota { account }, &bytes);
+    view.put(key::ScriptQuota { account }, &bytes);
     edit_limits(view, account, edit)
 }

@@ -9,6 +9,7 @@ use super::Propagated;
 use crate::{
     Content, FormatError, Key, Prefix, TypedKey, Unreadable,
     format::Stored,
+    key::{self, RecordKey},
     record::{
         AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, GenerationRecord, KekEpochRecord, KekState,
         NodeRecord, RecoveryRecord, SecretRecord, SettingsRecord, SignerSetRecord, StoreRecord, TrustRecord, ValueRecord, WorkerRecord,
@@ -52,13 +53,17 @@ macro_rules! readers {
         $(
             $(#[$doc])*
             pub fn $name(&self, $($arg: $type),*) -> Result<Option<$record>, RecordError> {
-                self.read_key(&$key.encode())
+                self.read($key)
             }
         )*
     };
 }
 
 impl Propagated {
+    fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, RecordError> {
+        self.read_key(&key.encode())
+    }
+
     fn read_key<T: Stored>(&self, key: &Key) -> Result<Option<T>, RecordError> {
         self.get(key).map(|content| decode_content(key, content)).transpose()
     }
@@ -79,45 +84,45 @@ impl Propagated {
         worker: &WorkerName,
         record: &WorkerRecord,
     ) -> Result<WorkerServingRecord, RecordError> {
-        let stored = self.read_key(&TypedKey::WorkerServing { account, worker: worker.clone() }.encode())?;
+        let stored = self.read(key::WorkerServing { account, worker: worker.clone() })?;
         Ok(stored.unwrap_or_else(|| record.implied_serving()))
     }
 
     readers! {
-        worker(account: AccountId, worker: &WorkerName) -> WorkerRecord = TypedKey::Worker { account, worker: worker.clone() };
+        worker(account: AccountId, worker: &WorkerName) -> WorkerRecord = key::Worker { account, worker: worker.clone() };
         worker_version(account: AccountId, worker: &WorkerName, version: WorkerVersionId) -> WorkerVersionRecord =
-            TypedKey::WorkerVersion { account, worker: worker.clone(), version };
+            key::WorkerVersion { account, worker: worker.clone(), version };
         /// The cluster's settings; `None` in an empty state.
-        settings() -> SettingsRecord = TypedKey::Settings;
+        settings() -> SettingsRecord = key::Settings;
         /// The certificate authorities that nodes trust. It is `None` until the first one is replaced, or its key is exposed. Until then,
         /// nodes trust the one that they joined with.
-        trust() -> TrustRecord = TypedKey::Trust;
+        trust() -> TrustRecord = key::Trust;
         /// The public halves of the offline recovery key; `None` if the cluster has no such key.
-        recovery() -> RecoveryRecord = TypedKey::Recovery;
+        recovery() -> RecoveryRecord = key::Recovery;
         /// The signed statement that began a generation.
-        generation_record(generation: Generation) -> GenerationRecord = TypedKey::Generation { generation };
+        generation_record(generation: Generation) -> GenerationRecord = key::Generation { generation };
         /// A signer set by its version.
-        signer_set_by_version(version: u32) -> SignerSetRecord = TypedKey::SignerSet { version };
+        signer_set_by_version(version: u32) -> SignerSetRecord = key::SignerSet { version };
         /// A node, even if it was revoked.
-        node(node: NodeId) -> NodeRecord = TypedKey::Node { node };
-        kek_epoch(domain: &KeyDomain, epoch: KekEpoch) -> KekEpochRecord = TypedKey::KekEpoch { domain: domain.clone(), epoch };
-        account(account: AccountId) -> AccountRecord = TypedKey::Account { account };
+        node(node: NodeId) -> NodeRecord = key::Node { node };
+        kek_epoch(domain: &KeyDomain, epoch: KekEpoch) -> KekEpochRecord = key::KekEpoch { domain: domain.clone(), epoch };
+        account(account: AccountId) -> AccountRecord = key::Account { account };
         /// A wrapped data key.
-        dek(account: AccountId, dek: DekId) -> DekRecord = TypedKey::Dek { account, dek };
+        dek(account: AccountId, dek: DekId) -> DekRecord = key::Dek { account, dek };
         /// A sealed value. Reading it may block for a disk if [`Propagated::value_is_large`].
-        value(secret: SecretId, value: ValueId) -> ValueRecord = TypedKey::Value { secret, value };
+        value(secret: SecretId, value: ValueId) -> ValueRecord = key::Value { secret, value };
         /// Finds a consumer's token by its SHA-256, even if it has expired.
-        consumer_by_token(hash: [u8; 32]) -> ConsumerTokenRecord = TypedKey::ConsumerToken { hash };
+        consumer_by_token(hash: [u8; 32]) -> ConsumerTokenRecord = key::ConsumerToken { hash };
         /// A store, even if it is being deleted.
-        store_even_deleting(store: StoreId) -> StoreRecord = TypedKey::Store { store };
+        store_even_deleting(store: StoreId) -> StoreRecord = key::Store { store };
         /// A secret, even if it or its store is being deleted.
-        secret_even_deleting(store: StoreId, secret: SecretId) -> SecretRecord = TypedKey::Secret { store, secret };
+        secret_even_deleting(store: StoreId, secret: SecretId) -> SecretRecord = key::Secret { store, secret };
         /// The scopes of a store; `None` stands for `workers`.
-        store_scopes(store: StoreId) -> ScopeSet = TypedKey::StoreScopes { store };
+        store_scopes(store: StoreId) -> ScopeSet = key::StoreScopes { store };
         /// The id of a store by name.
-        store_id(account: AccountId, name: &StoreName) -> StoreId = TypedKey::StoreName { account, name: name.clone() };
+        store_id(account: AccountId, name: &StoreName) -> StoreId = key::StoreName { account, name: name.clone() };
         /// The id of a secret by name. It is still found while the store is being deleted.
-        secret_id(store: StoreId, name: &SecretName) -> SecretId = TypedKey::SecretName { store, name: name.clone() };
+        secret_id(store: StoreId, name: &SecretName) -> SecretId = key::SecretName { store, name: name.clone() };
     }
 
     /// A sealed value, but only if it is in memory.

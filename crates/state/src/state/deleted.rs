@@ -4,7 +4,7 @@ use types::{AccountId, SecretId, StoreId, UnixMillis, ValueId};
 
 use super::{Page, State, lists::page};
 use crate::{
-    Key, Keyspace, Prefix, RecordError, ReminderKind, TypedKey,
+    Key, Keyspace, Prefix, RecordError, ReminderKind, TypedKey, key,
     propagated::decode_content as decode,
     record::{DeletedRecord, DeletedStoreRecord, ReminderRecord, ValueRecord},
 };
@@ -26,7 +26,7 @@ impl State {
         if self.store(store)?.is_none() {
             return Ok(None);
         }
-        let record: Option<DeletedRecord> = self.read_control(TypedKey::Deleted { store, secret })?;
+        let record = self.read_control(key::Deleted { store, secret })?;
         Ok(record.filter(|record| self.time < record.until))
     }
 
@@ -76,7 +76,7 @@ impl State {
 
     /// The record of a deleted store that can be undeleted.
     pub fn deleted_store_record(&self, account: AccountId, store: StoreId) -> Result<Option<DeletedStoreRecord>, RecordError> {
-        self.read_control(TypedKey::DeletedStore { account, store })
+        self.read_control(key::DeletedStore { account, store })
     }
 
     /// A deleted store, with the number of its secrets that can be undeleted. This has to read all of them.
@@ -120,12 +120,12 @@ impl State {
 
     /// A sealed value of a deleted secret.
     pub fn deleted_value(&self, secret: SecretId, value: ValueId) -> Result<Option<ValueRecord>, RecordError> {
-        self.read_control(TypedKey::DeletedValue { secret, value })
+        self.read_control(key::DeletedValue { secret, value })
     }
 
     /// The reminder of a secret, if it has one.
     pub fn reminder(&self, store: StoreId, secret: SecretId) -> Result<Option<ReminderRecord>, RecordError> {
-        self.read_control(TypedKey::Reminder { store, secret })
+        self.read_control(key::Reminder { store, secret })
     }
 
     /// Counts the secrets whose reminders are due, by kind. It looks at `most` reminders and ignores the rest.

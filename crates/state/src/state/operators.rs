@@ -6,6 +6,7 @@ use super::{Page, State, lists::page};
 use crate::{
     Content, Grant, GrantScope, Key, Keyspace, MemberRef, Permission, Prefix, RecordError, Rights, TypedKey, Write,
     format::{self, Stored as _},
+    key,
     limits::Limits,
     propagated::decode_content as decode,
     record::{HoldingsRecord, LimitsRecord, MemberRecord, OperatorTokenRecord, TokenTermsRecord},
@@ -105,11 +106,11 @@ impl State {
 
     /// The member, permission and reach of a token; `None` if nothing restricts its own grants.
     pub fn token_terms(&self, token: TokenId) -> Result<Option<TokenTermsRecord>, RecordError> {
-        self.read_control(TypedKey::TokenTerms { token })
+        self.read_control(key::TokenTerms { token })
     }
 
     pub fn member(&self, member: &MemberRef) -> Result<Option<MemberRecord>, RecordError> {
-        self.read_control(TypedKey::Member { member: member.clone() })
+        self.read_control(key::Member { member: member.clone() })
     }
 
     /// The members of an account, by name. With `None`, all members: first those of the cluster, then those of accounts. Only those
@@ -155,11 +156,11 @@ impl State {
 
     /// The limits that were set for an account. With `None`, the defaults that were set for all accounts.
     pub fn limits_set(&self, account: Option<AccountId>) -> Result<LimitsRecord, RecordError> {
-        Ok(self.read_control(TypedKey::Limits { account })?.unwrap_or_default())
+        Ok(self.read_control(key::Limits { account })?.unwrap_or_default())
     }
 
     /// How much an account holds, for these limits.
     pub fn holdings(&self, account: AccountId) -> Result<HoldingsRecord, RecordError> {
-        Ok(self.read_control(TypedKey::Holdings { account: Some(account) })?.unwrap_or_default())
+        Ok(self.read_control(key::Holdings { account: Some(account) })?.unwrap_or_default())
     }
 }

@@ -9,7 +9,7 @@ use types::{AccountId, SecretId, StoreId, ValueId};
 
 use super::State;
 use crate::{
-    CommandKind, Prefix, RecordError, TypedKey,
+    CommandKind, Prefix, RecordError, TypedKey, key,
     propagated::decode_content as decode,
     record::{DeletedRecord, SecretRecord},
 };
@@ -65,7 +65,7 @@ impl State {
         let mut queue = VecDeque::new();
         for (key, _) in self.scan_control(&Prefix::deleted_of(account)) {
             let Ok(TypedKey::DeletedOf { store, secret, .. }) = key.decode() else { continue };
-            if let Some(DeletedRecord { bytes, until, .. }) = self.read_control(TypedKey::Deleted { store, secret })? {
+            if let Some(DeletedRecord { bytes, until, .. }) = self.read_control(key::Deleted { store, secret })? {
                 queue.push_back((bytes, self.time < until));
             }
         }

@@ -3,15 +3,12 @@
 use types::{SecretId, StoreId, UnixMillis};
 
 use super::State;
-use crate::{
-    RecordError, ReportedRead, TypedKey,
-    record::{ReaderRecord, ReadersRecord, ReadersSinceRecord},
-};
+use crate::{RecordError, ReportedRead, key, record::ReaderRecord};
 
 impl State {
     /// The consumers that read a secret lately, the latest first.
     pub fn readers(&self, store: StoreId, secret: SecretId) -> Result<Vec<ReaderRecord>, RecordError> {
-        let record: Option<ReadersRecord> = self.read_control(TypedKey::Readers { store, secret })?;
+        let record = self.read_control(key::Readers { store, secret })?;
         let mut readers = record.unwrap_or_default().readers;
         readers.sort_by(|a, b| b.day.cmp(&a.day).then_with(|| (a.kind, &a.name).cmp(&(b.kind, &b.name))));
         Ok(readers)
@@ -19,7 +16,7 @@ impl State {
 
     /// The time since which readers are recorded; `None` if they are not.
     pub fn readers_since(&self) -> Result<Option<UnixMillis>, RecordError> {
-        let record: Option<ReadersSinceRecord> = self.read_control(TypedKey::ReadersSince)?;
+        let record = self.read_control(key::ReadersSince)?;
         Ok(record.map(|record| record.since))
     }
 
@@ -28,7 +25,7 @@ impl State {
         if self.secret(read.store, read.secret)?.is_none() {
             return Ok(false);
         }
-        let record: Option<ReadersRecord> = self.read_control(TypedKey::Readers { store: read.store, secret: read.secret })?;
+        let record = self.read_control(key::Readers { store: read.store, secret: read.secret })?;
         Ok(record.unwrap_or_default().add(read, self.time))
     }
 }

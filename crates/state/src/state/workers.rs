@@ -6,7 +6,7 @@ use types::{AccountId, ConsumerRef, SecretId, Version, WorkerName, WorkerVersion
 
 use super::State;
 use crate::{
-    CommandKind, Prefix, RecordError, TypedKey,
+    CommandKind, Prefix, RecordError, key,
     limits::SCRIPT_QUOTA_USUAL,
     propagated::decode_content as decode,
     record::{ReplacedVersion, WorkerLimitsRecord, WorkerUsageRecord, WorkerVersionRecord},
@@ -20,7 +20,7 @@ impl State {
         worker: &WorkerName,
     ) -> Result<Option<(WorkerVersionId, WorkerVersionRecord)>, RecordError> {
         let versions = self.worker_versions(account, worker)?;
-        let usage: Option<WorkerUsageRecord> = self.read_control(TypedKey::WorkerUsage { account, worker: worker.clone() })?;
+        let usage = self.read_control(key::WorkerUsage { account, worker: worker.clone() })?;
         let returned = match usage {
             Some(usage) => usage.returned_to,
             None => self.worker(account, worker)?.and_then(|record| record.find_returned_version(&versions)),
@@ -30,12 +30,12 @@ impl State {
 
     /// Returns what an account may upload.
     pub fn worker_limits(&self, account: AccountId) -> Result<WorkerLimitsRecord, RecordError> {
-        Ok(self.read_control(TypedKey::WorkerLimits { account })?.unwrap_or_default())
+        Ok(self.read_control(key::WorkerLimits { account })?.unwrap_or_default())
     }
 
     /// The most bytes of all scripts of an account.
     pub fn script_quota(&self, account: AccountId) -> Result<u64, RecordError> {
-        Ok(self.read_control(TypedKey::ScriptQuota { account })?.unwrap_or(SCRIPT_QUOTA_USUAL))
+        Ok(self.read_control(key::ScriptQuota { account })?.unwrap_or(SCRIPT_QUOTA_USUAL))
     }
 
     /// Adds up the bytes that the workers of an account hold.
@@ -51,7 +51,7 @@ impl State {
 
     /// The worker that a secret belongs to; `None` for an ordinary secret.
     pub fn secret_owner(&self, secret: SecretId) -> Result<Option<WorkerName>, RecordError> {
-        self.read_control(TypedKey::SecretOwner { secret })
+        self.read_control(key::SecretOwner { secret })
     }
 
     /// The versions of a secret's value that kept versions of its worker name. An ordinary secret has none.
