@@ -68,7 +68,7 @@ struct KindFacts {
     advice: &'static str,
 }
 
-/// One row for each kind, in the order of the enum. `docs/errors.md` is made from it.
+/// One row for each kind, in the order of the enum. The table in `docs/errors.md` is made from it.
 #[rustfmt::skip]
 static TABLE: [KindFacts; 24] = {
     use ErrorKind::*;
@@ -309,45 +309,30 @@ mod tests {
         }
     }
 
-    /// The content that `docs/errors.md` must have.
-    fn page() -> String {
-        let mut page = String::from(
-            "# Errors\n\nEvery failed call names one kind of error. The kind decides the gRPC code, the HTTP status and the exit code of \
-             `cinnabar`. *Again* says\nwhether the same request may be sent again; a change only under the same request id.\n\n\
-             Several kinds share a gRPC code. The kind itself is in the binary metadata `cinnabar-error-bin` of the answer, as an encoded\n\
-             `cinnabar.v1.ErrorDetail`. The request id beside it finds the call in the server's log.\n\n\
-             This page is made from the table in `crates/wire/src/kind.rs`, and a test compares them.\n\n\
-             | kind | gRPC code | HTTP | again | exit | what to do |\n|---|---|---|---|---|---|\n",
-        );
+    const TABLE_HEADER: &str = "| kind | gRPC code | HTTP | again | exit | what to do |\n|---|---|---|---|---|---|\n";
+
+    /// The table that `docs/errors.md` must have. The text around it is written by hand.
+    fn write_table() -> String {
+        let mut table = TABLE_HEADER.to_owned();
         for kind in ErrorKind::all() {
             let again = if kind.retryable() { "yes" } else { "no" };
             let (name, code, http, exit, advice) = (kind.name(), kind.code(), kind.http_status(), kind.exit_code(), kind.advice());
-            page += &format!("| `{name}` | {code:?} | {http} | {again} | {exit} | {advice} |\n");
+            table += &format!("| `{name}` | {code:?} | {http} | {again} | {exit} | {advice} |\n");
         }
-        page + REASONS
+        table
     }
-
-    const REASONS: &str = r#"
-## Reasons
-An error may also have a `reason` with `arguments`, such as `store_not_empty` with `{"store": "web"}`. [Reasons](reasons.md) lists them.
-**Programs look at the kind and the reason, never at the message**, whose wording may change with any release. Expect reasons that you do
-not know, missing arguments, and no reason at all from an older server.
-
-| interface | where the reason is | who adds advice |
-|---|---|---|
-| gRPC | `reason` and `arguments` in `ErrorDetail` | your program |
-| REST | `reason` and `arguments` in each of `errors` | the server, for wrangler |
-| lookups over HTTP | `reason` and `arguments` in `error` | the server, in `next` |
-| `cinnabar --format json` | the last line of stderr | the command line, in the text above that line |
-"#;
 
     #[test]
     fn page_of_errors_equals_the_table() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/errors.md");
+        let page = std::fs::read_to_string(path).unwrap();
+        let shown = page[page.find(TABLE_HEADER).unwrap()..].split_inclusive("|\n\n").next().unwrap();
+        let table = write_table() + "\n";
         if std::env::var_os("CINNABAR_REGENERATE").is_some() {
-            std::fs::write(path, page()).unwrap();
+            std::fs::write(path, page.replace(shown, &table)).unwrap();
+        } else {
+            assert_eq!(shown, table, "run the test with CINNABAR_REGENERATE=1, then read the difference");
         }
-        assert_eq!(std::fs::read_to_string(path).unwrap(), page(), "run the test with CINNABAR_REGENERATE=1, then read the difference");
     }
 
     #[test]
