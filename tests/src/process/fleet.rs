@@ -18,7 +18,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use wire::v1;
 
-use super::{Cli, Lost, Net, Operator, Ports, Power, Reader, Server, Wires, clients::CONTEXT, disk::SmallDisk, until};
+use super::{Cli, Lost, Net, Operator, Ports, Power, Reader, Server, Wires, clients::CONTEXT, disk::SmallDisk, preload, until};
 use crate::canary::Canary;
 
 /// The id of the operator's account. This process's uid may read there as any worker, at the sockets of the edges.
@@ -326,11 +326,12 @@ impl Fleet {
     pub fn launch(&mut self, name: &str) {
         let log = self.logs().join(format!("{name}.log"));
         let (file, node) = (self.config_text(name), &self.nodes[name]);
-        let environment: Vec<_> = self.environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+        let as_caller = (node.relay != node.grpc).then(|| self.net.environment(self.folder(), name));
+        let environment = preload::merge(self.environment.iter().cloned().chain(as_caller.into_iter().flatten()));
+        let environment: Vec<_> = environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let door = node.disk.as_ref().map(SmallDisk::door).or_else(|| self.wires.door(name)).unwrap_or_default();
         let arguments = [node.role.word(), "--config", &file];
         let server = Server::start_behind(&door, name, (&arguments, &environment), &log, Some(node.health));
-        self.net.name(server.pid(), name);
         let node = self.node(name);
         (node.server, node.frozen) = (Some(server), false);
     }

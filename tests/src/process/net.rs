@@ -1,8 +1,8 @@
 //! A network between processes that a test can cut. It consists of relays on loopback, one in front of each server.
 //!
-//! Servers tell the others the addresses of their relays. While something is cut, a relay asks the system which process a connection comes
-//! from. So a cut parts the two sides that it names and nobody else, in both directions or in one. It behaves like a broken cable: nothing
-//! arrives, and neither side is told. Bytes that are on their way arrive if the cut is mended before the two sides give up.
+//! Servers tell the others the addresses of their relays. Each server calls from its own address of loopback (`net.c`), and a relay knows it
+//! by that address. So a cut parts the two sides that it names and nobody else, in both directions or in one. It behaves like a broken
+//! cable: nothing arrives, and neither side is told. Bytes that are on their way arrive if the cut is mended before the two sides give up.
 //!
 //! A test can also make the network slow ([`Weather`]). Then everything arrives late, and a lost packet arrives when it was sent again.
 //!
@@ -14,9 +14,9 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
-    net::SocketAddr,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    path::Path,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -31,6 +31,12 @@ use tokio::{
     sync::{mpsc, watch},
     task::{AbortHandle, JoinSet},
 };
+
+use super::preload;
+
+const SOURCE: &str = include_str!("net.c");
+/// The first server calls from this address, and the others from those that follow.
+const FIRST_CALLER: Ipv4Addr = Ipv4Addr::new(127, 1, 0, 1);
 
 /// The most bytes that are read at once.
 const CHUNK_BYTES: usize = 64 * 1024;
@@ -66,7 +72,8 @@ const SENT_AGAIN: Duration = Duration::from_millis(200);
 pub struct Net {
     cuts: watch::Sender<Cuts>,
     weather: watch::Sender<Weather>,
-    processes: Arc<Mutex<BTreeMap<u32, String>>>,
+    /// The address from which each server calls, by the server's name.
+    callers: Arc<Mutex<BTreeMap<String, IpAddr>>>,
     /// These servers were parted from all others.
     alone: Mutex<BTreeSet<String>>,
     relays: Vec<AbortHandle>,
@@ -76,12 +83,12 @@ impl Net {
     /// Starts a relay. Whoever connects to `from` reaches the server `name` at `to`.
     pub async fn relay(&mut self, name: &str, from: SocketAddr, to: SocketAddr) {
         let listener = TcpListener::bind(from).await.expect("the relay's port is free");
-        let (name, processes) = (name.to_owned(), self.processes.clone());
+        let (name, callers) = (name.to_owned(), self.callers.clone());
         let (cuts, weather) = (self.cuts.clone(), self.weather.clone());
         let task = tokio::spawn(async move {
             let mut cables = JoinSet::new();
             while let Ok((caller, peer)) = listener.accept().await {
-                let ends = Ends { peer, relay: from, server: name.clone(), processes: processes.clone(), caller: OnceLock::new() };
+                let ends = Ends { caller: find_caller(&callers, peer.ip()), server: name.clone() };
                 let cable = Cable { cuts: cuts.subscribe(), weather: weather.subscribe(), ends: Arc::new(ends) };
                 cables.spawn(async move { cable.carry(caller, to).await });
                 while cables.try_join_next().is_some() {}
@@ -90,11 +97,17 @@ impl Net {
         self.relays.push(task.abort_handle());
     }
 
-    /// Gives the connections of process `pid` this name. An earlier process of the same name is forgotten.
-    pub fn name(&self, pid: u32, name: &str) {
-        let mut processes = self.processes.lock().unwrap_or_else(PoisonError::into_inner);
-        processes.retain(|_, known| known != name);
-        processes.insert(pid, name.to_owned());
+    /// Returns the address from which the server `name` must call to be known here.
+    fn assign_address(&self, name: &str) -> IpAddr {
+        let mut callers = self.callers.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = Ipv4Addr::from_bits(FIRST_CALLER.to_bits() + u32::try_from(callers.len()).expect("a few servers"));
+        *callers.entry(name.to_owned()).or_insert(next.into())
+    }
+
+    /// Returns the environment variables that make a process known here as `name`. They load a library, which is built in `folder`.
+    pub(super) fn environment(&self, folder: &Path, name: &str) -> [(String, String); 2] {
+        let library = preload::library(folder, "net", SOURCE).display().to_string();
+        [("LD_PRELOAD".to_owned(), library), ("TEST_CALLER".to_owned(), self.assign_address(name).to_string())]
     }
 
     /// Parts two servers from each other.
@@ -113,9 +126,9 @@ impl Net {
         self.weather.send_replace(weather);
     }
 
-    /// Parts a server from all others that have a [name](Self::name).
+    /// Parts a server from all others that are known here.
     pub fn part_from_all(&self, name: &str) {
-        let others: Vec<String> = self.processes.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
+        let others: Vec<String> = self.callers.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect();
         others.iter().filter(|other| *other != name).for_each(|other| self.part(name, other));
         self.alone.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
@@ -137,21 +150,21 @@ impl Drop for Net {
     }
 }
 
+fn find_caller(callers: &Mutex<BTreeMap<String, IpAddr>>, address: IpAddr) -> Option<String> {
+    callers.lock().unwrap_or_else(PoisonError::into_inner).iter().find(|(_, own)| **own == address).map(|(name, _)| name.clone())
+}
+
 /// The two sides of a connection.
 struct Ends {
-    peer: SocketAddr,
-    relay: SocketAddr,
+    /// This is none if the caller is not known here.
+    caller: Option<String>,
     server: String,
-    processes: Arc<Mutex<BTreeMap<u32, String>>>,
-    /// The caller's name, or none if it has no name here. It is looked up only when it is needed, and only once, because that takes the
-    /// system some milliseconds.
-    caller: OnceLock<Option<String>>,
 }
 
 impl Ends {
     /// Returns the names of sender and receiver, or none if the caller has no name.
     fn way(&self, direction: Direction) -> Option<Way> {
-        let caller = self.caller.get_or_init(|| owner(self.peer, self.relay, &self.processes)).clone()?;
+        let caller = self.caller.clone()?;
         Some(match direction {
             Direction::ToServer => (caller, self.server.clone()),
             Direction::ToCaller => (self.server.clone(), caller),
@@ -237,36 +250,20 @@ impl Cable {
     }
 }
 
-/// Finds the name of the process that holds the other end of a connection.
-fn owner(peer: SocketAddr, local: SocketAddr, processes: &Mutex<BTreeMap<u32, String>>) -> Option<String> {
-    let inode = inode_of(peer, local).ok().flatten()?;
-    let wanted = format!("socket:[{inode}]");
-    let processes = processes.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let holds = |pid: &u32| {
-        let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-        files.filter_map(|file| fs::read_link(file.path()).ok()).any(|link| link.as_os_str() == wanted.as_str())
-    };
-    processes.into_iter().find(|(pid, _)| holds(pid)).map(|(_, name)| name)
-}
-
-/// Finds the inode of the socket from which a process has called. In `/proc/net/tcp`, this socket has the local address `peer` and the
-/// remote address `ours`.
-fn inode_of(peer: SocketAddr, ours: SocketAddr) -> io::Result<Option<u64>> {
-    let hex = |address: SocketAddr| match address {
-        SocketAddr::V4(v4) => format!("{:08X}:{:04X}", u32::from_ne_bytes(v4.ip().octets()), v4.port()),
-        SocketAddr::V6(_) => String::new(),
-    };
-    let (wanted_local, wanted_remote) = (hex(peer), hex(ours));
-    let table = fs::read_to_string("/proc/net/tcp")?;
-    let line = table.lines().skip(1).map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let mut line = line.filter(|fields| fields.len() > 9 && fields[1] == wanted_local && fields[2] == wanted_remote);
-    Ok(line.next().and_then(|fields| fields[9].parse().ok()))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::io;
+
+    use tokio::net::TcpSocket;
+
     use super::*;
     use crate::process::Ports;
+
+    async fn connect_as(net: &Net, name: &str, relay: SocketAddr) -> TcpStream {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(SocketAddr::new(net.assign_address(name), 0)).unwrap();
+        socket.connect(relay).await.unwrap()
+    }
 
     async fn echo(at: SocketAddr) {
         let listener = TcpListener::bind(at).await.unwrap();
@@ -287,8 +284,7 @@ mod tests {
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;
-        net.name(std::process::id(), "client");
-        let mut stream = TcpStream::connect(relay).await.unwrap();
+        let mut stream = connect_as(&net, "client", relay).await;
         let mut byte = [1];
         stream.write_all(&byte).await.unwrap();
         stream.read_exact(&mut byte).await.unwrap();
@@ -314,8 +310,7 @@ mod tests {
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;
-        net.name(std::process::id(), "client");
-        let mut stream = TcpStream::connect(relay).await.unwrap();
+        let mut stream = connect_as(&net, "client", relay).await;
         let mut byte = [1];
         stream.write_all(&byte).await.unwrap();
         stream.read_exact(&mut byte).await.unwrap();
@@ -337,10 +332,9 @@ mod tests {
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;
-        net.name(std::process::id(), "client");
         let delay = Duration::from_millis(20);
         net.weather(Weather { delay, lost_one_in: 3 });
-        let mut stream = TcpStream::connect(relay).await.unwrap();
+        let mut stream = connect_as(&net, "client", relay).await;
         let (clock, mut byte) = (RealClock::new(), [0]);
         for number in 0..5 {
             let start = clock.monotonic();

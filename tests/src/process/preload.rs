@@ -1,6 +1,7 @@
 //! Small libraries that a test loads into a process before the C library. The product knows nothing of them.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -15,4 +16,16 @@ pub(super) fn library(folder: &Path, name: &str, source: &str) -> PathBuf {
         assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     }
     library
+}
+
+/// Collects environment variables. Several values of `LD_PRELOAD` are joined, so that all libraries are loaded.
+pub(super) fn merge(variables: impl Iterator<Item = (String, String)>) -> BTreeMap<String, String> {
+    let mut merged = BTreeMap::new();
+    for (name, mut value) in variables {
+        if let Some(earlier) = merged.get(&name).filter(|_| name == "LD_PRELOAD") {
+            value = format!("{earlier}:{value}");
+        }
+        merged.insert(name, value);
+    }
+    merged
 }
