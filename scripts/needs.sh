@@ -1,6 +1,5 @@
 # shellcheck shell=bash
-# Functions for the other scripts, which read this file with `.`. They check that the needed programs are installed, before anything is
-# built.
+# Functions for the other scripts, which read this file with `.`.
 
 # need PROGRAM ADVICE: if PROGRAM is not installed, prints ADVICE and ends the script.
 need() {
@@ -14,11 +13,9 @@ need_rust() {
     need cc "Install a C compiler (Debian and Ubuntu: build-essential; Fedora: gcc): the TLS library has parts in C."
 }
 
-# Installs cargo-nextest, which runs the tests, if it is missing.
-need_nextest() {
-    cargo nextest --version >/dev/null 2>&1 && return
-    echo "cargo-nextest, which runs the tests, is missing. Building it takes some minutes, but only this once."
-    cargo install --locked cargo-nextest
+# Succeeds if the tests that need root can run. Root in a container often may not make namespaces, and then counts as an ordinary user.
+has_root() {
+    ((EUID == 0)) && unshare --mount --net true 2>/dev/null
 }
 
 # Prints the absolute path of the build folder, which CARGO_TARGET_DIR can change. The current folder must be the root of the checkout.
@@ -27,6 +24,46 @@ target_folder() {
         /*) echo "$CARGO_TARGET_DIR" ;;
         *) echo "$PWD/${CARGO_TARGET_DIR:-target}" ;;
     esac
+}
+
+# install_once FOLDER CONTENT COMMAND...: creates FOLDER. COMMAND fills a temporary folder, which it gets as its last argument. Only a
+# complete folder gets its name. CONTENT lists the packages and is stored in the folder. If it changes, the folder is made again.
+install_once() {
+    local folder=$1 content=$2 made
+    shift 2
+    [[ "$(cat "$folder/installed" 2>/dev/null)" != "$content" ]] || return 0
+    echo "installing $content"
+    mkdir -p "$(dirname "$folder")"
+    made=$(mktemp -d "$folder.XXXXXX")
+    if ! "$@" "$made" >"$made.log" 2>&1; then
+        cat "$made.log" >&2
+        rm -rf "$made" "$made.log"
+        echo "$(basename "$0"): cannot install $content. The reason is above." >&2
+        return 1
+    fi
+    echo "$content" >"$made/installed"
+    rm -rf "$folder" "$made.log"
+    mv "$made" "$folder"
+}
+
+# install_debian FOLDER PACKAGE...: unpacks Debian packages into FOLDER, unless they are there. Their programs are then in FOLDER/bin.
+install_debian() {
+    install_once "$1" "${*:2}" scripts/unpack-debian "${@:2}"
+}
+
+# Puts the programs that `scripts/clients` installs at the front of PATH.
+use_clients() {
+    PATH=$(target_folder)/clients/debian/bin:$(target_folder)/clients/node/bin:$PATH
+}
+
+# Installs cargo-nextest, which runs the tests, below `target` if the machine does not have it.
+need_nextest() {
+    local folder version=0.9.143
+    folder=$(target_folder)/nextest-$version
+    PATH=$PATH:$folder/bin
+    cargo nextest --version >/dev/null 2>&1 && return
+    echo "cargo-nextest, which runs the tests, is missing. Building it takes some minutes, but only this once."
+    cargo install --locked --root "$folder" "cargo-nextest@$version"
 }
 
 # Prints the path of the binary for CINNABAR_PROFILE. The default `dev` builds quickly. `dist` is the build for users and for benches.

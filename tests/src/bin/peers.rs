@@ -15,7 +15,7 @@ const INTERRUPTED: u8 = 130;
 /// Runs Cinnabar, etcd and Redis in turn with the same callers, and writes a report.
 #[derive(Parser)]
 struct Arguments {
-    /// The folder with the unpacked programs of etcd and Redis.
+    /// The folder with the programs `etcd` and `redis-server`.
     #[arg(long)]
     programs: PathBuf,
     /// Writes peers.md and peers.json into this folder. Data lies in the system's temporary folder: `TMPDIR`.

@@ -43,15 +43,10 @@ impl Drop for Peer {
     }
 }
 
-/// Finds a program in the folder `programs`. It gets nothing from this process's environment.
+/// Prepares a program of the folder `programs`. It gets nothing from this process's environment.
 fn command(programs: &Path, program: &str) -> Command {
-    let found = ["usr/bin", "usr/sbin"].map(|folder| programs.join(folder).join(program));
-    let found = found.iter().find(|path| path.exists()).unwrap_or_else(|| panic!("there is no {program} in {}", programs.display()));
-    // The script may have unpacked the program's libraries beside it.
-    let libraries: Vec<_> = fs::read_dir(programs.join("usr/lib")).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
-    let libraries = std::env::join_paths(libraries).expect("folders without a colon");
-    let mut command = Command::new(found);
-    command.env_clear().env("LD_LIBRARY_PATH", libraries).stdin(Stdio::null());
+    let mut command = Command::new(programs.join(program));
+    command.env_clear().stdin(Stdio::null());
     command
 }
 
