@@ -5,7 +5,7 @@
 //! on no page of a health port, in no file, and in no node's arguments, environment or memory.
 //!
 //! **Left out**: Without root, the kernel shows neither the memory nor the environment of a hardened process. The search at the end of a
-//! test then leaves them out. The tests that are about them (`tests/tests/process/canary.rs`) fail then, and name the capability.
+//! test then leaves them out. The tests that are about them (`tests/tests/process/canary.rs`) are marked as needing root.
 
 use std::{
     collections::BTreeSet,

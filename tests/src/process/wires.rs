@@ -23,8 +23,12 @@ pub fn in_own_network(test: &str) -> bool {
     }
     works(&["ip", "-V"]);
     let own = std::env::current_exe().expect("the system knows this test's executable");
-    let run =
-        Command::new("unshare").args(["--net", "--"]).arg(own).args(["--exact", test, "--nocapture"]).env(NETWORK_VARIABLE, "1").output();
+    let run = Command::new("unshare")
+        .args(["--net", "--"])
+        .arg(own)
+        .args(["--exact", test, "--include-ignored", "--nocapture"])
+        .env(NETWORK_VARIABLE, "1")
+        .output();
     let run = run.expect("`unshare` starts (Debian and Ubuntu: util-linux)");
     let said = format!("{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
     assert!(run.status.success() && said.contains("1 passed"), "{said}");

@@ -68,6 +68,7 @@ async fn says(fleet: &mut Fleet, edge: &str, line: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: it mounts small disks"]
 async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() {
     let mut fleet = Fleet::start_with(3, 2, small_segments()).await;
     let operator = fleet.operator();

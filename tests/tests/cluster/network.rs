@@ -6,6 +6,7 @@ use tests::process::{Extra, Fleet, in_own_network};
 use super::ground::{clients, go_on, judge, others};
 
 #[test]
+#[ignore = "needs root: it gives each node its own network"]
 fn leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost() {
     if in_own_network("cluster::network::leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost") {
         tokio::runtime::Runtime::new().unwrap().block_on(lost_one_way());

@@ -155,6 +155,7 @@ print("too large" if len(value) > 1 << 20 else value.decode())
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root: an edge gives credentials only to root, as which systemd runs"]
 async fn unit_of_systemd_gets_its_credentials_and_never_an_empty_one() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();

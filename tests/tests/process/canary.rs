@@ -60,8 +60,19 @@ impl Said {
     }
 }
 
-#[tokio::test]
-async fn marked_values_and_tokens_are_found_nowhere() {
+/// A cluster after the marked values went through it in every way.
+struct Used {
+    cluster: Cluster,
+    operator: Operator,
+    /// The three values come first, and then the two tokens.
+    needles: [Needle; 5],
+    said: Said,
+    /// The metrics and arguments of the processes.
+    shown: Vec<String>,
+    token_file: PathBuf,
+}
+
+async fn use_values_everywhere() -> Used {
     let mut cluster = Cluster::prepare(2);
     cluster.configure_control(|config| {
         config.log.filter = "trace".into();
@@ -100,6 +111,13 @@ async fn marked_values_and_tokens_are_found_nowhere() {
         Needle::of("operator token", operator_token.as_bytes()),
         Needle::of("consumer token", consumer_token.as_bytes()),
     ];
+    Used { cluster, operator, needles, said, shown, token_file }
+}
+
+#[tokio::test]
+async fn marked_values_and_tokens_are_in_no_file_output_or_argument() {
+    let Used { cluster, operator, needles, said, shown, token_file } = use_values_everywhere().await;
+    drop(operator);
     let search = Search::new(&needles.each_ref());
     let meant: [PathBuf; 3] = [cluster.data().join("keys/operator.token"), cluster.cli_folder().join("contexts.toml"), token_file];
     for file in &meant {
@@ -120,6 +138,18 @@ async fn marked_values_and_tokens_are_found_nowhere() {
     let traced = cluster.servers().all(|server| server.log().contains("TRACE"));
     assert!(traced, "the logs were written at the level trace");
     planted(&cluster, &search, &needles, &meant);
+}
+
+#[tokio::test]
+#[ignore = "needs root: it reads the memory and the environment of hardened processes"]
+async fn marked_values_are_in_no_memory_or_environment() {
+    let Used { cluster, operator, needles, .. } = use_values_everywhere().await;
+    let search = Search::new(&needles.each_ref());
+    for server in cluster.servers() {
+        let environment = fs::read(format!("/proc/{}/environ", server.pid())).unwrap_or_else(|error| panic!("{error}: {NEEDED}"));
+        assert!(String::from_utf8_lossy(&environment).contains("CINNABAR_ANY_PORT"), "the environment was looked at");
+        assert_eq!(search.bytes(server.name(), &environment), BTreeSet::new());
+    }
     let name = format!("NAME_{}", letters(40));
     operator.live(operator.create_bound(&name, b"no mark").await).await;
     drop(operator);
@@ -333,7 +363,7 @@ async fn restarted(cluster: &mut Cluster, operator: &Operator, canaries: &Canari
     assert_eq!(operator.client.wait_live(position, PATIENCE).await.unwrap().edges_live, 2);
 }
 
-/// Returns the metrics, arguments and environment of all processes.
+/// Returns the metrics and arguments of all processes.
 fn processes(cluster: &Cluster) -> Vec<String> {
     let mut shown = Vec::new();
     for server in cluster.servers() {
@@ -343,16 +373,24 @@ fn processes(cluster: &Cluster) -> Vec<String> {
         let arguments = fs::read(format!("/proc/{}/cmdline", server.pid())).unwrap();
         assert!(String::from_utf8_lossy(&arguments).contains("--config"), "{arguments:?}");
         shown.push(String::from_utf8_lossy(&arguments).into_owned());
-        let environment = fs::read(format!("/proc/{}/environ", server.pid())).unwrap_or_else(|error| panic!("{error}: {NEEDED}"));
-        assert!(String::from_utf8_lossy(&environment).contains("CINNABAR_ANY_PORT"), "the environment was looked at");
-        shown.push(String::from_utf8_lossy(&environment).into_owned());
     }
     shown
 }
 
-/// Leaves the canary of a cluster in every kind of place. The search must find each of them, and the end of the test must fail.
 #[tokio::test]
-async fn canary_that_was_left_behind_anywhere_fails_its_test() {
+async fn canary_that_was_left_in_a_file_output_or_argument_fails_its_test() {
+    leave_canary_everywhere(&["cmdline of leaky", "what a client was told", "a file's name"]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root: it reads the memory and the environment of a hardened process"]
+async fn canary_that_was_left_in_memory_or_environment_is_found() {
+    leave_canary_everywhere(&["environ of leaky", "the memory of leaky"]).await;
+}
+
+/// Leaves the canary of a cluster in every kind of place. The search must find it in a file and at the places in `expected`, and the end of
+/// the test must fail.
+async fn leave_canary_everywhere(expected: &[&str]) {
     let mut cluster = Cluster::prepare(1);
     cluster.start_control().await;
     let value = cluster.canary().value().to_owned();
@@ -369,7 +407,7 @@ async fn canary_that_was_left_behind_anywhere_fails_its_test() {
 
     let found = cluster.canary().finds(vec![leaky], &leaves, Duration::ZERO);
     let left = left.display().to_string();
-    for place in ["cmdline of leaky", "environ of leaky", "the memory of leaky", "what a client was told", "a file's name", &left] {
+    for place in expected.iter().copied().chain([left.as_str()]) {
         assert!(found.iter().any(|sighting| sighting.place.starts_with(place)), "not found: {place}; found:{}", places(&found));
     }
     let said = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| drop(cluster))).unwrap_err();

@@ -50,9 +50,13 @@ fn memory(server: &Server, which: &str) -> u64 {
 
 /// Number of connections that were closed to make room for others.
 fn displaced(server: &Server) -> u64 {
+    read_metric(server, "cinnabar_connections_refused_total{at=\"crowded\"}").unwrap_or(0)
+}
+
+fn read_metric(server: &Server, name: &str) -> Option<u64> {
     let (_, text) = server.health("/metrics").expect("metrics");
-    let row = text.lines().find_map(|line| line.strip_prefix("cinnabar_connections_refused_total{at=\"crowded\"} "));
-    row.map_or(0, |number| number.parse().expect("a count"))
+    let number = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
+    Some(number.parse().expect("a count"))
 }
 
 fn assert_unharmed(server: &mut Server, before: u64) {
@@ -220,14 +224,16 @@ async fn readers_that_never_read_are_held_to_their_share(cluster: &Cluster) {
 /// test must set again afterwards.
 async fn without_descriptors(server: &Server, address: SocketAddr) -> (Vec<TcpStream>, Rlimit) {
     let pid = Pid::from_raw(i32::try_from(server.pid()).unwrap());
-    let open_files = fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() as u64;
-    let old = prlimit(pid, Resource::Nofile, Rlimit { current: Some(open_files + 6), maximum: Some(20_000) }).unwrap();
+    // Only root may list the descriptors of a hardened process, so ask the server. It has inherited this process's hard limit.
+    let open_files = read_metric(server, "process_open_fds").expect("it counts its descriptors");
+    let few = Rlimit { current: Some(open_files + 6), ..getrlimit(Resource::Nofile) };
+    let old = prlimit(pid, Resource::Nofile, few).unwrap();
     let held = open(address, 100, b"").await;
     until("the server to notice", async || {
         if server.log().contains("accepting a connection failed") { Ok(()) } else { Err("nothing yet".to_owned()) }
     })
     .await;
-    (held, Rlimit { current: old.current, maximum: Some(20_000) })
+    (held, old)
 }
 
 fn with_descriptors_again(server: &Server, limit: Rlimit) {

@@ -154,7 +154,7 @@ async fn refuses_to_start(cluster: &Cluster, role: &str, file: &Path) -> String 
 }
 
 #[tokio::test]
-async fn server_refuses_a_newer_format_other_peoples_data_open_keys_and_a_disk_that_takes_no_writes_by_name() {
+async fn server_refuses_a_newer_format_other_peoples_data_and_open_keys_by_name() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
@@ -186,15 +186,6 @@ async fn server_refuses_a_newer_format_other_peoples_data_open_keys_and_a_disk_t
     assert!(said.contains("root.key") && said.contains("chmod 600"), "{said}");
     set_mode(&root, 0o600);
 
-    for (role, file, data) in
-        [("control", cluster.control_file(), cluster.control_config().node.data_dir), ("edge", cluster.edge_file(1), cluster.edge_data(1))]
-    {
-        let said = on_a_disk_that_takes_no_writes(role, &file, &data);
-        let last = said.lines().last().unwrap_or_default();
-        assert!(last.contains(&data.display().to_string()) && last.contains("Read-only file system"), "{said}");
-        assert!(!said.contains("panicked"), "{said}");
-    }
-
     let other = Cluster::prepare(1);
     let folder = cluster.control_config().node.data_dir;
     other.configure_control(|config| config.node.data_dir = folder);
@@ -209,10 +200,28 @@ async fn server_refuses_a_newer_format_other_peoples_data_open_keys_and_a_disk_t
     assert_eq!(operator.set("API_KEY", b"second").await.0, 2);
 }
 
+#[tokio::test]
+#[ignore = "needs root: it mounts a folder read-only"]
+async fn server_refuses_a_disk_that_takes_no_writes_by_name() {
+    let mut cluster = Cluster::start(1).await;
+    assert_eq!(cluster.take_control().stop().await.code(), Some(0));
+    assert_eq!(cluster.take_edge(1).stop().await.code(), Some(0));
+    for (role, file, data) in
+        [("control", cluster.control_file(), cluster.control_config().node.data_dir), ("edge", cluster.edge_file(1), cluster.edge_data(1))]
+    {
+        let said = on_a_disk_that_takes_no_writes(role, &file, &data);
+        let last = said.lines().last().unwrap_or_default();
+        assert!(last.contains(&data.display().to_string()) && last.contains("Read-only file system"), "{said}");
+        assert!(!said.contains("panicked"), "{said}");
+    }
+    cluster.start_control().await;
+    cluster.start_edge(1).await;
+}
+
 /// Starts a server in its own mount namespace, where its data folder is mounted read-only. Returns what the server said.
 fn on_a_disk_that_takes_no_writes(role: &str, file: &Path, data: &Path) -> String {
     let script = "mount --bind \"$3\" \"$3\" && mount -o remount,bind,ro \"$3\" && exec \"$0\" \"$1\" --config \"$2\"";
-    let command = ["--map-root-user", "--mount", "/bin/sh", "-c", script];
+    let command = ["--mount", "/bin/sh", "-c", script];
     let run = Command::new("unshare").args(command).arg(binary()).arg(role).args([file, data]).output().unwrap();
     let said = String::from_utf8_lossy(&run.stderr).into_owned();
     assert_eq!(run.status.code(), Some(1), "{said}");

@@ -118,14 +118,20 @@ dpkg-deb -Znone --build later later.deb
 dpkg --install later.deb";
 
 #[tokio::test]
-async fn packages_run_without_a_checkout_and_leave_configuration_services_and_data_to_the_operator() {
+async fn packages_of_the_same_binary_and_checkout_have_the_same_bytes() {
     let folder = tempfile::tempdir().unwrap();
     pack(folder.path(), "022").await;
     let packages = read_packages(folder.path());
     let names: Vec<_> = packages.iter().map(|(name, _)| name).collect();
     assert!(names.len() == 2 && names.iter().all(|name| name.contains(env!("CARGO_PKG_VERSION"))), "{names:?}");
     assert!(packs_the_same_again(packages).await, "the same binary and checkout give the same bytes");
+}
 
+#[tokio::test]
+#[ignore = "needs root: it installs the package into an overlay of this machine"]
+async fn packages_run_without_a_checkout_and_leave_configuration_services_and_data_to_the_operator() {
+    let folder = tempfile::tempdir().unwrap();
+    pack(folder.path(), "022").await;
     let machine = Machine::new(folder.path());
     machine.as_root(SYSTEMD).await;
     machine.as_root("dpkg --install /mnt/*.deb").await;

@@ -288,10 +288,6 @@ mod tests {
         assert_eq!(write(&target, "one", folder).unwrap(), None);
         assert_eq!((access().mode, Access::read(&folder.join("tls")).unwrap().mode), (0o400, 0o755));
 
-        let is_root = rustix::process::geteuid().is_root();
-        if is_root {
-            std::os::unix::fs::chown(path, Some(33), Some(34)).unwrap();
-        }
         fs::set_permissions(path, fs::Permissions::from_mode(0o640)).unwrap();
         let before = access();
         assert_eq!(write(&target, "two", folder).unwrap(), None);
@@ -300,8 +296,23 @@ mod tests {
         fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(write(&target, "two", folder).unwrap().unwrap().ends_with(" 0640"));
         fs::set_permissions(path.parent().unwrap(), fs::Permissions::from_mode(0o1777)).unwrap();
-        assert_eq!(write(&target, "two", folder).unwrap().is_some(), is_root, "a stranger's file in an open folder is taken from them");
-        assert_eq!(access().owner, rustix::process::geteuid().as_raw());
+        assert_eq!(write(&target, "two", folder).unwrap(), None);
+    }
+
+    #[test]
+    #[ignore = "needs root: it gives a file to another user"]
+    fn new_value_keeps_another_owner_unless_the_folder_is_open_to_all() {
+        let folder = tempfile::tempdir().unwrap();
+        let (folder, target) = (folder.path(), make_target(folder.path(), "key", ""));
+        let access = || Access::read(&target.path).unwrap();
+        write(&target, "one", folder).unwrap();
+        std::os::unix::fs::chown(&target.path, Some(33), Some(34)).unwrap();
+        assert_eq!(write(&target, "two", folder).unwrap(), None);
+        assert_eq!((access().owner, access().group), (33, 34));
+
+        fs::set_permissions(folder, fs::Permissions::from_mode(0o1777)).unwrap();
+        assert!(write(&target, "two", folder).unwrap().is_some(), "a stranger's file in an open folder is taken from them");
+        assert_eq!(access().owner, 0);
     }
 
     /// Makes an access list that lets the user 35 read.
