@@ -51,19 +51,19 @@ install_debian() {
     install_once "$1" "${*:2}" scripts/unpack-debian "${@:2}"
 }
 
-# Puts the programs that `scripts/clients` installs at the front of PATH.
+# Puts the programs below target/clients at the front of PATH.
 use_clients() {
-    PATH=$(target_folder)/clients/debian/bin:$(target_folder)/clients/node/bin:$PATH
+    local clients
+    clients=$(target_folder)/clients
+    PATH=$clients/debian/bin:$clients/node/bin:$clients/nextest/bin:$PATH
 }
 
-# Installs cargo-nextest, which runs the tests, below `target` if the machine does not have it.
+# Builds cargo-nextest, which runs the tests, below target/clients if the machine does not have it.
 need_nextest() {
-    local folder version=0.9.143
-    folder=$(target_folder)/nextest-$version
-    PATH=$PATH:$folder/bin
     cargo nextest --version >/dev/null 2>&1 && return
     echo "cargo-nextest, which runs the tests, is missing. Building it takes some minutes, but only this once."
-    cargo install --locked --root "$folder" "cargo-nextest@$version"
+    cargo install --locked --root "$(target_folder)/clients/nextest" --no-default-features --features default-no-update \
+        cargo-nextest@0.9.143
 }
 
 # Prints the path of the binary for CINNABAR_PROFILE. The default `dev` builds quickly. `dist` is the build for users and for benches.
