@@ -1,8 +1,7 @@
 //! Converts between the fields of messages and the words that people and programs read and write.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
-use types::to_millis;
 use wire::{parse::SCOPES_NONE, v1};
 
 /// Formats a time for people, in UTC.
@@ -72,10 +71,4 @@ pub(crate) fn role_name(role: v1::NodeRole) -> &'static str {
 /// Lists the first `most` names and counts the others, as in `a, b and 3 more`.
 pub(crate) fn join_first(names: &[String], most: usize) -> String {
     if names.len() <= most { names.join(", ") } else { format!("{} and {} more", names[..most].join(", "), names.len() - most) }
-}
-
-/// Parses a date or a moment in UTC, and returns the milliseconds since 1970.
-pub(crate) fn parse_time(text: &str) -> Option<u64> {
-    let moment = if text.len() == "2026-12-31".len() { format!("{text}T00:00:00Z") } else { text.to_owned() };
-    humantime::parse_rfc3339_weak(&moment).ok()?.duration_since(UNIX_EPOCH).ok().map(to_millis)
 }

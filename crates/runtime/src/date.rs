@@ -1,6 +1,73 @@
-//! Shows moments as RFC 3339 writes them, in UTC.
+//! Reads times as people and their tools write them, and shows them as RFC 3339 in UTC. Every option and field that takes a time uses
+//! [`parse_time`].
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use jiff::{
+    SignedDuration, Timestamp, civil,
+    fmt::{rfc2822, temporal::Pieces},
+    tz::Offset,
+};
+use types::UnixMillis;
+
+/// A text is not a time. The message follows the name of the option or field, and leaves out the text, which may be a secret value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TimeError {
+    #[error("is not a time: write 2026-11-22, 2026-11-22T09:30:00Z or 2026-11-22 09:30+02:00")]
+    Unreadable,
+    #[error("is impossible: there is no such month, day, time of day or offset")]
+    Impossible,
+}
+
+impl From<jiff::Error> for TimeError {
+    fn from(error: jiff::Error) -> Self {
+        if error.is_range() { Self::Impossible } else { Self::Unreadable }
+    }
+}
+
+/// Reads a date, or a date and a time as in ISO 8601, RFC 3339 or RFC 2822. A time without an offset is in UTC, so it means the same on
+/// every machine. A time before 1970 counts as the beginning of 1970, because nothing here is older.
+pub fn parse_time(text: &str) -> Result<UnixMillis, TimeError> {
+    let text = text.trim().to_ascii_uppercase();
+    // Only RFC 2822 names the month, and its date and time take at least five words.
+    let since_1970 = if text.split_whitespace().count() >= 5 { parse_rfc2822(&text)? } else { parse_iso8601(&text)? };
+    Ok(UnixMillis::new(u64::try_from(since_1970.as_millis()).unwrap_or(0)))
+}
+
+fn parse_rfc2822(text: &str) -> Result<SignedDuration, TimeError> {
+    // The library takes a zone that it does not know, such as CEST, for UTC.
+    let zone = text.split_whitespace().next_back().unwrap_or_default();
+    if !zone.starts_with(['+', '-']) && !["GMT", "UT", "UTC"].contains(&zone) {
+        return Err(TimeError::Unreadable);
+    }
+    Ok(rfc2822::DateTimeParser::new().parse_timestamp(text)?.duration_since(Timestamp::UNIX_EPOCH))
+}
+
+fn parse_iso8601(text: &str) -> Result<SignedDuration, TimeError> {
+    // Git, Ruby and others write a space before the offset, or `UTC` in its place.
+    let text = shorten_fraction(text).replace(" +", "+").replace(" -", "-").replace(" UTC", "Z");
+    let pieces = Pieces::parse(&text)?;
+    let offset = match pieces.to_numeric_offset() {
+        Some(offset) => offset.duration_since(Offset::UTC),
+        // The name of a zone, such as `[Europe/Berlin]`, does not tell the offset without a database.
+        None if pieces.time_zone_annotation().is_some() => return Err(TimeError::Unreadable),
+        None => SignedDuration::ZERO,
+    };
+    if offset.abs() >= SignedDuration::from_hours(24) {
+        return Err(TimeError::Impossible);
+    }
+    // A `Timestamp` ends a day before the year 9999 does, and people write 9999-12-31 for "never".
+    let local = pieces.date().to_datetime(pieces.time().unwrap_or(civil::Time::midnight()));
+    Ok(local.duration_since(civil::date(1970, 1, 1).at(0, 0, 0, 0)) - offset)
+}
+
+/// Gives a fraction of a second three digits. RFC 3339 allows any number of them, and the library at most nine.
+fn shorten_fraction(text: &str) -> String {
+    let Some((seconds, fraction)) = text.split_once('.') else { return text.to_owned() };
+    let rest = fraction.trim_start_matches(|c: char| c.is_ascii_digit());
+    let digits = &fraction[..fraction.len() - rest.len()];
+    format!("{seconds}.{digits:0<3.3}{rest}")
+}
 
 /// Returns a moment in milliseconds since 1970 as a date with seconds, such as `2026-12-22T06:20:36Z`.
 pub fn date(millis: u64) -> String {
@@ -20,6 +87,63 @@ fn to_system_time(millis: u64) -> SystemTime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    // `tests/tests/process/times.rs` sends the forms that tools write through REST and the command line.
+    #[test]
+    fn time_at_the_limits_is_read() {
+        for (text, millis) in [
+            ("1970-01-01", 0),
+            ("1969-12-31", 0),
+            ("0000-01-01", 0),
+            ("1970-01-01T01:00:00+02:00", 0),
+            ("1969-12-31T23:00:01-01:00", 1000),
+            ("2024-02-29", 1_709_164_800_000),
+            ("1999-12-31T23:59:60Z", 946_684_799_000),
+            ("9999-12-31T23:59:59.999Z", 253_402_300_799_999),
+            ("1970-01-01T00:00:00.25Z", 250),
+            ("1970-01-01T00:00:00.123999999999999Z", 123),
+            ("1970-01-01T00:00:01.Z", 1000),
+            ("1970-01-01T01:00:01+01:00[Europe/Berlin]", 1000),
+        ] {
+            assert_eq!(parse_time(text), Ok(UnixMillis::new(millis)), "{text}");
+        }
+    }
+
+    #[test]
+    fn text_that_is_no_time_is_refused_with_the_reason() {
+        for text in [
+            "",
+            "2026",
+            "2026-1-1",
+            "22.11.2026",
+            "11/22/2026",
+            "2026-11-22T",
+            "2026-11-22T09:30:00+1:00",
+            "2026-11-22T09:30:00ZZ",
+            "2026-11-22T-9:30:00Z",
+            "2026-11-22T09:30[Europe/Berlin]",
+            "2026-11-22 09:30:00 CET",
+            "Sun, 22 Nov 2026 09:30:00 CET",
+            "Mon, 22 Nov 2026 09:30:00 +0000",
+            "２026-11-22",
+            "tomorrow",
+        ] {
+            assert_eq!(parse_time(text), Err(TimeError::Unreadable), "{text}");
+        }
+        for text in [
+            "2026-13-01",
+            "2026-00-01",
+            "2026-02-29",
+            "2026-11-31",
+            "2026-11-00",
+            "2026-11-22T24:00:00Z",
+            "2026-11-22T09:60:00Z",
+            "2026-11-22T09:30:00+24:00",
+            "30 Feb 2026 09:30:00 +0000",
+        ] {
+            assert_eq!(parse_time(text), Err(TimeError::Impossible), "{text}");
+        }
+    }
 
     #[test]
     fn moment_behind_the_year_9999_is_shown_as_the_last_one() {

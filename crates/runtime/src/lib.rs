@@ -34,7 +34,7 @@ mod text;
 pub mod tls;
 
 pub use clock::RealClock;
-pub use date::{date, date_in_millis};
+pub use date::{TimeError, date, date_in_millis, parse_time};
 pub use disk::RealDisk;
 pub use entropy::OsEntropy;
 pub use environment::{text_variable, variable};

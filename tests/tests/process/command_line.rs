@@ -339,7 +339,8 @@ async fn deleted_secret_comes_back_with_its_bindings_until_it_is_destroyed(cli: 
     let create = ["secret", "create", "default/A", "--expires", "2099-01-01", "--rotate-every", "90d", "--wait"];
     let made = cli.pipe(VALUE.as_bytes(), &create).await;
     assert!(made.code == 0 && made.stdout.contains("2099-01-01T00:00:00Z"), "{made:?}");
-    cli.expect(2, &["secret", "edit", "default/A", "--expires", "2020-01-01"]).await;
+    let past = cli.ok(&["secret", "edit", "default/A", "--expires", "2020-01-01"]).await;
+    assert!(past.stderr.contains("in the past") && past.stdout.contains("(overdue)"), "{past:?}");
     cli.ok(&["bind", "worker/web", "A", "--wait"]).await;
     assert_eq!(cli.ok(&["get", "worker/web", "A", "--raw"]).await.stdout, VALUE);
     let edited = cli.ok(&["--format", "json", "secret", "edit", "default/A", "--expires", "never", "--rotate-every", "1h"]).await.json();

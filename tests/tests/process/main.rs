@@ -17,3 +17,4 @@ mod pipes;
 mod released;
 mod rendering;
 mod supervisor;
+mod times;

@@ -16,7 +16,7 @@ use crate::{
     Destination, Failure,
     audit_file::{AuditCallLine, AuditEnd, AuditEntryLine, AuditLine, AuditPrincipalLine, AuditTargetLine},
     grammar::{AuditExport, AuditFilters, AuditList},
-    words::{join_first, non_empty, or_dash, parse_time},
+    words::{join_first, non_empty, or_dash},
 };
 
 /// A table names at most this many calls of an entry.
@@ -26,12 +26,14 @@ const SECRETS_SHOWN: usize = 2;
 
 /// Parses a date, a moment, or how long ago that was.
 fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
-    if let Ok(ago) = humantime::parse_duration(text) {
-        return Ok(RealClock::wall_millis().saturating_sub(to_millis(ago)));
-    }
-    parse_time(text).ok_or_else(|| {
-        Failure::usage(format!("{option} is not a time: write 2026-11-22, 2026-11-22T09:30:00Z, or how long ago, such as 2h"))
-    })
+    let time = match humantime::parse_duration(text) {
+        Ok(ago) => RealClock::wall_millis().saturating_sub(to_millis(ago)),
+        Err(_) => runtime::parse_time(text)
+            .map_err(|error| Failure::usage(format!("{option} {error}. It also takes how long ago, such as 2h")))?
+            .get(),
+    };
+    // In a filter, 0 means that there is no limit.
+    Ok(time.max(1))
 }
 
 fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFilter, Failure> {

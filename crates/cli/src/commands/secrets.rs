@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Failure, SecretCommand, arguments, value,
-    words::{format_time, or_dash, parse_time},
+    words::{format_time, or_dash},
 };
 
 #[derive(Serialize)]
@@ -32,7 +32,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             if store.is_empty() {
                 return Err(Failure::usage("a new secret needs a store and a name: STORE/NAME"));
             }
-            let expires_ms = expires.as_deref().map(parse_expiry).transpose()?.unwrap_or(0);
+            let expires_ms = expires.as_deref().map(|text| parse_expiry(session, text)).transpose()?.unwrap_or(0);
             let rotate_every_ms = rotate_every.as_deref().map(parse_rotation).transpose()?.unwrap_or(0);
             let reminder = v1::Reminder { expires_ms, rotate_every_ms };
             let reminder = (reminder != v1::Reminder::default()).then_some(reminder);
@@ -64,7 +64,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 scopes = compute_scopes(session, &client, &secret, &add_scopes, &remove_scopes).await?;
             }
             let mut scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
-            let expires_ms = expires.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_expiry(text) }).transpose()?;
+            let expires_ms = expires.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_expiry(session, text) }).transpose()?;
             let rotate_every_ms =
                 rotate_every.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_rotation(text) }).transpose()?;
             let reference = session.secret(&secret)?;
@@ -147,20 +147,20 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
 /// This word removes a reminder.
 const NEVER: &str = "never";
 
-/// Parses a time in the future: a date, a moment, or how long from now.
-fn parse_expiry(text: &str) -> Result<u64, Failure> {
+/// Parses a date, a moment, or how long from now.
+fn parse_expiry(session: &Session, text: &str) -> Result<u64, Failure> {
     if let Ok(after) = humantime::parse_duration(text).map(to_millis)
         && after > 0
     {
         return Ok(RealClock::wall_millis().saturating_add(after));
     }
-    let time = parse_time(text).ok_or_else(|| {
-        Failure::usage("--expires is not a time: write 2026-12-31, 2026-12-31T09:30:00Z, or a duration from now, such as 90d")
-    })?;
-    if time <= RealClock::wall_millis() {
-        return Err(Failure::usage("--expires is in the past: give a time in the future, or `never` with `secret edit`"));
+    let time = runtime::parse_time(text)
+        .map_err(|error| Failure::usage(format!("--expires {error}. It also takes a duration from now, such as 90d")))?;
+    if time.get() <= RealClock::wall_millis() {
+        session.out.say("warning: --expires is in the past, so the secret is overdue at once");
     }
-    Ok(time)
+    // In a request, 0 means that there is no reminder.
+    Ok(time.get().max(1))
 }
 
 fn parse_rotation(text: &str) -> Result<u64, Failure> {

@@ -17,7 +17,7 @@ use super::{
     answer::{Answer, Envelope, Failure, respond},
     ask::Ask,
     codes::Said,
-    instant::{Instant, instant},
+    instant::{Instant, instant_in_query},
     objects::time,
 };
 use crate::{
@@ -450,7 +450,9 @@ fn respond_with_cursor(SearchResult { items: events, next }: SearchResult<Value>
     responses((status = 200, body = Log<Further>)),
 )]
 pub(super) async fn list(ask: Ask) -> Result<Response, Failure> {
-    let need = |key: &str| -> Result<UnixMillis, FieldError> { instant(key, ask.query.get(key).ok_or_else(|| FieldError::missing(key))?) };
+    let need = |key: &str| -> Result<UnixMillis, FieldError> {
+        instant_in_query(key, ask.query.get(key).ok_or_else(|| FieldError::missing(key))?)
+    };
     let (since, before) = (need("since")?, need("before")?);
     let span = Span {
         since: Some(since),
@@ -537,7 +539,7 @@ pub(super) async fn product_categories(ask: Ask) -> Result<Answer<Vec<Logged>>, 
 pub(super) async fn list_v1(ask: Ask) -> Result<Response, Failure> {
     let (page, per_page) = (ask.query.page, ask.query.per_page);
     let reach = page.saturating_mul(per_page);
-    let bound = |key: &str| ask.query.get(key).map(|text| instant(key, text)).transpose();
+    let bound = |key: &str| ask.query.get(key).map(|text| instant_in_query(key, text)).transpose();
     let mut filters = FieldFilter::from_query(&ask, &FIELDS_V1);
     if ask.query.flag("hide_user_logs")? {
         filters.push(FieldFilter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], not: true });

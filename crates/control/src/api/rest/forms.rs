@@ -11,7 +11,9 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-use super::{bindings, body, headers::RetryHeaders, instant::instant, normalize_slashes, objects, query::Query, secrets, stores, versions};
+use super::{
+    bindings, body, headers::RetryHeaders, instant::instant_in_query, normalize_slashes, objects, query::Query, secrets, stores, versions,
+};
 use crate::{
     api::call::{Credential, read_token},
     operations::resolve::parse_required,
@@ -165,7 +167,7 @@ fn query(bytes: &[u8]) -> Result<Read, PublicError> {
     let query = Query::from_text(&String::from_utf8_lossy(bytes))?;
     let (falls, force) = (query.is_descending()?, query.flag("force")?);
     let numbers = [query.number("limit")?, query.number("wait_seconds")?];
-    let instants = [query.get("since"), query.get("before")].map(|text| text.map(|text| instant("since", text)).transpose());
+    let instants = [query.get("since"), query.get("before")].map(|text| text.map(|text| instant_in_query("since", text)).transpose());
     let [since, before] = instants;
     let times = [since?, before?].map(|time| time.map(|time| objects::time(time.get())));
     let consumer = query.get("consumer").map(|text| bindings::parse_consumer(text, String::new())).transpose()?;

@@ -171,11 +171,9 @@ fn is_left_over(name: &str) -> bool {
 
 fn parse(name: &str) -> Option<(UnixMillis, Position)> {
     let (time, position) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
-    let part = |from, to| time.get(from..to);
-    let spelled = format!("{}-{}-{}:{}:{}{}", part(0, 4)?, part(4, 6)?, part(6, 11)?, part(11, 13)?, part(13, 15)?, part(15, time.len())?);
-    let saved = humantime::parse_rfc3339(&spelled).ok()?;
-    let saved = saved.duration_since(std::time::UNIX_EPOCH).ok()?;
-    Some((UnixMillis::new(u64::try_from(saved.as_millis()).ok()?), position.parse().ok()?))
+    let (saved, position) = (runtime::parse_time(time).ok()?, position.parse().ok()?);
+    // Old archives are deleted, so a file counts only if this node would have given it this very name.
+    (file_name(saved, position) == name).then_some((saved, position))
 }
 
 #[cfg(test)]
