@@ -27,6 +27,7 @@ const PLAN: &[(&str, &[&str])] = &[
     ("state", &["types"]),
     ("storage", &["types", "seams"]),
     ("wire", &["types"]),
+    ("import_file", &["types", "wire"]),
     ("runtime", &["types", "seams", "disk"]),
     // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
     // (`runtime`). It is a crate of its own, because both servers and `cluster init` make and keep identities in the same way.
@@ -42,7 +43,7 @@ const PLAN: &[(&str, &[&str])] = &[
     ("control", SERVER),
     ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "enrol", "feed", "lookup", "doors", "workers"]),
     ("client", &["types", "disk", "wire"]),
-    ("cli", &["types", "disk", "wire", "runtime", "client"]),
+    ("cli", &["types", "disk", "wire", "import_file", "runtime", "client"]),
     // Commands that need keys or the formats of the state, which `cli` must not have.
     ("offline", &["types", "seams", "seal", "state", "wire", "runtime", "enrol", "feed", "consensus", "archive", "control", "cli"]),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
@@ -72,8 +73,22 @@ const PLAN: &[(&str, &[&str])] = &[
 ];
 
 /// All crates above `workers` in the plan.
-const SERVER: &[&str] =
-    &["types", "seams", "seal", "state", "storage", "wire", "runtime", "enrol", "feed", "lookup", "doors", "consensus", "archive"];
+const SERVER: &[&str] = &[
+    "types",
+    "seams",
+    "seal",
+    "state",
+    "storage",
+    "wire",
+    "import_file",
+    "runtime",
+    "enrol",
+    "feed",
+    "lookup",
+    "doors",
+    "consensus",
+    "archive",
+];
 
 /// All crates but the binary, the simulation and the tests.
 const EVERYTHING: &[&str] = &[
@@ -84,6 +99,7 @@ const EVERYTHING: &[&str] = &[
     "state",
     "storage",
     "wire",
+    "import_file",
     "runtime",
     "enrol",
     "feed",

@@ -1,66 +1,25 @@
-//! Parses files of secrets: lines as in `.env` and `.dev.vars`, or JSON.
-//!
-//! A file is accepted as a whole or refused as a whole. A refusal names all faults at once, each
-//! with its line. Programs that read `.env` files disagree about some lines (see [`mod@env`]). Such
-//! lines are refused, because a wrong guess could cut a value short, and nobody would notice.
-//!
-//! **Invariants**
-//! 1. No message holds a value or a part of one. It gives the line and, if it is known, the secret's name.
-//! 2. Environment variables never become part of a value.
+//! Reads the secrets to import from files, or their names from an API. The crate `import_file` parses the files.
 
 pub(crate) mod api;
-mod env;
-mod json;
-pub(crate) mod locked;
 
-use std::{collections::BTreeMap, path::Path, time::Duration};
+use std::{path::Path, time::Duration};
 
-use zeroize::Zeroizing;
+use import_file::{Entry, Fault, ReadOptions, locked};
 
-use crate::{Failure, FileForm, output::escape_invisible, value};
-
-/// A secret as a file describes it.
-pub(crate) struct Entry {
-    /// A valid name for a secret.
-    pub(crate) name: String,
-    /// The value has 1 to 65,536 bytes.
-    pub(crate) value: Zeroizing<Vec<u8>>,
-    /// The file may name scopes. An empty list lets no service use the secret.
-    pub(crate) scopes: Option<Vec<String>>,
-    pub(crate) comment: Option<String>,
-    /// The entry begins at this line, counted from 1. It is 0 for a value that has a file of its own.
-    line: usize,
-}
-
-/// A fault in a file, and its line, which is 0 if the fault concerns the whole file.
-#[derive(Debug)]
-struct Fault {
-    line: usize,
-    what: String,
-}
-
-impl Fault {
-    fn new(line: usize, what: impl Into<String>) -> Self {
-        Self { line, what: what.into() }
-    }
-}
-
-/// The secrets that a parser could read, and all that it could not.
-#[derive(Default)]
-struct ParsedFile {
-    entries: Vec<Entry>,
-    faults: Vec<Fault>,
-}
+use crate::{Failure, FileForm, value};
 
 /// A refusal shows at most this many faults.
 const FAULTS_SHOWN: usize = 40;
 
-/// Says how to read a file of secrets.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct ReadOptions {
-    pub(crate) form: Option<FileForm>,
-    /// Leave out names without a value.
-    pub(crate) skip_empty: bool,
+impl From<FileForm> for import_file::FileForm {
+    fn from(form: FileForm) -> Self {
+        match form {
+            FileForm::Env => Self::Env,
+            FileForm::Json => Self::Json,
+            FileForm::Export => Self::Export,
+            FileForm::Docker => Self::Docker,
+        }
+    }
 }
 
 /// Reads a file, or stdin for `-`, within this time.
@@ -70,7 +29,7 @@ pub(crate) struct ReadOptions {
 pub(crate) fn read(path: &Path, reading: ReadOptions, timeout: Duration) -> Result<Vec<Entry>, Failure> {
     let bytes = value::read_file(path, timeout)?;
     let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
-    parse(&bytes, reading).map_err(|faults| {
+    import_file::parse(&bytes, reading).map_err(|faults| {
         let refusal = refuse_file(&shown, &faults);
         match locked::explain_locked_file(&bytes) {
             Some(cause) => Failure::usage(format!("{refusal}\n  {cause}")),
@@ -120,212 +79,15 @@ fn refuse_file(file: &str, faults: &[Fault]) -> Failure {
     Failure::usage(text)
 }
 
-/// Returns each name in a file of secrets, with the length of its value in bytes.
-///
-/// # Errors
-/// Returns the faults with their lines, which are 0 if they are unknown, but never the text of a line.
-pub fn list_import_names(bytes: &[u8], form: Option<FileForm>) -> Result<Vec<(String, usize)>, String> {
-    match parse(bytes, ReadOptions { form, skip_empty: false }) {
-        Ok(entries) => Ok(entries.into_iter().map(|entry| (entry.name, entry.value.len())).collect()),
-        Err(faults) => Err(faults.into_iter().map(|fault| format!("line {}: {}", fault.line, fault.what)).collect::<Vec<_>>().join("; ")),
-    }
-}
-
-fn parse(bytes: &[u8], reading: ReadOptions) -> Result<Vec<Entry>, Vec<Fault>> {
-    let text = runtime::decode_text(bytes).map(Zeroizing::new).map_err(|error| {
-        vec![Fault::new(error.line, format!("{error}. A binary value is stored on its own, with `cinnabar secret create --file`"))]
-    })?;
-    let ParsedFile { mut entries, mut faults } = match reading.form {
-        None if begins_like_json(&text) => json::parse(&text),
-        None => env::parse(&text, FileForm::Env),
-        Some(FileForm::Json) => json::parse(&text),
-        Some(form) => env::parse(&text, form),
-    };
-    if reading.skip_empty {
-        entries.retain(|entry| !entry.value.is_empty());
-    }
-    check_entries(&entries, &mut faults);
-    if entries.is_empty() && faults.is_empty() {
-        faults.push(Fault::new(0, "it contains no secrets"));
-    }
-    faults.sort_by_key(|fault| fault.line);
-    if faults.is_empty() { Ok(entries) } else { Err(faults) }
-}
-
-/// Tells JSON from lines. A file with comments before its first brace is still meant as JSON. `[default]` alone in the first line is not:
-/// INI and TOML files have such sections.
-fn begins_like_json(text: &str) -> bool {
-    let text = text.trim_start();
-    let line = text.lines().next().unwrap_or_default().trim_end();
-    let is_section = |inner: &str| !inner.is_empty() && inner.chars().all(|c| c.is_alphanumeric() || matches!(c, ' ' | '_' | '-' | '.'));
-    match line.strip_prefix('[').and_then(|line| line.strip_suffix(']')) {
-        Some(inner) if is_section(inner) => false,
-        _ => text.starts_with(['{', '[']) || text.starts_with("//") || text.starts_with("/*"),
-    }
-}
-
-/// Checks what the cluster would refuse, so that a dry run finds it too.
-fn check_entries(entries: &[Entry], faults: &mut Vec<Fault>) {
-    let mut seen = BTreeMap::new();
-    let mut without = Vec::new();
-    for Entry { name, value, line, scopes, comment } in entries {
-        let mut fault = |what| faults.push(Fault::new(*line, what));
-        if value.is_empty() {
-            without.push((*line, name.as_str()));
-        }
-        if value.len() > types::VALUE_BYTES_MAX {
-            fault(format!("the value of {name} is longer than {} bytes", types::VALUE_BYTES_MAX));
-        }
-        if let Some(error) = scopes.as_deref().and_then(|scopes| wire::parse::scopes("scopes", scopes).err()) {
-            fault(format!("{name}: {}; scopes are written in lower case", error.reason));
-        }
-        if let Some(error) = comment.as_deref().and_then(|comment| types::Comment::new(comment).err()) {
-            fault(format!("{name}: {error}"));
-        }
-        if let Some(before) = seen.insert(name, *line) {
-            fault(format!("{name} is already defined in line {before}"));
-        }
-    }
-    match without.as_slice() {
-        [] => {}
-        [(line, name)] => faults.push(Fault::new(*line, format!("{name} has no value. {SKIP}"))),
-        [(first, _), ..] => {
-            let names: Vec<_> = without.iter().map(|(line, name)| format!("{name} (line {line})")).collect();
-            faults.push(Fault::new(*first, format!("no value for {}. {SKIP}", names.join(", "))));
-        }
-    }
-}
-
-const SKIP: &str = "In such files this means \"not set\": add --skip-empty to leave it out";
-
-/// Returns whether a text before `=` is a name, even if not a valid one. Otherwise it may be a part of a value.
-fn is_surely_name(text: &str) -> bool {
-    let is_word = text.chars().all(|c| c.is_alphabetic() || "_-.".contains(c));
-    is_word && !(text.contains(char::is_lowercase) && text.contains(char::is_uppercase))
-}
-
-/// Returns what is wrong with a name, and a name that would do. If it may be a part of a value (`is_sure` is false), it is not shown.
-fn check_name(line: usize, name: &str, is_sure: bool) -> Option<Fault> {
-    let error = types::SecretName::new(name).err()?;
-    if let Some(odd) = name.chars().find(|c| !c.is_ascii_alphanumeric() && !"_-".contains(*c))
-        && !is_sure
-    {
-        return Some(Fault::new(line, format!("a name may contain only letters, digits, `-` and `_`, not `{odd}`")));
-    }
-    let close: String = name.chars().map(|c| if c.is_ascii_alphanumeric() || c == '-' { c } else { '_' }).collect();
-    let what = match types::SecretName::new(close.as_str()) {
-        // A name of another script leaves nothing to suggest.
-        Ok(close) if close.as_str().matches('_').count() * 2 <= name.chars().count() => {
-            format!("{}: names may contain only letters, digits, `-` and `_`. {close} would work", escape_invisible(name))
-        }
-        _ => error.to_string(),
-    };
-    Some(Fault::new(line, what))
-}
-
-/// Returns whether the secrets look like the parts of one file, which a service reads as a whole. Such are the keys of a service account.
-pub(crate) fn is_one_credential(entries: &[Entry]) -> bool {
-    let has = |name: &str| entries.iter().any(|entry| entry.name == name);
-    // `kty` stands in each JSON Web Key.
-    has("type") && ["private_key", "client_secret", "refresh_token"].into_iter().any(has) || has("kty")
-}
-
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
-
-    fn parse_as(text: &[u8], form: Option<FileForm>) -> Result<Vec<Entry>, Vec<Fault>> {
-        parse(text, ReadOptions { form, skip_empty: false })
-    }
-
-    fn shown(entries: &[Entry]) -> Vec<String> {
-        entries.iter().map(|entry| format!("{}={}", entry.name, String::from_utf8_lossy(&entry.value))).collect()
-    }
-
-    #[test]
-    fn file_form_is_told_by_its_beginning_unless_said() {
-        for (text, form, wanted) in [
-            ("A=1", None, "A=1"),
-            ("\u{feff}A=1", None, "A=1"),
-            ("\n {\"A\": \"1\"}", None, "A=1"),
-            ("[{\"name\": \"A\", \"value\": \"1\"}]", None, "A=1"),
-            ("{\"A\": \"1\"}", Some(FileForm::Json), "A=1"),
-        ] {
-            let entries = parse_as(text.as_bytes(), form).unwrap_or_else(|faults| panic!("{text}: {faults:?}"));
-            assert_eq!(shown(&entries), [wanted]);
-        }
-        assert!(parse_as(b"{\"A\": \"1\"}", Some(FileForm::Env)).is_err());
-    }
-
-    #[test]
-    fn file_refused_names_all_faults_in_order_and_never_a_value() {
-        for (text, wanted) in [
-            ("A=s3cret\nA=s3cret2", &[(2, "A is already defined in line 1")][..]),
-            ("A=s3cret\n\nB=", &[(3, "B has no value")]),
-            ("A=\nB=s3cret\nC= # later", &[(1, "A (line 1), C (line 3)")]),
-            ("a.b=s3cret", &[(1, "a.b: names may contain only letters, digits, `-` and `_`. a_b would work")]),
-            (
-                "A=1\nH=s3#cret\nE=\napp.key=s3cret\nA=2",
-                &[(2, "H='…'"), (3, "E has no value"), (4, "app_key"), (5, "already defined in line 1")],
-            ),
-            ("", &[(0, "no secret")]),
-            ("# nothing\n", &[(0, "no secret")]),
-            ("{\"A\": \"s3cret\",\n \"A\": \"s3cret\"}", &[(2, "already defined in line 1")]),
-            ("[{\"name\":\"A\",\"value\":\"s3cret\"},\n{\"name\":\"A\",\"value\":\"x\"}]", &[(2, "already defined in line 1")]),
-            ("{\"A\": {\"value\": \"s3cret\", \"scopes\": [\"Workers\"]}}", &[(1, "A: unknown scope: use one of workers")]),
-            ("{\"A\": {\"value\": \"s3cret\", \"comment\": \"\\u0000\"}}", &[(1, "A: a comment")]),
-        ] {
-            let faults = parse_as(text.as_bytes(), None).err().unwrap_or_else(|| panic!("{text} is accepted"));
-            assert_eq!(faults.iter().map(|fault| fault.line).collect::<Vec<_>>(), wanted.iter().map(|(line, _)| *line).collect::<Vec<_>>());
-            for (fault, (_, words)) in faults.iter().zip(wanted) {
-                assert!(fault.what.contains(words) && !fault.what.contains("s3") && !fault.what.contains("#cret"), "{text}: {fault:?}");
-            }
-        }
-        assert_eq!(parse_as(b"A=1\nB=\xff", None).err().unwrap()[0].line, 2);
-        let long = format!("A={}", "x".repeat(types::VALUE_BYTES_MAX + 1));
-        assert!(parse_as(long.as_bytes(), None).is_err());
-    }
-
-    #[test]
-    fn names_without_a_value_are_left_out_on_request() {
-        let text = b"API_KEY=abc\nSENTRY_DSN=\nDEBUG_TOKEN= # only on staging\nPROXY=\"\"\n";
-        assert_eq!(shown(&parse(text, ReadOptions { form: None, skip_empty: true }).unwrap()), ["API_KEY=abc"]);
-        assert!(parse(b"A=", ReadOptions { form: None, skip_empty: true }).err().unwrap()[0].what.contains("no secret"));
-    }
 
     #[test]
     fn refusal_shows_each_fault_on_its_line() {
-        let faults: Vec<_> = (1..=50).map(|line| Fault::new(line, "odd")).collect();
+        let faults: Vec<_> = (1..=50).map(|line| Fault { line, what: "odd".into() }).collect();
         assert_eq!(refuse_file("f", &faults[..1]).to_string(), "f:1: odd; nothing was done");
         let text = refuse_file("f", &faults).to_string();
         assert!(text.contains("f has 50 faults:\n  f:1: odd\n") && text.ends_with("\n  f:40: odd\n  and 10 more"), "{text}");
-    }
-
-    #[test]
-    fn credentials_of_one_service_are_noticed() {
-        let account = br#"{"type": "service_account", "project_id": "p", "private_key": "k", "client_email": "a@b"}"#;
-        assert!(is_one_credential(&parse_as(account, None).unwrap()));
-        assert!(is_one_credential(&parse_as(br#"{"kty": "RSA", "n": "1", "e": "AQAB", "d": "2"}"#, None).unwrap()));
-        assert!(!is_one_credential(&parse_as(b"type=a\nAPI_KEY=b", None).unwrap()));
-    }
-
-    proptest! {
-        #[test]
-        fn file_of_any_text_is_understood_or_refused(text in "[A-Z=\"'`\\\\#$ \t\r\n{}\\[\\]:,a-zé]{0,80}", form in 0_u8..5) {
-            let form = [None, Some(FileForm::Env), Some(FileForm::Json), Some(FileForm::Export), Some(FileForm::Docker)][usize::from(form)];
-            if let Ok(entries) = parse_as(text.as_bytes(), form) {
-                prop_assert!(entries.iter().all(|entry| !entry.value.is_empty()));
-            }
-        }
-
-        #[test]
-        fn value_in_quotes_arrives_as_it_is(value in r"([^'\\\p{Cc}]|\n|\t){1,60}") {
-            let entries = parse_as(format!("BEFORE=1\nA='{value}' # why\nAFTER=2").as_bytes(), None);
-            let entries = entries.map_err(|faults| TestCaseError::fail(format!("{faults:?}")))?;
-            prop_assert_eq!(entries.len(), 3);
-            prop_assert_eq!(&entries[1].value[..], value.as_bytes());
-        }
     }
 }

@@ -39,6 +39,5 @@ pub use grammar::{
     RenderArgs, RoleCommand, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotVerify,
     SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRun,
 };
-pub use import::list_import_names;
 pub use keyboard::Keyboard;
 pub use output::Output;

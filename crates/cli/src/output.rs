@@ -1,7 +1,6 @@
 //! Prints results to stdout, and messages for people to stderr.
 
 use std::{
-    borrow::Cow,
     io::{self, IsTerminal, Write},
     time::Duration,
 };
@@ -9,7 +8,7 @@ use std::{
 use comfy_table::{ContentArrangement, Table, presets};
 use indicatif::ProgressBar;
 use serde::Serialize;
-use types::is_visible;
+use types::escape_invisible;
 
 use crate::{Failure, Format, Global};
 
@@ -113,31 +112,5 @@ impl Output {
     /// Prints a problem that does not end the command, or the end of such a problem. `--quiet` does not hide it.
     pub fn warn(self, text: &str) {
         let _ = writeln!(io::stderr().lock(), "{text}");
-    }
-}
-
-/// Makes a text fit for a table, where it must not look like another row. Line breaks, control characters and characters that nobody sees
-/// are shown as escapes, such as `\n` and `\u{200b}`.
-pub(crate) fn escape_invisible(text: &str) -> Cow<'_, str> {
-    if text.chars().all(is_visible) {
-        return text.into();
-    }
-    text.chars().map(|c| if is_visible(c) { c.to_string() } else { c.escape_debug().to_string() }).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn cell_is_one_line_and_shows_what_is_hidden() {
-        for (text, shown) in [
-            ("it's \"so\" \\ äöü € 漢字 e\u{301}", "it's \"so\" \\ äöü € 漢字 e\u{301}"),
-            ("first\nGREETING  old\rX\t", "first\\nGREETING  old\\rX\\t"),
-            ("\u{1b}[31mred", "\\u{1b}[31mred"),
-            ("a\u{200b}b\u{202e}c\u{a0}d\u{2028}e\u{feff}", "a\\u{200b}b\\u{202e}c\\u{a0}d\\u{2028}e\\u{feff}"),
-        ] {
-            assert_eq!(escape_invisible(text), shown);
-        }
     }
 }

@@ -8,11 +8,12 @@ use std::{
     time::Duration,
 };
 
+use import_file::locked;
 use runtime::OsEntropy;
-use types::{is_visible, prefixes};
+use types::{CURLY_QUOTES, describe_invisible, is_visible, prefixes};
 use zeroize::Zeroizing;
 
-use crate::{Failure, SourceArgs, arguments::explain_unreadable, import::locked};
+use crate::{Failure, SourceArgs, arguments::explain_unreadable};
 
 /// Read at most this many bytes: the longest value, a line break of two bytes, and one byte more. So a value that is too long is refused,
 /// never cut.
@@ -188,7 +189,7 @@ pub(crate) fn find_hidden_part(value: &[u8]) -> Option<String> {
     if text.contains("-----BEGIN ") && text.contains('\r') {
         return Some("the key has Windows line breaks, which some programs refuse. Save the file with Unix ones".to_owned());
     }
-    if text.starts_with(CURLY) && text.trim_end().ends_with(CURLY) {
+    if text.starts_with(CURLY_QUOTES) && text.trim_end().ends_with(CURLY_QUOTES) {
         return Some("typographic quotes surround the value. Leave them out".to_owned());
     }
     // macOS writes some texts like this. To a service, they are another password.
@@ -198,14 +199,6 @@ pub(crate) fn find_hidden_part(value: &[u8]) -> Option<String> {
         at + 1,
         accent.escape_unicode()
     ))
-}
-
-/// Word processors put these in place of straight quotes.
-pub(crate) const CURLY: [char; 7] = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{201a}', '\u{201f}'];
-
-/// Names a character of a value that nobody sees. `at` is counted from 0.
-pub(crate) fn describe_invisible(at: usize, character: char) -> String {
-    format!("character {} of the value is invisible: {}", at + 1, character.escape_unicode())
 }
 
 /// Text in UTF-16 has a zero in every second byte, and often a mark before it.

@@ -67,8 +67,3 @@ pub(crate) fn role_name(role: v1::NodeRole) -> &'static str {
         v1::NodeRole::Unspecified => "unknown",
     }
 }
-
-/// Lists the first `most` names and counts the others, as in `a, b and 3 more`.
-pub(crate) fn join_first(names: &[String], most: usize) -> String {
-    if names.len() <= most { names.join(", ") } else { format!("{} and {} more", names[..most].join(", "), names.len() - most) }
-}

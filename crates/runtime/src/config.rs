@@ -98,7 +98,7 @@ pub fn load<C: Checks>(path: &Path) -> Result<C, ConfigError> {
     let mut piped = Vec::new();
     let read = if path == Path::new("-") { io::Read::read_to_end(&mut io::stdin(), &mut piped).map(|_| piped) } else { fs::read(path) };
     let bytes = read.map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    let text = crate::decode_text(&bytes).map_err(|error| ConfigError::Parse {
+    let text = types::decode_text(&bytes).map_err(|error| ConfigError::Parse {
         path: path.to_owned(),
         line: error.line,
         column: 1,

@@ -30,7 +30,6 @@ mod tasks;
 pub mod telemetry;
 #[cfg(any(test, feature = "test-pki"))]
 pub mod test_pki;
-mod text;
 pub mod tls;
 
 pub use clock::RealClock;
@@ -43,4 +42,3 @@ pub use level::{LEVEL_MAX_VARIABLE, LevelMaxError, feature_level_max};
 pub use lock::{DataLock, DataLockError};
 pub use reserve::prepare_room;
 pub use tasks::{TokioSpawn, Undrained};
-pub use text::{NotText, decode_text};

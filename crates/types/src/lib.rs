@@ -23,6 +23,7 @@ mod roughly;
 mod route;
 mod scope;
 mod sealed;
+mod text;
 
 pub use backoff::{Backoff, jitter_between};
 pub use causes::{and_causes, list_causes, with_causes};
@@ -43,3 +44,4 @@ pub use roughly::roughly;
 pub use route::{HostPattern, ParseRouteError, RoutePattern, normalise_path};
 pub use scope::{ParseScopeError, Scope, ScopeSet, SecretScopes};
 pub use sealed::{SealedFormatError, SealedValue, VALUE_BYTES_MAX};
+pub use text::{CURLY_QUOTES, NotText, decode_text, describe_invisible, escape_invisible, join_first};

@@ -9,7 +9,7 @@ use super::{Seen, Target};
 pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "control_toml",
-        &["runtime/src/config.rs", "runtime/src/config/units.rs", "runtime/src/text.rs"],
+        &["runtime/src/config.rs", "runtime/src/config/units.rs", "types/src/text.rs"],
         || samples("control"),
         parsed::<ControlConfig>,
     )
@@ -19,7 +19,7 @@ pub(super) const TARGETS: &[Target] = &[
         .with_words(WORDS)
         .up_to(16 << 10, 8 << 20),
     Target::new("contexts_toml", &["cli/src/context.rs"], contexts, context).with_words(WORDS).up_to(16 << 10, 8 << 20),
-    Target::new("import_file", &["cli/src/import.rs", "cli/src/import/env.rs", "cli/src/import/json.rs"], imports, import)
+    Target::new("import_file", &["import_file/src/lib.rs", "import_file/src/env.rs", "import_file/src/json.rs"], imports, import)
         .with_words(IMPORT_WORDS)
         .up_to(16 << 10, 8 << 20),
 ];
@@ -146,14 +146,15 @@ fn imports() -> Vec<Vec<u8>> {
 }
 
 fn import(bytes: &[u8]) -> Seen {
-    match cli::list_import_names(bytes, None) {
-        Ok(found) => {
+    match import_file::parse(bytes, import_file::ReadOptions::default()) {
+        Ok(entries) => {
+            let found: Vec<_> = entries.into_iter().map(|entry| (entry.name, entry.value.len())).collect();
             let held: usize = found.iter().map(|(_, length)| length).sum();
             // The file may be in UTF-16. Two bytes there can become three bytes of UTF-8.
             assert!(held <= bytes.len() * 3 / 2, "{held} bytes of values out of {}", bytes.len());
             assert!(found.iter().all(|(name, length)| *length > 0 && types::SecretName::new(name.as_str()).is_ok()), "{found:?}");
             Seen::Read(format!("{} secrets", found.len()))
         }
-        Err(doubt) => Seen::Refused(doubt),
+        Err(faults) => Seen::Refused(faults.into_iter().map(|fault| fault.what).collect::<Vec<_>>().join("; ")),
     }
 }

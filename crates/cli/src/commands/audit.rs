@@ -8,7 +8,7 @@ use std::{
 use indicatif::ProgressBar;
 use runtime::RealClock;
 use serde::Serialize;
-use types::to_millis;
+use types::{join_first, to_millis};
 use wire::v1::{self, export_audit_reply::Part};
 
 use super::Session;
@@ -16,7 +16,7 @@ use crate::{
     Destination, Failure,
     audit_file::{AuditCallLine, AuditEnd, AuditEntryLine, AuditLine, AuditPrincipalLine, AuditTargetLine},
     grammar::{AuditExport, AuditFilters, AuditList},
-    words::{join_first, non_empty, or_dash},
+    words::{non_empty, or_dash},
 };
 
 /// A table names at most this many calls of an entry.

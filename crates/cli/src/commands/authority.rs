@@ -4,13 +4,14 @@ use std::sync::atomic::Ordering;
 
 use runtime::tls::{trust_pem, trust_version};
 use serde::Serialize;
+use types::join_first;
 use types::to_millis;
 use wire::v1;
 
 use super::Session;
 use crate::{
     CaCommand, Failure,
-    words::{join_first, some_or_dash, time_or_none},
+    words::{some_or_dash, time_or_none},
 };
 
 /// Name at most this many nodes.

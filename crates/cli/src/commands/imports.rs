@@ -5,6 +5,7 @@ mod write;
 use std::{collections::BTreeMap, path::Path};
 
 use client::Client;
+use import_file::{Entry, ReadOptions, locked};
 use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
@@ -13,7 +14,7 @@ use super::{Session, fetch};
 use crate::{
     Context, Contexts, Failure, ImportArgs,
     import::{
-        self, Entry, ReadOptions,
+        self,
         api::{self, Api, RemoteSecret},
     },
     value,
@@ -66,7 +67,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         Some(url) => Some(list_remote_secrets(session, &arguments, url).await?),
         None => None,
     };
-    let reading = ReadOptions { form: arguments.form, skip_empty: arguments.skip_empty };
+    let reading = ReadOptions { form: arguments.form.map(Into::into), skip_empty: arguments.skip_empty };
     let entries = arguments.file.as_deref().map(|file| import::read(file, reading, session.global.timeout)).transpose()?;
     let entries = match (source, entries) {
         (Some(source), None) => return show_names(session, source),
@@ -80,7 +81,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
             session.out.say(&format!("{name}: {warning}. It is stored as it is"));
         }
     }
-    if import::is_one_credential(&entries) {
+    if import_file::is_one_credential(&entries) {
         let what = format!(
             "this file looks like one credential, which a service reads as a whole (`cinnabar secret create STORE/NAME --file FILE`). Importing it splits it into {} secrets",
             entries.len()
@@ -92,8 +93,10 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
 
 /// Checks the scopes and the comment of the command line, and the values and scopes of the secrets. So a dry run finds their faults too.
 fn check_import(arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failure> {
-    if !arguments.yes {
-        import::locked::refuse_locked_values(entries)?;
+    if !arguments.yes
+        && let Some(cause) = locked::explain_locked_values(entries)
+    {
+        return Err(Failure::usage(format!("nothing was done, because {cause}. To store such values as they are, add --yes")));
     }
     wire::parse::new_scopes("scopes", &arguments.scopes).map_err(|error| Failure::usage(format!("--scope: {}", error.reason)))?;
     types::Comment::new(arguments.comment.as_str()).map_err(|error| Failure::usage(format!("--comment: {error}")))?;

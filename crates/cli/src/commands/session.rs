@@ -9,10 +9,10 @@ use std::{
 };
 
 use client::{Client, Config, ConfigError, Tls, Token};
-use types::Position;
+use types::{Position, join_first};
 use wire::{ErrorKind, reason, v1};
 
-use crate::{Context, Contexts, Failure, Global, Output, arguments::refuse_value, words::join_first};
+use crate::{Context, Contexts, Failure, Global, Output, arguments::refuse_value};
 
 /// When a wait times out, name at most this many edges that are behind.
 const LAGGARDS_SHOWN: usize = 8;

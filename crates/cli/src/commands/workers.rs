@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use client::Client;
 use serde::Serialize;
+use types::escape_invisible;
 use wire::v1;
 
 use super::Session;
 use crate::{
     Failure, WorkerCommand,
-    output::escape_invisible,
     words::{format_time, some_or_dash},
 };
 

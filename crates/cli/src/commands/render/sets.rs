@@ -12,7 +12,7 @@ use std::{
 use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use runtime::follow::Cause;
 use tokio::time::{Instant, timeout_at};
-use types::Backoff;
+use types::{Backoff, join_first};
 
 use super::{
     RETRY,
@@ -22,7 +22,7 @@ use super::{
     reload::run_command,
     template::Unfilled,
 };
-use crate::{Failure, Output, words::join_first};
+use crate::{Failure, Output};
 
 /// A message names at most this many files.
 const FILES_SHOWN: usize = 10;

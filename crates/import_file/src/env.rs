@@ -11,14 +11,10 @@
 //!
 //! **Files for `docker run --env-file`.** The value is the rest of the line as it stands, quotes included.
 
-use types::is_visible;
+use types::{CURLY_QUOTES, describe_invisible, is_visible};
 use zeroize::Zeroizing;
 
-use super::{Entry, Fault, ParsedFile, check_name, is_surely_name};
-use crate::{
-    FileForm,
-    value::{CURLY, describe_invisible},
-};
+use crate::{Entry, Fault, FileForm, ParsedFile, check_name, is_surely_name};
 
 pub(super) fn parse(text: &str, form: FileForm) -> ParsedFile {
     // The kind of line break depends on the editor that wrote the file, and must not change a value.
@@ -240,7 +236,7 @@ fn read_bare(rest: &mut Cursor<'_>, name: &str, after_blank: bool) -> Result<Str
     if has_variable(value) {
         return Err(advise_on_variable(&advise_quoting(name, value)));
     }
-    if value.starts_with(CURLY) || value.ends_with(CURLY) {
+    if value.starts_with(CURLY_QUOTES) || value.ends_with(CURLY_QUOTES) {
         return Err(format!("typographic quotes are a part of the value here: {}, with straight quotes", advise_quoting(name, value)));
     }
     match find_invisible(value) {

@@ -7,10 +7,10 @@
 use std::{cell::Cell, fmt, io};
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+use types::{escape_invisible, join_first};
 use zeroize::Zeroizing;
 
-use super::{Entry, Fault, ParsedFile, check_name};
-use crate::{output::escape_invisible, words::join_first};
+use crate::{Entry, Fault, ParsedFile, check_name};
 
 const SHAPE: &str = "expected {\"NAME\": \"VALUE\", …}, {\"NAME\": {\"value\": …}, …} or [{\"name\": …, \"value\": …}, …]";
 /// These keys may describe a secret.

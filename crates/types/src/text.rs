@@ -1,4 +1,8 @@
-//! Decodes text files that people wrote. Most are UTF-8. Some Windows programs save UTF-16, and mark it at the beginning of the file.
+//! Decodes the text that people write, and shows parts of it in messages.
+
+use std::borrow::Cow;
+
+use crate::is_visible;
 
 /// The bytes are not text in an encoding that the file declares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -9,7 +13,7 @@ pub struct NotText {
     reason: &'static str,
 }
 
-/// Returns the text of a file without its byte-order mark.
+/// Returns the text of a file without its byte-order mark. Most files are UTF-8, but some Windows programs save UTF-16 with such a mark.
 /// The error never repeats a part of the file.
 pub fn decode_text(bytes: &[u8]) -> Result<String, NotText> {
     match bytes {
@@ -31,9 +35,43 @@ fn from_utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText>
     text.ok().filter(|_| rest.is_empty()).ok_or(NotText { line: 0, reason: "the file begins as UTF-16, but is damaged" })
 }
 
+/// Makes a text fit for a table or message, where it must stay on one line. Line breaks, control characters and characters that nobody sees
+/// are shown as escapes, such as `\n` and `\u{200b}`.
+pub fn escape_invisible(text: &str) -> Cow<'_, str> {
+    if text.chars().all(is_visible) {
+        return text.into();
+    }
+    text.chars().map(|c| if is_visible(c) { c.to_string() } else { c.escape_debug().to_string() }).collect()
+}
+
+/// Word processors put these in place of straight quotes.
+pub const CURLY_QUOTES: [char; 7] = ['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}', '\u{201a}', '\u{201f}'];
+
+/// Names a character of a value that nobody sees. `at` is counted from 0.
+pub fn describe_invisible(at: usize, character: char) -> String {
+    format!("character {} of the value is invisible: {}", at + 1, character.escape_unicode())
+}
+
+/// Lists the first `most` names and counts the others, as in `a, b and 3 more`.
+pub fn join_first(names: &[String], most: usize) -> String {
+    if names.len() <= most { names.join(", ") } else { format!("{} and {} more", names[..most].join(", "), names.len() - most) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn cell_is_one_line_and_shows_what_is_hidden() {
+        for (text, shown) in [
+            ("it's \"so\" \\ äöü € 漢字 e\u{301}", "it's \"so\" \\ äöü € 漢字 e\u{301}"),
+            ("first\nGREETING  old\rX\t", "first\\nGREETING  old\\rX\\t"),
+            ("\u{1b}[31mred", "\\u{1b}[31mred"),
+            ("a\u{200b}b\u{202e}c\u{a0}d\u{2028}e\u{feff}", "a\\u{200b}b\\u{202e}c\\u{a0}d\\u{2028}e\\u{feff}"),
+        ] {
+            assert_eq!(escape_invisible(text), shown);
+        }
+    }
 
     #[test]
     fn text_is_decoded_by_the_mark_of_its_file() {

@@ -3,15 +3,16 @@
 //! Such a file looks like any other. If it were imported, every service would get the ciphertext or the reference as its password. Only
 //! marks that a tool writes at the start of a value or file count, so a real password is hardly ever taken for one.
 
-use super::Entry;
-use crate::{Failure, words::join_first};
+use types::join_first;
+
+use crate::Entry;
 
 /// A tool whose output is not the secret yet.
-pub(crate) struct Tool {
+pub struct Tool {
     /// Its values or files begin with one of these.
     marks: &'static [&'static str],
     /// Completes "the value is …".
-    pub(crate) state: &'static str,
+    pub state: &'static str,
     /// This command prints the file with the real values.
     unlock: Option<&'static str>,
 }
@@ -45,7 +46,7 @@ const TOOLS: &[Tool] = &[
 const NAMES_SHOWN: usize = 5;
 
 /// Returns the tool whose mark stands at the start of a value or a file.
-pub(crate) fn find_tool(text: &[u8]) -> Option<&'static Tool> {
+pub fn find_tool(text: &[u8]) -> Option<&'static Tool> {
     // A file for `docker run` keeps its quotes in the value.
     let start = text.iter().position(|byte| !b" \t\r\n\"'".contains(byte))?;
     TOOLS.iter().find(|tool| tool.marks.iter().any(|mark| text[start..].starts_with(mark.as_bytes())))
@@ -60,21 +61,16 @@ impl Tool {
     }
 }
 
-/// Refuses secrets of which any is not a real value yet.
-pub(crate) fn refuse_locked_values(entries: &[Entry]) -> Result<(), Failure> {
-    let Some(tool) = entries.iter().find_map(|entry| find_tool(&entry.value)) else { return Ok(()) };
+/// Says which secrets have no real value yet, and how to get it. Returns `None` if all have one.
+pub fn explain_locked_values(entries: &[Entry]) -> Option<String> {
+    let tool = entries.iter().find_map(|entry| find_tool(&entry.value))?;
     let is_of_tool = |entry: &&Entry| find_tool(&entry.value).is_some_and(|found| found.state == tool.state);
     let names: Vec<_> = entries.iter().filter(is_of_tool).map(|entry| entry.name.clone()).collect();
-    Err(Failure::usage(format!(
-        "nothing was done, because the value of {} is still {}. {}. To store such values as they are, add --yes",
-        join_first(&names, NAMES_SHOWN),
-        tool.state,
-        tool.describe_way_out()
-    )))
+    Some(format!("the value of {} is still {}. {}", join_first(&names, NAMES_SHOWN), tool.state, tool.describe_way_out()))
 }
 
 /// Explains a file that cannot be parsed because it is encrypted as a whole, or has a tool's marks where they are not valid.
-pub(super) fn explain_locked_file(bytes: &[u8]) -> Option<String> {
+pub fn explain_locked_file(bytes: &[u8]) -> Option<String> {
     let values = bytes.split(|byte| *byte == b'\n').flat_map(|line| {
         let separators = line.iter().enumerate().filter(|(_, byte)| b"=:".contains(byte));
         separators.map(move |(place, _)| &line[place + 1..])
@@ -86,13 +82,13 @@ pub(super) fn explain_locked_file(bytes: &[u8]) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::{ReadOptions, parse};
+    use crate::{ReadOptions, parse};
 
     const SOPS: &str = "ENC[AES256_GCM,data:c2VjcmV0,iv:BBBB=,tag:CCCC==,type:str]";
 
     fn find_refusal(file: &str) -> Option<String> {
         match parse(file.as_bytes(), ReadOptions::default()) {
-            Ok(entries) => refuse_locked_values(&entries).err().map(|refusal| refusal.to_string()),
+            Ok(entries) => explain_locked_values(&entries),
             Err(_) => explain_locked_file(file.as_bytes()),
         }
     }
