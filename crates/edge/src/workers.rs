@@ -29,7 +29,7 @@ use state::{
 };
 use storage::scripts::{ScriptFiles, hash_of_script};
 use tokio_util::sync::CancellationToken;
-use types::{AccountId, ConsumerRef, Hash, Scope, SecretId, StoreId, Version, WorkerName, WorkerVersionId, uuid_of};
+use types::{AccountId, ConsumerRef, Hash, SecretId, StoreId, Version, WorkerName, WorkerVersionId, uuid_of};
 use wire::{
     ErrorKind, PublicError,
     internal::{FetchScriptRequest, RunnerReport, RunnerVersion, scripts_client::ScriptsClient},
@@ -301,7 +301,7 @@ fn can_read(
     (store, secret, version): (StoreId, SecretId, Version),
 ) -> Result<bool, RecordError> {
     let (Ok(name), Some(record)) = (name.parse(), state.secret(store, secret)?) else { return Ok(false) };
-    let is_allowed = state.binding(consumer, &name)?.is_some() && state.scopes_of(&record)?.contains(Scope::of_kind(consumer.kind));
+    let is_allowed = state.binding(consumer, &name)?.is_some() && state.scopes_of(&record)?.admits(consumer.kind);
     Ok(is_allowed && record.version(version).is_some())
 }
 

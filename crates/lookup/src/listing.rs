@@ -98,7 +98,7 @@ fn list_readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<Boun
     let scope = Scope::of_kind(consumer.kind);
     let mut add = |binding: &BindingName, secret: Option<SecretName>, record: &SecretRecord| -> Result<bool, LookupError> {
         let entry = record.current_entry().ok_or(LookupError::Damaged)?;
-        if record.account != consumer.account || !state.scopes_of(record)?.contains(scope) {
+        if record.account != consumer.account || !state.scopes_of(record)?.admits(consumer.kind) {
             return Ok(false);
         }
         if found.len() == LISTED_MAX {

@@ -181,10 +181,10 @@ fn resolve_secret(
 /// Checks that the secret has the scope of the consumer's kind. This is
 /// the second of the two permission checks, on the node's own copy (P6).
 fn check_scope(state: &Propagated, consumer: &ConsumerRef, wanted: &LookupTarget, secret: &SecretRecord) -> Result<(), LookupError> {
-    let scope = Scope::of_kind(consumer.kind);
-    if state.scopes_of(secret)?.contains(scope) {
+    if state.scopes_of(secret)?.admits(consumer.kind) {
         return Ok(());
     }
+    let scope = Scope::of_kind(consumer.kind);
     Err(match &wanted.secret {
         // The caller chose this name, and must not learn that such a secret exists.
         Some(name) => no_such_secret(consumer, wanted, name),

@@ -35,6 +35,7 @@ mod own_secrets;
 mod readers;
 mod reminders;
 mod requests;
+mod secret_edits;
 mod secrets;
 mod stores;
 mod verdict;
@@ -52,11 +53,14 @@ use types::{
 
 use gate::Identity;
 pub use verdict::Halt;
-use verdict::{Stop, Verdict, refuse};
+use verdict::{Stop, Verdict, refuse, split_refusal};
 use view::View;
 use workers::WorkerRef;
 
-use crate::{Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Principal, Reason, Refusal, Reply, ReplyBody, State};
+use crate::{
+    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Principal, Reason, Refusal, Reply, ReplyBody, SecretEdit,
+    State,
+};
 
 impl State {
     /// Decides what a command does, and changes the state accordingly. Call [`Self::update_hashes`] before others get the state.
@@ -140,15 +144,6 @@ impl State {
     }
 }
 
-/// Separates refusals, which are outcomes for the caller, from halts, which stop the node.
-fn split_refusal<T>(result: Verdict<T>) -> Result<Result<T, Refusal>, Halt> {
-    match result {
-        Ok(value) => Ok(Ok(value)),
-        Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
-        Err(Stop::Halt(halt)) => Err(halt),
-    }
-}
-
 /// Like [`split_refusal`], for a command of the log: a refusal gets the form in which every node at this feature level stores it.
 fn split_outcome<T>(view: &View<'_>, result: Verdict<T>) -> Result<Result<T, Refusal>, Halt> {
     Ok(match split_refusal(result)? {
@@ -193,15 +188,18 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek } => {
             deks::install_if_new(view, *account, new_dek.as_ref())?;
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
-            let edit = secrets::Edit { scopes: *scopes, comment: comment.clone() };
-            Ok(ReplyBody::ValueSet { version: secrets::set_value(view, at, value, *expect, *stage, &edit)? })
+            let edits = SecretEdit::from_fields(*scopes, comment.as_ref());
+            Ok(ReplyBody::ValueSet { version: secrets::set_value(view, at, value, *expect, *stage, &edits)? })
         }
         CommandBody::SetValues { account, store, values, create, new_dek } => {
             secrets::set_values(view, (*account, *store), values, create, new_dek.as_ref())
         }
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
-            secrets::edit(view, at, &secrets::Edit { scopes: *scopes, comment: comment.clone() })
+            secret_edits::edit(view, at, &SecretEdit::from_fields(*scopes, comment.as_ref()))
+        }
+        CommandBody::ChangeSecret { account, store, secret, edits } => {
+            secret_edits::edit(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, edits)
         }
         CommandBody::DeleteSecrets { account, store, secrets, force } => cascade::delete_secrets(view, *account, *store, secrets, *force),
         CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek } => {
@@ -288,7 +286,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         }
         CommandBody::EditWithReminder { account, store, secret, scopes, comment, reminder } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
-            secrets::edit_with_reminder(view, at, &secrets::Edit { scopes: *scopes, comment: comment.clone() }, reminder)
+            secret_edits::edit(view, at, &[SecretEdit::from_fields(*scopes, comment.as_ref()), reminder.to_edits()].concat())
         }
         CommandBody::UndeleteStore { account, store, name } => deleted::undelete_store(view, (*account, *store), name.as_ref()),
         CommandBody::UpdateNode { node, address, feature_level } => nodes::update(view, *node, address.as_ref(), *feature_level),

@@ -14,6 +14,7 @@
 
 mod body;
 mod kind;
+mod secret_edit;
 mod workers;
 
 use std::fmt;
@@ -24,10 +25,11 @@ use types::{FeatureLevel, NodeId, RequestId, UnixMillis};
 
 pub use body::{
     AuthorityShare, ChangePhase, CommandBody, EnrolNode, InitCluster, KekStep, LimitsEdit, MemberChange, MemberNote, NewDek, NewDeployment,
-    NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, PointerMove, Reminder, ReminderEdit, ReportedRead,
-    Rewrap, RotateAuthority, SealedInput, Stage, TokenHolder, WorkerLimitsEdit,
+    NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, PointerMove, Reminder, ReportedRead, Rewrap,
+    RotateAuthority, SealedInput, Stage, TokenHolder, WorkerLimitsEdit,
 };
 pub use kind::CommandKind;
+pub use secret_edit::{ReminderEdit, SecretEdit};
 pub use workers::{BindingSource, NewBinding, WorkerCode, WorkerEdit, WorkerUpload};
 
 use crate::{

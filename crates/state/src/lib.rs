@@ -53,7 +53,7 @@ pub use command::{
     AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster, KekStep,
     LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet,
     NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, RotateAuthority,
-    SealedInput, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use format::FormatError;
 pub use generation::{

@@ -96,6 +96,23 @@ impl ScopeSet {
         self.0 & 1 << scope.0 != 0
     }
 
+    /// Tells if consumers of `kind` may read a secret with these scopes. They need a binding to it too.
+    pub fn admits(self, kind: ConsumerKind) -> bool {
+        self.contains(Scope::of_kind(kind))
+    }
+
+    /// Returns the scopes that are in this set or in `other`.
+    #[must_use]
+    pub const fn with(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Returns the scopes of this set that are not in `other`.
+    #[must_use]
+    pub const fn without(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+
     /// Tells if the set is empty.
     pub fn is_empty(self) -> bool {
         self.0 == 0

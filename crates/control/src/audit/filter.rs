@@ -134,6 +134,7 @@ fn non_empty(text: String) -> Option<String> {
 fn with_successors(action: CommandKind) -> Vec<CommandKind> {
     let successors: &[CommandKind] = match action {
         CommandKind::SetValue => &[CommandKind::SetValues],
+        CommandKind::EditSecret | CommandKind::EditWithReminder => &[CommandKind::ChangeSecret],
         CommandKind::UploadWorker => &[CommandKind::ChangeWorker],
         CommandKind::DeployWorker => &[CommandKind::ChangeWorker, CommandKind::DeployKeepingSecrets],
         CommandKind::EditWorker => &[CommandKind::ConfigureWorker],

@@ -194,7 +194,7 @@ pub(super) fn resolve_target(view: &View<'_>, consumer: &ConsumerRef, store: Sto
         BoundTo::Secret(secret) => {
             let record = find_secret(view, SecretRef { account, store, secret })?;
             let scope = Scope::of_kind(consumer.kind);
-            if !view.scopes_of(&record)?.contains(scope) {
+            if !view.scopes_of(&record)?.admits(consumer.kind) {
                 return refuse(Reason::ScopeMissing { secret: record.name.clone(), scope, consumer: consumer.clone() });
             }
             Ok(BindingTarget::Secret { store, secret, name: record.name })

@@ -199,6 +199,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::SetValue { account, store, secret, .. }
         | CommandBody::EditSecret { account, store, secret, .. }
         | CommandBody::EditWithReminder { account, store, secret, .. }
+        | CommandBody::ChangeSecret { account, store, secret, .. }
         | CommandBody::Undelete { account, store, secret }
         | CommandBody::Destroy { account, store, secret, .. }
         | CommandBody::MovePointer { account, store, secret, .. }

@@ -160,6 +160,7 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         | CommandBody::Destroy { account, store, .. }
         | CommandBody::CreateWithReminders { account, store, .. }
         | CommandBody::EditWithReminder { account, store, .. }
+        | CommandBody::ChangeSecret { account, store, .. }
         | CommandBody::MovePointer { account, store, .. }
         | CommandBody::ResealValue { account, store, .. } => GrantScope::Store(*account, *store),
         CommandBody::Bind { consumer, store, .. } => GrantScope::Store(consumer.account, *store),

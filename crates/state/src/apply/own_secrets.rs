@@ -13,7 +13,7 @@ use types::{Comment, ConsumerRef, ScopeSet, SecretId, StoreId, StoreName, Versio
 
 use super::{
     Halt, Verdict, View, cascade, deks, refuse,
-    secrets::{self, Edit, SecretRef},
+    secrets::{self, SecretRef},
     stores,
     workers::{Versions, WorkerRef},
 };
@@ -39,7 +39,7 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
                     return refuse(Reason::SecretOfOtherWorker { secret: name.clone(), worker: owner, binding: new.name.clone() });
                 }
                 let place = SecretRef { account: at.account, store, secret };
-                secrets::set_value(view, place, value, None, Stage::Current, &Edit { scopes: None, comment: None })?;
+                secrets::set_value(view, place, value, None, Stage::Current, &[])?;
                 secrets::find_secret(view, place)?.current
             }
             None if !view.has(TypedKey::Secret { store, secret }) && !view.has(TypedKey::Deleted { store, secret }) => {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Halt, Verdict, View, refuse, secrets::SecretRef};
 use crate::{
-    Reason, Reminder, ReminderEdit, ReminderKind, key,
+    Reason, Reminder, ReminderKind, key,
     limits::{ROTATE_EVERY_MAX_MS, ROTATE_EVERY_MIN_MS},
     record::{ReminderRecord, SecretRecord},
 };
@@ -33,20 +33,12 @@ pub(super) fn take(view: &mut View<'_>, at: SecretRef) -> Result<Reminder, Halt>
 
 /// Computes the due time again after the secret's current value has changed.
 pub(super) fn update_due_time(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord) -> Result<(), Halt> {
-    let reminder = take(view, at)?;
-    put(view, at, secret, reminder);
-    Ok(())
+    edit(view, at, secret, |_| ())
 }
 
-pub(super) fn edit(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, edit: &ReminderEdit) -> Verdict<()> {
-    check_interval(edit.rotate_every_ms.flatten())?;
+pub(super) fn edit(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, change: impl FnOnce(&mut Reminder)) -> Result<(), Halt> {
     let mut reminder = take(view, at)?;
-    if let Some(expires) = edit.expires {
-        reminder.expires = expires;
-    }
-    if let Some(every) = edit.rotate_every_ms {
-        reminder.rotate_every_ms = every;
-    }
+    change(&mut reminder);
     put(view, at, secret, reminder);
     Ok(())
 }

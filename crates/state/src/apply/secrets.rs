@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use types::{
-    AccountId, Comment, FeatureLevel, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version,
+    AccountId, FeatureLevel, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version,
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Verdict, View, deks, refuse, reminders};
+use super::{Halt, Verdict, View, deks, refuse, reminders, secret_edits};
 use crate::{
-    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReminderEdit, ReplyBody, SealedInput, Stage, key,
+    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput, SecretEdit, Stage, key,
     limits::{ITEMS_MAX, VERSIONS_MAX},
     record::{SecretRecord, ValueRecord, VersionEntry},
 };
@@ -26,15 +26,9 @@ pub(super) struct SecretRef {
 }
 
 impl SecretRef {
-    const fn key(self) -> key::Secret {
+    pub(super) const fn key(self) -> key::Secret {
         key::Secret { store: self.store, secret: self.secret }
     }
-}
-
-/// Changes beside the value. `None` leaves a field as it is.
-pub(super) struct Edit {
-    pub(super) scopes: Option<SecretScopes>,
-    pub(super) comment: Option<Comment>,
 }
 
 /// Creates secrets, each with its reminder.
@@ -145,7 +139,7 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
     Ok(())
 }
 
-fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
+pub(super) fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
     if scopes.within(ScopeSet::default()).is_empty() && view.level()? < LEVEL {
         return refuse(Reason::SecretNeedsScope);
     }
@@ -170,36 +164,6 @@ fn check_expected_version(record: &SecretRecord, expect: Option<Version>) -> Ver
     }
 }
 
-fn apply_edit(view: &View<'_>, record: &mut SecretRecord, edit: &Edit) -> Verdict<()> {
-    if let Some(scopes) = edit.scopes {
-        check_scopes(view, scopes)?;
-        record.scopes = scopes;
-    }
-    if let Some(comment) = &edit.comment {
-        record.comment = comment.clone();
-    }
-    record.modified = view.time;
-    Ok(())
-}
-
-pub(super) fn edit(view: &mut View<'_>, at: SecretRef, edit: &Edit) -> Verdict<ReplyBody> {
-    let mut record = find_secret(view, at)?;
-    let changes = edit.scopes.is_some_and(|scopes| scopes != record.scopes)
-        || edit.comment.as_ref().is_some_and(|comment| *comment != record.comment);
-    if changes {
-        apply_edit(view, &mut record, edit)?;
-        view.put(at.key(), &record);
-    }
-    Ok(ReplyBody::SecretEdited)
-}
-
-pub(super) fn edit_with_reminder(view: &mut View<'_>, at: SecretRef, change: &Edit, reminder: &ReminderEdit) -> Verdict<ReplyBody> {
-    let reply = edit(view, at, change)?;
-    let record = find_secret(view, at)?;
-    reminders::edit(view, at, &record, reminder)?;
-    Ok(reply)
-}
-
 /// Gives secrets new values and creates others. Each follows the rules of its own command, and one refusal discards them all.
 pub(super) fn set_values(
     view: &mut View<'_>,
@@ -222,14 +186,14 @@ pub(super) fn set_values(
         if !seen.insert(new.secret) {
             return refuse(Reason::SecretNamedTwice { secret: record.name.clone() });
         }
-        let change = Edit { scopes: new.scopes, comment: new.comment.clone() };
+        let edits = SecretEdit::from_fields(new.scopes, new.comment.as_ref());
         let version = if new.same_as == Some(record.current) {
             check_expected_version(&record, new.expect)?;
-            edit(view, at, &change)?;
+            secret_edits::edit(view, at, &edits)?;
             record.current
         } else {
             modified = true;
-            set_value(view, at, &new.value, new.expect, Stage::Current, &change)?
+            set_value(view, at, &new.value, new.expect, Stage::Current, &edits)?
         };
         versions.push((new.secret, version));
     }
@@ -243,11 +207,12 @@ pub(super) fn set_value(
     value: &SealedInput,
     expect: Option<Version>,
     stage: Stage,
-    edit: &Edit,
+    edits: &[SecretEdit],
 ) -> Verdict<Version> {
     let mut record = find_secret(view, at)?;
     check_expected_version(&record, expect)?;
-    apply_edit(view, &mut record, edit)?;
+    secret_edits::apply_edits(view, at, &mut record, edits)?;
+    record.modified = view.time;
     store_value(view, at, value)?;
     let version = record.newest.next().ok_or(Halt::Broken { what: "a version is at the end of its range" })?;
     record.newest = version;

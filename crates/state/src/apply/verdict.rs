@@ -46,3 +46,12 @@ impl<T: Into<Halt>> From<T> for Stop {
 pub(super) fn refuse<T>(refusal: impl Into<Refusal>) -> Verdict<T> {
     Err(Stop::Refused(refusal.into()))
 }
+
+/// Separates refusals, which are outcomes for the caller, from halts, which stop the node.
+pub(super) fn split_refusal<T>(result: Verdict<T>) -> Result<Result<T, Refusal>, Halt> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
+        Err(Stop::Halt(halt)) => Err(halt),
+    }
+}

@@ -9,7 +9,7 @@ use types::{
     TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
-use super::{WorkerEdit, WorkerUpload};
+use super::{ReminderEdit, SecretEdit, WorkerEdit, WorkerUpload};
 use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
     limits::Quota,
@@ -342,13 +342,6 @@ pub struct Reminder {
     pub rotate_every_ms: Option<u64>,
 }
 
-/// A change of a reminder. `None` leaves a field as it is, and `Some(None)` removes it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReminderEdit {
-    pub expires: Option<Option<UnixMillis>>,
-    pub rotate_every_ms: Option<Option<u64>>,
-}
-
 /// A consumer that has read a secret since its node last sent a report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedRead {
@@ -407,7 +400,7 @@ pub enum CommandBody {
         comment: Option<Comment>,
         new_dek: Option<NewDek>,
     },
-    /// Changes scopes or comment. `None` leaves a field as it is.
+    /// Changes scopes or comment. `None` leaves a field as it is. From feature level 8 on, nodes propose `ChangeSecret` instead.
     EditSecret { account: AccountId, store: StoreId, secret: SecretId, scopes: Option<SecretScopes>, comment: Option<Comment> },
     /// Deletes all these secrets or none. `force` is needed if one is bound.
     DeleteSecrets { account: AccountId, store: StoreId, secrets: Vec<SecretId>, force: bool },
@@ -521,7 +514,7 @@ pub enum CommandBody {
     Destroy { account: AccountId, store: StoreId, secret: SecretId, version: Option<Version> },
     /// Creates all these secrets or none, each with its reminder.
     CreateWithReminders { account: AccountId, store: StoreId, items: Vec<NewSecret>, new_dek: Option<NewDek>, reminders: Vec<Reminder> },
-    /// Changes scopes, comment and reminder. `None` leaves a field as it is.
+    /// Does the same as `EditSecret`, and changes the reminder.
     EditWithReminder {
         account: AccountId,
         store: StoreId,
@@ -568,6 +561,8 @@ pub enum CommandBody {
     RetireWorkerVersions { account: AccountId, worker: WorkerName, retired: Vec<WorkerVersionId>, standing_in: Vec<WorkerVersionId> },
     /// Does the same as `EditWorkerLimits`, and sets the most bytes of all scripts of the account.
     EditScriptQuota { account: AccountId, edit: WorkerLimitsEdit, bytes: u64 },
+    /// Edits a secret's metadata. The edits are applied in order: all of them, or none.
+    ChangeSecret { account: AccountId, store: StoreId, secret: SecretId, edits: Vec<SecretEdit> },
 }
 
 impl fmt::Debug for CommandBody {

@@ -122,6 +122,7 @@ kinds! {
     ConfigureWorker = 74, "configure-worker", level 8, needs DeployWorkers;
     RetireWorkerVersions = 75, "retire-worker-versions", level 8, needs Housekeep;
     EditScriptQuota = 76, "edit-script-quota", level 8, needs SetQuota;
+    ChangeSecret = 77, "change-secret", level 8, needs ManageSecrets;
 }
 
 impl CommandKind {

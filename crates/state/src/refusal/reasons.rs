@@ -145,6 +145,8 @@ reasons! {
     222 SecretNotDeleted { secret: SecretName }: Precondition, "{secret} is not deleted; delete it first";
     223 VersionIsCurrent { version: Version, secret: SecretName }: Precondition,
         "version {version} of {secret} is current, so it cannot be destroyed: first set a new value, or roll back";
+    224 NoScopeToRemove { secret: SecretName, scope: Scope, scopes: List }: InvalidArgument,
+        "{secret} has no scope {scope} to remove[; it has {scopes}]";
 
     // Consumers and bindings.
     300 NoConsumer { consumer: ConsumerRef }: NotFound, "no consumer {consumer}; make it first";

@@ -280,11 +280,22 @@ impl State {
 
     /// The consumers that have a secret or store bound, with the names that they use for it. At most [`PAGE_MAX`] are returned.
     pub fn bound_by(&self, target: BoundTo) -> Vec<(ConsumerRef, BindingName)> {
+        self.bound_by_after(target, None, PAGE_MAX)
+    }
+
+    /// Returns up to `limit` bindings to a secret or store, by consumer and name, that come after the given one.
+    pub fn bound_by_after(
+        &self,
+        target: BoundTo,
+        after: Option<&(ConsumerRef, BindingName)>,
+        limit: usize,
+    ) -> Vec<(ConsumerRef, BindingName)> {
         let all = Prefix::bound_by(target);
-        let found = self.keys(&all).filter_map(|key| match key {
-            TypedKey::BoundBy { consumer, name, .. } => Some((consumer, name)),
+        let after = after.cloned().map(|(consumer, name)| TypedKey::BoundBy { target, consumer, name }.encode());
+        let found = self.scan_control_after(&all, after.as_ref()).filter_map(|(key, _)| match key.decode() {
+            Ok(TypedKey::BoundBy { consumer, name, .. }) => Some((consumer, name)),
             _ => None,
         });
-        found.take(PAGE_MAX).collect()
+        found.take(limit).collect()
     }
 }

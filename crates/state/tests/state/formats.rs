@@ -269,3 +269,18 @@ fn change_set_says_what_is_wrong_with_its_bytes() {
     assert_eq!(with(90, 255), "change set has a number of changes of 16711681, at most 4096 are allowed");
     assert_eq!(with(92, 0), "change set of 129 bytes is damaged at byte 125: bytes left over");
 }
+
+#[test]
+fn edits_of_a_secret_keep_their_stored_bytes() {
+    use state::SecretEdit;
+    use types::{Comment, ScopeSet};
+    let edits = [
+        SecretEdit::SetScopes(ScopeSet::WORKERS.into()),
+        SecretEdit::AddScopes(ScopeSet::WORKERS),
+        SecretEdit::RemoveScopes(ScopeSet::WORKERS),
+        SecretEdit::SetComment(Comment::new("c").unwrap()),
+        SecretEdit::SetExpiry(Some(UnixMillis::new(7))),
+        SecretEdit::SetRotation(None),
+    ];
+    assert_eq!(postcard::to_stdvec(&edits).unwrap(), [0, 1, 1, 1, 2, 1, 3, 1, b'c', 4, 1, 7, 5, 0]);
+}

@@ -46,6 +46,7 @@ macro_rules! scripts {
 
 scripts! {
     accounts_and_stores;
+    secret_edits;
     secrets_and_versions;
     values_together;
     pointers;
@@ -147,6 +148,11 @@ impl Script {
                 let scopes = args.key("scopes").map(|names| scopes(&names));
                 let comment = args.key("comment").map(Comment::new).transpose()?;
                 CommandBody::EditSecret { account, store, secret, scopes, comment }
+            }
+            "change-secret" => {
+                let ((account, store), secret) = (args.at()?, secret(&args.next()?));
+                let edits = args.rest().iter().map(|text| arguments::secret_edit(text)).collect::<Result<_, _>>()?;
+                CommandBody::ChangeSecret { account, store, secret, edits }
             }
             "delete-secrets" => {
                 let ((account, store), force) = (args.at()?, args.flag("force"));

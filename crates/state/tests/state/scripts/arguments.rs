@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, error::Error};
 use goldenscript::ArgumentConsumer;
 use state::{
     AuthorityShare, CommandBody, EnrolNode, EnvelopeHolder, Grant, GrantScope, MemberRef, NewSignerSet, NodeEnvelope, Permission, Role,
-    RotateAuthority, TokenHolder,
+    RotateAuthority, SecretEdit, TokenHolder,
     record::{
         AuthorityRecord, EnvelopeRecord, MemberKey, ModuleKind, NodeRole, SetSignature, WorkerBinding, WorkerContent, WorkerModule,
         WorkerTarget,
@@ -16,7 +16,7 @@ use types::{
 };
 
 use super::Failure;
-use crate::world::{account, hash, id, new_node, secret, store, token};
+use crate::world::{account, hash, id, new_node, scopes, secret, store, token};
 
 /// The arguments of a line. Each is taken by name and parsed.
 pub(super) struct Args<'a>(pub(super) ArgumentConsumer<'a>);
@@ -222,4 +222,19 @@ pub(super) fn upload_worker(args: &mut Args<'_>) -> Result<CommandBody, Failure>
         bindings,
     };
     Ok(CommandBody::UploadWorker { account, worker, version: worker_version(&version), content: Box::new(content) })
+}
+
+/// Parses `scopes:A,B`, `add:A,B`, `remove:A,B`, `comment:TEXT`, `expires:TIME` or `rotate:TIME`.
+pub(super) fn secret_edit(text: &str) -> Result<SecretEdit, Failure> {
+    let (kind, text) = text.split_once(':').ok_or("an edit is KIND:ARGUMENT")?;
+    let set = || scopes(text).within(types::ScopeSet::default());
+    Ok(match kind {
+        "scopes" => SecretEdit::SetScopes(scopes(text)),
+        "add" => SecretEdit::AddScopes(set()),
+        "remove" => SecretEdit::RemoveScopes(set()),
+        "comment" => SecretEdit::SetComment(types::Comment::new(text)?),
+        "expires" => SecretEdit::SetExpiry(Some(UnixMillis::new(duration(text)?))),
+        "rotate" => SecretEdit::SetRotation(Some(duration(text)?)),
+        _ => return Err("unknown edit".into()),
+    })
 }

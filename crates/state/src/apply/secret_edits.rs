@@ -1,0 +1,67 @@
+//! Edits the metadata of a secret. Every command that changes scopes, comment or reminder of an existing secret ends in [`apply_edits`].
+
+use types::{SecretId, SecretScopes};
+
+use super::{
+    Halt, Verdict, View, refuse, reminders,
+    secrets::{SecretRef, check_scopes, find_secret},
+    verdict::split_refusal,
+};
+use crate::{List, Reason, Refusal, ReplyBody, SecretEdit, State, record::SecretRecord};
+
+pub(super) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> Verdict<ReplyBody> {
+    let before = find_secret(view, at)?;
+    let mut record = before.clone();
+    apply_edits(view, at, &mut record, edits)?;
+    // Edges get every record that is written, so do not write one that has not changed.
+    if record != before {
+        record.modified = view.time;
+        view.put(at.key(), &record);
+    }
+    Ok(ReplyBody::SecretEdited)
+}
+
+/// Changes `record`, which the caller must write. The reminder has a record of its own, and is written here.
+pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord, edits: &[SecretEdit]) -> Verdict<()> {
+    for edit in edits {
+        match edit {
+            SecretEdit::SetScopes(scopes) => {
+                check_scopes(view, *scopes)?;
+                record.scopes = *scopes;
+            }
+            SecretEdit::AddScopes(added) => record.scopes = view.scopes_of(record)?.with(*added).into(),
+            SecretEdit::RemoveScopes(removed) => {
+                let scopes = view.scopes_of(record)?;
+                if let Some(missing) = removed.without(scopes).iter().next() {
+                    return refuse(Reason::NoScopeToRemove {
+                        secret: record.name.clone(),
+                        scope: missing,
+                        scopes: List::new(scopes.iter()),
+                    });
+                }
+                record.scopes = scopes.without(*removed).into();
+            }
+            SecretEdit::SetComment(comment) => record.comment = comment.clone(),
+            SecretEdit::SetExpiry(expires) => reminders::edit(view, at, record, |reminder| reminder.expires = *expires)?,
+            SecretEdit::SetRotation(every_ms) => {
+                reminders::check_interval(*every_ms)?;
+                reminders::edit(view, at, record, |reminder| reminder.rotate_every_ms = *every_ms)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+impl State {
+    /// Returns the scopes that a secret would have after these edits, or the [`Refusal`] of an edit. It changes nothing and checks no rights.
+    pub fn scopes_after(
+        &self,
+        secret: SecretId,
+        record: &SecretRecord,
+        edits: &[SecretEdit],
+    ) -> Result<Result<SecretScopes, Refusal>, Halt> {
+        let at = SecretRef { account: record.account, store: record.store, secret };
+        let (mut view, mut record) = (View::new(self, self.applied, self.time), record.clone());
+        split_refusal(apply_edits(&mut view, at, &mut record, edits).map(|()| record.scopes))
+    }
+}

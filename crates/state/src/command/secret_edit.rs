@@ -1,0 +1,43 @@
+//! The edits of a secret's metadata.
+//!
+//! [`CommandBody::ChangeSecret`](crate::CommandBody::ChangeSecret) carries a list of them, so a new option is a new variant and no new
+//! command. Older commands have a field for each option, and `apply` translates these into the same list.
+
+use serde::{Deserialize, Serialize};
+use types::{Comment, ScopeSet, SecretScopes, UnixMillis};
+
+/// One change of a secret's metadata. The position of a variant is stored, so add new ones at the end. Older nodes cannot decode a new
+/// variant: once level 8 is released, propose it only at a higher feature level.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SecretEdit {
+    SetScopes(SecretScopes),
+    /// Adds to the scopes that the secret has when the edit is applied. From then on, the secret does not follow its store.
+    AddScopes(ScopeSet),
+    /// Removes scopes in the same way. The command is refused if the secret lacks one of them.
+    RemoveScopes(ScopeSet),
+    SetComment(Comment),
+    /// `None` removes the reminder, here and in the next variant.
+    SetExpiry(Option<UnixMillis>),
+    /// Sets the milliseconds after which the secret should get a new value.
+    SetRotation(Option<u64>),
+}
+
+impl SecretEdit {
+    /// Translates the fields of a command in which `None` leaves a field as it is.
+    pub fn from_fields(scopes: Option<SecretScopes>, comment: Option<&Comment>) -> Vec<Self> {
+        scopes.map(Self::SetScopes).into_iter().chain(comment.cloned().map(Self::SetComment)).collect()
+    }
+}
+
+/// A change of a reminder. `None` leaves a field as it is, and `Some(None)` removes it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReminderEdit {
+    pub expires: Option<Option<UnixMillis>>,
+    pub rotate_every_ms: Option<Option<u64>>,
+}
+
+impl ReminderEdit {
+    pub(crate) fn to_edits(self) -> Vec<SecretEdit> {
+        self.expires.map(SecretEdit::SetExpiry).into_iter().chain(self.rotate_every_ms.map(SecretEdit::SetRotation)).collect()
+    }
+}
