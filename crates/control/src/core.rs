@@ -57,6 +57,8 @@ pub(crate) struct Core {
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) limits: RateLimits,
     pub(crate) sorted: SortCache,
+    /// Below feature level 8, the edit of scopes in progress holds the only permit.
+    pub(crate) scope_edits: Semaphore,
     /// Each large upload in progress holds a permit.
     pub(crate) uploads: Arc<Semaphore>,
     /// Each archive in progress holds a permit.

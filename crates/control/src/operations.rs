@@ -26,6 +26,7 @@ pub(crate) mod sorted;
 pub(crate) mod status;
 pub(crate) mod stores;
 pub(crate) mod tokens;
+pub(crate) mod usage;
 pub(crate) mod value_ids;
 pub(crate) mod workers;
 pub(crate) mod write;
@@ -36,7 +37,7 @@ use state::Key;
 use tokio::sync::mpsc;
 use types::{UnixMillis, from_hex, to_hex};
 use wire::{
-    ErrorKind, PublicError,
+    PublicError,
     parse::{FieldError, PageTarget},
     v1,
 };
@@ -59,9 +60,12 @@ fn compute_end(field: &str, now: UnixMillis, lifetime_ms: u64) -> Result<Option<
 fn parse_page(page: Option<v1::Page>) -> Result<(Option<Key>, usize), PublicError> {
     let PageTarget { size, token } = page.into();
     let Some(token) = token else { return Ok((None, size)) };
-    let bad = || PublicError::new(ErrorKind::InvalidArgument, "field `page.token`: must be the token that came with an earlier page");
-    let key = Key::from_bytes(from_hex::<Vec<u8>>(&token).ok_or_else(bad)?);
-    key.decode().map(|_| (Some(key), size)).map_err(|_| bad())
+    let key = Key::from_bytes(from_hex::<Vec<u8>>(&token).ok_or_else(bad_page_token)?);
+    key.decode().map(|_| (Some(key), size)).map_err(|_| bad_page_token())
+}
+
+fn bad_page_token() -> PublicError {
+    FieldError::new("page.token", "must be the token that came with an earlier page").into()
 }
 
 /// Returns the token of the next page, or an empty text after the last one.

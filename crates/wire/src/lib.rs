@@ -15,6 +15,7 @@
 #[cfg(test)]
 mod carriers;
 mod codec;
+mod edits;
 mod error;
 pub mod frames;
 mod generated;

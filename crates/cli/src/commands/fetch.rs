@@ -1,12 +1,12 @@
 //! Reads the records and lists that several commands need from the cluster.
 
 use client::{Client, ClientError};
-use wire::v1;
+use wire::{ErrorKind, v1};
 
 use crate::Failure;
 
 /// Fetches all pages of a list.
-pub(super) async fn all_pages<T, F>(mut page: impl FnMut(v1::Page) -> F) -> Result<Vec<T>, Failure>
+pub(super) async fn all_pages<T, F>(mut page: impl FnMut(v1::Page) -> F) -> Result<Vec<T>, ClientError>
 where
     F: Future<Output = Result<(Vec<T>, String), ClientError>>,
 {
@@ -22,7 +22,7 @@ where
     }
 }
 
-pub(super) async fn stores(client: &Client, account: &str) -> Result<Vec<v1::Store>, Failure> {
+pub(super) async fn stores(client: &Client, account: &str) -> Result<Vec<v1::Store>, ClientError> {
     all_pages(|page| {
         let request = v1::ListStoresRequest { account: account.to_owned(), page: Some(page) };
         async { client.list_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
@@ -30,15 +30,15 @@ pub(super) async fn stores(client: &Client, account: &str) -> Result<Vec<v1::Sto
     .await
 }
 
-pub(super) async fn secrets(client: &Client, store: &v1::StoreRef) -> Result<Vec<v1::Secret>, Failure> {
+pub(super) async fn secrets(client: &Client, store: &v1::StoreRef) -> Result<Vec<v1::Secret>, ClientError> {
     all_pages(|page| {
-        let request = v1::ListSecretsRequest { store: Some(store.clone()), page: Some(page) };
+        let request = v1::ListSecretsRequest { store: Some(store.clone()), page: Some(page), filter: None };
         async { client.list_secrets(request).await.map(|reply| (reply.secrets, reply.next_page)) }
     })
     .await
 }
 
-pub(super) async fn bindings(client: &Client, account: &str, consumer: Option<&v1::ConsumerRef>) -> Result<Vec<v1::Binding>, Failure> {
+pub(super) async fn bindings(client: &Client, account: &str, consumer: Option<&v1::ConsumerRef>) -> Result<Vec<v1::Binding>, ClientError> {
     all_pages(|page| {
         let request = v1::ListBindingsRequest { account: account.to_owned(), consumer: consumer.cloned(), page: Some(page) };
         async { client.list_bindings(request).await.map(|reply| (reply.bindings, reply.next_page)) }
@@ -52,4 +52,16 @@ pub(super) async fn store(client: &Client, store: v1::StoreRef) -> Result<v1::St
 
 pub(super) async fn secret(client: &Client, secret: v1::SecretRef) -> Result<v1::Secret, ClientError> {
     client.show_secret(v1::ShowSecretRequest { secret: Some(secret) }).await
+}
+
+/// Converts the error of a call that older control nodes do not know. `what` completes "too old to".
+pub(super) fn explain_old_node(error: ClientError, what: &str) -> Failure {
+    if error.kind() == ErrorKind::Unsupported { refuse_old_node(what) } else { error.into() }
+}
+
+pub(super) fn refuse_old_node(what: &str) -> Failure {
+    Failure::with_kind(
+        ErrorKind::Unsupported,
+        format!("the control node is too old to {what}: update it, or use its own `cinnabar` program"),
+    )
 }

@@ -4,7 +4,7 @@ use client::Client;
 use runtime::RealClock;
 use serde::Serialize;
 use types::to_millis;
-use wire::v1;
+use wire::v1::{self, secret_edit::Edit};
 
 use super::{
     Session, deletion, fetch, imports, readers,
@@ -58,26 +58,15 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let reply = client.set_value(request).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
-        SecretCommand::Edit { secret, mut scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
-            let changes_scopes = !add_scopes.is_empty() || !remove_scopes.is_empty();
-            if changes_scopes {
-                scopes = compute_scopes(session, &client, &secret, &add_scopes, &remove_scopes).await?;
-            }
-            let mut scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
+        SecretCommand::Edit { secret, scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
+            let list = |scopes: Vec<String>| (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
             let expires_ms = expires.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_expiry(session, text) }).transpose()?;
             let rotate_every_ms =
                 rotate_every.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_rotation(text) }).transpose()?;
-            let reference = session.secret(&secret)?;
-            if let Some(list) = &mut scopes {
-                usage::warn_of_secret(session, &client, &reference, &list.scopes).await?;
-                // The warning may have waited for a person. Read the scopes again, so that a change made meanwhile is not undone.
-                if changes_scopes {
-                    list.scopes = compute_scopes(session, &client, &secret, &add_scopes, &remove_scopes).await?;
-                }
-            }
-            let request =
-                v1::EditSecretRequest { secret: Some(reference), scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
-            let reply = client.edit_secret(request).await?;
+            let (secret, scopes) = (Some(session.secret(&secret)?), list(scopes));
+            let request = v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
+            let steps = [list(remove_scopes).map(Edit::RemoveScopes), list(add_scopes).map(Edit::AddScopes)];
+            let reply = edit_secret(session, &client, request, steps.into_iter().flatten().collect()).await?;
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted } => {
@@ -170,23 +159,23 @@ fn parse_rotation(text: &str) -> Result<u64, Failure> {
     }
 }
 
-/// Returns the scopes of a secret after adding some and removing others.
-async fn compute_scopes(
+/// Sends the edits of `request`, and the steps that add or remove scopes.
+async fn edit_secret(
     session: &Session,
     client: &Client,
-    secret: &str,
-    added: &[String],
-    removed: &[String],
-) -> Result<Vec<String>, Failure> {
-    let mut scopes = fetch::secret(client, session.secret(secret)?).await?.scopes;
-    if let Some(missing) = removed.iter().find(|scope| !scopes.contains(scope)) {
-        return Err(Failure::usage(format!("{secret} has no scope {missing:?} to remove; it has {}", or_dash(&scopes.join(",")))));
+    request: v1::EditSecretRequest,
+    steps: Vec<Edit>,
+) -> Result<v1::EditSecretReply, Failure> {
+    let mut change = v1::ChangeSecretRequest::from(request.clone());
+    change.edits.extend(steps.iter().cloned().map(Into::into));
+    if request.scopes.is_some() || !steps.is_empty() {
+        usage::warn_of_edits(session, client, change.secret.clone(), change.edits.clone()).await?;
     }
-    scopes.retain(|scope| !removed.contains(scope));
-    scopes.extend_from_slice(added);
-    scopes.sort();
-    scopes.dedup();
-    Ok(if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes })
+    if steps.is_empty() {
+        // Control nodes of every release know this call.
+        return Ok(client.edit_secret(request).await?);
+    }
+    client.change_secret(change).await.map_err(|error| fetch::explain_old_node(error, "add or remove single scopes"))
 }
 
 /// Prints a secret after a write. With `wait`, it first waits until the change is live at every edge, so that the
@@ -219,9 +208,9 @@ async fn delete_secret(session: &Session, client: &Client, secret: &str, force: 
     let preview = deletion::preview(client, &store, vec![found.id.clone()]).await;
     let last_read = readers::describe_last_read(&readers::fetch_reads(client, &session.secret_by_id(&found)?).await);
     let missing = if last_read.is_some() { readers::describe_absent_edges(client).await } else { None };
-    let cut_off = usage::find_cut_off(session, client, &found).await;
-    let is_bound = cut_off.as_ref().is_some_and(|cut_off| cut_off.is_bound);
-    let readers = [cut_off.map(|cut_off| cut_off.who), last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
+    let who = usage::name_dependents(session, preview.as_ref());
+    let is_bound = preview.as_ref().and_then(|preview| preview.dependents.as_ref()).is_some_and(|dependents| dependents.bound);
+    let readers = [who, last_read, missing].into_iter().flatten().collect::<Vec<_>>().join(". ");
     if yes && !readers.is_empty() {
         session.out.say(&readers);
     }

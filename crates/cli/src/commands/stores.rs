@@ -107,7 +107,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
 async fn delete_store(session: &Session, client: &Client, store: &str, force: bool, yes: bool, wait: bool) -> Result<(), Failure> {
     let reference = session.store(store)?;
     let preview = deletion::preview(client, &reference, Vec::new()).await;
-    let who = usage::name_store_readers(session, client, &reference).await;
+    let who = usage::name_dependents(session, preview.as_ref());
     if !yes && !force && (who.is_some() || preview.as_ref().is_some_and(|preview| preview.secrets > 0)) {
         // The cluster would refuse the deletion. So do not ask whether to go on.
         let held = preview.as_ref().map_or(0, |preview| preview.secrets);

@@ -1,5 +1,5 @@
-//! Hands a request over to another control node, if this node cannot do it itself. This is the case for writes whose keys it lacks, and for
-//! its own removal from the cluster.
+//! Hands a request over to another control node, if this node cannot do it itself. This is the case for writes whose keys it lacks, for its
+//! own removal from the cluster, and for edits of scopes that only the leader can put in order.
 //!
 //! The whole request goes to the other node over mutual TLS, including the plaintext, and the answer comes back. The caller is checked
 //! twice. This node checks it first. The other node gets only the hash of the caller's token, looks it up in its own state, and checks the
@@ -60,23 +60,45 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     // This is the first check of the caller. The node that seals the value makes the second one.
     core.find(&call, |_, _| Ok(())).await?;
     let again = call.sent.is_some();
-    match ask_in_turn(&core, &call, token, operation, message, again).await {
+    match ask_in_turn(&core, &call, token, rank_members(&core), operation, message, again).await {
         Ok(reply) => {
             // Let the caller read its own write here, unless that takes too long. Reads ask the leader anyway.
             timeout(&*core.clock, APPLIED_WITHIN.min(call.time_left(&core)), core.newest_state()).await;
             Ok(reply)
         }
         Err(HandOverError::Refused(error)) => Err(error),
-        Err(HandOverError::Lost(node, reason)) => {
-            let then = if again { "retry with the same request id" } else { "it may have been done" };
-            let message = format!("the request was passed on to node {node}, but no answer came back ({reason}): {then}");
-            Err(PublicError::new(ErrorKind::DeadlineExceeded, message))
-        }
+        Err(HandOverError::Lost(node, reason)) => Err(explain_lost_answer(&call, node, &reason)),
         Err(HandOverError::NotTaken) => Err(PublicError::new(
             ErrorKind::Locked,
             "this node is locked, and it cannot reach a control node that has the keys. If none is unlocked, give one the root key, restart it, and try again",
         ).with_reason(reason::ALL_LOCKED)),
     }
+}
+
+/// Has the leader do the whole request.
+pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
+    core: &Core,
+    call: &Call,
+    leader: NodeId,
+    operation: &'static str,
+    message: M,
+) -> Result<R, PublicError> {
+    core.find(call, |_, _| Ok(())).await?;
+    let Credential::Token(token) = call.credential else {
+        return Err(PublicError::new(ErrorKind::Denied, "only an operator may make this change"));
+    };
+    let nodes = rank_members(core).into_iter().filter(|(node, _)| *node == leader).collect();
+    ask_in_turn(core, call, token, nodes, operation, message, false).await.map_err(|undone| match undone {
+        HandOverError::Refused(error) => error,
+        HandOverError::Lost(node, reason) => explain_lost_answer(call, node, &reason),
+        HandOverError::NotTaken => PublicError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was done"),
+    })
+}
+
+fn explain_lost_answer(call: &Call, node: NodeId, reason: &str) -> PublicError {
+    let then = if call.sent.is_some() { "retry with the same request id" } else { "it may have been done" };
+    let message = format!("the request was passed on to node {node}, but no answer came back ({reason}): {then}");
+    PublicError::new(ErrorKind::DeadlineExceeded, message)
 }
 
 /// Has another node remove this one from the cluster. A node that has left the log learns of nothing that comes later, so it could not
@@ -91,7 +113,7 @@ pub(crate) async fn remove_this_node(
         return Err(PublicError::new(ErrorKind::Denied, "only an operator may remove a node from the cluster"));
     };
     let message = v1::ClusterRemoveRequest { node: core.node.to_string(), force };
-    ask_in_turn(core, call, token, operation, message, true).await.map_err(|undone| match undone {
+    ask_in_turn(core, call, token, rank_members(core), operation, message, true).await.map_err(|undone| match undone {
         HandOverError::Refused(error) => error,
         HandOverError::Lost(node, reason) => {
             let message = format!(
@@ -113,6 +135,7 @@ async fn ask_in_turn<M: Message, R: Message + Default>(
     core: &Core,
     call: &Call,
     token: [u8; 32],
+    nodes: Vec<(NodeId, String)>,
     operation: &'static str,
     message: M,
     again: bool,
@@ -123,7 +146,6 @@ async fn ask_in_turn<M: Message, R: Message + Default>(
     drop(message);
     let mut undone = HandOverError::NotTaken;
     let end = core.clock.monotonic().saturating_add(call.time_left(core));
-    let nodes = rank_members(core);
     for (to_ask, (node, address)) in (1..=nodes.len() as u32).rev().zip(nodes) {
         let left = end.saturating_sub(core.clock.monotonic());
         if left.is_zero() {

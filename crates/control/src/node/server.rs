@@ -194,6 +194,7 @@ impl Control {
             tasks: tasks.clone(),
             changes: Arc::new(Semaphore::new(config.limits.proposals_queued_max)),
             sorted: SortCache::default(),
+            scope_edits: Semaphore::new(1),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
             level_max,

@@ -1,9 +1,9 @@
-//! Deleted secrets: list them, bring them back, or destroy them. This module also converts the reminders of secrets.
+//! Deleted secrets: list them, bring them back, or destroy them.
 
 use std::sync::Arc;
 
-use state::{CommandBody, CommandKind, Reminder, ReminderEdit, Right, State, record::DeletedRecord};
-use types::{SecretId, UnixMillis, Version};
+use state::{CommandBody, CommandKind, Right, State, record::DeletedRecord};
+use types::{SecretId, Version};
 use wire::{
     PublicError,
     parse::{SecretTarget, StoreTarget},
@@ -25,25 +25,6 @@ use crate::{
         show, write,
     },
 };
-
-/// Converts the reminder for new secrets. 0 means that a time is not set.
-pub(super) fn reminder(message: Option<v1::Reminder>) -> Reminder {
-    let v1::Reminder { expires_ms, rotate_every_ms } = message.unwrap_or_default();
-    Reminder { expires: time(expires_ms), rotate_every_ms: number(rotate_every_ms) }
-}
-
-/// Converts a change of a reminder. 0 removes the old time.
-pub(super) fn reminder_edit(expires_ms: Option<u64>, rotate_every_ms: Option<u64>) -> ReminderEdit {
-    ReminderEdit { expires: expires_ms.map(time), rotate_every_ms: rotate_every_ms.map(number) }
-}
-
-fn time(ms: u64) -> Option<UnixMillis> {
-    number(ms).map(UnixMillis::new)
-}
-
-fn number(number: u64) -> Option<u64> {
-    (number > 0).then_some(number)
-}
 
 pub(crate) static LIST_DELETED: Operation<v1::ListDeletedSecretsRequest, v1::ListSecretsReply> =
     Operation::read("secrets.list_deleted", Need::Of(Right::ReadMetadata), &list);
@@ -89,7 +70,7 @@ pub(crate) static DESTROY: Operation<v1::DestroySecretRequest, v1::DestroySecret
 /// Destroys a deleted secret, or one version of a secret.
 async fn destroy(core: Arc<Core>, call: Call, message: v1::DestroySecretRequest) -> Result<v1::DestroySecretReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
-    let version = number(message.version).map(Version::new);
+    let version = (message.version > 0).then(|| Version::new(message.version));
     let plan = |state: &State, caller: &Caller| {
         let (store, secret) = match version {
             None => resolve::deleted(state, caller, &target)?,

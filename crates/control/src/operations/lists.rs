@@ -190,7 +190,7 @@ pub(super) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -
 }
 
 /// Runs an expensive list off the async threads, when its turn comes.
-async fn run_aside<T: Send + 'static>(list: impl FnOnce() -> Result<T, PublicError> + Send + 'static) -> Result<T, PublicError> {
+pub(super) async fn run_aside<T: Send + 'static>(list: impl FnOnce() -> Result<T, PublicError> + Send + 'static) -> Result<T, PublicError> {
     static ASKED: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX + WAITING_MAX)));
     static SCANS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX)));
     let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without a search";

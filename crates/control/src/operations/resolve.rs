@@ -249,11 +249,10 @@ pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) 
 
 /// Says that a kind of consumer may not read a secret, if that is so.
 pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: ConsumerKind) -> Result<Option<PublicError>, PublicError> {
-    let (scopes, scope) = (state.scopes_of(&secret.record).map_err(damaged)?, Scope::of_kind(kind));
-    if scopes.contains(scope) {
+    if state.scopes_of(&secret.record).map_err(damaged)?.admits(kind) {
         return Ok(None);
     }
-    let (store, secret) = (&secret.store.record.name, &secret.record.name);
+    let (scope, store, secret) = (Scope::of_kind(kind), &secret.store.record.name, &secret.record.name);
     let message = format!("{scope} may not read {store}/{secret} yet: the secret lacks that scope");
     let error = PublicError::new(ErrorKind::ScopeNotAllowed, message).with_reason(reason::SCOPE_NEEDED);
     Ok(Some(error.with_argument("store", store).with_argument("secret", secret).with_argument("scope", scope)))

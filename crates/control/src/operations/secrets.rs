@@ -2,12 +2,13 @@
 //!
 //! A value is sealed while its command is planned, before anything is proposed. Its plaintext is wiped when the operation ends.
 
+pub(crate) mod edits;
 mod together;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
-    CommandBody, CommandKind, GrantScope, NewSecret, PointerMove, Principal, Reminder, ReminderEdit, ReplyBody, Right, Stage, State,
+    CommandBody, CommandKind, GrantScope, NewSecret, PointerMove, Principal, Reminder, ReplyBody, Right, SecretEdit, Stage, State,
     limits::ITEMS_MAX, record::SecretRecord,
 };
 use types::{Comment, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
@@ -18,9 +19,9 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-pub(crate) use self::together::SET_VALUES;
-pub(crate) use super::deleted::{DESTROY, LIST_DELETED, UNDELETE};
-use super::{deleted, page_token, parse_page};
+pub(crate) use self::{edits::{CHANGE, EDIT}, together::SET_VALUES};
+pub(crate) use super::{deleted::{DESTROY, LIST_DELETED, UNDELETE}, usage::{PREVIEW_CHANGE, USAGE}};
+use super::{page_token, parse_page};
 use crate::{
     api::{
         call::Call,
@@ -141,7 +142,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) 
     check_count("secrets", message.secrets.len(), "is empty: name at least one secret")?;
     let items = NewItem::parse_all("secrets", message.secrets)?;
     let names: Vec<SecretName> = items.iter().map(|item| item.name.clone()).collect();
-    let reminder = deleted::reminder(message.reminder);
+    let reminder = edits::parse_reminder(message.reminder);
     let find = |state: &State, caller: &Caller| changeable_store(state, caller, &target);
     let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
         let key = SealingKey::choose(&core, state, store.account, items.len())?;
@@ -185,13 +186,15 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         Stage::Current => find_equal_version(&core, &call, &target, expect, &value).await.unwrap_or_default(),
         Stage::Candidate => None,
     };
+    let other_edits = SecretEdit::from_fields(scopes, comment.as_ref());
+    let _turn = edits::wait_for_turn(&core, &call, &other_edits).await?;
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
     let plan = |state: &State, writer: Principal, found: &ResolvedSecret| {
+        if held.is_some() {
+            return edits::make_command(state, found, &other_edits);
+        }
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
         let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
-        if held.is_some() {
-            return Ok(CommandBody::EditSecret { account, store, secret, scopes, comment });
-        }
         let key = SealingKey::choose(&core, state, account, 1)?;
         let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, secret, writer), &value)?;
         Ok(CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek: key.new_dek })
@@ -253,30 +256,6 @@ async fn find_equal_version(
         Some(_) => core.read(call, compare).await,
         None => Ok(None),
     }
-}
-
-pub(crate) static EDIT: Operation<v1::EditSecretRequest, v1::EditSecretReply> =
-    Operation::change("secrets.edit", Need::Of(CommandKind::EditSecret.right()), &edit);
-
-/// Changes scopes, comment or reminder.
-async fn edit(core: Arc<Core>, call: Call, message: v1::EditSecretRequest) -> Result<v1::EditSecretReply, PublicError> {
-    let target: SecretTarget = parse_required("secret", message.secret)?;
-    let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
-    let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
-    let reminder = deleted::reminder_edit(message.expires_ms, message.rotate_every_ms);
-    let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
-    let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
-        let (account, store, secret, comment) = (secret.store.account, secret.store.id, secret.id, comment.clone());
-        let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
-        Ok(if reminder == ReminderEdit::default() {
-            CommandBody::EditSecret { account, store, secret, scopes, comment }
-        } else {
-            CommandBody::EditWithReminder { account, store, secret, scopes, comment, reminder }
-        })
-    };
-    let (secret, reply) = commit(&core, &call, find, plan).await?;
-    let secret = secret.map(|secret| show::secret_after(&core, secret.store.id, secret.id, reply.position)).transpose()?;
-    Ok(v1::EditSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 
 pub(crate) static LIST: Operation<v1::ListSecretsRequest, v1::ListSecretsReply> =

@@ -2,15 +2,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use state::{CommandBody, CommandKind, ReplyBody, Right, State};
-use types::{SecretScopes, StoreId, StoreName};
+use state::{CommandBody, CommandKind, DeletionPreview, ReplyBody, Right, State};
+use types::{ScopeSet, SecretScopes, StoreId, StoreName};
 use wire::{
     PublicError,
     parse::{self, AccountTarget, FieldError, StoreTarget},
     v1,
 };
 
-use super::{lists, page_token, parse_page, secrets};
+pub(crate) use super::usage::PREVIEW_EDIT;
+use super::{lists, page_token, parse_page, secrets, usage};
 use crate::{
     api::{
         call::Call,
@@ -60,11 +61,7 @@ pub(crate) static EDIT: Operation<v1::EditStoreRequest, v1::EditStoreReply> =
 
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    let SecretScopes::Own(scopes) = parse::scopes("scopes", &message.scopes)? else {
-        return Err(
-            FieldError::new("scopes", "cannot be `store`: list the scopes that the store itself should have, such as `workers`").into()
-        );
-    };
+    let scopes = parse_scopes(&message.scopes)?;
     let plan = |state: &State, caller: &Caller| {
         let store = resolve::store(state, caller, &target)?;
         Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes })
@@ -75,6 +72,15 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Res
         _ => None,
     };
     Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
+}
+
+pub(super) fn parse_scopes(names: &[String]) -> Result<ScopeSet, FieldError> {
+    match parse::scopes("scopes", names)? {
+        SecretScopes::Own(scopes) => Ok(scopes),
+        SecretScopes::OfStore => {
+            Err(FieldError::new("scopes", "cannot be `store`: list the scopes that the store itself should have, such as `workers`"))
+        }
+    }
 }
 
 pub(crate) static LIST: Operation<v1::ListStoresRequest, v1::ListStoresReply> =
@@ -123,16 +129,24 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStoreRequest) ->
 pub(crate) static PREVIEW_DELETE: Operation<v1::PreviewDeleteRequest, v1::PreviewDeleteReply> =
     Operation::read("stores.preview_delete", Need::Of(Right::ReadMetadata), &preview_delete);
 
-/// Counts what a deletion would destroy for good, so that people can be asked first.
+/// Counts what a deletion would destroy for good and whom it would cut off, so that people can be asked first.
 async fn preview_delete(core: Arc<Core>, call: Call, message: v1::PreviewDeleteRequest) -> Result<v1::PreviewDeleteReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let secrets = secrets::parse_each(message.secrets)?;
-    let (caller, state) = &core.identify_on_newest(&call).await?;
-    let store = resolve::store(state, caller, &target)?;
-    let ids = secrets.iter().map(|secret| resolve::id_in_store(state, &store, secret)).collect::<Result<Vec<_>, _>>()?;
-    let ids = (!ids.is_empty()).then_some(ids);
-    let preview = state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(damaged)?;
-    Ok(v1::PreviewDeleteReply { secrets: preview.secrets as u64, kept: preview.kept as u64, displaced: preview.displaced as u64 })
+    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?))).await?;
+    let found = secrets.iter().map(|secret| resolve::secret_in_store(&state, &store, secret)).collect::<Result<Vec<_>, _>>()?;
+    let ids: Option<Vec<_>> = (!found.is_empty()).then(|| found.iter().map(|(id, _)| *id).collect());
+    let is_whole_store = ids.is_none();
+    let preview = move || {
+        let DeletionPreview { secrets, kept, displaced } =
+            state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(damaged)?;
+        let dependents = match ids {
+            None => usage::find_dependents(&state, store.id, usage::each_secret(&state, store.id), true)?,
+            Some(_) => usage::find_dependents(&state, store.id, found.into_iter().map(Ok), false)?,
+        };
+        Ok(v1::PreviewDeleteReply { secrets: secrets as u64, kept: kept as u64, displaced: displaced as u64, dependents: Some(dependents) })
+    };
+    if is_whole_store { lists::run_aside(preview).await } else { preview() }
 }
 
 pub(crate) static LIST_DELETED: Operation<v1::ListDeletedStoresRequest, v1::ListStoresReply> =

@@ -87,7 +87,7 @@ pub(crate) fn rehearse_command(core: &Core, state: &State, caller: &Caller, body
     convert_judgement(state.rehearse_body(caller.principal(), body, core.now()))
 }
 
-fn convert_judgement(judged: Result<Result<(), state::Refusal>, state::Halt>) -> Result<(), PublicError> {
+pub(crate) fn convert_judgement<T>(judged: Result<Result<T, state::Refusal>, state::Halt>) -> Result<T, PublicError> {
     let judged = judged.map_err(|halt| {
         tracing::error!(%halt, "cannot check a command");
         PublicError::new(ErrorKind::Internal, "this node's state is damaged; its log says more")

@@ -1,0 +1,205 @@
+//! Tells who can read a secret, and whom a change would cut off.
+//!
+//! A consumer can read a secret if it is bound to the secret or to its store, and the secret's scopes admit its kind. Lookups ask the same
+//! [`ScopeSet::admits`]. The state has an index from each target to its bindings, so no other bindings of the account are read.
+//!
+//! Whoever sees a store may list the bindings to it and to its secrets. So the check of rights in `resolve` covers everything shown here.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use state::{
+    Right, State, TypedKey,
+    limits::PAGE_MAX,
+    record::{BoundTo, SecretRecord},
+};
+use types::{BindingName, ConsumerKind, ConsumerRef, Scope, ScopeSet, SecretId, SecretScopes, StoreId};
+use wire::{
+    PublicError,
+    parse::{SecretTarget, StoreTarget},
+    v1,
+};
+
+use super::{
+    bad_page_token,
+    lists::run_aside,
+    page_token, parse_page,
+    resolve::{self, parse_required},
+    secrets::edits::parse_edits,
+    show, stores,
+    write::convert_judgement,
+};
+use crate::{api::{call::Call, operation::{Need, Operation}}, core::Core, error::damaged};
+
+/// A preview names at most this many uses or consumers, and counts the others.
+const NAMED_MAX: usize = 20;
+
+/// A binding to a secret, or to its whole store. Lists are sorted by consumer and name.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Bound {
+    consumer: ConsumerRef,
+    name: BindingName,
+    via_store: bool,
+}
+
+/// Reads up to `limit` bindings to exactly this target.
+fn read_bound(state: &State, target: BoundTo, after: Option<&(ConsumerRef, BindingName)>, limit: usize) -> Vec<Bound> {
+    let via_store = matches!(target, BoundTo::Store(_));
+    state.bound_by_after(target, after, limit).into_iter().map(|(consumer, name)| Bound { consumer, name, via_store }).collect()
+}
+
+/// Reads all bindings to exactly this target, but holds only a page of them at a time.
+fn each_bound(state: &State, target: BoundTo) -> impl Iterator<Item = Bound> {
+    let next_page = move |page: &Vec<Bound>| {
+        let last = page.get(PAGE_MAX - 1)?;
+        Some(read_bound(state, target, Some(&(last.consumer.clone(), last.name.clone())), PAGE_MAX))
+    };
+    std::iter::successors(Some(read_bound(state, target, None, PAGE_MAX)), next_page).flatten()
+}
+
+fn show_use(state: &State, secret: SecretId, record: &SecretRecord, bound: &Bound) -> Result<v1::SecretUse, PublicError> {
+    let ConsumerRef { kind, name, .. } = &bound.consumer;
+    let readers = state.readers(record.store, secret).map_err(damaged)?;
+    let read = readers.iter().find(|reader| reader.kind == *kind && reader.name == *name);
+    let read = read.map(|reader| show::reader(state, reader)).transpose()?.unwrap_or_default();
+    Ok(v1::SecretUse {
+        consumer_kind: v1::ConsumerKind::from(*kind).into(),
+        consumer_name: name.to_string(),
+        binding: bound.name.to_string(),
+        secret_name: record.name.to_string(),
+        via_store: bound.via_store,
+        scope: Scope::of_kind(*kind).to_string(),
+        allowed: state.scopes_of(record).map_err(damaged)?.admits(*kind),
+        last_read_ms: read.last_read_ms,
+        nodes: read.nodes,
+    })
+}
+
+pub(crate) static USAGE: Operation<v1::ListUsageRequest, v1::ListUsageReply> =
+    Operation::read("secrets.usage", Need::Of(Right::ReadMetadata), &list);
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListUsageRequest) -> Result<v1::ListUsageReply, PublicError> {
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let (after, size) = parse_page(message.page)?;
+    let after = match after.map(|key| key.decode()) {
+        None => None,
+        Some(Ok(TypedKey::Binding { consumer, name })) => Some((consumer, name)),
+        Some(_) => return Err(bad_page_token()),
+    };
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let secret = resolve::secret(state, caller, &target)?;
+    // One more than fits on the page shows whether another page follows.
+    let read = |target| read_bound(state, target, after.as_ref(), size + 1);
+    let mut found = [read(BoundTo::Secret(secret.id)), read(BoundTo::Store(secret.store.id))].concat();
+    found.sort();
+    let has_more = found.len() > size;
+    found.truncate(size);
+    let last = found.last().filter(|_| has_more).cloned();
+    Ok(v1::ListUsageReply {
+        uses: found.iter().map(|bound| show_use(state, secret.id, &secret.record, bound)).collect::<Result<_, _>>()?,
+        next_page: page_token(last.map(|Bound { consumer, name, .. }| TypedKey::Binding { consumer, name }.encode())),
+    })
+}
+
+pub(crate) static PREVIEW_CHANGE: Operation<v1::PreviewChangeRequest, v1::LostAccess> =
+    Operation::read("secrets.preview_change", Need::Of(Right::ReadMetadata), &preview_secret_change);
+
+async fn preview_secret_change(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::PreviewChangeRequest,
+) -> Result<v1::LostAccess, PublicError> {
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let edits = parse_edits(message.edits)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let secret = resolve::secret(state, caller, &target)?;
+    let scopes = convert_judgement(state.scopes_after(secret.id, &secret.record, &edits))?;
+    let before = state.scopes_of(&secret.record).map_err(damaged)?;
+    let after = scopes.within(read_store_scopes(state, secret.store.id)?);
+    find_lost_access(state, secret.store.id, before.without(after), std::iter::once(Ok((secret.id, secret.record))))
+}
+
+pub(crate) static PREVIEW_EDIT: Operation<v1::PreviewEditStoreRequest, v1::LostAccess> =
+    Operation::read("stores.preview_edit", Need::Of(Right::ReadMetadata), &preview_store_edit);
+
+async fn preview_store_edit(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::PreviewEditStoreRequest,
+) -> Result<v1::LostAccess, PublicError> {
+    let target: StoreTarget = parse_required("store", message.store)?;
+    let after = stores::parse_scopes(&message.scopes)?;
+    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let removed = read_store_scopes(&state, store)?.without(after);
+    run_aside(move || {
+        let follows_store = |(_, record): &(SecretId, SecretRecord)| record.scopes == SecretScopes::OfStore;
+        find_lost_access(&state, store, removed, each_secret(&state, store).filter(|secret| secret.as_ref().map_or(true, follows_store)))
+    })
+    .await
+}
+
+fn read_store_scopes(state: &State, store: StoreId) -> Result<ScopeSet, PublicError> {
+    Ok(state.store_scopes(store).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS))
+}
+
+type FoundSecret = Result<(SecretId, SecretRecord), PublicError>;
+
+pub(super) fn each_secret(state: &State, store: StoreId) -> impl Iterator<Item = FoundSecret> {
+    state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX)).map(|secret| secret.map_err(damaged))
+}
+
+/// Finds the uses that end if each of these secrets loses the scopes `removed`.
+fn find_lost_access(
+    state: &State,
+    store: StoreId,
+    removed: ScopeSet,
+    secrets: impl Iterator<Item = FoundSecret>,
+) -> Result<v1::LostAccess, PublicError> {
+    let mut lost = v1::LostAccess::default();
+    if removed.is_empty() {
+        return Ok(lost);
+    }
+    let find_losers = |target| {
+        let mut losers = each_bound(state, target).filter(|bound| removed.admits(bound.consumer.kind));
+        let first: Vec<Bound> = losers.by_ref().take(NAMED_MAX).collect();
+        ((first.len() + losers.count()) as u64, first)
+    };
+    // The bindings to the store are the same for every secret, so they are read only once.
+    let (store_count, store_first) = find_losers(BoundTo::Store(store));
+    for secret in secrets {
+        let (id, record) = secret?;
+        let (count, first) = find_losers(BoundTo::Secret(id));
+        lost.count += count + store_count;
+        let room = NAMED_MAX - lost.first.len();
+        if room > 0 {
+            let sorted: BTreeSet<&Bound> = first.iter().chain(&store_first).collect();
+            for bound in sorted.into_iter().take(room) {
+                lost.first.push(show_use(state, id, &record, bound)?);
+            }
+        }
+    }
+    Ok(lost)
+}
+
+/// Finds the consumers that are bound to these secrets, or that may read one of them through its store. If the store is deleted too, all
+/// consumers that are bound to it count.
+pub(super) fn find_dependents(
+    state: &State,
+    store: StoreId,
+    secrets: impl Iterator<Item = FoundSecret>,
+    with_store: bool,
+) -> Result<v1::Dependents, PublicError> {
+    let (mut consumers, mut scopes) = (BTreeSet::new(), ScopeSet::default());
+    for secret in secrets {
+        let (id, record) = secret?;
+        consumers.extend(each_bound(state, BoundTo::Secret(id)).map(|bound| bound.consumer));
+        scopes = scopes.with(state.scopes_of(&record).map_err(damaged)?);
+    }
+    let bound_to_secret = !consumers.is_empty();
+    let loses = |kind: ConsumerKind| with_store || scopes.admits(kind);
+    consumers.extend(each_bound(state, BoundTo::Store(store)).map(|bound| bound.consumer).filter(|consumer| loses(consumer.kind)));
+    Ok(v1::Dependents {
+        count: consumers.len() as u64,
+        bound: bound_to_secret || with_store && !consumers.is_empty(),
+        first: consumers.into_iter().take(NAMED_MAX).map(Into::into).collect(),
+    })
+}
