@@ -18,7 +18,6 @@ mod launch;
 mod levels;
 mod login;
 mod lookups;
-mod names;
 mod nodes;
 mod readers;
 mod render;

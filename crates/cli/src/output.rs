@@ -34,6 +34,11 @@ impl Output {
         self.format == Format::Json
     }
 
+    /// Returns the name for people, if it is known. Programs get the id.
+    pub(crate) fn name_or_id<'a>(self, name: &'a str, id: &'a str) -> &'a str {
+        if self.is_json() || name.is_empty() { id } else { name }
+    }
+
     /// Prints rows as a table with headers, or as JSON. A cell is one line.
     pub fn rows<T: Serialize>(self, headers: &[&str], rows: &[T], cells: impl Fn(&T) -> Vec<String>) -> Result<(), Failure> {
         if self.is_json() {

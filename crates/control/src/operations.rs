@@ -19,6 +19,7 @@ pub(crate) mod nodes;
 pub(crate) mod receipts;
 pub(crate) mod resolve;
 pub(crate) mod retries;
+pub(crate) mod search;
 pub(crate) mod secrets;
 pub(crate) mod show;
 pub(crate) mod snapshots;

@@ -247,6 +247,16 @@ pub fn new_scopes(field: &str, names: &[String]) -> Result<SecretScopes, FieldEr
     if names.is_empty() { Ok(SecretScopes::OfStore) } else { scopes(field, names) }
 }
 
+/// Parses the scopes of a store, which cannot follow anything.
+pub fn store_scopes(field: &str, names: &[String]) -> Result<ScopeSet, FieldError> {
+    match scopes(field, names)? {
+        SecretScopes::Own(scopes) => Ok(scopes),
+        SecretScopes::OfStore => {
+            Err(FieldError::new(field, "cannot be `store`: list the scopes that the store itself should have, such as `workers`"))
+        }
+    }
+}
+
 /// Parses the id that a caller repeats with a retry, so that it is not taken for a new request: 32 hex digits, or empty for none.
 pub fn request_id(text: &str) -> Result<Option<RequestId>, FieldError> {
     if text.is_empty() { Ok(None) } else { id("request_id", text).map(Some) }

@@ -153,7 +153,7 @@ impl Bench {
         for _ in 0..LISTS {
             let page = Some(v1::Page { size: 100, ..Default::default() });
             let begin = self.clock.monotonic();
-            let listed = operator.client.list_secrets(v1::ListSecretsRequest { store: listed(), page }).await;
+            let listed = operator.client.list_secrets(v1::ListSecretsRequest { store: listed(), page, filter: None }).await;
             times.push(self.clock.monotonic() - begin);
             assert_eq!(listed.expect("a list").secrets.len(), 100);
         }

@@ -103,7 +103,8 @@ async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
     judge(others(&operator, &long).await);
 
     // The wrong requests have changed nothing, and the server still takes writes.
-    let list = client.list_secrets(v1::ListSecretsRequest { store: Some(operator.store()), page: None }).await.unwrap().secrets;
+    let list =
+        client.list_secrets(v1::ListSecretsRequest { store: Some(operator.store()), page: None, filter: None }).await.unwrap().secrets;
     assert_eq!(list.iter().map(|secret| secret.name.as_str()).collect::<Vec<_>>(), ["API_KEY"]);
     assert_eq!(operator.set("API_KEY", b"another").await.0, 2);
 }
@@ -142,7 +143,7 @@ async fn others(operator: &Operator, long: &str) -> Vec<Case> {
     let own = operator.store().account;
     let list = |token: &str| {
         let page = Some(v1::Page { size: 10, token: token.into() });
-        let request = v1::ListSecretsRequest { store: Some(operator.store()), page };
+        let request = v1::ListSecretsRequest { store: Some(operator.store()), page, filter: None };
         async { client.list_secrets(request).await.map(drop) }
     };
     let show = |secret| async { client.show_secret(v1::ShowSecretRequest { secret }).await.map(drop) };

@@ -6,7 +6,7 @@ use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{Session, fetch, names};
+use super::{Session, fetch};
 use crate::{
     Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind,
     words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no},
@@ -237,10 +237,9 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
         let reply = client.node_exposure(v1::ExposureRequest { node: node.clone(), page: Some(page) }).await?;
         Ok((reply.secrets, reply.next_page))
     });
-    let mut secrets = secrets.await?;
-    names::replace_in_exposure(session, &client, &mut secrets).await;
+    let secrets = secrets.await?;
     let row = |secret: v1::ExposedSecret| ExposedRow {
-        account: secret.account_id,
+        account: session.out.name_or_id(&secret.account_name, &secret.account_id).to_owned(),
         store: secret.store_name,
         secret: secret.secret_name,
         secret_id: secret.secret_id,

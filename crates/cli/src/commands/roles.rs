@@ -4,9 +4,9 @@ use client::Client;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Session, fetch, names};
+use super::{Session, fetch};
 use crate::{
-    Failure, RoleCommand,
+    Failure, Output, RoleCommand,
     words::{format_time, or_dash},
 };
 
@@ -20,20 +20,18 @@ struct MemberRow {
     modified: String,
 }
 
-impl From<v1::RoleMember> for MemberRow {
-    fn from(member: v1::RoleMember) -> Self {
+impl MemberRow {
+    fn new(out: Output, member: v1::RoleMember) -> Self {
         Self {
             member: member.name,
-            account_id: member.account_id,
-            roles: member.roles.iter().map(describe_grant).collect(),
+            account_id: out.name_or_id(&member.account_name, &member.account_id).to_owned(),
+            roles: member.roles.iter().map(|grant| describe_grant(out, grant)).collect(),
             token_ids: member.token_ids,
             created: format_time(member.created_ms),
             modified: format_time(member.modified_ms),
         }
     }
-}
 
-impl MemberRow {
     fn print(&self, session: &Session) -> Result<(), Failure> {
         let fields = [
             ("member", self.member.clone()),
@@ -55,12 +53,12 @@ impl MemberRow {
 pub(super) fn parse_grant(text: &str) -> v1::TokenGrant {
     let (role, reach) = text.split_once('@').unwrap_or((text, ""));
     let (account, store) = reach.split_once('/').unwrap_or((reach, ""));
-    v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), store: store.to_owned() }
+    v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), store: store.to_owned(), ..Default::default() }
 }
 
 /// Formats a role as `ROLE[@ACCOUNT[/STORE]]`.
-pub(super) fn describe_grant(grant: &v1::TokenGrant) -> String {
-    match (grant.account.as_str(), grant.store.as_str()) {
+pub(super) fn describe_grant(out: Output, grant: &v1::TokenGrant) -> String {
+    match (out.name_or_id(&grant.account_name, &grant.account), out.name_or_id(&grant.store_name, &grant.store)) {
         ("", _) => grant.role.clone(),
         (account, "") => format!("{}@{account}", grant.role),
         (account, store) => format!("{}@{account}/{store}", grant.role),
@@ -78,7 +76,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
     match command {
         RoleCommand::List { member: Some(name) } => {
             let request = v1::ShowMemberRequest { member: Some(make_member_ref(session, name)) };
-            print_member(session, &client, client.show_member(request).await?).await
+            MemberRow::new(session.out, client.show_member(request).await?).print(session)
         }
         RoleCommand::List { member: None } => {
             let account = session.global.account.clone().unwrap_or_default();
@@ -86,9 +84,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 let request = v1::ListMembersRequest { account: account.clone(), page: Some(page) };
                 async { client.list_members(request).await.map(|reply| (reply.members, reply.next_page)) }
             });
-            let mut members = members.await?;
-            names::replace_in_members(session, &client, &mut members).await;
-            let rows: Vec<MemberRow> = members.into_iter().map(MemberRow::from).collect();
+            let rows: Vec<MemberRow> = members.await?.into_iter().map(|member| MemberRow::new(session.out, member)).collect();
             session.out.rows(&["member", "home", "roles", "tokens", "modified"], &rows, |row| {
                 vec![row.member.clone(), row.home(), or_dash(&row.roles.join(",")), row.token_ids.len().to_string(), row.modified.clone()]
             })
@@ -101,7 +97,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
                 ..Default::default()
             };
             let reply = client.revoke_role(request).await?;
-            print_member(session, &client, reply.member.unwrap_or_default()).await
+            MemberRow::new(session.out, reply.member.unwrap_or_default()).print(session)
         }
         RoleCommand::Revoke { member: name, role: None, yes, .. } => {
             session.confirm(&format!("deleting member {name} with its tokens"), yes)?;
@@ -126,10 +122,5 @@ async fn grant_role(session: &Session, client: &Client, member: v1::MemberRef, r
         }
         reply => reply?,
     };
-    print_member(session, client, reply.member.unwrap_or_default()).await
-}
-
-async fn print_member(session: &Session, client: &Client, mut member: v1::RoleMember) -> Result<(), Failure> {
-    names::replace_in_members(session, client, std::slice::from_mut(&mut member)).await;
-    MemberRow::from(member).print(session)
+    MemberRow::new(session.out, reply.member.unwrap_or_default()).print(session)
 }

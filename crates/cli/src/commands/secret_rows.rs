@@ -1,12 +1,8 @@
 //! Prints secrets: one with all its fields, or many in a table.
 
-use std::time::Duration;
-
 use client::Client;
-use runtime::RealClock;
 use serde::Serialize;
-use types::to_millis;
-use wire::{ErrorKind, v1};
+use wire::v1;
 
 use super::{Session, fetch, readers};
 use crate::{
@@ -101,40 +97,21 @@ impl SecretRow {
     }
 }
 
-const DAY_MS: u64 = 86_400_000;
-
-/// A secret is listed if it meets all these conditions.
-pub(super) struct SecretFilter {
-    /// Its name or its comment holds this text.
-    pub(super) search: Option<String>,
-    /// Nobody has read or changed it for this long.
-    pub(super) unused_for: Option<Duration>,
-    /// It is deleted and can be brought back.
-    pub(super) deleted: bool,
-}
-
-/// Lists the secrets of one store or of all.
-pub(super) async fn list(session: &Session, client: &Client, store: Option<&str>, filter: &SecretFilter) -> Result<(), Failure> {
-    let deleted = filter.deleted;
+/// Lists the secrets of one store or of all. With `deleted`, it lists those that can be brought back.
+pub(super) async fn list(
+    session: &Session,
+    client: &Client,
+    store: Option<&str>,
+    filter: v1::SecretFilter,
+    deleted: bool,
+) -> Result<(), Failure> {
     let stores = match store {
         Some(store) => vec![session.store(store)?],
         None => fetch_store_refs(session, client).await?,
     };
     let mut rows = Vec::new();
     for store in stores {
-        let unused_before = match filter.unused_for {
-            Some(unused_for) => Some(check_unused(client, &store, unused_for).await?),
-            None => None,
-        };
-        let mut secrets = if deleted { fetch_deleted(client, store).await? } else { fetch::secrets(client, &store).await? };
-        if let Some(before) = unused_before {
-            // The cluster knows only the day of a read, so the read counts until that day is over.
-            secrets.retain(|secret| secret.modified_ms < before && secret.last_read_ms.saturating_add(DAY_MS) < before);
-        }
-        rows.extend(secrets.into_iter().map(SecretRow::from));
-    }
-    if let Some(text) = filter.search.as_ref().map(|text| text.to_lowercase()) {
-        rows.retain(|row| row.name.to_lowercase().contains(&text) || row.comment.to_lowercase().contains(&text));
+        rows.extend(fetch_matching(client, &store, &filter, deleted).await?.into_iter().map(SecretRow::from));
     }
     let name = |row: &SecretRow| if store.is_some() { row.name.clone() } else { format!("{}/{}", row.store, row.name) };
     if deleted {
@@ -150,24 +127,6 @@ pub(super) async fn list(session: &Session, client: &Client, store: Option<&str>
     })
 }
 
-/// Returns the time since which a secret must be unused. Refuses if the cluster has not recorded reads for that long, because somebody may
-/// delete secrets by this list.
-async fn check_unused(client: &Client, store: &v1::StoreRef, unused_for: Duration) -> Result<u64, Failure> {
-    let refuse = |message: String| Err(Failure::with_kind(ErrorKind::Precondition, message));
-    let before = RealClock::wall_millis().saturating_sub(to_millis(unused_for));
-    let request = v1::ListSecretsRequest { store: Some(store.clone()), page: Some(v1::Page { size: 1, ..Default::default() }) };
-    match client.list_secrets(request).await?.readers_since_ms {
-        0 => {
-            refuse("this cluster does not record who reads secrets. It will from feature level 6 on: `cinnabar cluster level raise`".into())
-        }
-        since if since > before => refuse(format!(
-            "this cluster has recorded reads only since {}, so it cannot tell yet: ask for a shorter time",
-            format_time(since)
-        )),
-        _ => Ok(before),
-    }
-}
-
 async fn fetch_store_refs(session: &Session, client: &Client) -> Result<Vec<v1::StoreRef>, Failure> {
     let account = session.account()?;
     let mut stores = fetch::stores(client, &account).await?;
@@ -175,10 +134,27 @@ async fn fetch_store_refs(session: &Session, client: &Client) -> Result<Vec<v1::
     Ok(stores.into_iter().map(|store| v1::StoreRef { account: account.clone(), store: store.id }).collect())
 }
 
-async fn fetch_deleted(client: &Client, store: v1::StoreRef) -> Result<Vec<v1::Secret>, Failure> {
-    fetch::all_pages(|page| {
-        let request = v1::ListDeletedSecretsRequest { store: Some(store.clone()), page: Some(page) };
-        async { client.list_deleted_secrets(request).await.map(|reply| (reply.secrets, reply.next_page)) }
-    })
-    .await
+async fn fetch_matching(
+    client: &Client,
+    store: &v1::StoreRef,
+    filter: &v1::SecretFilter,
+    deleted: bool,
+) -> Result<Vec<v1::Secret>, Failure> {
+    let (mut secrets, mut token) = (Vec::new(), String::new());
+    loop {
+        let (store, page, sent) = (Some(store.clone()), Some(v1::Page { size: 0, token }), Some(filter.clone()));
+        let reply = match deleted {
+            true => client.list_deleted_secrets(v1::ListDeletedSecretsRequest { store, page, filter: sent }).await?,
+            false => client.list_secrets(v1::ListSecretsRequest { store, page, filter: sent }).await?,
+        };
+        // An older node ignores the filter, and each page may come from another node.
+        if reply.filter.unwrap_or_default() != *filter {
+            return Err(fetch::refuse_old_node("search secrets"));
+        }
+        secrets.extend(reply.secrets);
+        if reply.next_page.is_empty() {
+            return Ok(secrets);
+        }
+        token = reply.next_page;
+    }
 }

@@ -70,8 +70,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::List { store, search, unused_for, deleted } => {
-            let filter = secret_rows::SecretFilter { search, unused_for, deleted };
-            secret_rows::list(session, &client, store.as_deref(), &filter).await
+            let filter = v1::SecretFilter { search: search.unwrap_or_default(), unused_for_ms: unused_for.map(to_millis) };
+            secret_rows::list(session, &client, store.as_deref(), filter, deleted).await
         }
         SecretCommand::Show { secret } => SecretRow::from(fetch::secret(&client, session.secret(&secret)?).await?).print(session),
         SecretCommand::Versions { secret } => {

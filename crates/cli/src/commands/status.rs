@@ -108,7 +108,7 @@ pub(super) fn print_caller(session: &Session, reply: v1::WhoAmIReply) -> Result<
         all_accounts: reply.all_accounts,
         accounts: reply.account_ids,
         roles: reply.roles,
-        grants: reply.grants.iter().map(roles::describe_grant).collect(),
+        grants: reply.grants.iter().map(|grant| roles::describe_grant(session.out, grant)).collect(),
         permission: reply.permission,
         expires: time_or_none(reply.expires_ms),
     };

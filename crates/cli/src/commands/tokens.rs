@@ -7,9 +7,9 @@ use serde::Serialize;
 use types::to_millis;
 use wire::{internal, v1};
 
-use super::{Session, fetch, names, roles};
+use super::{Session, fetch, roles};
 use crate::{
-    Failure, Global, Permission, TokenCommand, value,
+    Failure, Global, Output, Permission, TokenCommand, value,
     words::{format_time, or_dash, some_or_dash, time_or_none},
 };
 
@@ -32,18 +32,18 @@ struct TokenRow {
     reach: Vec<String>,
 }
 
-impl From<v1::OperatorToken> for TokenRow {
-    fn from(token: v1::OperatorToken) -> Self {
+impl TokenRow {
+    fn new(out: Output, token: v1::OperatorToken) -> Self {
         let member = token.member.map(|member| member.name);
         Self {
             name: if token.name.is_empty() { member.clone().unwrap_or_default() } else { token.name },
-            grants: token.grants.iter().map(roles::describe_grant).collect(),
+            grants: token.grants.iter().map(|grant| roles::describe_grant(out, grant)).collect(),
             token_id: token.token_id,
             created: format_time(token.created_ms),
             expires: time_or_none(token.expires_ms),
             member,
             permission: token.permission,
-            reach: token.reach.iter().map(describe_reach).collect(),
+            reach: token.reach.iter().map(|reach| describe_reach(out, reach)).collect(),
         }
     }
 }
@@ -51,11 +51,12 @@ impl From<v1::OperatorToken> for TokenRow {
 /// Parses `ACCOUNT[/STORE]`.
 fn parse_reach(text: &str) -> v1::TokenReach {
     let (account, store) = text.split_once('/').unwrap_or((text, ""));
-    v1::TokenReach { account: account.to_owned(), store: store.to_owned() }
+    v1::TokenReach { account: account.to_owned(), store: store.to_owned(), ..Default::default() }
 }
 
-fn describe_reach(reach: &v1::TokenReach) -> String {
-    if reach.store.is_empty() { reach.account.clone() } else { format!("{}/{}", reach.account, reach.store) }
+fn describe_reach(out: Output, reach: &v1::TokenReach) -> String {
+    let (account, store) = (out.name_or_id(&reach.account_name, &reach.account), out.name_or_id(&reach.store_name, &reach.store));
+    if store.is_empty() { account.to_owned() } else { format!("{account}/{store}") }
 }
 
 pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure> {
@@ -82,9 +83,7 @@ pub(super) async fn run(session: &Session, command: TokenCommand) -> Result<(), 
                 let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
                 Ok((reply.tokens, reply.next_page))
             });
-            let mut tokens = tokens.await?;
-            names::replace_in_tokens(session, &client, &mut tokens).await;
-            let rows: Vec<TokenRow> = tokens.into_iter().map(TokenRow::from).collect();
+            let rows: Vec<TokenRow> = tokens.await?.into_iter().map(|token| TokenRow::new(session.out, token)).collect();
             session.out.rows(&["token id", "name", "grants", "permits", "within", "created", "expires"], &rows, |row| {
                 vec![
                     row.token_id.clone(),

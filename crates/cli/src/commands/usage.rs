@@ -110,12 +110,12 @@ pub(super) async fn warn_of_edits(
     secret: Option<v1::SecretRef>,
     edits: Vec<v1::SecretEdit>,
 ) -> Result<(), Failure> {
-    warn_or_ask(session, client, client.preview_secret_change(v1::PreviewChangeRequest { secret, edits }).await).await
+    warn_or_ask(session, client, client.preview_secret_change(v1::PreviewSecretChangeRequest { secret, edits }).await).await
 }
 
 /// Warns before a store gets other scopes.
 pub(super) async fn warn_of_store(session: &Session, client: &Client, store: &v1::StoreRef, scopes: &[String]) -> Result<(), Failure> {
-    let request = v1::PreviewEditStoreRequest { store: Some(store.clone()), scopes: scopes.to_vec() };
+    let request = v1::PreviewStoreEditRequest { store: Some(store.clone()), scopes: scopes.to_vec() };
     warn_or_ask(session, client, client.preview_store_edit(request).await).await
 }
 

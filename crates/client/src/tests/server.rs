@@ -313,6 +313,9 @@ impl v1::stores_server::Stores for Script {
     async fn delete(&self, _: Request<v1::DeleteStoreRequest>) -> Answer<v1::DeleteStoreReply> {
         not_here()
     }
+    async fn preview_edit(&self, _: Request<v1::PreviewStoreEditRequest>) -> Answer<v1::LostAccess> {
+        not_here()
+    }
     async fn preview_delete(&self, _: Request<v1::PreviewDeleteRequest>) -> Answer<v1::PreviewDeleteReply> {
         not_here()
     }

@@ -69,6 +69,7 @@ fn show_exposed(
     };
     Ok(v1::ExposedSecret {
         account_id: record.account.to_string(),
+        account_name: state.account(record.account).map_err(damaged)?.map(|account| account.name.to_string()).unwrap_or_default(),
         store_id: record.store.to_string(),
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
         secret_id: secret.to_string(),

@@ -6,11 +6,11 @@ use state::{CommandBody, CommandKind, Right, State, record::DeletedRecord};
 use types::{SecretId, Version};
 use wire::{
     PublicError,
-    parse::{SecretTarget, StoreTarget},
+    parse::{FieldError, SecretTarget, StoreTarget},
     v1,
 };
 
-use super::{page_token, parse_page};
+use super::{lists, page_token, parse_page, search::Search};
 use crate::{
     api::{
         call::Call,
@@ -20,7 +20,6 @@ use crate::{
     core::Core,
     error::damaged,
     operations::{
-        lists,
         resolve::{self, parse_required},
         show, write,
     },
@@ -34,15 +33,23 @@ pub(crate) static LIST_NUMBERED: Operation<lists::DeletedQuery, lists::CountedPa
 async fn list(core: Arc<Core>, call: Call, message: v1::ListDeletedSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
-    let (caller, state) = &core.identify_on_newest(&call).await?;
-    let store = resolve::store(state, caller, &target)?;
-    let found = state.deleted_secrets(store.id, after.as_ref(), size).map_err(damaged)?;
-    let shown = |(id, record): &(SecretId, DeletedRecord)| show::deleted(state, *id, record);
-    Ok(v1::ListSecretsReply {
-        secrets: found.items.iter().map(shown).collect::<Result<_, _>>()?,
-        next_page: page_token(found.next),
-        ..Default::default()
-    })
+    let v1::SecretFilter { search, unused_for_ms: None } = message.filter.clone().unwrap_or_default() else {
+        return Err(FieldError::new("filter.unused_for_ms", "cannot be used for deleted secrets").into());
+    };
+    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let search = Search::new(&search);
+    let reads_one_page = search.matches_all();
+    let list = move || {
+        let found = state.deleted_secrets(store, after.as_ref(), size, |deleted| search.matches(&deleted.secret)).map_err(damaged)?;
+        let shown = |(id, record): &(SecretId, DeletedRecord)| show::deleted(&state, *id, record);
+        Ok(v1::ListSecretsReply {
+            secrets: found.items.iter().map(shown).collect::<Result<_, _>>()?,
+            next_page: page_token(found.next),
+            filter: message.filter,
+            ..Default::default()
+        })
+    };
+    if reads_one_page { list() } else { lists::run_aside(list).await }
 }
 
 pub(crate) static UNDELETE: Operation<v1::UndeleteSecretRequest, v1::UndeleteSecretReply> =

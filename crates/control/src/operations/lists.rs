@@ -33,6 +33,7 @@ use crate::{
     error::damaged,
     operations::{
         resolve::{self, parse_required},
+        search::Search,
         show,
         sorted::{Filter, Order, SortQuery, SortedIds},
         write,
@@ -171,7 +172,7 @@ pub(super) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -
     let scopes = wanted.scopes.iter().enumerate().map(scope).collect::<Result<Vec<_>, _>>()?;
     // Unless the caller asks for an order, a secret whose name is exactly the search text comes first.
     let exact = wanted.window.order.is_empty().then(|| wanted.search.clone()).filter(|search| !search.is_empty());
-    let filter = Filter { search: wanted.search.to_lowercase(), scopes };
+    let filter = Filter { search: Search::new(&wanted.search), scopes };
     let window = wanted.window;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     if order == Order::Name && filter.matches_all() {
@@ -216,7 +217,7 @@ pub(super) async fn deleted(core: Arc<Core>, call: Call, wanted: DeletedQuery) -
     let window = wanted.window;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     run_aside(move || {
-        let all = state::read_all_pages(|after| state.deleted_secrets(store, after, PAGE_MAX));
+        let all = state::read_all_pages(|after| state.deleted_secrets(store, after, PAGE_MAX, |_| true));
         window.select(all, |(id, record)| show::deleted(&state, id, &record))
     })
     .await
@@ -268,7 +269,7 @@ fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -
     Ok(CountedPage { items: show_secrets(core, state, &found)?, total: total as u64 })
 }
 
-fn show_secrets(core: &Core, state: &State, found: &[(SecretId, SecretRecord)]) -> Result<Vec<v1::Secret>, PublicError> {
+pub(super) fn show_secrets(core: &Core, state: &State, found: &[(SecretId, SecretRecord)]) -> Result<Vec<v1::Secret>, PublicError> {
     let live = core.live_everywhere(state);
     found.iter().map(|(id, record)| show::secret(core, state, *id, record, live, Position::default())).collect()
 }

@@ -12,7 +12,7 @@ use wire::{
 
 use super::{
     page_token, parse_page,
-    tokens::{GrantTarget, show_grant},
+    tokens::{GrantTarget, show_grant, show_reach},
 };
 use crate::{
     api::{
@@ -67,8 +67,9 @@ fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMembe
     let Some(record) = state.member(member).map_err(damaged)? else { return Ok(None) };
     Ok(Some(v1::RoleMember {
         account_id: show_home(member.account),
+        account_name: show_reach(state, member.home())?.account_name,
         name: member.name.to_string(),
-        roles: record.grants.iter().map(show_grant).collect(),
+        roles: record.grants.iter().map(|grant| show_grant(state, grant)).collect::<Result<_, _>>()?,
         created_ms: record.created.get(),
         modified_ms: record.modified.get(),
         token_ids: state.member_tokens(member).iter().map(ToString::to_string).collect(),

@@ -178,7 +178,7 @@ pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> 
         return Ok((store, id));
     }
     let mut found = Vec::new();
-    for deleted in state::read_all_pages(|after| state.deleted_secrets(store.id, after, PAGE_MAX)) {
+    for deleted in state::read_all_pages(|after| state.deleted_secrets(store.id, after, PAGE_MAX, |_| true)) {
         let (id, record) = deleted.map_err(damaged)?;
         if target.secret.name.as_ref() == Some(&record.secret.name) {
             found.push(id);

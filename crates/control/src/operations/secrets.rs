@@ -19,9 +19,18 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-pub(crate) use self::{edits::{CHANGE, EDIT}, together::SET_VALUES};
-pub(crate) use super::{deleted::{DESTROY, LIST_DELETED, UNDELETE}, usage::{PREVIEW_CHANGE, USAGE}};
-use super::{page_token, parse_page};
+pub(crate) use self::{
+    edits::{CHANGE, EDIT},
+    together::SET_VALUES,
+};
+pub(crate) use super::{
+    deleted::{DESTROY, LIST_DELETED, UNDELETE},
+    usage::{PREVIEW_CHANGE, USAGE},
+};
+use super::{
+    lists, page_token, parse_page,
+    search::{Search, UnusedSince},
+};
 use crate::{
     api::{
         call::Call,
@@ -32,7 +41,6 @@ use crate::{
     error::{damaged, unexpected},
     keys::{self, SealingKey},
     operations::{
-        lists,
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
         show, value_ids,
         write::{commit, commit_command},
@@ -266,14 +274,22 @@ pub(crate) static LIST_NUMBERED: Operation<lists::SecretsQuery, lists::CountedPa
 async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> Result<v1::ListSecretsReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
     let (after, size) = parse_page(message.page)?;
-    let (caller, state) = &core.identify_on_newest(&call).await?;
-    let store = resolve::store(state, caller, &target)?;
-    let found = state.secrets(store.id, after.as_ref(), size).map_err(damaged)?;
-    let live = core.live_everywhere(state);
-    let shown = |(id, record): &(SecretId, SecretRecord)| show::secret(&core, state, *id, record, live, Position::default());
-    let secrets = found.items.iter().map(shown).collect::<Result<_, _>>()?;
-    let readers_since_ms = state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get);
-    Ok(v1::ListSecretsReply { secrets, next_page: page_token(found.next), readers_since_ms })
+    let v1::SecretFilter { search, unused_for_ms } = message.filter.clone().unwrap_or_default();
+    let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    let (search, unused) = (Search::new(&search), unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms)).transpose()?);
+    let reads_one_page = search.matches_all() && unused.is_none();
+    let list = move || {
+        let keep =
+            |id, record: &SecretRecord| Ok(search.matches(record) && unused.map_or(Ok(true), |unused| unused.matches(&state, id, record))?);
+        let found = state.secrets_where(store, after.as_ref(), size, keep).map_err(damaged)?;
+        Ok(v1::ListSecretsReply {
+            secrets: lists::show_secrets(&core, &state, &found.items)?,
+            next_page: page_token(found.next),
+            readers_since_ms: state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get),
+            filter: message.filter,
+        })
+    };
+    if reads_one_page { list() } else { lists::run_aside(list).await }
 }
 
 pub(crate) static SHOW: Operation<v1::ShowSecretRequest, v1::Secret> =

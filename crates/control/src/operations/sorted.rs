@@ -7,6 +7,7 @@ use state::{State, record::SecretRecord};
 use types::{Position, Scope, SecretId, StoreId};
 use wire::PublicError;
 
+use super::search::Search;
 use crate::error::damaged;
 
 /// A node remembers the order of this many lists. Each takes up to 1.6 MB.
@@ -64,19 +65,17 @@ impl SortCache {
 /// Selects secrets by search text and scopes.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Filter {
-    /// The search text in lower case.
-    pub(crate) search: String,
+    pub(crate) search: Search,
     pub(crate) scopes: Vec<Scope>,
 }
 
 impl Filter {
     pub(crate) fn matches_all(&self) -> bool {
-        self.search.is_empty() && self.scopes.is_empty()
+        self.search.matches_all() && self.scopes.is_empty()
     }
 
     pub(crate) fn matches(&self, state: &State, record: &SecretRecord) -> Result<bool, PublicError> {
-        let found = |text: &str| self.search.is_empty() || text.to_lowercase().contains(&self.search);
-        if !found(record.name.as_str()) && !found(record.comment.as_str()) {
+        if !self.search.matches(record) {
             return Ok(false);
         }
         let scopes = state.scopes_of(record).map_err(damaged)?;

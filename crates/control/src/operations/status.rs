@@ -113,15 +113,11 @@ async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v
 
 /// Shows a role with the names of its account and store, which people know better than the ids.
 fn named_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, PublicError> {
-    let shown = tokens::show_grant(grant);
-    let account = grant.scope.account().map(|id| state.account(id)).transpose().map_err(damaged)?.flatten();
-    let store = match grant.scope {
-        GrantScope::Store(_, id) => state.store(id).map_err(damaged)?,
-        GrantScope::Cluster | GrantScope::Account(_) => None,
-    };
+    let shown = tokens::show_grant(state, grant)?;
+    let name_or_id = |name: &String, id: &String| if name.is_empty() { id.clone() } else { name.clone() };
     Ok(v1::TokenGrant {
-        account: account.map_or(shown.account, |account| account.name.to_string()),
-        store: store.map_or(shown.store, |store| store.name.to_string()),
+        account: name_or_id(&shown.account_name, &shown.account),
+        store: name_or_id(&shown.store_name, &shown.store),
         ..shown
     })
 }

@@ -3,10 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use state::{CommandBody, CommandKind, DeletionPreview, ReplyBody, Right, State};
-use types::{ScopeSet, SecretScopes, StoreId, StoreName};
+use types::{StoreId, StoreName};
 use wire::{
     PublicError,
-    parse::{self, AccountTarget, FieldError, StoreTarget},
+    parse::{self, AccountTarget, StoreTarget},
     v1,
 };
 
@@ -61,7 +61,7 @@ pub(crate) static EDIT: Operation<v1::EditStoreRequest, v1::EditStoreReply> =
 
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Result<v1::EditStoreReply, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    let scopes = parse_scopes(&message.scopes)?;
+    let scopes = parse::store_scopes("scopes", &message.scopes)?;
     let plan = |state: &State, caller: &Caller| {
         let store = resolve::store(state, caller, &target)?;
         Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes })
@@ -72,15 +72,6 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Res
         _ => None,
     };
     Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
-}
-
-pub(super) fn parse_scopes(names: &[String]) -> Result<ScopeSet, FieldError> {
-    match parse::scopes("scopes", names)? {
-        SecretScopes::Own(scopes) => Ok(scopes),
-        SecretScopes::OfStore => {
-            Err(FieldError::new("scopes", "cannot be `store`: list the scopes that the store itself should have, such as `workers`"))
-        }
-    }
 }
 
 pub(crate) static LIST: Operation<v1::ListStoresRequest, v1::ListStoresReply> =

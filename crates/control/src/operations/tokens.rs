@@ -87,32 +87,51 @@ impl GrantTarget {
     }
 }
 
-pub(super) fn show_grant(grant: &Grant) -> v1::TokenGrant {
-    let v1::TokenReach { account, store } = show_reach(&grant.scope);
-    v1::TokenGrant { role: grant.role.name().to_owned(), account, store }
+/// Shows a role with the names of its account and store. Whoever may see a role sees these too: it is their own role, or they administer
+/// everything that it reaches.
+pub(super) fn show_grant(state: &State, grant: &Grant) -> Result<v1::TokenGrant, PublicError> {
+    let v1::TokenReach { account, store, account_name, store_name } = show_reach(state, grant.scope)?;
+    Ok(v1::TokenGrant { role: grant.role.name().to_owned(), account, store, account_name, store_name })
 }
 
-fn show_reach(scope: &GrantScope) -> v1::TokenReach {
-    let (account, store) = match scope {
-        GrantScope::Cluster => (String::new(), String::new()),
-        GrantScope::Account(account) => (account.to_string(), String::new()),
-        GrantScope::Store(account, store) => (account.to_string(), store.to_string()),
-    };
-    v1::TokenReach { account, store }
+pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenReach, PublicError> {
+    let mut shown = v1::TokenReach::default();
+    if let Some(account) = scope.account() {
+        shown.account = account.to_string();
+        shown.account_name = state.account(account).map_err(damaged)?.map(|record| record.name.to_string()).unwrap_or_default();
+    }
+    if let GrantScope::Store(_, store) = scope {
+        shown.store = store.to_string();
+        shown.store_name = state.store(store).map_err(damaged)?.map(|record| record.name.to_string()).unwrap_or_default();
+    }
+    Ok(shown)
 }
 
-fn show_token(operator: &Operator) -> v1::OperatorToken {
+/// A token's reach may name places beyond its roles, so the caller may not see them.
+fn show_visible_reach(state: &State, caller: &Caller, scope: GrantScope) -> Result<v1::TokenReach, PublicError> {
+    let mut shown = show_reach(state, scope)?;
+    if scope.account().is_some_and(|account| !caller.sees_account(account)) {
+        shown.account_name.clear();
+    }
+    if matches!(scope, GrantScope::Store(account, store) if !caller.sees_store(account, store)) {
+        shown.store_name.clear();
+    }
+    Ok(shown)
+}
+
+fn show_token(state: &State, caller: &Caller, operator: &Operator) -> Result<v1::OperatorToken, PublicError> {
     let Operator { token, terms, rights } = operator;
-    v1::OperatorToken {
+    let reach = terms.iter().flat_map(|terms| &terms.reach).map(|scope| show_visible_reach(state, caller, *scope));
+    Ok(v1::OperatorToken {
         token_id: token.token_id.to_string(),
         name: token.name.to_string(),
-        grants: rights.grants().iter().map(show_grant).collect(),
+        grants: rights.grants().iter().map(|grant| show_grant(state, grant)).collect::<Result<_, _>>()?,
         created_ms: token.created.get(),
         expires_ms: token.expires.map_or(0, UnixMillis::get),
         member: operator.member().map(members::show_ref),
         permission: rights.permission().name().to_owned(),
-        reach: terms.iter().flat_map(|terms| &terms.reach).map(show_reach).collect(),
-    }
+        reach: reach.collect::<Result<_, _>>()?,
+    })
 }
 
 /// Returns true if the caller has the right that its call needs in every scope that belongs to the token.
@@ -215,7 +234,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Re
     caller.require_somewhere()?;
     let seen = |token: &Operator| may_call_on(caller, token);
     let found = state.operators(after.as_ref(), size, seen).map_err(damaged)?;
-    Ok(v1::ListTokensReply { tokens: found.items.iter().map(show_token).collect(), next_page: page_token(found.next) })
+    let tokens = found.items.iter().map(|token| show_token(state, caller, token)).collect::<Result<_, _>>()?;
+    Ok(v1::ListTokensReply { tokens, next_page: page_token(found.next) })
 }
 
 /// Finds the token that the request names. Returns none if the request was already answered, because its name may belong to no token by

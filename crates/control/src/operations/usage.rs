@@ -15,7 +15,7 @@ use state::{
 use types::{BindingName, ConsumerKind, ConsumerRef, Scope, ScopeSet, SecretId, SecretScopes, StoreId};
 use wire::{
     PublicError,
-    parse::{SecretTarget, StoreTarget},
+    parse::{self, SecretTarget, StoreTarget},
     v1,
 };
 
@@ -25,10 +25,17 @@ use super::{
     page_token, parse_page,
     resolve::{self, parse_required},
     secrets::edits::parse_edits,
-    show, stores,
+    show,
     write::convert_judgement,
 };
-use crate::{api::{call::Call, operation::{Need, Operation}}, core::Core, error::damaged};
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::damaged,
+};
 
 /// A preview names at most this many uses or consumers, and counts the others.
 const NAMED_MAX: usize = 20;
@@ -100,13 +107,13 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListUsageRequest) -> Res
     })
 }
 
-pub(crate) static PREVIEW_CHANGE: Operation<v1::PreviewChangeRequest, v1::LostAccess> =
+pub(crate) static PREVIEW_CHANGE: Operation<v1::PreviewSecretChangeRequest, v1::LostAccess> =
     Operation::read("secrets.preview_change", Need::Of(Right::ReadMetadata), &preview_secret_change);
 
 async fn preview_secret_change(
     core: Arc<Core>,
     call: Call,
-    message: v1::PreviewChangeRequest,
+    message: v1::PreviewSecretChangeRequest,
 ) -> Result<v1::LostAccess, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let edits = parse_edits(message.edits)?;
@@ -118,16 +125,12 @@ async fn preview_secret_change(
     find_lost_access(state, secret.store.id, before.without(after), std::iter::once(Ok((secret.id, secret.record))))
 }
 
-pub(crate) static PREVIEW_EDIT: Operation<v1::PreviewEditStoreRequest, v1::LostAccess> =
+pub(crate) static PREVIEW_EDIT: Operation<v1::PreviewStoreEditRequest, v1::LostAccess> =
     Operation::read("stores.preview_edit", Need::Of(Right::ReadMetadata), &preview_store_edit);
 
-async fn preview_store_edit(
-    core: Arc<Core>,
-    call: Call,
-    message: v1::PreviewEditStoreRequest,
-) -> Result<v1::LostAccess, PublicError> {
+async fn preview_store_edit(core: Arc<Core>, call: Call, message: v1::PreviewStoreEditRequest) -> Result<v1::LostAccess, PublicError> {
     let target: StoreTarget = parse_required("store", message.store)?;
-    let after = stores::parse_scopes(&message.scopes)?;
+    let after = parse::store_scopes("scopes", &message.scopes)?;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let removed = read_store_scopes(&state, store)?.without(after);
     run_aside(move || {

@@ -186,7 +186,7 @@ async fn bindings_are_paged_as_other_lists_are() {
     assert_eq!(list("?consumer=worker/till").await, (vec!["till/B00".to_owned(), "till/B01".to_owned()], 2, 1));
 
     // A caller who may read one store sees and counts only the bindings to that store.
-    let grant = v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), store: "other".into() };
+    let grant = v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), store: "other".into(), ..Default::default() };
     crate::harness::create_store(&client, "other").await;
     let token = v1::CreateTokenRequest { name: "reader".into(), grants: vec![grant], ..Default::default() };
     let reader = rest.by(&client.create_token(token).await.unwrap().token);
@@ -202,7 +202,8 @@ async fn quota_and_account_show_all_that_is_limited_to_who_may_know() {
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "v"), item("B", "v")])).await.unwrap();
-    let grant = |store: &str| v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), store: store.into() };
+    let grant =
+        |store: &str| v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), store: store.into(), ..Default::default() };
     let token = |store: &str| v1::CreateTokenRequest { name: "t".into(), grants: vec![grant(store)], ..Default::default() };
     let rest = Rest::operator(&ground, &node);
     let whole = rest.by(&client.create_token(token("")).await.unwrap().token);

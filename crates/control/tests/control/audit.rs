@@ -20,7 +20,7 @@ async fn sequences(client: &Client, filter: v1::AuditFilter) -> Vec<u64> {
 }
 
 async fn token(client: &Client, name: &str, role: &str, account: &str, store: &str) -> v1::TokenReply {
-    let grant = v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), store: store.to_owned() };
+    let grant = v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), store: store.to_owned(), ..Default::default() };
     client.create_token(v1::CreateTokenRequest { name: name.to_owned(), grants: vec![grant], ..Default::default() }).await.unwrap()
 }
 

@@ -5,6 +5,7 @@ mod clocks;
 mod majority;
 mod members;
 mod receipts;
+mod scopes;
 mod tokens;
 mod writes;
 

@@ -9,7 +9,7 @@ use crate::harness::{
 };
 
 async fn deleted(client: &Client) -> Vec<v1::Secret> {
-    let request = v1::ListDeletedSecretsRequest { store: store("default"), page: None };
+    let request = v1::ListDeletedSecretsRequest { store: store("default"), page: None, filter: None };
     client.list_deleted_secrets(request).await.unwrap().secrets
 }
 

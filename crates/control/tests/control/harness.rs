@@ -70,6 +70,14 @@ pub(crate) fn set(name: &str, value: impl Into<Vec<u8>>) -> v1::SetValueRequest 
     v1::SetValueRequest { secret: secret(name), value: value.into(), ..Default::default() }
 }
 
+pub(crate) fn scope_list(names: &[&str]) -> v1::ScopeList {
+    v1::ScopeList { scopes: names.iter().map(|name| (*name).to_owned()).collect() }
+}
+
+pub(crate) fn change(name: &str, edit: v1::secret_edit::Edit) -> v1::ChangeSecretRequest {
+    v1::ChangeSecretRequest { secret: secret(name), edits: vec![edit.into()], ..Default::default() }
+}
+
 pub(crate) fn delete(names: &[&str], force: bool) -> v1::DeleteSecretsRequest {
     let secrets = names.iter().map(|name| (*name).to_owned()).collect();
     v1::DeleteSecretsRequest { store: store("default"), secrets, force, request_id: String::new() }

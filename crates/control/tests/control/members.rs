@@ -4,7 +4,7 @@ use wire::{ErrorKind, v1};
 use crate::harness::{ACCOUNT, Ground, Node, bind, create, create_store, item, refused, show, with_store};
 
 fn role(role: &str, account: &str, store: &str) -> v1::TokenGrant {
-    v1::TokenGrant { role: role.into(), account: account.into(), store: store.into() }
+    v1::TokenGrant { role: role.into(), account: account.into(), store: store.into(), ..Default::default() }
 }
 
 fn member(account: &str, name: &str) -> Option<v1::MemberRef> {
@@ -17,7 +17,8 @@ async fn make(client: &Client, who: Option<v1::MemberRef>, roles: &[v1::TokenGra
 }
 
 fn token_of(who: Option<v1::MemberRef>, permission: &str, reach: &[(&str, &str)]) -> v1::CreateTokenRequest {
-    let reach = reach.iter().map(|(account, store)| v1::TokenReach { account: (*account).into(), store: (*store).into() });
+    let reach =
+        reach.iter().map(|(account, store)| v1::TokenReach { account: (*account).into(), store: (*store).into(), ..Default::default() });
     v1::CreateTokenRequest { member: who, permission: permission.into(), reach: reach.collect(), ..Default::default() }
 }
 

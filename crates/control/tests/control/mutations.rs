@@ -17,7 +17,7 @@ use crate::{
 const BURST: u32 = 100;
 
 async fn token(client: &Client, role: &str, store: &str, permission: &str) -> String {
-    let grant = v1::TokenGrant { role: role.into(), account: ACCOUNT.into(), store: store.into() };
+    let grant = v1::TokenGrant { role: role.into(), account: ACCOUNT.into(), store: store.into(), ..Default::default() };
     let permission = permission.into();
     let request = v1::CreateTokenRequest { name: "tested".into(), grants: vec![grant], permission, ..Default::default() };
     client.create_token(request).await.unwrap().token

@@ -55,7 +55,7 @@ async fn every_list_goes_on_where_the_page_before_ended() {
     let request = |page| v1::ListStoresRequest { account: ACCOUNT.into(), page };
     let found = all_pages!(client, list_stores, stores, |one| one.name, request);
     assert_eq!(found, names("store").into_iter().chain(["default".to_owned()]).collect());
-    let request = |page| v1::ListSecretsRequest { store: store("default"), page };
+    let request = |page| v1::ListSecretsRequest { store: store("default"), page, filter: None };
     assert_eq!(all_pages!(client, list_secrets, secrets, |one| one.name, request), names("S"));
     let request = |page| v1::ListConsumersRequest { account: ACCOUNT.into(), page };
     assert_eq!(all_pages!(client, list_consumers, consumers, |one| one.name, request), names("web"));
@@ -79,7 +79,7 @@ async fn page_token_that_no_page_gave_out_is_refused() {
     client.create_secrets(there("default")).await.unwrap();
     client.create_secrets(there("other")).await.unwrap();
     let secrets = async |name: &str, token: &str| {
-        client.list_secrets(v1::ListSecretsRequest { store: store(name), page: page(1, token.to_owned()) }).await
+        client.list_secrets(v1::ListSecretsRequest { store: store(name), page: page(1, token.to_owned()), filter: None }).await
     };
     let good = secrets("default", "").await.unwrap().next_page;
     assert!(secrets("default", &good).await.is_ok());

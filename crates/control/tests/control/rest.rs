@@ -479,7 +479,7 @@ async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
     let rest = Rest::operator(&ground, &node);
     let id = rest.post(&stores, &json!({"name": "other"})).await.result()["id"].as_str().unwrap().to_owned();
     let own = secrets.strip_suffix("/secrets").unwrap().rsplit('/').next().unwrap().to_owned();
-    let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own }];
+    let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
     let limited = v1::CreateTokenRequest { name: "limited".into(), grants, ..Default::default() };
     let limited = rest.by(&operator.create_token(limited).await.unwrap().token);
     let unknown = "e".repeat(32);

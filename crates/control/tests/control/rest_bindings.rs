@@ -27,7 +27,7 @@ async fn bindings_of_an_account_come_in_pages_of_what_the_caller_may_see() {
         rest.post(&bindings, &json!({"consumer": consumer, "name": name, "store_id": store, "secret_name": "KEY"})).await.result();
     }
     let own = secrets.strip_suffix("/secrets").unwrap().rsplit('/').next().unwrap().to_owned();
-    let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own }];
+    let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
     let limited = v1::CreateTokenRequest { name: "limited".into(), grants, ..Default::default() };
     let limited = rest.by(&operator.create_token(limited).await.unwrap().token);
     for (rest, expected) in [(&rest, &["ONE", "TWO", "THREE"][..]), (&limited, &["ONE", "THREE"])] {

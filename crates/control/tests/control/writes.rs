@@ -44,7 +44,7 @@ async fn batch_of_secrets_is_created_whole_or_not_at_all() {
     let no_scope = v1::NewSecret { scopes: vec!["moon".into()], ..item("S", "s") };
     refused(client.create_secrets(create(vec![no_scope])).await, ErrorKind::InvalidArgument);
 
-    let listed = client.list_secrets(v1::ListSecretsRequest { store: store("default"), page: None }).await.unwrap();
+    let listed = client.list_secrets(v1::ListSecretsRequest { store: store("default"), page: None, filter: None }).await.unwrap();
     let mut names: Vec<_> = listed.secrets.into_iter().map(|secret| secret.name).collect();
     names.sort();
     assert_eq!(names, ["A", "B"]);

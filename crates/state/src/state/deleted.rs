@@ -30,12 +30,13 @@ impl State {
         Ok(record.filter(|record| self.time < record.until))
     }
 
-    /// The deleted secrets of a store that can be undeleted, by id.
+    /// The deleted secrets of a store that can be undeleted, by id. Only those that `keep` accepts are returned.
     pub fn deleted_secrets(
         &self,
         store: StoreId,
         after: Option<&Key>,
         limit: usize,
+        keep: impl Fn(&DeletedRecord) -> bool,
     ) -> Result<Page<(SecretId, DeletedRecord)>, RecordError> {
         if self.store(store)?.is_none() {
             return Ok(Page { items: Vec::new(), next: None });
@@ -44,7 +45,7 @@ impl State {
         page(self.scan_control_after(&all, after), limit, |key, content| match key.decode() {
             Ok(TypedKey::Deleted { secret, .. }) => {
                 let record: DeletedRecord = decode(key, content)?;
-                Ok((self.time < record.until).then_some((secret, record)))
+                Ok((self.time < record.until && keep(&record)).then_some((secret, record)))
             }
             _ => Ok(None),
         })

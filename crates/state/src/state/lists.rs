@@ -126,12 +126,26 @@ impl Propagated {
 
     /// The secrets of a store, by name, without those that are being deleted.
     pub fn secrets(&self, store: StoreId, after: Option<&Key>, limit: usize) -> Result<Page<(SecretId, SecretRecord)>, RecordError> {
+        self.secrets_where(store, after, limit, |_, _| Ok(true))
+    }
+
+    /// Like [`Self::secrets`], but returns only those that `keep` accepts. To fill one page, it may read the whole store.
+    pub fn secrets_where(
+        &self,
+        store: StoreId,
+        after: Option<&Key>,
+        limit: usize,
+        keep: impl Fn(SecretId, &SecretRecord) -> Result<bool, RecordError>,
+    ) -> Result<Page<(SecretId, SecretRecord)>, RecordError> {
         if self.store(store)?.is_none() {
             return Ok(Page { items: Vec::new(), next: None });
         }
         page(self.scan_after(&Prefix::secret_names(store), after), limit, |key, content| {
             let secret: SecretId = decode(key, content)?;
-            Ok(self.secret_even_deleting(store, secret)?.filter(|record| !record.deleting).map(|record| (secret, record)))
+            match self.secret_even_deleting(store, secret)? {
+                Some(record) if !record.deleting && keep(secret, &record)? => Ok(Some((secret, record))),
+                _ => Ok(None),
+            }
         })
     }
 

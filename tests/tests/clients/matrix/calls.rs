@@ -97,6 +97,7 @@ fn accounts() -> Vec<Call> {
         call("Stores.Edit", |tenant, _| {
             v1::EditStoreRequest { store: tenant.store(), scopes: vec!["workers".into()], ..Default::default() }.encode_to_vec()
         }),
+        call("Stores.PreviewEdit", |tenant, _| v1::PreviewStoreEditRequest { store: tenant.store(), scopes: Vec::new() }.encode_to_vec()),
         // Refused, because the store holds secrets.
         call("Stores.Delete", |tenant, _| v1::DeleteStoreRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()),
         call("Stores.PreviewDelete", |tenant, _| v1::PreviewDeleteRequest { store: tenant.store(), secrets: Vec::new() }.encode_to_vec()),
@@ -129,7 +130,15 @@ fn secrets() -> Vec<Call> {
         call("Secrets.Edit", |tenant, _| {
             v1::EditSecretRequest { secret: tenant.secret(), comment: Some("the same".into()), ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.List", |tenant, _| v1::ListSecretsRequest { store: tenant.store(), page: None }.encode_to_vec()),
+        call("Secrets.Change", |tenant, _| {
+            let edits = vec![v1::secret_edit::Edit::Comment("the same".into()).into()];
+            v1::ChangeSecretRequest { secret: tenant.secret(), edits, ..Default::default() }.encode_to_vec()
+        }),
+        call("Secrets.PreviewChange", |tenant, _| {
+            v1::PreviewSecretChangeRequest { secret: tenant.secret(), edits: Vec::new() }.encode_to_vec()
+        }),
+        call("Secrets.Usage", |tenant, _| v1::ListUsageRequest { secret: tenant.secret(), page: None }.encode_to_vec()),
+        call("Secrets.List", |tenant, _| v1::ListSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()),
         call("Secrets.Show", |tenant, _| v1::ShowSecretRequest { secret: tenant.secret() }.encode_to_vec()),
         call("Secrets.Versions", |tenant, _| v1::ListVersionsRequest { secret: tenant.secret() }.encode_to_vec()),
         call("Secrets.Readers", |tenant, _| v1::ListReadersRequest { secret: tenant.secret() }.encode_to_vec()),
@@ -137,7 +146,9 @@ fn secrets() -> Vec<Call> {
         call("Secrets.Delete", |tenant, _| {
             v1::DeleteSecretsRequest { store: tenant.store(), secrets: vec![tenant.secret.clone()], ..Default::default() }.encode_to_vec()
         }),
-        call("Secrets.ListDeleted", |tenant, _| v1::ListDeletedSecretsRequest { store: tenant.store(), page: None }.encode_to_vec()),
+        call("Secrets.ListDeleted", |tenant, _| {
+            v1::ListDeletedSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()
+        }),
         using_up(Fresh::Deleted, "Secrets.Undelete", |tenant, fresh| {
             let secret = tenant.secret().map(|secret| v1::SecretRef { secret: fresh.into(), ..secret });
             v1::UndeleteSecretRequest { secret, ..Default::default() }.encode_to_vec()

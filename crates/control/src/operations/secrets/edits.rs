@@ -17,7 +17,11 @@ use wire::{
 
 use super::{changeable_secret, scopes_for_level};
 use crate::{
-    api::{call::Call, caller::Caller, operation::{Need, Operation}},
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
     cluster::hand_over::hand_to_leader,
     core::Core,
     error::damaged,

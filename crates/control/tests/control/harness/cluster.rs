@@ -38,6 +38,7 @@ pub(crate) struct Cluster {
     snapshot_entries: AtomicU64,
     /// Write the addresses of the other nodes into the configuration (`[voters] moved`).
     tells_addresses: AtomicBool,
+    level_max: FeatureLevel,
 }
 
 struct Member {
@@ -97,6 +98,11 @@ impl Clock for Shared {
 impl Cluster {
     /// Founds a cluster at node 1. All nodes are registered and sign the feed, as they would after joining.
     pub(crate) async fn new(nodes: u64) -> Self {
+        Self::at_level(nodes, state::FEATURE_LEVEL_MAX).await
+    }
+
+    /// Does the same with nodes that support feature levels up to `level_max`.
+    pub(crate) async fn at_level(nodes: u64, level_max: FeatureLevel) -> Self {
         // Hold all ports open together, so that the system gives different ones.
         let held: Vec<_> = (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let addresses: Vec<_> = held.iter().map(|listener| listener.local_addr().unwrap()).collect();
@@ -111,6 +117,7 @@ impl Cluster {
             members: grounds.into_iter().zip(addresses).map(member).collect(),
             snapshot_entries: AtomicU64::new(100_000),
             tells_addresses: AtomicBool::new(false),
+            level_max,
         };
         let first = cluster.start(1).await;
         first.ready().await;
@@ -255,7 +262,8 @@ impl Cluster {
         let member = self.member(node);
         let clock = Arc::new(Shared(member.clock.clone()));
         let observer: Option<Arc<dyn control::ControlObserver>> = Some(member.brake.clone());
-        let options = ControlOptions { clock, observer, ..ControlOptions::new(self.config(node), metrics()) };
+        let options =
+            ControlOptions { level_max: Some(self.level_max), clock, observer, ..ControlOptions::new(self.config(node), metrics()) };
         let control = threads.spawn(Control::start(options)).await.unwrap().unwrap();
         Node::new(control, &member.ground, Some(threads))
     }

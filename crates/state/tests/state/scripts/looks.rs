@@ -92,7 +92,7 @@ impl Script {
                 text
             }
             "deleted" => {
-                let page = state.deleted_secrets(store(&args.next()?), None, 100)?;
+                let page = state.deleted_secrets(store(&args.next()?), None, 100, |_| true)?;
                 let line = |(id, record): &(types::SecretId, state::record::DeletedRecord)| {
                     let versions: Vec<_> = record.secret.versions.iter().map(|entry| entry.version.get()).collect();
                     let (name, until) = (&record.secret.name, record.until.get());

@@ -1,0 +1,55 @@
+//! The conditions by which lists select secrets: a text to search for, and a time without use.
+
+use std::time::Duration;
+
+use state::{RecordError, State, record::SecretRecord};
+use types::{SecretId, UnixMillis};
+use wire::{ErrorKind, PublicError};
+
+use crate::error::damaged;
+
+/// Matches secrets whose name or comment contains a text, in upper or lower case. An empty text matches all.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Search(String);
+
+impl Search {
+    pub(crate) fn new(text: &str) -> Self {
+        Self(text.to_lowercase())
+    }
+
+    pub(crate) fn matches_all(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn matches(&self, record: &SecretRecord) -> bool {
+        self.matches_all() || [record.name.as_str(), record.comment.as_str()].iter().any(|text| text.to_lowercase().contains(&self.0))
+    }
+}
+
+/// Matches secrets that nobody has read or changed since this time.
+#[derive(Clone, Copy)]
+pub(super) struct UnusedSince(UnixMillis);
+
+impl UnusedSince {
+    /// Refuses if the cluster has not recorded reads for that long, because somebody may delete secrets by this list.
+    pub(super) fn new(state: &State, now: UnixMillis, unused_for_ms: u64) -> Result<Self, PublicError> {
+        let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
+        let message = match state.readers_since().map_err(damaged)? {
+            Some(since) if since <= time => return Ok(Self(time)),
+            Some(since) => format!(
+                "this cluster has recorded reads only since {}, so it cannot tell yet: ask for a shorter time",
+                runtime::date(since.get())
+            ),
+            None => {
+                "this cluster does not record who reads secrets. It will from feature level 6 on: `cinnabar cluster level raise`".into()
+            }
+        };
+        Err(PublicError::new(ErrorKind::Precondition, message))
+    }
+
+    pub(super) fn matches(self, state: &State, id: SecretId, record: &SecretRecord) -> Result<bool, RecordError> {
+        // The cluster knows only the day of a read, so the read counts until that day is over.
+        const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+        Ok(record.modified < self.0 && state.readers(record.store, id)?.iter().all(|reader| reader.last_read().plus(DAY) < self.0))
+    }
+}
