@@ -118,7 +118,7 @@ const MISTAKES_MAX: usize = 20;
 
 /// Parses and checks `text`. `path` appears only in messages.
 pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
-    let mut mistakes = Vec::new();
+    let (mut mistakes, mut wrong_keys) = (Vec::new(), Vec::<String>::new());
     let mut rest = text.to_owned();
     // The parser stops at the first mistake. Blank that part out and parse again, to find them all.
     let config = loop {
@@ -128,10 +128,11 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
                 let start = error.span().map_or(0, |span| span.start);
                 // A key that was blanked out is not missing.
                 let is_blanked = error.message().strip_prefix("missing field `").is_some_and(|key| {
-                    let key = format!(".{}: ", key.trim_end_matches('`'));
-                    mistakes.iter().any(|(_, mistake): &(_, ConfigError)| mistake.to_string().contains(&key))
+                    let end = format!(".{}", key.trim_end_matches('`'));
+                    wrong_keys.iter().any(|wrong| wrong.ends_with(&end))
                 });
                 if !is_blanked {
+                    wrong_keys.extend(error.span().and_then(|_| read_key_in_line(&rest, locate_offset(&rest, start).0)));
                     mistakes.push((locate_offset(&rest, start), describe_mistake(path, &rest, &error)));
                 }
                 // Behind an error in the grammar of TOML, nothing is certain.
