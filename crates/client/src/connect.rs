@@ -46,7 +46,12 @@ struct Unconnected(#[from] io::Error);
 
 /// Tells if a call failed before any part of it was sent. The server then cannot have carried it out.
 pub(crate) fn never_sent(status: &Status) -> bool {
-    types::list_causes(status).any(|cause| cause.is::<Unconnected>())
+    find_connect_error(status).is_some()
+}
+
+/// Returns the reason why the connection of a call could not be made, if that is how it failed.
+pub(crate) fn find_connect_error(status: &Status) -> Option<&io::Error> {
+    types::list_causes(status).find_map(|cause| cause.downcast_ref()).map(|Unconnected(error)| error)
 }
 
 /// Connects within a time limit. tonic has such a limit too, but its error does not say that nothing was sent.

@@ -6,6 +6,8 @@ use tonic::Status;
 use types::list_causes;
 use wire::{ERROR_METADATA, ErrorKind, PublicError, reason};
 
+use crate::connect::find_connect_error;
+
 /// The configuration cannot be used. The messages never show the contents of files, keys or tokens.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
@@ -97,12 +99,8 @@ pub(crate) fn to_public_error(status: &Status) -> PublicError {
     }
     // The transport calls a broken connection an internal error. That would tell people to report a bug.
     let kind = if error.kind == ErrorKind::Internal { ErrorKind::Unavailable } else { error.kind };
-    let reason = list_io_errors(status).find_map(find_reason).unwrap_or(reason::CONNECTION_FAILED);
+    let reason = find_connect_error(status).and_then(find_reason).unwrap_or(reason::CONNECTION_FAILED);
     PublicError::new(kind, format!("the connection failed: {cause}")).with_reason(reason).with_argument("cause", cause)
-}
-
-fn list_io_errors(status: &Status) -> impl Iterator<Item = &io::Error> {
-    list_causes(status).filter_map(|cause| cause.downcast_ref())
 }
 
 /// Recognises the failures of a connection that do not pass with time.
@@ -117,7 +115,9 @@ fn find_reason(error: &io::Error) -> Option<&'static str> {
 /// Tells if the other side closed the connection. A server does so when it has too many connections.
 fn was_closed(status: &Status) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionAborted, ConnectionReset, UnexpectedEof};
-    list_io_errors(status).any(|error| matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof))
+    list_causes(status)
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|error| matches!(error.kind(), BrokenPipe | ConnectionAborted | ConnectionReset | UnexpectedEof))
 }
 
 pub(crate) fn deadline_exceeded(limit: Duration) -> PublicError {

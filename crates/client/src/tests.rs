@@ -253,7 +253,7 @@ async fn tls_with_another_ca_or_another_name_never_sends_the_token() {
         let client = Client::new(Config::tls([&server.address], tls).token(token()).retries(QUICK)).unwrap();
         let error = client.create_store(create("")).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unavailable);
-        assert!(error.error.message.contains("certificate"), "{}", error.error.message);
+        assert!([wire::reason::ISSUER_UNKNOWN, wire::reason::CERTIFICATE_INVALID].contains(&error.error.reason.as_str()), "{error:?}");
     }
     assert!(server.script.seen().is_empty());
 }
