@@ -249,7 +249,7 @@ impl<R: Runtime> Voter<R> {
             let dead: Vec<String> = left.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
             return Err(LeaderAnswer::Refused(format!(
                 "without node {id} no majority would be reachable: {} of the other {} voters do not answer (nodes {}). \
-                 Bring them back or remove them first, or use --force",
+                 Bring them back or remove them first, or use force",
                 dead.len(),
                 left.len(),
                 dead.join(", ")

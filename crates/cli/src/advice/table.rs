@@ -46,7 +46,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&["cluster_not_founded"], "`cinnabar cluster init` sets it up."),
     (&["authority_changed"], "Look again with `cinnabar cluster ca show`."),
     (&[reason::LEVEL_NEEDED], "Upgrade all nodes, then run `cinnabar cluster level raise`; `cinnabar cluster level` shows who is missing."),
-    (&[reason::MEMBERSHIP_REFUSED], "`cinnabar cluster members` lists the members. `cinnabar cluster add` adds one, and `cinnabar cluster promote` makes it a voter."),
+    (&[reason::MEMBERSHIP_REFUSED], "`cinnabar cluster members` lists the members. `cinnabar cluster add` adds one, and `cinnabar cluster promote` makes it a voter. `cinnabar cluster remove` takes --force."),
     (&[reason::UNKNOWN_NODE], "`cinnabar node list` shows the nodes."),
     (&[reason::NODE_IS_MEMBER], "Run `cinnabar cluster remove {node}` first."),
     (&[reason::NODE_NEVER_HAD_AUTHORITY], "Revoke it without `--keep-authority`."),

@@ -302,7 +302,10 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     client.undelete_secret(v1::UndeleteSecretRequest { secret: secret("B"), ..Default::default() }).await.unwrap();
     assert_eq!(deleted().await, [row("B", &[1], false)]);
     let only = operator.revoke("control-1").await.unwrap_err();
-    assert!(only.kind == ErrorKind::Precondition && only.message.contains("cluster remove control-1"), "{only:?}");
+    assert!(
+        only.kind == ErrorKind::Precondition && only.reason == "node_is_member" && only.argument("node") == Some("control-1"),
+        "{only:?}"
+    );
     node.stop().await;
 
     let log = ground.log().await;

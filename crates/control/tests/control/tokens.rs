@@ -31,7 +31,7 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
     }
     refused(node.client(&second.token).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     let unknown = refused(operator.revoke_token(revoke("ci")).await, ErrorKind::NotFound);
-    assert!(unknown.contains("no token has this id or name") && unknown.contains("token list"), "{unknown}");
+    assert!(unknown.contains("no token has this id or name"), "{unknown}");
     // Somebody may paste the token itself. The error must not repeat it.
     let pasted = operator.revoke_token(revoke(&second.token)).await.unwrap_err();
     assert!(!format!("{pasted:?} {pasted} {}", pasted.error).contains(&second.token[8..24]), "the error repeats a token");

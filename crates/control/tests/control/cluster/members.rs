@@ -80,7 +80,7 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
 
     let revoke = |node: &str| v1::RevokeNodeRequest { node: node.into(), ..Default::default() };
     let message = refused(operator.revoke_node(revoke("control-2")).await, ErrorKind::Precondition);
-    assert!(message.contains("cluster remove control-2"), "{message}");
+    assert!(message.contains("control-2 is still a member"), "{message}");
 
     // The leader is asked for its own removal. The last voter cannot be removed.
     let removed = cluster.client(&[2]).cluster_remove(removal(2)).await.unwrap().member.unwrap();
