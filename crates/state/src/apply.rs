@@ -302,7 +302,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::EditWorker { account, worker, tags, routes } => {
             workers::edit(view, WorkerRef { account: *account, worker }, tags.as_ref(), routes.as_ref())
         }
-        CommandBody::EditWorkerLimits { account, edit } => workers::edit_limits(view, *account, edit),
+        CommandBody::EditWorkerLimits { account, edit } => limits::change_account(view, *account, &edit.to_edits()),
         CommandBody::ChangeWorker { account, worker, upload } => {
             worker_uploads::change(view, identity, WorkerRef { account: *account, worker }, upload)
         }
@@ -313,7 +313,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::RetireWorkerVersions { account, worker, retired, standing_in } => {
             worker_deployments::retire(view, WorkerRef { account: *account, worker }, retired, standing_in)
         }
-        CommandBody::EditScriptQuota { account, edit, bytes } => workers::edit_script_quota(view, *account, edit, *bytes),
+        CommandBody::ChangeAccount { account, edits } => limits::change_account(view, *account, edits),
         CommandBody::RecoverAccess { token, hash, expires } => {
             operators::recover(view, &operators::NewToken { token: *token, hash: *hash, expires: Some(*expires) })
         }

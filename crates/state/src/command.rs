@@ -12,6 +12,7 @@
 //! the rest. The proposer puts ids, time stamps and sealed bytes into the command, because `apply` has no clock and no
 //! randomness.
 
+mod account_edit;
 mod body;
 mod kind;
 mod secret_edit;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{FeatureLevel, NodeId, RequestId, UnixMillis};
 
+pub use account_edit::AccountEdit;
 pub use body::{
     AuthorityShare, ChangePhase, CommandBody, EnrolNode, InitCluster, KekStep, LimitsEdit, MemberChange, MemberNote, NewDek, NewDeployment,
     NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, PointerMove, Reminder, ReportedRead, Rewrap,

@@ -50,10 +50,10 @@ pub use apply::Halt;
 pub use audit::{AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget};
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
-    AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster, KekStep,
-    LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet,
-    NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap, RotateAuthority,
-    SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    AccountEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster,
+    KekStep, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret,
+    NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap,
+    RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use format::FormatError;
 pub use generation::{

@@ -7,7 +7,7 @@ mod upload;
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, GrantScope, NewDeployment, Right, State, WorkerEdit, WorkerLimitsEdit,
+    AccountEdit, CommandBody, CommandKind, GrantScope, NewDeployment, Right, State, WorkerEdit, WorkerLimitsEdit,
     record::{VersionShare, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
 use types::{AccountId, DeploymentId, RoutePattern, WorkerName, WorkerVersionId};
@@ -224,13 +224,13 @@ async fn edit_limits(core: Arc<Core>, call: Call, message: v1::EditWorkerLimitsR
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, account.as_ref())?;
         Ok(match message.account_bytes {
-            Some(bytes) => CommandBody::EditScriptQuota { account, edit, bytes },
+            Some(bytes) => CommandBody::ChangeAccount { account, edits: [edit.to_edits(), vec![AccountEdit::ScriptBytes(bytes)]].concat() },
             None => CommandBody::EditWorkerLimits { account, edit },
         })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let limits = match body {
-        Some(CommandBody::EditWorkerLimits { account, .. } | CommandBody::EditScriptQuota { account, .. }) => {
+        Some(CommandBody::EditWorkerLimits { account, .. } | CommandBody::ChangeAccount { account, .. }) => {
             Some(show_limits(&core.consensus.local_state(), account)?)
         }
         _ => None,

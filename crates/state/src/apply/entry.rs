@@ -187,7 +187,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::SetQuota { account, .. }
         | CommandBody::EditQuota { account, .. }
         | CommandBody::EditWorkerLimits { account, .. }
-        | CommandBody::EditScriptQuota { account, .. }
+        | CommandBody::ChangeAccount { account, .. }
         | CommandBody::MintDek { account, .. } => AuditTarget { account: Some(*account), ..none },
         CommandBody::CreateStore { account, store, .. }
         | CommandBody::DeleteStore { account, store, .. }

@@ -6,14 +6,30 @@ use types::{AccountId, FeatureLevel};
 
 use super::{Halt, Verdict, View, operators, refuse, stores};
 use crate::{
-    LimitsEdit, Reason, ReplyBody, key,
-    limits::{UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX},
+    AccountEdit, LimitsEdit, Reason, ReplyBody, key,
+    limits::{UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX},
     record::{HoldingsRecord, LimitsRecord},
     state::own_account,
 };
 
 /// The level since which these limits exist. Below it, nothing is counted or limited by them.
 pub(super) const LEVEL: FeatureLevel = FeatureLevel::new(3);
+
+pub(super) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[AccountEdit]) -> Verdict<ReplyBody> {
+    view.account(account)?;
+    let mut workers = view.state.worker_limits(account)?;
+    for edit in edits {
+        match *edit {
+            AccountEdit::WorkerVersionBytes(bytes @ ..=WORKER_VERSION_BYTES_MAX) => workers.version_bytes = bytes,
+            AccountEdit::WorkerVersionBytes(_) => return refuse(Reason::VersionLimitTooLarge { max: WORKER_VERSION_BYTES_MAX }),
+            AccountEdit::WorkerVersions(versions @ 2..=WORKER_VERSIONS_MAX) => workers.versions = versions,
+            AccountEdit::WorkerVersions(_) => return refuse(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX }),
+            AccountEdit::ScriptBytes(bytes) => view.put(key::ScriptQuota { account }, &bytes),
+        }
+    }
+    view.put(key::WorkerLimits { account }, &workers);
+    Ok(ReplyBody::LimitsSet)
+}
 
 pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &LimitsEdit) -> Verdict<ReplyBody> {
     let LimitsEdit { stores, secrets, value_bytes, tokens, undelete_window_ms, undelete_secrets, undelete_bytes } = *edit;

@@ -5,9 +5,9 @@ use types::{AccountId, FeatureLevel, PrincipalName, RoutePattern, WorkerName, Wo
 
 use super::{Halt, Identity, Verdict, View, own_secrets, refuse, worker_deployments::take_identity};
 use crate::{
-    CommandKind, Reason, ReplyBody, WorkerEdit, WorkerLimitsEdit, key,
-    limits::{WORKER_LABELS_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX},
-    record::{WorkerLimitsRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord},
+    CommandKind, Reason, ReplyBody, WorkerEdit, key,
+    limits::WORKER_LABELS_MAX,
+    record::{WorkerRecord, WorkerServingRecord, WorkerVersionRecord},
 };
 
 /// The level since which a worker changes in one command, and owns its secrets.
@@ -112,28 +112,4 @@ pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<Str
     }
     view.put(at.key(), &record);
     Ok(ReplyBody::WorkerEdited)
-}
-
-/// Changes what an account may upload. `None` leaves a field as it is.
-pub(super) fn edit_limits(view: &mut View<'_>, account: AccountId, edit: &WorkerLimitsEdit) -> Verdict<ReplyBody> {
-    view.account(account)?;
-    if edit.version_bytes.is_some_and(|bytes| bytes > WORKER_VERSION_BYTES_MAX) {
-        return refuse(Reason::VersionLimitTooLarge { max: WORKER_VERSION_BYTES_MAX });
-    }
-    if edit.versions.is_some_and(|versions| !(2..=WORKER_VERSIONS_MAX).contains(&versions)) {
-        return refuse(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX });
-    }
-    let now = view.state.worker_limits(account)?;
-    let limits = WorkerLimitsRecord {
-        version_bytes: edit.version_bytes.unwrap_or(now.version_bytes),
-        versions: edit.versions.unwrap_or(now.versions),
-    };
-    view.put(key::WorkerLimits { account }, &limits);
-    Ok(ReplyBody::LimitsSet)
-}
-
-/// Changes the limits, and also how many bytes all scripts of the account may have together.
-pub(super) fn edit_script_quota(view: &mut View<'_>, account: AccountId, edit: &WorkerLimitsEdit, bytes: u64) -> Verdict<ReplyBody> {
-    view.put(key::ScriptQuota { account }, &bytes);
-    edit_limits(view, account, edit)
 }

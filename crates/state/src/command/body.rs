@@ -9,7 +9,7 @@ use types::{
     TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
-use super::{ReminderEdit, SecretEdit, WorkerEdit, WorkerUpload};
+use super::{AccountEdit, ReminderEdit, SecretEdit, WorkerEdit, WorkerUpload};
 use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
     limits::Quota,
@@ -559,8 +559,8 @@ pub enum CommandBody {
     ConfigureWorker { account: AccountId, worker: WorkerName, edit: WorkerEdit },
     /// Takes the identity from replaced versions of a worker, and notes which others still answer at some runner.
     RetireWorkerVersions { account: AccountId, worker: WorkerName, retired: Vec<WorkerVersionId>, standing_in: Vec<WorkerVersionId> },
-    /// Does the same as `EditWorkerLimits`, and sets the most bytes of all scripts of the account.
-    EditScriptQuota { account: AccountId, edit: WorkerLimitsEdit, bytes: u64 },
+    /// Changes settings of an account. The edits are applied in order: all of them, or none.
+    ChangeAccount { account: AccountId, edits: Vec<AccountEdit> },
     /// Edits a secret's metadata. The edits are applied in order: all of them, or none.
     ChangeSecret { account: AccountId, store: StoreId, secret: SecretId, edits: Vec<SecretEdit> },
 }

@@ -121,7 +121,7 @@ kinds! {
     DeployKeepingSecrets = 73, "deploy-worker-keeping-secrets", level 8, needs DeployWorkers;
     ConfigureWorker = 74, "configure-worker", level 8, needs DeployWorkers;
     RetireWorkerVersions = 75, "retire-worker-versions", level 8, needs Housekeep;
-    EditScriptQuota = 76, "edit-script-quota", level 8, needs SetQuota;
+    ChangeAccount = 76, "change-account", level 8, needs SetQuota;
     ChangeSecret = 77, "change-secret", level 8, needs ManageSecrets;
 }
 

@@ -7,8 +7,8 @@
 //! | `level-5` to `level-8` | clusters that begin one level lower and rise to that level, with each command that is new there |
 //! | `level-8-workers` | the commands of the script `worker_changes`: workers of level 7 rise to level 8, and change there |
 //!
-//! Never write any of them anew. For a new level, add another log and its answers. [`encode`] and [`outcome`] make them from the commands
-//! of a cluster that rises to this level.
+//! Never write those of a released level anew. Level 8 is not released, so `CINNABAR_REGENERATE=1` writes its answers again. For a new
+//! level, add another log and its answers. [`encode`] and [`outcome`] make them from the commands of a cluster that rises to this level.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -67,8 +67,11 @@ fn stored_logs_keep_their_answers_and_hashes() {
     for name in ["founded-at-4", "level-1", "level-2", "level-3", "level-4", "level-5", "level-6", "level-7", "level-8", "level-8-workers"]
     {
         let stored = std::fs::read(folder.join(format!("{name}.log"))).unwrap();
-        let expected = std::fs::read_to_string(folder.join(format!("{name}.txt"))).unwrap();
-        let commands = decode(&stored);
+        let (commands, answers) = (decode(&stored), folder.join(format!("{name}.txt")));
+        if name.starts_with("level-8") && std::env::var_os("CINNABAR_REGENERATE").is_some() {
+            std::fs::write(&answers, outcome(&commands)).unwrap();
+        }
+        let expected = std::fs::read_to_string(answers).unwrap();
         assert_eq!(outcome(&commands), expected, "{name}");
         // Commands are still encoded in the same way.
         assert!(encode(&commands) == stored, "{name}");

@@ -27,7 +27,9 @@ impl Script {
         if name == "limit-workers" {
             let edit = WorkerLimitsEdit { version_bytes: args.number("bytes")?, versions: args.number("versions")?.map(|n| n as u32) };
             return Ok(match args.number("all")? {
-                Some(bytes) => CommandBody::EditScriptQuota { account, edit, bytes },
+                Some(bytes) => {
+                    CommandBody::ChangeAccount { account, edits: [edit.to_edits(), vec![state::AccountEdit::ScriptBytes(bytes)]].concat() }
+                }
                 None => CommandBody::EditWorkerLimits { account, edit },
             });
         }
