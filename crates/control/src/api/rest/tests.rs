@@ -8,11 +8,11 @@ fn description_in_the_docs_is_the_one_that_is_served() {
     let (_, api) = build_routes().split_for_parts();
     let text = openapi::text(&openapi::complete_description(api));
     let file = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/openapi.json");
-    if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
+    if std::env::var_os("CINNABAR_REGENERATE").is_some() {
         std::fs::write(&file, &text).unwrap();
     }
     let kept = std::fs::read_to_string(&file).unwrap_or_default();
-    assert!(kept == text, "docs/openapi.json is not what the code says: UPDATE_GOLDENFILES=1 writes it anew");
+    assert!(kept == text, "docs/openapi.json is not what the code says: CINNABAR_REGENERATE=1 writes it anew");
     // No answer in the description may have a value.
     let api: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert!(api["components"]["schemas"]["Secret"]["properties"]["value"].is_null());
