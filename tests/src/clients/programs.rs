@@ -13,14 +13,14 @@ use crate::process::{Run, run};
 pub enum Wrangler {
     /// The last version that runs with Node 20.
     Old,
-    /// The newest version, with the Node that it needs.
+    /// The newest version.
     New,
 }
 
 impl Wrangler {
     /// Returns the program and its first arguments.
     pub fn call(self) -> (PathBuf, Vec<String>) {
-        (node(self), vec![wrangler(self).display().to_string()])
+        (PathBuf::from("node"), vec![wrangler(self).display().to_string()])
     }
 
     const fn folder(self) -> &'static str {
@@ -94,7 +94,7 @@ impl Programs {
     }
 
     pub async fn wrangler(&self, which: Wrangler, stdin: &[u8], arguments: &[&str]) -> Run {
-        let mut command = self.command(&node(which));
+        let mut command = self.command(Path::new("node"));
         command.arg(wrangler(which)).args(arguments);
         run(&mut command, &format!("{which:?} wrangler {}", arguments.join(" ")), stdin, &self.home).await
     }
@@ -149,18 +149,6 @@ impl Programs {
 
 fn wrangler(which: Wrangler) -> PathBuf {
     installed(which.folder()).join("node_modules/wrangler/bin/wrangler.js")
-}
-
-fn node(which: Wrangler) -> PathBuf {
-    match which {
-        Wrangler::Old => PathBuf::from("node"),
-        Wrangler::New => {
-            let modules = installed(which.folder()).join("node_modules");
-            let names = fs::read_dir(&modules).expect("a folder").map(|entry| entry.expect("an entry").path());
-            let own = names.filter(|path| path.join("bin/node").is_file() && path.join("include/node/node_version.h").is_file());
-            own.map(|path| path.join("bin/node")).next().expect("scripts/clients installs Node beside the newest wrangler")
-        }
-    }
 }
 
 /// Returns the `workerd` that comes with the newest wrangler. It panics if that is not installed.
