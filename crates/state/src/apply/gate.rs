@@ -35,7 +35,7 @@ impl Identity {
 pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
     let (needed, level) = (command.level.max(command.body.kind().level()), view.state.feature_level()?);
     if needed > level {
-        return refuse(Reason::CommandNeedsLevel { command: command.body.kind(), needed, level });
+        return refuse(Reason::CommandNeedsLevel { command: command.body.kind().name(), needed, level });
     }
     match identify_principal(view.state, command.principal, view.time) {
         Err(Stop::Refused(_)) if mutation::is_on(Mutation::StaleGrantAccepted) => Ok(Identity::System),

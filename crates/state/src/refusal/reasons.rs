@@ -15,7 +15,7 @@ use types::{
 };
 
 use super::{Arguments, Declaration, List, Optional, Refusal, RefusalKind};
-use crate::{CommandKind, JobId, MemberRef};
+use crate::{JobId, MemberRef};
 
 macro_rules! reasons {
     ($($number:literal $reason:ident $({ $($argument:ident: $type:ty),* })?: $kind:ident, $wording:literal;)*) => {
@@ -57,7 +57,7 @@ fn collect(arguments: &[(&str, &dyn ToString)]) -> Arguments {
 reasons! {
     // Requests, rights and the size of a command.
     1 RequestIdReused: RequestReused, "the request id was used before, for something else; use a new one for a new request";
-    2 CommandNeedsLevel { command: CommandKind, needed: FeatureLevel, level: FeatureLevel }: Level,
+    2 CommandNeedsLevel { command: &'static str, needed: FeatureLevel, level: FeatureLevel }: Level,
         "the command {command} needs feature level {needed}, but the cluster is at level {level}";
     3 CallerNoControlNode { node: NodeId }: Denied, "node {node} is revoked, or is not a control node";
     4 CallerNotRegistered { node: NodeId }: Unauthenticated, "node {node} is not registered";
