@@ -359,6 +359,7 @@ fn checkout_top_level_holds_what_the_plan_says() {
         "Cargo.toml",
         "Cargo.lock",
         "CHANGELOG.md",
+        "CONTRIBUTING.md",
         "LICENSE",
         "README.md",
         "clippy.toml",
