@@ -29,7 +29,13 @@ pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut Secre
                 check_scopes(view, *scopes)?;
                 record.scopes = *scopes;
             }
-            SecretEdit::AddScopes(added) => record.scopes = view.scopes_of(record)?.with(*added).into(),
+            SecretEdit::AddScopes(added) => {
+                // If nothing is new, a secret that follows its store goes on doing so.
+                let scopes = view.scopes_of(record)?;
+                if scopes.with(*added) != scopes {
+                    record.scopes = scopes.with(*added).into();
+                }
+            }
             SecretEdit::RemoveScopes(removed) => {
                 let scopes = view.scopes_of(record)?;
                 if let Some(missing) = removed.without(scopes).iter().next() {

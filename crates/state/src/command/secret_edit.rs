@@ -11,7 +11,7 @@ use types::{Comment, ScopeSet, SecretScopes, UnixMillis};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretEdit {
     SetScopes(SecretScopes),
-    /// Adds to the scopes that the secret has when the edit is applied. From then on, the secret does not follow its store.
+    /// Adds to the scopes that the secret has when the edit is applied. If one is new, the secret stops following its store.
     AddScopes(ScopeSet),
     /// Removes scopes in the same way. The command is refused if the secret lacks one of them.
     RemoveScopes(ScopeSet),
