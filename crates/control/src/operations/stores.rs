@@ -1,6 +1,6 @@
 //! Stores: a store is a named group of secrets in an account.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use state::{CommandBody, CommandKind, DeletionPreview, ReplyBody, Right, State};
 use types::{StoreId, StoreName};
@@ -125,9 +125,10 @@ async fn preview_delete(core: Arc<Core>, call: Call, message: v1::PreviewDeleteR
     let target: StoreTarget = parse_required("store", message.store)?;
     let secrets = secrets::parse_each(message.secrets)?;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?))).await?;
-    let found = secrets.iter().map(|secret| resolve::secret_in_store(&state, &store, secret)).collect::<Result<Vec<_>, _>>()?;
-    let ids: Option<Vec<_>> = (!found.is_empty()).then(|| found.iter().map(|(id, _)| *id).collect());
-    let is_whole_store = ids.is_none();
+    // A secret that is named several times counts once. Otherwise a small request could have its bindings walked again and again.
+    let found = secrets.iter().map(|secret| resolve::secret_in_store(&state, &store, secret)).collect::<Result<BTreeMap<_, _>, _>>()?;
+    let ids: Option<Vec<_>> = (!found.is_empty()).then(|| found.keys().copied().collect());
+    let is_one_secret = found.len() == 1;
     let preview = move || {
         let DeletionPreview { secrets, kept, displaced } =
             state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(damaged)?;
@@ -137,7 +138,7 @@ async fn preview_delete(core: Arc<Core>, call: Call, message: v1::PreviewDeleteR
         };
         Ok(v1::PreviewDeleteReply { secrets: secrets as u64, kept: kept as u64, displaced: displaced as u64, dependents: Some(dependents) })
     };
-    if is_whole_store { lists::run_aside(preview).await } else { preview() }
+    if is_one_secret { preview() } else { lists::run_aside(preview).await }
 }
 
 pub(crate) static LIST_DELETED: Operation<v1::ListDeletedStoresRequest, v1::ListStoresReply> =

@@ -70,6 +70,9 @@ async fn usage_and_previews_follow_bindings_and_scopes_for_those_who_see_the_sto
         assert_eq!((found.count, found.bound), (consumers.len() as u64, bound));
     }
 
+    let repeated = v1::PreviewDeleteRequest { store: store("default"), secrets: vec!["OWN".into(); 500] };
+    assert_eq!(client.preview_delete(repeated).await.unwrap().secrets, 1);
+
     create_store(&client, "other").await;
     let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: "other".into(), ..Default::default() }];
     let made = client.create_token(v1::CreateTokenRequest { name: "other".into(), grants, ..Default::default() }).await.unwrap();
