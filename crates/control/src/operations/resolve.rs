@@ -46,9 +46,10 @@ where
     T::try_from(message).map_err(|error| error.under(field).into())
 }
 
-/// Answers a caller who may see all things of this kind, so the thing does not exist.
+/// Answers a caller who may see all things of this kind, so the thing does not exist. The reason is the one that `apply` would
+/// give: `no_account`, `no_store` or `no_secret`.
 fn not_there(subject: &'static str, what: impl std::fmt::Display) -> PublicError {
-    PublicError::new(ErrorKind::NotFound, format!("there is no {what}")).with_subject(subject)
+    PublicError::new(ErrorKind::NotFound, format!("there is no {what}")).with_subject(subject).with_reason(format!("no_{subject}"))
 }
 
 /// Answers that nothing was found. `sees_all` says whether the caller would see the thing if it existed. It must depend only on the caller.
