@@ -39,12 +39,14 @@ pub(super) struct Detail {
 impl Said {
     /// Returns the errors of an answer. Each has the code of `row`.
     pub(super) fn list(row: &RestCode, error: &PublicError) -> Vec<Self> {
+        // Only the first error gets the arguments, because they may list what all the others are about.
+        let mut arguments = error.arguments.clone();
         let say = |detail: String| {
             let (message, error_chain) = match &row.name {
                 Some(name) => (name.clone(), vec![Detail { code: row.code, message: detail }]),
                 None => (detail, Vec::new()),
             };
-            Self { code: row.code, message, error_chain, reason: error.reason.clone(), arguments: error.arguments.clone() }
+            Self { code: row.code, message, error_chain, reason: error.reason.clone(), arguments: std::mem::take(&mut arguments) }
         };
         advice::explain(error).into_iter().map(say).collect()
     }
