@@ -55,7 +55,7 @@ pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), F
             trace_calls()?;
         }
         let session = Session::new(global);
-        dispatch_command(&session, command).await?;
+        dispatch_command(&session, command).await.map_err(|failure| failure.with_options_of(global))?;
         authority::refresh(&session).await;
         session.say_changed_cluster();
         Ok(())

@@ -4,6 +4,11 @@ use std::{error::Error, io};
 
 use wire::{ErrorKind, PublicError};
 
+use crate::Global;
+
+/// These commands work within one account.
+const ACCOUNT_COMMANDS: [&str; 8] = ["bind", "binding", "consumer", "quota", "secret", "store", "unbind", "worker"];
+
 /// Shells report this exit code for a program that SIGPIPE ended: 128 plus the signal's number.
 const READER_GONE: u8 = 141;
 
@@ -67,6 +72,13 @@ impl Failure {
         Self { message: format!("{prefix}{}", self.message), ..self }
     }
 
+    /// Adds the chosen context and account to each command that the message advises. Without them, a person who follows the advice could
+    /// change a secret of the same name in another account or cluster.
+    pub(crate) fn with_options_of(self, global: &Global) -> Self {
+        let message = add_options(&self.message, global.context.as_deref(), global.account.as_deref());
+        Self { message, ..self }
+    }
+
     /// Returns whether there is no message to print.
     pub fn is_silent(&self) -> bool {
         self.code == READER_GONE || self.message.is_empty()
@@ -83,6 +95,24 @@ impl Failure {
     pub fn code(&self) -> u8 {
         self.code
     }
+}
+
+/// Appends `-c` and `-a` to the commands that stand between backticks.
+fn add_options(message: &str, context: Option<&str>, account: Option<&str>) -> String {
+    let complete = |(index, part): (usize, &str)| {
+        let words: Vec<&str> = part.split(' ').collect();
+        let mut part = part.to_owned();
+        let (1, ["cinnabar", command, ..]) = (index % 2, &words[..]) else { return part };
+        let options = [("-c", context.filter(|_| *command != "context")), ("-a", account.filter(|_| ACCOUNT_COMMANDS.contains(command)))];
+        for (option, value) in options {
+            if let Some(value) = value.filter(|value| !value.is_empty() && !words.contains(&option) && !words.contains(&"--")) {
+                // Advice may end with an option whose value the person must add, so the new options go before the first one.
+                part.insert_str(part.find(" --").unwrap_or(part.len()), &format!(" {option} {value}"));
+            }
+        }
+        part
+    };
+    message.split('`').enumerate().map(complete).collect::<Vec<_>>().join("`")
 }
 
 /// The message of a server has details that change, such as a position or a request id. So its kind stands for the cause.
@@ -108,4 +138,22 @@ pub fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> Failure {
 /// Turns an error with all its causes into a failure with exit code 2: the arguments, or the files that they name, are wrong.
 pub fn misused(error: impl Into<Box<dyn Error + Send + Sync>>) -> Failure {
     Failure::usage(types::with_causes(&*error.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advised_command_keeps_the_chosen_context_and_account() {
+        for (advice, expected) in [
+            ("Run `cinnabar secret edit a/B --add-scope dex`.", "Run `cinnabar secret edit a/B -c prod -a two --add-scope dex`."),
+            ("`cinnabar account list`, `cinnabar context list`", "`cinnabar account list -c prod`, `cinnabar context list`"),
+            ("`cinnabar store list -c dev` or `-a`", "`cinnabar store list -c dev -a two` or `-a`"),
+            ("cinnabar secret is no advice", "cinnabar secret is no advice"),
+        ] {
+            assert_eq!(add_options(advice, Some("prod"), Some("two")), expected);
+            assert_eq!(add_options(advice, None, None), advice);
+        }
+    }
 }
