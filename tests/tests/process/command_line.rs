@@ -106,6 +106,13 @@ async fn usage(cli: &Cli) {
     let table = cli.ok(&["secret", "usage", "default/API_KEY"]).await.stdout;
     assert!(table.contains("store binding") && table.contains("default with --secret API_KEY"), "{table}");
     assert_eq!(cli.ok(&["--format", "json", "secret", "usage", "default/API_KEY"]).await.json().as_array().map(Vec::len), Some(2));
+    let narrower = br#"[{"name": "API_KEY", "value": "v", "scopes": ["access"]}]"#;
+    let plan = cli.pipe(narrower, &["--format", "json", "secret", "import", "default", "-", "--update", "--dry-run"]).await;
+    assert!(plan.json()[0]["scopes"] == serde_json::json!(["access"]) && plan.stderr.contains("worker/web reads API_KEY"), "{plan:?}");
+    for (secret, reason) in [("default/NONE", "\"no_secret\""), ("none/API_KEY", "\"no_store\"")] {
+        let missing = cli.expect(3, &["--format", "json", "secret", "show", secret]).await;
+        assert!(missing.stderr.contains(reason), "{missing:?}");
+    }
     // The warning comes before the scopes change, and only when it would cut a consumer off.
     let warned = cli.ok(&["secret", "edit", "default/API_KEY", "--scope", "containers"]).await.stderr;
     assert!(

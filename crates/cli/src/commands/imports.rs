@@ -10,7 +10,7 @@ use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
 use zeroize::Zeroizing;
 
-use super::{Session, fetch};
+use super::{Session, fetch, usage};
 use crate::{
     Context, Contexts, Failure, ImportArgs,
     import::{
@@ -212,6 +212,9 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
     if arguments.dry_run || calls.len() > 1 {
         check_quota(client, &store.account, fresh.len(), longest).await?;
     }
+    if arguments.update {
+        warn_of_lost_scopes(session, client, arguments, (&store, &present), &known).await?;
+    }
     if arguments.dry_run {
         if client.who_am_i(v1::WhoAmIRequest {}).await.is_ok_and(|me| me.permission == READ_ONLY) {
             session.out.say("this token may only read, so the import itself needs another one");
@@ -233,6 +236,24 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
     write::warn_if_split(session, &calls);
     let receipt = write::send_calls(session, client, calls).await?;
     session.wait_if(arguments.wait, client, receipt).await
+}
+
+/// Warns of the consumers that the file's scopes would cut off from secrets that exist.
+async fn warn_of_lost_scopes(
+    session: &Session,
+    client: &Client,
+    arguments: &ImportArgs,
+    (store, present): (&v1::StoreRef, &BTreeMap<String, v1::Secret>),
+    known: &[Entry],
+) -> Result<(), Failure> {
+    let mut warnings = Vec::new();
+    for entry in known {
+        let seen = &present[&entry.name];
+        let Some(scopes) = entry.scopes.clone().filter(|new| seen.scopes.iter().any(|old| !new.contains(old))) else { continue };
+        let secret = v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret: seen.id.clone() };
+        warnings.extend(usage::describe_import_loss(session, client, secret, v1::ScopeList { scopes: to_request_scopes(scopes) }).await);
+    }
+    if warnings.is_empty() { Ok(()) } else { usage::confirm_loss(session, &warnings.join(". "), arguments.yes || arguments.dry_run) }
 }
 
 /// Refuses more secrets or longer values than the account may have, before anything is written. Whoever may not see the limits learns of them
@@ -310,19 +331,27 @@ fn show_plan(
     fresh: Vec<v1::NewSecret>,
 ) -> Result<(), Failure> {
     let action = if arguments.update { Action::Set } else { Action::Exists };
+    let show_scopes = |scopes: Vec<String>| match scopes.as_slice() {
+        [] => of_store.to_vec(),
+        [none] if none == SCOPES_NONE => Vec::new(),
+        _ => scopes,
+    };
     let planned = fresh.into_iter().map(|new| ImportRow {
         name: new.name,
         action: Action::Create,
-        scopes: match new.scopes.as_slice() {
-            [] => of_store.to_vec(),
-            [none] if none == SCOPES_NONE => Vec::new(),
-            _ => new.scopes,
-        },
+        scopes: show_scopes(new.scopes),
         comment: new.comment,
         id: None,
         version: None,
     });
-    let there = known.iter().filter_map(|entry| Some(make_row(present.get(&entry.name)?.clone(), action)));
+    let there = known.iter().filter_map(|entry| {
+        let mut row = make_row(present.get(&entry.name)?.clone(), action);
+        if arguments.update {
+            row.scopes = entry.scopes.clone().map_or(row.scopes, |scopes| show_scopes(to_request_scopes(scopes)));
+            row.comment = entry.comment.clone().unwrap_or(row.comment);
+        }
+        Some(row)
+    });
     let rows: Vec<ImportRow> = planned.chain(there).collect();
     print_rows(session, &rows)?;
     session.out.say("nothing was written: this was a dry run");

@@ -119,23 +119,41 @@ pub(super) async fn warn_of_store(session: &Session, client: &Client, store: &v1
     warn_or_ask(session, client, client.preview_store_edit(request).await).await
 }
 
-/// Names the first consumer that would be cut off, with its secret, and counts the others. A person at a terminal is asked whether to go on.
+/// Says whom an import would cut off by replacing the scopes of a secret.
+pub(super) async fn describe_import_loss(
+    session: &Session,
+    client: &Client,
+    secret: v1::SecretRef,
+    scopes: v1::ScopeList,
+) -> Option<String> {
+    let request = v1::PreviewSecretChangeRequest { secret: Some(secret), edits: vec![Edit::Scopes(scopes).into()] };
+    describe_loss(session, client, client.preview_secret_change(request).await).await
+}
+
 async fn warn_or_ask(session: &Session, client: &Client, preview: Result<v1::LostAccess, ClientError>) -> Result<(), Failure> {
+    describe_loss(session, client, preview).await.map_or(Ok(()), |warning| confirm_loss(session, &warning, false))
+}
+
+/// Asks a person at a terminal whether to go on, unless the answer is known. Everybody else gets a warning.
+pub(super) fn confirm_loss(session: &Session, warning: &str, is_confirmed: bool) -> Result<(), Failure> {
+    if std::io::stdin().is_terminal() && !is_confirmed {
+        return session.ask(warning, false);
+    }
+    session.out.say(&format!("warning: {warning}"));
+    Ok(())
+}
+
+/// Names the first consumer that would be cut off, with its secret, and counts the others.
+async fn describe_loss(session: &Session, client: &Client, preview: Result<v1::LostAccess, ClientError>) -> Option<String> {
     if preview.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
         session.out.say(NO_PREVIEW);
     }
     // If the preview is refused, the change itself will be refused too, and say why.
     let v1::LostAccess { count, first } = preview.unwrap_or_default();
-    let Some(first) = first.first() else { return Ok(()) };
+    let first = first.first()?;
     let consumer = format_consumer(first.consumer_kind, &first.consumer_name);
     let others = if count > 1 { format!(" (and {} more such bindings)", count - 1) } else { String::new() };
     let last = if first.last_read_ms > 0 { format!(", last on {}", format_day(first.last_read_ms)) } else { String::new() };
     let missing = describe_absent_edges(client).await.map(|missing| format!(". {missing}")).unwrap_or_default();
-    let warning =
-        format!("{consumer} reads {}{others}{last}, and is refused without the scope {}{missing}", first.secret_name, first.scope);
-    if std::io::stdin().is_terminal() {
-        return session.ask(&warning, false);
-    }
-    session.out.say(&format!("warning: {warning}"));
-    Ok(())
+    Some(format!("{consumer} reads {}{others}{last}, and is refused without the scope {}{missing}", first.secret_name, first.scope))
 }
