@@ -1,4 +1,4 @@
-//! Who can read a secret, and whom a change would cut off.
+//! These tests ask who can read a secret, and whom a change would cut off.
 
 use client::Client;
 use wire::{
