@@ -51,11 +51,11 @@ install_debian() {
     install_once "$1" "${*:2}" scripts/unpack-debian "${@:2}"
 }
 
-# Puts the programs below target/clients at the front of PATH.
+# Puts the programs below target/clients into PATH.
 use_clients() {
     local clients
     clients=$(target_folder)/clients
-    PATH=$clients/debian/bin:$clients/node/bin:$clients/nextest/bin:$PATH
+    PATH=$clients/debian/bin:$clients/node/bin:$clients/nextest/bin:$PATH:$clients/keepers/bin
 }
 
 # Builds cargo-nextest, which runs the tests, below target/clients if the machine does not have it.
@@ -88,12 +88,12 @@ build_cinnabar() {
 
 # Checks that bash can parse every script. If shellcheck is installed, it must find nothing, either.
 check_scripts() {
-    local script
-    for script in scripts/* .ci/run; do
+    local script scripts=(scripts/* .ci/run deploy/keepers/tpm)
+    for script in "${scripts[@]}"; do
         bash -n "$script" || return 1
     done
     if command -v shellcheck >/dev/null 2>&1; then
-        shellcheck -x scripts/* .ci/run
+        shellcheck -x "${scripts[@]}"
     fi
 }
 
