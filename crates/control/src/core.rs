@@ -15,7 +15,7 @@ use seal::KeyRing;
 use seams::{Clock, Entropy, Spawn, timeout};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
-use types::{ClusterId, FeatureLevel, KeyDomain, NodeId, NodeName, UnixMillis, to_millis};
+use types::{ClusterId, FeatureLevel, NodeId, NodeName, UnixMillis, to_millis};
 
 use crate::{
     api::limits::RateLimits,
@@ -29,7 +29,6 @@ pub(crate) struct Core {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) name: NodeName,
-    pub(crate) domain: KeyDomain,
     /// Other nodes reach this node at this address, given as HOST:PORT.
     pub(crate) advertised: String,
     pub(crate) consensus: Consensus,

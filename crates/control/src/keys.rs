@@ -13,7 +13,7 @@ use state::{
     limits::PAGE_MAX,
     record::{DekRecord, EnvelopeRecord, KekEpochRecord, KekState, NodeRole, WrappedDek},
 };
-use types::{AccountId, DekId, Hash, KekEpoch, NodeId, SecretId, SecretName, StoreId, UnixMillis, ValueId};
+use types::{AccountId, DekId, Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, UnixMillis, ValueId};
 use wire::{ErrorKind, PublicError, internal};
 
 use crate::{
@@ -21,9 +21,10 @@ use crate::{
     error::{damaged, not_sealed},
 };
 
-/// Seals values of an account under its current data key, or under a new one.
+/// Seals values of an account under its current data key in one key domain, or under a new one.
 pub(crate) struct SealingKey {
     account: AccountId,
+    domain: KeyDomain,
     id: DekId,
     epoch: KekEpoch,
     wrapped: Vec<u8>,
@@ -32,12 +33,19 @@ pub(crate) struct SealingKey {
 }
 
 impl SealingKey {
-    /// Chooses the account's current data key if it is young and has `uses` left. Otherwise makes a new one.
-    pub(crate) fn choose(core: &Core, state: &State, account: AccountId, uses: usize) -> Result<Self, PublicError> {
-        match state.sealing_dek(account, now(core, state)).map_err(damaged)? {
-            SealingDek::Use(dek) if Self::has_uses_left(state, &dek, uses)? => Self::from_record(core, &dek),
-            SealingDek::Use(dek) => Self::mint(core, state, account, Some(dek.id)),
-            SealingDek::Mint { replaces } => Self::mint(core, state, account, replaces),
+    /// Chooses the key for the domain of a store that exists.
+    pub(crate) fn for_store(core: &Core, state: &State, account: AccountId, store: StoreId, uses: usize) -> Result<Self, PublicError> {
+        Self::choose(core, state, account, &state.domain_of_store(store).map_err(damaged)?, uses)
+    }
+
+    /// Chooses the account's current data key in this domain if it is young and has `uses` left. Otherwise makes a new one.
+    pub(crate) fn choose(core: &Core, state: &State, account: AccountId, domain: &KeyDomain, uses: usize) -> Result<Self, PublicError> {
+        // This also opens an epoch that has only just arrived.
+        let epoch = active_epoch(core, state, domain)?;
+        match state.sealing_dek(account, domain, now(core, state)).map_err(damaged)? {
+            SealingDek::Use(dek) if Self::has_uses_left(state, &dek, uses)? => Self::from_record(&dek, domain),
+            SealingDek::Use(dek) => Self::mint(core, account, (domain, epoch), Some(dek.id)),
+            SealingDek::Mint { replaces } => Self::mint(core, account, (domain, epoch), replaces),
         }
     }
 
@@ -46,20 +54,24 @@ impl SealingKey {
         Ok(state.dek_uses(dek.account, dek.id).map_err(damaged)?.saturating_add(uses as u64) <= max)
     }
 
-    fn from_record(core: &Core, dek: &DekRecord) -> Result<Self, PublicError> {
-        let wrap = dek.wrap(&core.domain).ok_or_else(|| {
-            PublicError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {}", dek.id, core.domain))
-        })?;
-        Ok(Self { account: dek.account, id: dek.id, epoch: wrap.epoch, wrapped: wrap.bytes.clone(), new_dek: None })
+    fn from_record(dek: &DekRecord, domain: &KeyDomain) -> Result<Self, PublicError> {
+        let wrap = dek
+            .wrap(domain)
+            .ok_or_else(|| PublicError::new(ErrorKind::Locked, format!("data key {} is not wrapped for key domain {domain}", dek.id)))?;
+        Ok(Self { account: dek.account, domain: domain.clone(), id: dek.id, epoch: wrap.epoch, wrapped: wrap.bytes.clone(), new_dek: None })
     }
 
-    fn mint(core: &Core, state: &State, account: AccountId, replaces: Option<DekId>) -> Result<Self, PublicError> {
-        let epoch = active_epoch(core, state)?;
-        let minted = core.ring.mint_dek(&*core.entropy, &core.domain, epoch, account).map_err(not_sealed)?;
+    fn mint(
+        core: &Core,
+        account: AccountId,
+        (domain, epoch): (&KeyDomain, KekEpoch),
+        replaces: Option<DekId>,
+    ) -> Result<Self, PublicError> {
+        let minted = core.ring.mint_dek(&*core.entropy, domain, epoch, account).map_err(not_sealed)?;
         let wrapped = minted.wrapped.as_bytes().to_vec();
-        let wrap = WrappedDek { domain: core.domain.clone(), epoch, bytes: wrapped.clone() };
+        let wrap = WrappedDek { domain: domain.clone(), epoch, bytes: wrapped.clone() };
         let new = NewDek { id: minted.id, wraps: vec![wrap], replaces };
-        Ok(Self { account, id: minted.id, epoch, wrapped, new_dek: Some(new) })
+        Ok(Self { account, domain: domain.clone(), id: minted.id, epoch, wrapped, new_dek: Some(new) })
     }
 
     /// Seals one value for one secret. From here on there is only ciphertext.
@@ -70,34 +82,45 @@ impl SealingKey {
         value_id: ValueId,
         plaintext: &[u8],
     ) -> Result<SealedInput, PublicError> {
-        let context = ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &core.domain };
+        let context = ValueContext { account: self.account, store, secret, name, value_id, dek: self.id, domain: &self.domain };
         let wrap = DekWrap { epoch: self.epoch, bytes: &self.wrapped };
         let sealed = core.ring.seal_value(&*core.entropy, &context, wrap, plaintext).map_err(not_sealed)?;
-        Ok(SealedInput { value_id, dek: self.id, domain: core.domain.clone(), sealed })
+        Ok(SealedInput { value_id, dek: self.id, domain: self.domain.clone(), sealed })
     }
 }
 
-/// Returns the epoch whose KEK wraps new data keys.
-pub(crate) fn active_epoch(core: &Core, state: &State) -> Result<KekEpoch, PublicError> {
-    let active = state.active_kek_epoch(&core.domain).map_err(damaged)?;
+/// Returns the epoch whose KEK wraps new data keys of a domain.
+pub(crate) fn active_epoch(core: &Core, state: &State, domain: &KeyDomain) -> Result<KekEpoch, PublicError> {
+    let active = state.active_kek_epoch(domain).map_err(damaged)?;
     let active = active.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
-    if !core.ring.has_epoch(&core.domain, active.n) {
+    if !core.ring.has_epoch(domain, active.n) {
         // A new epoch comes together with its envelope for this node, so the ring may be able to take it now.
         refresh_ring(core, state);
     }
     Ok(active.n)
 }
 
-/// Returns true if this node lacks the key epoch that new values need.
+/// Returns true if this node lacks a key epoch that new values need.
 pub(crate) fn lacks_active_epoch(core: &Core) -> bool {
+    let state = core.consensus.local_state();
     // If the cluster has no epoch, or its records cannot be read, the operation itself reports that.
-    active_epoch(core, &core.consensus.local_state()).is_ok_and(|epoch| !core.ring.has_epoch(&core.domain, epoch))
+    let lacks = || find_missing_epoch(core, &state).is_ok_and(|missing| missing.is_some());
+    if !lacks() {
+        return false;
+    }
+    refresh_ring(core, &state);
+    lacks()
 }
 
-/// Opens every epoch that this root key wraps, or that is sealed for this node, and puts it into the ring. If the active epoch is then
+/// Finds an active epoch that this node does not hold. A control node needs that of every domain.
+pub(crate) fn find_missing_epoch(core: &Core, state: &State) -> Result<Option<KekEpochRecord>, state::RecordError> {
+    Ok(all_epochs(state)?.into_iter().find(|epoch| epoch.state == KekState::Active && !core.ring.has_epoch(&epoch.domain, epoch.n)))
+}
+
+/// Opens every epoch that this root key wraps, or that is sealed for this node, and puts it into the ring. If an active epoch is then
 /// still missing, the node is locked.
 pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(), UnlockError> {
-    let (ring, domain, state) = (&core.ring, &core.domain, &core.consensus.local_state());
+    let (ring, state) = (&core.ring, &core.consensus.local_state());
     for epoch in all_epochs(state)? {
         if epoch.state == KekState::Destroyed || ring.has_epoch(&epoch.domain, epoch.n) {
             continue;
@@ -111,12 +134,12 @@ pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(),
             ring.open_envelope(core.node, &core.enrolment.envelope_key, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
         }
     }
-    match state.active_kek_epoch(domain)? {
-        Some(active) if !ring.has_epoch(domain, active.n) => Err(UnlockError::NoKey {
+    match find_missing_epoch(core, state)? {
+        Some(active) => Err(UnlockError::NoKey {
             epoch: active.n,
             root: root.map(RootProvider::root_key_id).map_or_else(|| "no root key".to_owned(), |id| format!("root key {id}")),
         }),
-        _ => Ok(()),
+        None => Ok(()),
     }
 }
 
@@ -255,8 +278,9 @@ pub(crate) const fn stored_recipient(recipient: seal::Recipient) -> EnvelopeHold
     }
 }
 
-/// Lists the recipients of every epoch: first the control nodes, then the edges, then the recovery key. Revoked nodes get none.
-pub(crate) fn recipients(state: &State) -> Result<Vec<(seal::Recipient, NodePublicKey)>, PublicError> {
+/// Lists the recipients of a domain's epochs: first the control nodes, then the domain's edges, then the recovery key. Revoked nodes get
+/// none.
+pub(crate) fn recipients(state: &State, domain: &KeyDomain) -> Result<Vec<(seal::Recipient, NodePublicKey)>, PublicError> {
     // Skip a node whose key cannot be read. It gets no epoch, but it must not hold up the others, least of all during a revocation.
     let readable = |bytes: &[u8], of: seal::Recipient| {
         NodePublicKey::decode(bytes)
@@ -269,8 +293,8 @@ pub(crate) fn recipients(state: &State) -> Result<Vec<(seal::Recipient, NodePubl
         let list = match record.role {
             _ if record.revoked.is_some() => continue,
             NodeRole::Control => &mut control,
-            NodeRole::Edge => &mut others,
-            NodeRole::Relay => continue,
+            NodeRole::Edge if state.domains_of_node(node).map_err(damaged)?.contains(domain) => &mut others,
+            NodeRole::Edge | NodeRole::Relay => continue,
         };
         let recipient = seal::Recipient::Node(node);
         list.extend(readable(&record.envelope_key, recipient).map(|key| (recipient, key)));

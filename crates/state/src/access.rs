@@ -280,6 +280,9 @@ pub enum Right {
     ReadCluster,
     /// Upload and deploy workers. A worker that reads secrets also needs [`Right::Bind`] in their stores.
     DeployWorkers,
+    /// Create key domains, and choose the domain of a store. This decides which edges can open a value, so it counts only for the whole
+    /// cluster.
+    ManageDomains,
 }
 
 struct RightRule {
@@ -307,7 +310,7 @@ const fn row(right: Right, name: &'static str, roles: RoleSet, permission: Permi
 
 /// The table of rights. Each row has the right, its name, the roles that have it, the permission that it needs, and
 /// whether a control node may do it on its own.
-const TABLE: [RightRule; 23] = [
+const TABLE: [RightRule; 24] = [
     row(Right::ReadMetadata, "read metadata", ALL, READ, true),
     row(Right::ManageAccounts, "manage accounts", SUPER, EDIT, false),
     row(Right::ManageStores, "manage stores", ADMIN, EDIT, false),
@@ -331,6 +334,7 @@ const TABLE: [RightRule; 23] = [
     row(Right::ReadAudit, "read the audit log", SUPER, READ, false),
     row(Right::ReadCluster, "see nodes and members of the cluster", SUPER, READ, false),
     row(Right::DeployWorkers, "deploy workers", DEPLOY, EDIT, false),
+    row(Right::ManageDomains, "manage key domains", SUPER, EDIT, false),
 ];
 
 impl Right {

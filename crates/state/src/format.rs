@@ -110,6 +110,8 @@ stored_values! {
     types::SecretId, "a secret's id";
     types::WorkerName, "a worker's name";
     types::ScopeSet, "a store's scopes";
+    types::KeyDomain, "a key domain";
+    crate::record::DomainSet, "a set of key domains";
     crate::limits::Quota, "a quota";
 }
 

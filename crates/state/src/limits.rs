@@ -106,7 +106,10 @@ pub const FORMER_AUTHORITIES_MAX: usize = 3;
 pub const SIGNERS_MAX: usize = 64;
 /// The most bytes of one wrapped key or envelope. The longest today is an X-Wing envelope of about 1,200 bytes.
 pub const WRAP_BYTES_MAX: usize = 4096;
-/// The most key domains that one data key is wrapped for.
+/// The most key domains of a cluster. Each may then have four open epochs: a retired, an active and an announced one, and one more for a
+/// revocation.
+pub const DOMAINS_MAX: usize = OPEN_EPOCHS_MAX / 4;
+/// The most key domains that one data key is wrapped for, below feature level 8.
 pub const WRAPS_MAX: usize = 16;
 /// The most expired tokens that one command removes to make room.
 pub const EXPIRED_REMOVED_MAX: usize = 500;

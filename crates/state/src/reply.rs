@@ -126,4 +126,6 @@ pub enum ReplyBody {
     ValuesSet { values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)>, modified: bool },
     /// This is the newest version of the worker. It may have been that before.
     WorkerChanged { version: WorkerVersionId, number: u32 },
+    /// The key domain exists, and its first epoch is active.
+    DomainCreated,
 }

@@ -4,6 +4,7 @@
 
 mod counted;
 mod deleted;
+mod domains;
 mod lists;
 mod load;
 mod operators;
@@ -245,8 +246,8 @@ impl State {
 
     /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply` refuses a key for
     /// its use count, its era or the end of its grace period, but never for its age.
-    pub fn sealing_dek(&self, account: AccountId, now: UnixMillis) -> Result<SealingDek, RecordError> {
-        let current = self.account(account)?.and_then(|account| account.current_dek);
+    pub fn sealing_dek(&self, account: AccountId, domain: &KeyDomain, now: UnixMillis) -> Result<SealingDek, RecordError> {
+        let current = self.current_deks(account, domain)?.current;
         let (Some(id), Some(settings)) = (current, self.settings()?) else { return Ok(SealingDek::Mint { replaces: current }) };
         let dek = self.dek(account, id)?.filter(|dek| {
             dek.state == DekState::Active

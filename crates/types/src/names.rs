@@ -135,7 +135,7 @@ name!(
     /// The name of a node, such as `edge-1`. People use it; the cluster tells nodes apart by their ids.
     NodeName, "a node name", 63, "lower letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
 name!(
-    /// A key domain names the hierarchy of keys that wraps or seals something. `global` is the only one today.
+    /// A key domain has keys of its own. Each store belongs to one, and an edge opens only the values of the domains that it holds.
     KeyDomain, "a key domain", 63, "lower letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
 
 impl PrincipalName {
@@ -161,9 +161,14 @@ impl ConsumerName {
 }
 
 impl KeyDomain {
-    /// Returns the only domain that exists today.
+    /// Returns the domain that every cluster has. Stores and edges belong to it unless they name another.
     pub fn global() -> Self {
         Self("global".into())
+    }
+
+    /// Returns whether this is [`KeyDomain::global`].
+    pub fn is_global(&self) -> bool {
+        self.as_str() == "global"
     }
 }
 

@@ -166,7 +166,8 @@ pub(crate) async fn found_cluster(core: &Core, ground: FoundingOptions<'_>) -> R
     let recipients = holders.map(|node| Ok((node.id.into(), NodePublicKey::decode(&node.envelope_key)?)));
     let recovery = std::iter::once(Ok((seal::Recipient::Recovery, recovery_key.clone())));
     let recipients = recipients.chain(recovery).collect::<Result<Vec<_>, SealError>>()?;
-    let name = KekName { cluster: core.cluster, domain: &core.domain, epoch: KekEpoch::new(1) };
+    let domain = types::KeyDomain::global();
+    let name = KekName { cluster: core.cluster, domain: &domain, epoch: KekEpoch::new(1) };
     let epoch = NewKek::make(&*core.entropy, ground.root, &name, recipients)?;
     let init = InitCluster {
         cluster: core.cluster,
@@ -176,7 +177,7 @@ pub(crate) async fn found_cluster(core: &Core, ground: FoundingOptions<'_>) -> R
         operator_token: founding.operator_token,
         operator_token_id: TokenId::from_bytes(core.entropy.id()),
         operator: PrincipalName::new(FIRST_OPERATOR)?,
-        domain: core.domain.clone(),
+        domain,
         commitment: epoch.commitment,
         envelopes: epoch.envelopes,
         nodes: ground.nodes.to_vec(),

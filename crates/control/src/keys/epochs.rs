@@ -33,7 +33,7 @@ const ENVELOPES_AT_A_TIME: usize = 256;
 /// The number of nodes, and the epochs with their states. Envelopes can be missing only after this has changed.
 type Inventory = (u32, Vec<(KeyDomain, KekEpoch, KekState)>);
 
-/// Runs until the node stops. `unlocked` reports whether this node holds the active epoch.
+/// Runs until the node stops. `unlocked` reports whether this node holds the active epochs.
 pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
     let (mut complete, mut rounds): (Option<Inventory>, u32) = (None, 0);
     let mut was_unlocked = None;
@@ -74,9 +74,9 @@ pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
     }
 }
 
-/// Returns true if this node holds the active epoch, which new values need.
+/// Returns true if this node holds the active epoch of every domain, which new values need.
 pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
-    state.active_kek_epoch(&core.domain).ok().flatten().is_some_and(|active| core.ring.has_epoch(&core.domain, active.n))
+    state.has_domain(&KeyDomain::global()) && matches!(keys::find_missing_epoch(core, state), Ok(None))
 }
 
 fn read_inventory(state: &State) -> Option<Inventory> {
@@ -86,16 +86,15 @@ fn read_inventory(state: &State) -> Option<Inventory> {
 
 /// Adds all missing envelopes that this node can make.
 async fn complete_envelopes(core: &Core, state: &State) -> Result<(), PublicError> {
-    let recipients = keys::recipients(state)?;
     for (domain, epoch) in core.ring.epochs() {
         let open = state.kek_epoch(&domain, epoch).map_err(damaged)?.is_some_and(|record| record.state != KekState::Destroyed);
         if !open {
             continue;
         }
         let mut missing = Vec::new();
-        for (recipient, key) in &recipients {
-            if state.envelope(&domain, epoch, keys::stored_recipient(*recipient)).map_err(damaged)?.is_none() {
-                missing.push((*recipient, key.clone()));
+        for (recipient, key) in keys::recipients(state, &domain)? {
+            if state.envelope(&domain, epoch, keys::stored_recipient(recipient)).map_err(damaged)?.is_none() {
+                missing.push((recipient, key));
             }
         }
         for portion in missing.chunks(ENVELOPES_AT_A_TIME) {

@@ -4,9 +4,9 @@
 //! not protect old values from the revoked node, which had their data keys, too. New values have new data keys.
 //!
 //! **Invariants**
-//! 1. A data key moves to an epoch only when every node that holds keys has an envelope of that epoch.
-//! 2. An epoch is kept as long as requests from its time are remembered, because their fingerprints need its key. If there are too many
-//!    epochs, it is not kept that long.
+//! 1. A data key moves to an epoch only when every node of its domain has an envelope of that epoch.
+//! 2. An epoch is kept as long as requests from its time are remembered, because their fingerprints need the key of `global`. If there are
+//!    too many epochs, it is not kept that long, and those of other domains go first.
 
 use std::time::Duration;
 
@@ -81,7 +81,7 @@ async fn propose_next_step(core: &Core, state: &State) -> Result<bool, PublicErr
     Ok(true)
 }
 
-/// Finds the oldest epoch that is due, and the active epoch of its domain. Returns none while some node lacks the active one.
+/// Finds the oldest epoch that is due, and the active epoch of its domain. A domain is skipped while one of its nodes lacks the active one.
 fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpochRecord)>, PublicError> {
     let epochs = keys::all_epochs(state).map_err(damaged)?;
     let now = keys::now(core, state);
@@ -90,16 +90,26 @@ fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpo
         let next = epochs.iter().find(|next| next.domain == epoch.domain && next.n > epoch.n);
         epoch.state == KekState::Retired && next.is_some_and(|next| crowded || next.created.plus(REQUEST_AGE) <= now)
     };
-    let Some(over) = epochs.iter().find(is_over) else { return Ok(None) };
-    let Some(active) = state.active_kek_epoch(&over.domain).map_err(damaged)? else { return Ok(None) };
+    let mut due: Vec<_> = epochs.iter().filter(is_over).collect();
+    due.dedup_by_key(|over| over.domain.clone());
+    due.sort_by_key(|over| over.domain.is_global());
     let held = |epoch: &KekEpochRecord| core.ring.has_epoch(&epoch.domain, epoch.n);
-    if now.get().saturating_sub(active.created.get()) < SETTLED_MS || !held(&active) || !held(over) {
-        return Ok(None);
-    }
-    for (recipient, _) in keys::recipients(state)? {
-        if state.envelope(&active.domain, active.n, keys::stored_recipient(recipient)).map_err(damaged)?.is_none() {
-            return Ok(None);
+    for over in due {
+        let Some(active) = state.active_kek_epoch(&over.domain).map_err(damaged)? else { continue };
+        let is_settled = now.get().saturating_sub(active.created.get()) >= SETTLED_MS;
+        if is_settled && held(&active) && held(over) && has_all_envelopes(state, &active)? {
+            return Ok(Some((over.clone(), active)));
         }
     }
-    Ok(Some((over.clone(), active)))
+    Ok(None)
+}
+
+/// Returns true if every recipient of the epoch's domain has its envelope.
+pub(crate) fn has_all_envelopes(state: &State, epoch: &KekEpochRecord) -> Result<bool, PublicError> {
+    for (recipient, _) in keys::recipients(state, &epoch.domain)? {
+        if state.envelope(&epoch.domain, epoch.n, keys::stored_recipient(recipient)).map_err(damaged)?.is_none() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }

@@ -24,7 +24,7 @@ use tokio::{
     sync::{Semaphore, watch},
 };
 use tokio_util::sync::CancellationToken;
-use types::{ClusterId, KeyDomain, NodeId, to_millis};
+use types::{ClusterId, NodeId, to_millis};
 
 use crate::{
     api::{limits, rest, serve::serve},
@@ -173,7 +173,6 @@ impl Control {
             cluster,
             node,
             name: config.node.name.clone(),
-            domain: KeyDomain::global(),
             advertised,
             consensus,
             audit: Audit::new(audit, cuts),

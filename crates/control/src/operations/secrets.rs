@@ -153,7 +153,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) 
     let reminder = edits::parse_reminder(message.reminder);
     let find = |state: &State, caller: &Caller| changeable_store(state, caller, &target);
     let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
-        let key = SealingKey::choose(&core, state, store.account, items.len())?;
+        let key = SealingKey::for_store(&core, state, store.account, store.id, items.len())?;
         let items = items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<Vec<_>, _>>()?;
         let (account, store, new_dek) = (store.account, store.id, key.new_dek);
         Ok(if reminder == Reminder::default() {
@@ -203,7 +203,7 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         }
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
         let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
-        let key = SealingKey::choose(&core, state, account, 1)?;
+        let key = SealingKey::for_store(&core, state, account, store, 1)?;
         let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, secret, writer), &value)?;
         Ok(CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek: key.new_dek })
     };
@@ -360,7 +360,7 @@ async fn duplicate(core: Arc<Core>, call: Call, message: v1::DuplicateSecretRequ
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &source);
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let (account, store) = (secret.store.account, secret.store.id);
-        let key = SealingKey::choose(&core, state, account, 1)?;
+        let key = SealingKey::for_store(&core, state, account, store, 1)?;
         let current =
             secret.record.current_entry().ok_or_else(|| PublicError::new(ErrorKind::Precondition, "the source has no current value"))?;
         let plaintext = keys::open_value(&core, state, secret.id, &secret.record, current.value_id)?;

@@ -16,6 +16,7 @@
 
 use futures::future::BoxFuture;
 use state::{Command, CommandBody, Principal, Reply, ReplyBody, RequestKey, State};
+use types::KeyDomain;
 use wire::{ErrorKind, PublicError};
 
 use crate::{
@@ -158,8 +159,10 @@ impl Core {
         if !sent.holds_value {
             return Ok(seal::unkeyed_fingerprint(&[&sent.content]));
         }
-        let epoch = keys::active_epoch(self, state)?;
-        self.ring.fingerprint(&self.domain, epoch, &[&sent.content]).map_err(error::not_sealed)
+        // A retry is recognised before its store is looked up, so the key cannot depend on the store's domain.
+        let global = KeyDomain::global();
+        let epoch = keys::active_epoch(self, state, &global)?;
+        self.ring.fingerprint(&global, epoch, &[&sent.content]).map_err(error::not_sealed)
     }
 
     /// Computes the fingerprint under the key epoch of a recorded one, because the epoch may have changed between two attempts. Returns
@@ -168,7 +171,7 @@ impl Core {
         let epoch = seal::fingerprint_epoch(recorded);
         match (epoch == seal::UNKEYED, sent.holds_value) {
             (true, false) => Ok(Some(seal::unkeyed_fingerprint(&[&sent.content]))),
-            (false, true) => self.ring.fingerprint(&self.domain, epoch, &[&sent.content]).map(Some).map_err(error::not_sealed),
+            (false, true) => self.ring.fingerprint(&KeyDomain::global(), epoch, &[&sent.content]).map(Some).map_err(error::not_sealed),
             (true, true) | (false, false) => Ok(None),
         }
     }
@@ -177,7 +180,7 @@ impl Core {
 /// Returns the id of the first thing that a command creates.
 fn first_planned_id(body: &CommandBody) -> Option<[u8; 16]> {
     match body {
-        CommandBody::CreateStore { store, .. } => Some(*store.as_bytes()),
+        CommandBody::CreateStore { store, .. } | CommandBody::CreateStoreInDomain { store, .. } => Some(*store.as_bytes()),
         CommandBody::CreateSecrets { items, .. } | CommandBody::CreateWithReminders { items, .. } => {
             items.first().map(|item| *item.id.as_bytes())
         }

@@ -212,14 +212,15 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
     let certificate = authority.certify_control(plan.config, plan.cluster, node, &tls_key)?;
     // Open the key epochs before the root key's file is made, because that file stays behind after an error.
     let mut epochs = open_epochs(plan, state).context("cannot open the key epochs with the recovery key")?;
-    let mut writes = replace_active_epochs(plan, &registry, &mut epochs).context("cannot make new key epochs")?;
+    let mut writes = replace_active_epochs(plan, state, &registry, &mut epochs).context("cannot make new key epochs")?;
     let root = open_or_create_root_key(&plan.config.keys.root).context("cannot use the root key")?;
     let own = (node, envelope_key.public());
     writes.extend(seal_epochs(plan, own, &root, &epochs).context("cannot seal the key epochs for the new node")?);
     writes.push(seal_authority(plan, own, &authority).context("cannot seal the certificate authority")?);
     // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked after the archive was
     // saved must not work again.
-    let of_join_tokens = |key: &Key| matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId));
+    let of_join_tokens =
+        |key: &Key| matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId | Keyspace::JoinTokenDomains));
     writes.extend(state.records().filter(|(key, _)| of_join_tokens(key)).map(|(key, _)| Write { key, value: None }));
     let way_in = WayIn::make(&OsEntropy, plan.now, state).context("cannot make an operator's token")?;
     writes.extend(way_in.writes.clone());
@@ -341,8 +342,9 @@ fn open_epochs(plan: &Plan<'_>, state: &State) -> Result<Vec<Epoch>> {
 }
 
 /// Replaces each active epoch by a new one. The former control nodes could open the active ones, and nobody knows where their disks are.
-/// The new epochs are sealed for the edges that stay, up to [`EDGES_AT_ONCE`]. The other edges get them from the new node once it leads.
-fn replace_active_epochs(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], epochs: &mut Vec<Epoch>) -> Result<Vec<Write>> {
+/// Each new epoch is sealed for those edges of its domain that stay, up to [`EDGES_AT_ONCE`]. The others get it from the new node once it
+/// leads.
+fn replace_active_epochs(plan: &Plan<'_>, state: &State, registry: &[(NodeId, NodeRecord)], epochs: &mut Vec<Epoch>) -> Result<Vec<Write>> {
     let stays = |record: &NodeRecord| !plan.new_cluster && record.role == NodeRole::Edge && record.revoked.is_none();
     let edges = registry.iter().filter(|(_, record)| stays(record)).take(EDGES_AT_ONCE);
     let mut recipients = vec![(EnvelopeHolder::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
@@ -370,6 +372,11 @@ fn replace_active_epochs(plan: &Plan<'_>, registry: &[(NodeId, NodeRecord)], epo
         let name = KekName { cluster: plan.cluster, domain: &before.domain, epoch: n };
         let commitment = *seal::commitment(&name, &kek)?.as_bytes();
         for (recipient, sealed_for, key) in &recipients {
+            if let EnvelopeHolder::Node(edge) = recipient
+                && !state.domains_of_node(*edge)?.contains(&before.domain)
+            {
+                continue;
+            }
             let bytes = seal::seal_envelope(&OsEntropy, &name, *sealed_for, key, &kek)?;
             let key = TypedKey::Envelope { domain: before.domain.clone(), epoch: n, recipient: *recipient };
             writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });

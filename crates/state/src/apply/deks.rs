@@ -1,25 +1,31 @@
 //! Data keys: which one a value must be sealed under, how often, and how one replaces another.
+//!
+//! An account has one current data key in each key domain.
 
 use std::collections::BTreeSet;
 
 use types::{
-    AccountId,
+    AccountId, KeyDomain, StoreId,
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Verdict, View, refuse};
+use super::{Halt, Verdict, View, domains, refuse};
 use crate::{
     NewDek, Reason, Refusal, RefusalKind, ReplyBody, Rewrap, SealedInput, key,
     limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
-    record::{AccountRecord, DekRecord, DekState, PreviousDek, WrappedDek},
+    record::{AccountRecord, CurrentDeksRecord, DekRecord, DekState, PreviousDek, WrappedDek},
 };
 
-/// Counts a use of the data key that has sealed a value, if this key is still accepted.
-pub(super) fn count_use(view: &mut View<'_>, account: AccountId, value: &SealedInput) -> Verdict<()> {
-    let record = view.account(account)?;
+/// Counts a use of the data key that has sealed a value, if this key is still accepted for the store.
+pub(super) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId, value: &SealedInput) -> Verdict<()> {
+    let domain = domains::read_store_domain(view, store)?;
+    let deks = read_current(view, account, &domain)?;
     let settings = view.settings()?;
-    let previous = record.previous_dek.filter(|previous| previous.dek == value.dek && view.time < previous.until);
-    if record.current_dek != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
+    if value.domain != domain && settings.feature_level >= domains::LEVEL {
+        return refuse(Reason::ValueOfOtherDomain { sealed_in: value.domain.clone(), domain });
+    }
+    let previous = deks.previous.filter(|previous| previous.dek == value.dek && view.time < previous.until);
+    if deks.current != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
         return refuse(Reason::DataKeyNotCurrent);
     }
     let Some(dek) = view.read(key::Dek { account, dek: value.dek })? else {
@@ -55,46 +61,69 @@ pub(super) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace:
 
 /// Makes a data key current. `stale` is the kind of refusal for a proposer that did not know the newest data key or epoch.
 fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RefusalKind) -> Verdict<()> {
-    let mut record = view.account(account)?;
+    let has_domains = view.level()? >= domains::LEVEL;
+    let domain = new.wraps.first().filter(|_| has_domains).map_or_else(KeyDomain::global, |wrap| wrap.domain.clone());
+    let before = read_current(view, account, &domain)?;
     let settings = view.settings()?;
-    if new.replaces != record.current_dek {
+    if new.replaces != before.current {
         return refuse(Refusal::from(Reason::DataKeyReplaced).with_kind(stale));
     }
     let key = key::Dek { account, dek: new.id };
     if view.has(key.clone()) {
         return refuse(Reason::DataKeyIdTaken { key: new.id });
     }
-    check_wraps(view, &new.wraps, stale)?;
+    check_wraps(view, &new.wraps, if has_domains { 1 } else { WRAPS_MAX }, stale)?;
     for wrap in &new.wraps {
         view.change_count(epoch_uses_key(wrap), |uses| uses.checked_add(1))?;
     }
-    replace_current(view, account, &mut record, new, grace)?;
-    view.put(key::Account { account }, &record);
+    let after = replace_current(view, account, before, new, grace)?;
+    put_current(view, account, domain, after)?;
     let dek =
         DekRecord { account, id: new.id, wraps: new.wraps.clone(), created: view.time, state: DekState::Active, era: settings.dek_era };
     view.put(key, &dek);
     Ok(())
 }
 
-/// Replaces the current data key of an account. Keys that may not seal any longer are retired.
-fn replace_current(view: &mut View<'_>, account: AccountId, record: &mut AccountRecord, new: &NewDek, grace: bool) -> Result<(), Halt> {
-    let before = record.previous_dek.take().map(|previous| previous.dek);
-    let (kept, dropped) = if grace { (record.current_dek, None) } else { (None, record.current_dek) };
-    record.previous_dek = kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) });
-    record.current_dek = Some(new.id);
-    for dek in before.into_iter().chain(dropped) {
+fn read_current(view: &View<'_>, account: AccountId, domain: &KeyDomain) -> Verdict<CurrentDeksRecord> {
+    let record = view.account(account)?;
+    if domain.is_global() {
+        return Ok(record.global_deks());
+    }
+    Ok(view.read(key::CurrentDeks { account, domain: domain.clone() })?.unwrap_or_default())
+}
+
+fn put_current(view: &mut View<'_>, account: AccountId, domain: KeyDomain, deks: CurrentDeksRecord) -> Verdict<()> {
+    if domain.is_global() {
+        let record = AccountRecord { current_dek: deks.current, previous_dek: deks.previous, ..view.account(account)? };
+        view.put(key::Account { account }, &record);
+    } else {
+        view.put(key::CurrentDeks { account, domain }, &deks);
+    }
+    Ok(())
+}
+
+/// Returns the current data keys after `new` has replaced one. Keys that may not seal any longer are retired.
+fn replace_current(
+    view: &mut View<'_>,
+    account: AccountId,
+    before: CurrentDeksRecord,
+    new: &NewDek,
+    grace: bool,
+) -> Result<CurrentDeksRecord, Halt> {
+    let (kept, dropped) = if grace { (before.current, None) } else { (None, before.current) };
+    for dek in before.previous.map(|previous| previous.dek).into_iter().chain(dropped) {
         let key = key::Dek { account, dek };
         if let Some(old) = view.read(key.clone())? {
             view.put(key, &DekRecord { state: DekState::Retired, ..old });
         }
     }
-    Ok(())
+    Ok(CurrentDeksRecord { current: Some(new.id), previous: kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) }) })
 }
 
-fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], stale: RefusalKind) -> Verdict<()> {
+fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], max: usize, stale: RefusalKind) -> Verdict<()> {
     let domains: BTreeSet<_> = wraps.iter().map(|wrap| &wrap.domain).collect();
-    if wraps.is_empty() || wraps.len() > WRAPS_MAX || domains.len() != wraps.len() {
-        return refuse(Reason::WrapCount { max: WRAPS_MAX });
+    if wraps.is_empty() || wraps.len() > max || domains.len() != wraps.len() {
+        return refuse(Reason::WrapCount { max });
     }
     wraps.iter().try_for_each(|wrap| check_wrap(view, wrap, stale))
 }

@@ -136,6 +136,7 @@ pub(super) fn forget_store(view: &mut View<'_>, account: AccountId, store: Store
     if view.has(key.clone()) && !view.has(key::Store { store }) && !view.any(&Prefix::deleted(store)) {
         view.delete(key);
         view.delete(key::DeletedStoreScopes { store });
+        view.delete(key::StoreDomain { store });
     }
 }
 

@@ -61,6 +61,7 @@ fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
             Some(token) if token.expires.plus(JOIN_TOKEN_KEPT) <= view.time => {
                 view.delete(key);
                 view.delete(key::JoinTokenId { token: token.token_id });
+                view.delete(key::JoinTokenDomains { token: token.token_id });
             }
             _ => kept += 1,
         }
@@ -97,6 +98,9 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
         return refuse(Reason::JoiningIdTaken { node: enrol.node.id });
     }
     nodes::register(view, &enrol.node)?;
+    if let Some(domains) = view.read(key::JoinTokenDomains { token: token.token_id })? {
+        view.put(key::NodeDomains { node: enrol.node.id }, &domains);
+    }
     token.uses_left -= 1;
     token.enrolled.push(enrol.node.id);
     view.put(key, &token);

@@ -190,6 +190,8 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::ChangeAccount { account, .. }
         | CommandBody::MintDek { account, .. } => AuditTarget { account: Some(*account), ..none },
         CommandBody::CreateStore { account, store, .. }
+        | CommandBody::CreateStoreInDomain { account, store, .. }
+        | CommandBody::MoveStore { account, store, .. }
         | CommandBody::DeleteStore { account, store, .. }
         | CommandBody::EditStore { account, store, .. }
         | CommandBody::UndeleteStore { account, store, .. } => AuditTarget { account: Some(*account), store: Some(*store), ..none },
@@ -262,7 +264,9 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::NoteMembership(note) => {
             AuditTarget { node: note.node, member: Some((note.change.clone(), note.phase.clone())), ..none }
         }
-        CommandBody::CreateJoinToken { token, .. } => AuditTarget { token: Some(token.id), ..none },
+        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => {
+            AuditTarget { token: Some(token.id), ..none }
+        }
         CommandBody::EnrolNode(enrol) => AuditTarget { node: Some(enrol.node.id), ..none },
         CommandBody::CreateOperatorToken { token: id, .. }
         | CommandBody::CreateToken { token: id, .. }
@@ -280,6 +284,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::NoteReads { .. }
         | CommandBody::RewrapDeks { .. }
         | CommandBody::KekEpoch { .. }
+        | CommandBody::CreateDomain { .. }
         | CommandBody::SetSignerSet { .. }
         | CommandBody::RotateAuthority(_)
         | CommandBody::FinishAuthority { .. }

@@ -2,7 +2,7 @@
 
 use types::{KekEpoch, KeyDomain};
 
-use super::{Verdict, View, refuse};
+use super::{Verdict, View, domains, refuse};
 use crate::{
     EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, key,
     limits::{ENVELOPES_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
@@ -12,6 +12,9 @@ use crate::{
 pub(super) fn step_epoch(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch, step: &KekStep) -> Verdict<ReplyBody> {
     match step {
         KekStep::Announce { commitment, envelopes } => {
+            if view.level()? >= domains::LEVEL {
+                domains::check_exists(view, domain)?;
+            }
             let new = NewEpoch { domain: domain.clone(), epoch, commitment: *commitment, envelopes: envelopes.clone() };
             announce(view, &new, KekState::Announced)?;
         }
@@ -122,17 +125,23 @@ pub(super) fn put_envelopes(
             return refuse(Reason::EnvelopeLength { bytes: envelope.bytes.len(), max: WRAP_BYTES_MAX });
         }
         if let EnvelopeHolder::Node(node) = recipient {
-            check_key_holder(view, *node)?;
+            check_key_holder(view, *node, domain)?;
         }
         view.put(key::Envelope { domain: domain.clone(), epoch, recipient: *recipient }, envelope);
     }
     Ok(())
 }
 
-/// Only control nodes and edges in good standing may have key epochs. A node that was revoked a moment ago must not get one.
-fn check_key_holder(view: &View<'_>, node: types::NodeId) -> Verdict<()> {
-    match view.read(key::Node { node })? {
-        Some(record) if record.revoked.is_none() && record.role != NodeRole::Relay => Ok(()),
-        _ => refuse(Reason::NodeMayHoldNoKey { node }),
+/// Only control nodes and edges in good standing may have key epochs. A node that was revoked a moment ago must not get one, and
+/// neither must an edge of other domains.
+fn check_key_holder(view: &View<'_>, node: types::NodeId, domain: &KeyDomain) -> Verdict<()> {
+    let role = match view.read(key::Node { node })? {
+        Some(record) if record.revoked.is_none() && record.role != NodeRole::Relay => record.role,
+        _ => return refuse(Reason::NodeMayHoldNoKey { node }),
+    };
+    let is_named = view.read(key::NodeDomains { node })?.map_or(domain.is_global(), |named| named.contains(domain));
+    if role == NodeRole::Edge && !is_named && view.level()? >= domains::LEVEL {
+        return refuse(Reason::NodeOutsideDomain { node, domain: domain.clone() });
     }
+    Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use types::{AccountId, FeatureLevel};
 
-use super::{Halt, Verdict, View, operators, refuse, stores};
+use super::{Halt, Verdict, View, domains, operators, refuse, stores};
 use crate::{
     AccountEdit, LimitsEdit, Reason, ReplyBody, key,
     limits::{UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX},
@@ -25,6 +25,7 @@ pub(super) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
             AccountEdit::WorkerVersions(versions @ 2..=WORKER_VERSIONS_MAX) => workers.versions = versions,
             AccountEdit::WorkerVersions(_) => return refuse(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX }),
             AccountEdit::ScriptBytes(bytes) => view.put(key::ScriptQuota { account }, &bytes),
+            AccountEdit::DefaultDomain(ref domain) => domains::assign(view, key::AccountDomain { account }, domain)?,
         }
     }
     view.put(key::WorkerLimits { account }, &workers);

@@ -129,7 +129,7 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
     if length > max {
         return refuse(Reason::ValueTooLarge { bytes: length, max });
     }
-    deks::count_use(view, at.account, value)?;
+    deks::count_use(view, at.account, at.store, value)?;
     let key = key::Value { secret: at.secret, value: value.value_id };
     if view.has(key.clone()) {
         return refuse(Reason::ValueIdTaken { value: value.value_id });

@@ -2,7 +2,7 @@
 
 use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MAX};
 
-use super::{Verdict, View, refuse};
+use super::{Verdict, View, domains, refuse};
 use crate::{
     LimitsEdit, Prefix, Reason, ReplyBody, key,
     limits::{ACCOUNTS_MAX, Quota},
@@ -36,6 +36,8 @@ pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: Store
     }
     let record = StoreRecord { account, name: name.clone(), created: view.time, modified: view.time, deleting: false };
     insert(view, store, &record)?;
+    let domain = view.state.default_domain(account)?;
+    domains::assign(view, key::StoreDomain { store }, &domain)?;
     Ok(ReplyBody::StoreCreated { store })
 }
 

@@ -4,12 +4,13 @@
 //! command.
 
 use serde::{Deserialize, Serialize};
+use types::KeyDomain;
 
 use super::WorkerLimitsEdit;
 
 /// One change of an account's settings. The position of a variant is stored, so add new ones at the end. Older nodes cannot decode a new
 /// variant: once level 8 is released, propose it only at a higher feature level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountEdit {
     /// Sets the most bytes of all modules of one version of a worker.
     WorkerVersionBytes(u64),
@@ -17,6 +18,8 @@ pub enum AccountEdit {
     WorkerVersions(u32),
     /// Sets the most bytes of all scripts together.
     ScriptBytes(u64),
+    /// Sets the key domain of new stores. Existing stores stay where they are.
+    DefaultDomain(KeyDomain),
 }
 
 impl WorkerLimitsEdit {

@@ -14,7 +14,7 @@ use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
     limits::Quota,
     record::{
-        AuthorityRecord, BoundTo, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SetSignature, SettingsRecord,
+        AuthorityRecord, BoundTo, DomainSet, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SetSignature, SettingsRecord,
         VersionShare, WorkerContent, WrappedDek,
     },
 };
@@ -31,11 +31,11 @@ pub struct SealedInput {
     pub sealed: SealedValue,
 }
 
-/// A data key that should become the account's current one.
+/// A data key that should become the current one of an account in a key domain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewDek {
     pub id: DekId,
-    /// One wrap per key domain, each under that domain's active epoch.
+    /// The wrap under the domain's active epoch. Since feature level 8 there must be exactly one.
     pub wraps: Vec<WrappedDek>,
     /// The data key that this one replaces. `apply` refuses the command if another key is current by now, so that two sealers do not
     /// replace each other's keys.
@@ -201,7 +201,7 @@ pub struct Rewrap {
     pub wrap: WrappedDek,
 }
 
-/// A KEK epoch that becomes active at once, because a node was revoked.
+/// A KEK epoch that becomes active at once, because a node was revoked or the domain is new.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewEpoch {
     pub domain: KeyDomain,
@@ -381,7 +381,7 @@ pub enum CommandBody {
     InitCluster(Box<InitCluster>),
     /// Creates an account. Other accounts may have the same name.
     CreateAccount { account: AccountId, name: AccountName },
-    /// Creates a store. Its name must be free in the account.
+    /// Creates a store in the account's default key domain. Its name must be free in the account.
     CreateStore { account: AccountId, store: StoreId, name: StoreName },
     /// Deletes a store. `force` is needed if it has secrets or is bound. Since feature level 4, it can be undeleted as long as one of its
     /// secrets can be undeleted.
@@ -563,6 +563,14 @@ pub enum CommandBody {
     ChangeAccount { account: AccountId, edits: Vec<AccountEdit> },
     /// Edits a secret's metadata. The edits are applied in order: all of them, or none.
     ChangeSecret { account: AccountId, store: StoreId, secret: SecretId, edits: Vec<SecretEdit> },
+    /// Creates a key domain with its first epoch.
+    CreateDomain { epoch: NewEpoch },
+    /// Does the same as `CreateStore`, but chooses the store's key domain.
+    CreateStoreInDomain { account: AccountId, store: StoreId, name: StoreName, domain: KeyDomain },
+    /// Does the same as `CreateJoinToken`, for edges that hold these key domains instead of `global`.
+    CreateJoinTokenForDomains { token: NewJoinToken, hash: [u8; 32], domains: DomainSet },
+    /// Moves a store to another key domain. New values are sealed there at once, and a background job seals the others again.
+    MoveStore { account: AccountId, store: StoreId, domain: KeyDomain },
 }
 
 impl fmt::Debug for CommandBody {

@@ -152,6 +152,8 @@ keyspaces! {
     0x21 => Trust: record::TrustRecord,
     /// Scopes of stores, unless they are the default, `workers`.
     0x22 => StoreScopes { store: StoreId }: ScopeSet,
+    /// The key domains of edges whose join token named some. Other edges hold `global`.
+    0x23 => NodeDomains { node: NodeId }: record::DomainSet,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operators' tokens by hash.
@@ -230,6 +232,14 @@ keyspaces! {
     0xa5 => WorkerUsage { account: AccountId, worker: WorkerName }: record::WorkerUsageRecord,
     /// The most bytes of all scripts of an account, unless that is the default.
     0xa6 => ScriptQuota { account: AccountId }: u64,
+    /// The key domains of stores, unless that is `global`. A deleted store keeps its domain while it can be undeleted.
+    0xa7 => StoreDomain { store: StoreId }: KeyDomain,
+    /// The key domain of an account's new stores, unless that is `global`.
+    0xa8 => AccountDomain { account: AccountId }: KeyDomain,
+    /// The data keys that seal an account's new values in a key domain. Those of `global` are in the account's record.
+    0xa9 => CurrentDeks { account: AccountId, domain: KeyDomain }: record::CurrentDeksRecord,
+    /// The key domains that a join token gives to its edges, if it names some.
+    0xaa => JoinTokenDomains { token: TokenId }: record::DomainSet,
 }
 
 impl Keyspace {

@@ -11,9 +11,9 @@ use crate::{
     format::Stored,
     key::{self, RecordKey},
     record::{
-        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, GenerationRecord, KekEpochRecord, KekState,
-        NodeRecord, RecoveryRecord, SecretRecord, SettingsRecord, SignerSetRecord, StoreRecord, TrustRecord, ValueRecord, WorkerRecord,
-        WorkerServingRecord, WorkerVersionRecord,
+        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, GenerationRecord, KekEpochRecord,
+        KekState, NodeRecord, RecoveryRecord, SecretRecord, SettingsRecord, SignerSetRecord, StoreRecord, TrustRecord, ValueRecord,
+        WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -105,6 +105,8 @@ impl Propagated {
         signer_set_by_version(version: u32) -> SignerSetRecord = key::SignerSet { version };
         /// A node, even if it was revoked.
         node(node: NodeId) -> NodeRecord = key::Node { node };
+        /// The key domains that an edge's join token named. See [`Propagated::domains_of_node`].
+        named_domains(node: NodeId) -> DomainSet = key::NodeDomains { node };
         kek_epoch(domain: &KeyDomain, epoch: KekEpoch) -> KekEpochRecord = key::KekEpoch { domain: domain.clone(), epoch };
         account(account: AccountId) -> AccountRecord = key::Account { account };
         /// A wrapped data key.

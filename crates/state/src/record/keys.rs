@@ -1,11 +1,15 @@
 //! Key encryption keys (KEKs), their envelopes, and wrapped data keys. All of it is public or encrypted.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, DekId, KekEpoch, KeyDomain, UnixMillis};
 
+use super::{AccountRecord, PreviousDek};
 use crate::format::stored;
+
+/// The key domains that a node holds, or that a join token gives.
+pub type DomainSet = BTreeSet<KeyDomain>;
 
 /// The states of a KEK epoch, in their order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -52,7 +56,7 @@ impl fmt::Debug for WrappedDek {
 /// Decides whether new values may be sealed under a data key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DekState {
-    /// The key is the current one of its account, or the one before.
+    /// The key is the current one of its account and domain, or the one before.
     Active,
     /// The key only opens old values.
     Retired,
@@ -63,7 +67,7 @@ pub enum DekState {
 pub struct DekRecord {
     pub account: AccountId,
     pub id: DekId,
-    /// One wrap per key domain.
+    /// Since feature level 8 there is exactly one wrap: a key that two domains shared would open the values of both.
     pub wraps: Vec<WrappedDek>,
     /// When it was minted, in log time.
     pub created: UnixMillis,
@@ -76,6 +80,22 @@ stored!(DekRecord, "a data key record");
 impl DekRecord {
     pub fn wrap(&self, domain: &KeyDomain) -> Option<&WrappedDek> {
         self.wraps.iter().find(|wrap| wrap.domain == *domain)
+    }
+}
+
+/// The data keys that may seal an account's new values in one key domain. Control only.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CurrentDeksRecord {
+    /// `None` before the first value.
+    pub current: Option<DekId>,
+    /// The previous data key, for sealers that have not heard of the current one yet.
+    pub previous: Option<PreviousDek>,
+}
+stored!(CurrentDeksRecord, "a record of current data keys");
+
+impl AccountRecord {
+    pub(crate) const fn global_deks(&self) -> CurrentDeksRecord {
+        CurrentDeksRecord { current: self.current_dek, previous: self.previous_dek }
     }
 }
 

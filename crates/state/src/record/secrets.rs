@@ -15,7 +15,7 @@ pub struct AccountRecord {
     pub name: AccountName,
     /// When it was made, in log time.
     pub created: UnixMillis,
-    /// The data key that new values must be sealed under; `None` before the first value.
+    /// The data key that new values of the key domain `global` must be sealed under; `None` before the first value.
     pub current_dek: Option<DekId>,
     /// The previous data key, for sealers that have not heard of the current one yet.
     pub previous_dek: Option<PreviousDek>,

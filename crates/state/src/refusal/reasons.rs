@@ -298,6 +298,15 @@ reasons! {
     718 TooManyEnvelopes { count: usize, max: usize }: TooLarge, "{count} envelopes; at most {max} are allowed";
     719 EnvelopeLength { bytes: usize, max: usize }: InvalidArgument, "an envelope of {bytes} bytes; 1 to {max} are allowed";
     720 NodeMayHoldNoKey { node: NodeId }: Precondition, "node {node} may hold no key epoch: it is unknown, revoked or a relay";
+    721 NoDomain { domain: KeyDomain }: NotFound, "no key domain {domain}";
+    722 DomainExists { domain: KeyDomain }: AlreadyExists, "a key domain named {domain} exists already";
+    723 TooManyDomains { max: usize }: QuotaExceeded, "the cluster has {max} key domains, the most that it can hold";
+    724 ValueOfOtherDomain { sealed_in: KeyDomain, domain: KeyDomain }: Reseal,
+        "the value is sealed in the key domain {sealed_in}, but its store belongs to {domain}";
+    725 NodeOutsideDomain { node: NodeId, domain: KeyDomain }: InvalidArgument,
+        "node {node} does not hold the key domain {domain}, so it may have none of its epochs";
+    726 DomainsNeedEdge: InvalidArgument, "only a join token for edges names key domains: control nodes hold all, and relays none";
+    727 NoDomainNamed: InvalidArgument, "an edge must hold at least one key domain";
 
     // Workers.
     800 NoWorker { worker: WorkerName }: NotFound, "no worker {worker}";

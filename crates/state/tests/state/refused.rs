@@ -282,7 +282,7 @@ fn value_beyond_the_use_limit_of_its_data_key_is_to_be_resealed() {
     // The refused command has used nothing of the data key. The next caller is told to make a new one.
     assert_eq!(world.state.dek_uses(acme, dek("k")).unwrap(), 2);
     let now = world.state.last_time();
-    assert_eq!(world.state.sealing_dek(acme, now).unwrap(), SealingDek::Mint { replaces: Some(dek("k")) });
+    assert_eq!(world.state.sealing_dek(acme, &types::KeyDomain::global(), now).unwrap(), SealingDek::Mint { replaces: Some(dek("k")) });
 }
 
 #[test]

@@ -63,7 +63,7 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     let (next, pkcs8) = (made.0, Plaintext::from_vec(made.1));
     let crossed = before.cross_sign(&next, validity).map_err(not_issued)?;
     let mut envelopes = Vec::new();
-    for (recipient, key) in keys::recipients(state)? {
+    for (recipient, key) in keys::recipients(state, &types::KeyDomain::global())? {
         let meant = match recipient {
             seal::Recipient::Node(node) => state.node(node).map_err(damaged)?.is_some_and(|record| record.role == NodeRole::Control),
             seal::Recipient::Recovery => record.envelope(EnvelopeHolder::Recovery).is_some(),

@@ -175,7 +175,7 @@ fn plan_enrolment(core: &Core, state: &State, token: &JoinTokenRecord, visitor: 
         NodeRole::Relay => None,
         _ => Some(visitor.envelope_key.as_ref().ok_or_else(|| missing("envelope_key", "a node that holds keys needs one"))?),
     };
-    let envelopes = envelope_key.map(|key| seal_envelopes(core, state, id, key)).transpose()?.unwrap_or_default();
+    let envelopes = envelope_key.map(|key| seal_envelopes(core, state, token, id, key)).transpose()?.unwrap_or_default();
     let (authority, signer_set, address) = match (token.role, envelope_key) {
         (NodeRole::Control, Some(key)) => {
             let signing = visitor.signing_key.ok_or_else(|| missing("signing_key", "a control node signs the feed"))?;
@@ -210,12 +210,23 @@ fn role_name(role: NodeRole) -> &'static str {
     }
 }
 
-/// Seals every epoch that this node holds for the new node. This node must hold the active epoch. Another node adds the others later
+/// Seals the epochs of the token's domains for the new node. This node must hold the active ones. Another node adds the others later
 /// ([`epochs`](crate::keys::epochs)).
-fn seal_envelopes(core: &Core, state: &State, node: NodeId, key: &NodePublicKey) -> Result<Vec<NodeEnvelope>, PublicError> {
+fn seal_envelopes(
+    core: &Core,
+    state: &State,
+    token: &JoinTokenRecord,
+    node: NodeId,
+    key: &NodePublicKey,
+) -> Result<Vec<NodeEnvelope>, PublicError> {
     keys::refresh_ring(core, state);
+    let domains = state.domains_of_join_token(token).map_err(damaged)?;
     let mut made = Vec::new();
-    for epoch in keys::all_epochs(state).map_err(damaged)?.into_iter().filter(|epoch| epoch.state != KekState::Destroyed) {
+    for epoch in keys::all_epochs(state)
+        .map_err(damaged)?
+        .into_iter()
+        .filter(|epoch| epoch.state != KekState::Destroyed && domains.contains(&epoch.domain))
+    {
         if !core.ring.has_epoch(&epoch.domain, epoch.n) {
             if epoch.state == KekState::Active {
                 return Err(PublicError::new(

@@ -18,7 +18,8 @@ use crate::{
 
 /// If the key epoch or the signer set changes meanwhile, the command must be made again. Try this many times.
 const ATTEMPTS_MAX: u32 = 4;
-/// The command contains at most this many envelopes, those of control nodes first. The others follow right after it, in portions.
+/// The command contains at most this many envelopes in all domains together, those of control nodes first. The others follow right
+/// after it, in portions.
 const ENVELOPES_AT_ONCE: usize = 3000;
 
 /// A new epoch, with its key until that is in the key ring.
@@ -62,7 +63,11 @@ pub(crate) async fn revoke(
             true => CommandBody::RevokeLostNode { node, epochs, signer_set },
         };
         match core.propose(call, caller.principal(), body).await {
-            Err(error) if error.kind == ErrorKind::Precondition && has_state_moved_on(&core.newest_state().await?, &state, node)? => {
+            // A command is invalid if it lacks an epoch for a domain that was created meanwhile.
+            Err(error)
+                if matches!(error.kind, ErrorKind::Precondition | ErrorKind::InvalidArgument)
+                    && has_state_moved_on(&core.newest_state().await?, &state, node)? =>
+            {
                 continue;
             }
             Err(error) => return Err(error),
@@ -119,7 +124,7 @@ fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(),
     Ok(())
 }
 
-/// Makes a new epoch for each domain whose active epoch the node may hold.
+/// Makes a new epoch for each domain that the node holds.
 async fn make_epochs(
     core: &Core,
     state: &State,
@@ -130,19 +135,21 @@ async fn make_epochs(
         return Ok((Vec::new(), Vec::new()));
     }
     let all = keys::all_epochs(state).map_err(damaged)?;
-    let mut recipients = keys::recipients(state)?;
-    recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));
-    // The recovery key is the last recipient. Keep it in this command, and leave out the nodes before it.
-    if recipients.len() > ENVELOPES_AT_ONCE {
-        recipients.drain(ENVELOPES_AT_ONCE - 1..recipients.len() - 1);
-    }
+    let domains = state.domains_of_node(node).map_err(damaged)?;
     let (mut made, mut fresh) = (Vec::new(), Vec::new());
-    for active in all.iter().filter(|epoch| epoch.state == KekState::Active) {
+    for active in all.iter().filter(|epoch| epoch.state == KekState::Active && domains.contains(&epoch.domain)) {
+        let mut recipients = keys::recipients(state, &active.domain)?;
+        recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));
+        // The recovery key is the last recipient. Keep it in this command, and leave out the nodes before it.
+        let room = ENVELOPES_AT_ONCE / domains.len();
+        if recipients.len() > room {
+            recipients.drain(room - 1..recipients.len() - 1);
+        }
         let newest = all.iter().filter(|epoch| epoch.domain == active.domain).map(|epoch| epoch.n).max();
         let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
         let epoch = newest.and_then(KekEpoch::next).ok_or_else(full)?;
         let (cluster, entropy, root) = (core.cluster, core.entropy.clone(), core.enrolment.root());
-        let (domain, recipients) = (active.domain.clone(), recipients.clone());
+        let domain = active.domain.clone();
         // Thousands of envelopes take a good part of a second, so make them off the async threads.
         let work = tokio::task::spawn_blocking(move || -> Result<_, SealError> {
             let name = KekName { cluster, domain: &domain, epoch };

@@ -66,7 +66,7 @@ async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) 
         Ok((store, found))
     };
     let plan = |state: &State, writer: Principal, (store, found): &(ResolvedStore, Vec<FoundSecret>)| {
-        let key = SealingKey::choose(&core, state, store.account, wanted.len() + items.len())?;
+        let key = SealingKey::for_store(&core, state, store.account, store.id, wanted.len() + items.len())?;
         let seal = |(new, FoundSecret { id, name, same_as }): (&WantedValue, &FoundSecret)| {
             let value = key.seal(&core, (store.id, *id, name), value_ids::generate(&core, *id, writer), &new.value)?;
             Ok(NewValue { secret: *id, value, same_as: *same_as, expect: new.expect, scopes: new.scopes, comment: new.comment.clone() })

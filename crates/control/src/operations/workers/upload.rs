@@ -173,11 +173,14 @@ impl Upload {
         }
         let values = self.bindings.iter().filter(|(_, wanted)| matches!(wanted, Wanted::Value(_))).count();
         let store_name: StoreName = parse::name("store", OWN_SECRETS_STORE.to_owned())?;
-        let store = state.store_id(account, &store_name).map_err(damaged)?.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
+        let (store, domain) = match state.store_id(account, &store_name).map_err(damaged)? {
+            Some(store) => (store, state.domain_of_store(store).map_err(damaged)?),
+            None => (StoreId::from_bytes(core.entropy.id()), state.default_domain(account).map_err(damaged)?),
+        };
         if values > 0 {
             caller.require_right(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
         }
-        let key = (values > 0).then(|| SealingKey::choose(core, state, account, values)).transpose()?;
+        let key = (values > 0).then(|| SealingKey::choose(core, state, account, &domain, values)).transpose()?;
         let planner = Planner { core, state, caller, worker, store, newest };
         let mut planned = self.outline.clone();
         for (name, wanted) in &self.bindings {

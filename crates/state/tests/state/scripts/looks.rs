@@ -153,7 +153,7 @@ impl Script {
                 let epochs: Vec<_> = record.wraps.iter().map(|wrap| wrap.epoch.get()).collect();
                 format!("{:?} era={} epochs={epochs:?} uses={}", record.state, record.era, state.dek_uses(account, dek)?)
             }
-            "sealing-dek" => match state.sealing_dek(args.account()?, UnixMillis::new(self.world.clock))? {
+            "sealing-dek" => match state.sealing_dek(args.account()?, &types::KeyDomain::global(), UnixMillis::new(self.world.clock))? {
                 SealingDek::Use(dek) => format!("use {}", dek.id),
                 SealingDek::Mint { replaces: Some(dek) } => format!("mint, replacing {dek}"),
                 SealingDek::Mint { replaces: None } => "mint the first".into(),

@@ -1,0 +1,69 @@
+//! Reads about key domains. Edges know the domains and who holds them. Only control nodes know the domain of a store.
+
+use types::{AccountId, KeyDomain, NodeId, StoreId};
+
+use super::State;
+use crate::{
+    Keyspace, Prefix, Propagated, RecordError, TypedKey, key,
+    record::{CurrentDeksRecord, DomainSet, JoinTokenRecord, NodeRole},
+};
+
+impl Propagated {
+    /// All key domains of the cluster.
+    pub fn domains(&self) -> DomainSet {
+        let epochs = Prefix::keyspace(Keyspace::KekEpoch);
+        let domains = self.scan(&epochs).filter_map(|(key, _)| match key.decode() {
+            Ok(TypedKey::KekEpoch { domain, .. }) => Some(domain),
+            _ => None,
+        });
+        domains.collect()
+    }
+
+    pub fn has_domain(&self, domain: &KeyDomain) -> bool {
+        self.scan(&Prefix::kek_epochs(domain)).next().is_some()
+    }
+
+    /// The key domains that a node holds, or held until it was revoked. A relay and an unknown node hold none.
+    pub fn domains_of_node(&self, node: NodeId) -> Result<DomainSet, RecordError> {
+        match self.node(node)? {
+            Some(record) => Ok(self.domains_of_role(record.role, self.named_domains(node)?)),
+            None => Ok(DomainSet::new()),
+        }
+    }
+
+    /// `named` has the domains that the join token named, if it named any.
+    fn domains_of_role(&self, role: NodeRole, named: Option<DomainSet>) -> DomainSet {
+        match role {
+            NodeRole::Control => self.domains(),
+            NodeRole::Edge => named.unwrap_or_else(|| [KeyDomain::global()].into()),
+            NodeRole::Relay => DomainSet::new(),
+        }
+    }
+}
+
+impl State {
+    /// The key domain in which a store's new values are sealed, even if the store is deleted. After a move, older values are in
+    /// another one until they are sealed again.
+    pub fn domain_of_store(&self, store: StoreId) -> Result<KeyDomain, RecordError> {
+        Ok(self.read_control(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global))
+    }
+
+    /// The key domain of an account's new stores.
+    pub fn default_domain(&self, account: AccountId) -> Result<KeyDomain, RecordError> {
+        Ok(self.read_control(key::AccountDomain { account })?.unwrap_or_else(KeyDomain::global))
+    }
+
+    /// The key domains that a node holds after it has joined with this token.
+    pub fn domains_of_join_token(&self, token: &JoinTokenRecord) -> Result<DomainSet, RecordError> {
+        Ok(self.domains_of_role(token.role, self.read_control(key::JoinTokenDomains { token: token.token_id })?))
+    }
+
+    /// The data keys that may seal an account's new values in a domain.
+    pub fn current_deks(&self, account: AccountId, domain: &KeyDomain) -> Result<CurrentDeksRecord, RecordError> {
+        let found = match domain.is_global() {
+            true => self.account(account)?.map(|record| record.global_deks()),
+            false => self.read_control(key::CurrentDeks { account, domain: domain.clone() })?,
+        };
+        Ok(found.unwrap_or_default())
+    }
+}
