@@ -14,11 +14,13 @@ mod execute;
 mod fetch;
 mod fleet;
 mod imports;
+mod keys;
 mod launch;
 mod levels;
 mod login;
 mod lookups;
 mod nodes;
+mod progress;
 mod readers;
 mod render;
 mod roles;
@@ -83,6 +85,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Binding(command) => bindings::run(session, command).await,
         Command::Consumer(command) => consumers::run(session, command).await,
         Command::Node(command) => nodes::run(session, command).await,
+        Command::Key(command) => keys::run(session, command).await,
         Command::Role(command) => roles::run(session, command).await,
         Command::Token(command) => tokens::run(session, command).await,
         Command::Snapshot(SnapshotCommand::Save { file, force }) => snapshots::save(session, &file, force).await,

@@ -6,6 +6,7 @@ mod audit;
 mod bench;
 mod cluster;
 mod exec;
+mod key;
 mod level;
 mod nodes;
 mod roles;
@@ -24,6 +25,7 @@ pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify}
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{ExecArgs, OnChange, RenderArgs};
+pub use key::{KeyCommand, RotateCommand, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
@@ -192,6 +194,9 @@ pub enum Command {
     /// List nodes, let new ones join, and shut nodes out
     #[command(subcommand)]
     Node(NodeCommand),
+    /// Show and rotate the keys that protect the values
+    #[command(subcommand)]
+    Key(KeyCommand),
     /// Save the whole state to an archive, verify it, and restore from it
     #[command(subcommand)]
     Snapshot(SnapshotCommand),

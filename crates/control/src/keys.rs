@@ -3,7 +3,9 @@
 
 pub(crate) mod epochs;
 pub(crate) mod exposure;
+pub(crate) mod keepers;
 pub(crate) mod retire;
+pub(crate) mod root_key;
 
 use feed::Handover;
 use seal::{DekWrap, Kek, KekName, NodePublicKey, RootProvider, SealError, ValueContext};

@@ -12,6 +12,7 @@ pub(crate) mod consumers;
 pub(crate) mod deleted;
 pub(crate) mod fleet;
 pub(crate) mod identity;
+pub(crate) mod keys;
 pub(crate) mod levels;
 pub(crate) mod lists;
 pub(crate) mod members;

@@ -29,9 +29,15 @@ use parking_lot::{Mutex, MutexGuard};
 use seams::Clock;
 use tokio::sync::Notify;
 use types::{FeatureLevel, NodeId, Position};
+use wire::internal::KeeperReport;
 
 use self::row::{LocalStream, Moment, NodeReports, StreamReport, ago, since, to_moment};
 use crate::changes::{Changes, Changing};
+
+/// The bounds of a report about keepers. With them, a message of 1,000 rows stays below 1 MiB.
+const KEEPERS_MAX: usize = 8;
+const KEEPER_NAME_BYTES_MAX: usize = 64;
+const KEEPER_PROBLEM_BYTES_MAX: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcksOptions {
@@ -93,7 +99,7 @@ pub struct AckRow {
 }
 
 /// A report from one control node to another about one of its own subscribers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
     pub node: NodeId,
     /// The position that the newest stream there has acknowledged, or none if it has said nothing yet.
@@ -106,6 +112,8 @@ pub struct Report {
     pub claimed_ago: Duration,
     /// The highest feature level that the subscriber knows.
     pub level: FeatureLevel,
+    /// The subscriber's last report about its keepers on that stream.
+    pub keepers: Option<Arc<KeeperReport>>,
 }
 
 /// The time since a node was last seen, as one process knows it.
@@ -296,6 +304,11 @@ impl Acks {
         self.lock().rows.get(&node).map(|row| self.describe_row(node, row, now))
     }
 
+    /// Returns what a node last said about its keepers, on the stream that counts.
+    pub fn keepers(&self, node: NodeId) -> Option<Arc<KeeperReport>> {
+        self.lock().rows.get(&node)?.newest()?.1.keepers.clone()
+    }
+
     fn describe_row(&self, node: NodeId, row: &NodeReports, now: Moment) -> AckRow {
         let via = row.via();
         AckRow {
@@ -334,6 +347,7 @@ impl Acks {
                 heard_ago: since(now, own.last.heard),
                 claimed_ago: since(now, own.last.claimed),
                 level: own.last.level,
+                keepers: own.last.keepers.clone(),
             });
         }
         (reports, version)
@@ -382,7 +396,7 @@ impl Acks {
         inner.streams += 1;
         let stream = inner.streams;
         let superseded = Arc::new(Notify::new());
-        let last = StreamReport { durable: None, connected: true, heard: now, claimed: now, level };
+        let last = StreamReport { durable: None, connected: true, heard: now, claimed: now, level, keepers: None };
         let row = inner.row(node, self.options.nodes_max);
         row.supersede();
         let before = row.own.take();
@@ -443,12 +457,28 @@ impl StreamClaim {
         let now = self.acks.now();
         let mut inner = self.acks.lock();
         let Some(NodeReports { own: Some(own), highest, .. }) = inner.claimed_row(self) else { return false };
-        own.last = StreamReport { durable: own.last.durable.max(Some(durable)), heard: now, level, ..own.last };
+        own.last.durable = own.last.durable.max(Some(durable));
+        (own.last.heard, own.last.level) = (now, level);
         *highest = Some(durable).max(*highest);
         inner.touch(self.node);
         drop(inner);
         self.acks.wake_reporters();
         true
+    }
+
+    /// Records the node's report about its keepers. It is cut short, because other control nodes get it with each acknowledgement.
+    pub fn report_keepers(&self, mut report: KeeperReport) {
+        let shorten = |text: &mut String, max: usize| *text = text[..text.floor_char_boundary(max)].to_owned();
+        shorten(&mut report.problem, KEEPER_PROBLEM_BYTES_MAX);
+        report.keepers.truncate(KEEPERS_MAX);
+        report.keepers.shrink_to_fit();
+        report.keepers.iter_mut().for_each(|name| shorten(name, KEEPER_NAME_BYTES_MAX));
+        let mut inner = self.acks.lock();
+        let Some(NodeReports { own: Some(own), .. }) = inner.claimed_row(self) else { return };
+        own.last.keepers = Some(Arc::new(report));
+        inner.touch(self.node);
+        drop(inner);
+        self.acks.wake_reporters();
     }
 
     /// Tells if this is still the node's newest stream.
@@ -469,7 +499,7 @@ impl Drop for StreamClaim {
         let now = self.acks.now();
         let mut inner = self.acks.lock();
         if let Some(NodeReports { own: Some(own), .. }) = inner.claimed_row(self) {
-            own.last = StreamReport { connected: false, heard: now, ..own.last };
+            (own.last.connected, own.last.heard) = (false, now);
             inner.touch(self.node);
         }
         drop(inner);

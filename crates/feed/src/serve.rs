@@ -99,6 +99,7 @@ struct Greeting {
     shown: bool,
     resume: Option<PartialSnapshot>,
     level: FeatureLevel,
+    keepers: Option<proto::KeeperReport>,
 }
 
 async fn serve(
@@ -108,7 +109,7 @@ async fn serve(
     session: &Session,
 ) -> Result<Infallible, ServeEnd> {
     let _permit = publisher.take_permit().ok_or_else(|| refuse(RefusedKind::Busy, "no room for another stream here"))?;
-    let greeting = receive_hello(receiver, publisher, session).await?;
+    let mut greeting = receive_hello(receiver, publisher, session).await?;
     // Subscribe before the check, so that no revocation is missed in between.
     let registry = publisher.registry.changes();
     if let Err(refused) = check_not_revoked(publisher, session.node) {
@@ -122,6 +123,9 @@ async fn serve(
     check_history(publisher, &greeting)?;
     publisher.check_signer()?;
     let (claim, duplicate) = publisher.acks().claim(session.node, greeting.level);
+    if let Some(keepers) = greeting.keepers.take() {
+        claim.report_keepers(keepers);
+    }
     if duplicate {
         metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
         tracing::error!(node = %session.node, "one node id opened a second stream, so this node closed the first one. If this repeats, two machines use the same identity");
@@ -177,7 +181,7 @@ async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Pub
         return Err(refuse(RefusedKind::Protocol, message));
     }
     let chain_points = chain_points_from_proto(&hello.marks, Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX)));
-    Ok(Greeting { held, chain_points, shown: !hello.held_back, resume, level })
+    Ok(Greeting { held, chain_points, shown: !hello.held_back, resume, level, keepers: hello.keepers })
 }
 
 /// Refuses a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also refuses
@@ -258,6 +262,9 @@ async fn receive_acks(
         }
         if publisher.contradicts(position, hash) {
             return Err(refuse_fork(position));
+        }
+        if let Some(keepers) = ack.keepers {
+            claim.report_keepers(keepers);
         }
         metrics::counter!("cinnabar_feed_acks_total").increment(1);
         if !claim.acknowledge(position, FeatureLevel::new(ack.feature_level)) {

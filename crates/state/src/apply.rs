@@ -36,6 +36,7 @@ mod own_secrets;
 mod readers;
 mod reminders;
 mod requests;
+mod root;
 mod secret_edits;
 mod secrets;
 mod stores;
@@ -292,6 +293,8 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::UndeleteStore { account, store, name } => deleted::undelete_store(view, (*account, *store), name.as_ref()),
         CommandBody::UpdateNode { node, address, feature_level } => nodes::update(view, *node, address.as_ref(), *feature_level),
         CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
+        CommandBody::RotateRoot => root::rotate(view),
+        CommandBody::RetireRootKey => root::retire_root_key(view),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {
             worker_uploads::upload(view, identity, WorkerRef { account: *account, worker }, *version, content)

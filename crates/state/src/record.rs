@@ -19,7 +19,10 @@ pub use control::{
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, ReminderRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
-pub use keys::{CurrentDeksRecord, DekRecord, DekState, DomainSet, EnvelopeRecord, KekEpochRecord, KekState, WrappedDek};
+pub use keys::{
+    CurrentDeksRecord, DekRecord, DekState, DomainSet, EnvelopeRecord, KekEpochRecord, KekState, RootKeyRetiredRecord, RootRotationRecord,
+    WrappedDek,
+};
 pub use members::{HoldingsRecord, LimitsRecord, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};

@@ -128,4 +128,8 @@ pub enum ReplyBody {
     WorkerChanged { version: WorkerVersionId, number: u32 },
     /// The key domain exists, and its first epoch is active.
     DomainCreated,
+    /// Nodes lock their keys anew, unless they have done so for this time.
+    RootRotationBegun { began: UnixMillis },
+    /// No epoch is sealed for a root key file any more.
+    RootKeyRetired,
 }

@@ -10,6 +10,7 @@ mod load;
 mod operators;
 mod preview;
 mod readers;
+mod root;
 mod workers;
 
 use std::{ops::Deref, sync::Arc};

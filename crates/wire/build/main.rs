@@ -13,7 +13,7 @@ use std::{error::Error, fs, io, path::PathBuf};
 include!("../src/carriers.rs");
 
 const PROTO: &str = "../../proto";
-const FILES: [&str; 25] = [
+const FILES: [&str; 26] = [
     "cinnabar/v1/error.proto",
     "cinnabar/v1/common.proto",
     "cinnabar/v1/accounts.proto",
@@ -31,6 +31,7 @@ const FILES: [&str; 25] = [
     "cinnabar/v1/fleet.proto",
     "cinnabar/v1/cluster.proto",
     "cinnabar/v1/levels.proto",
+    "cinnabar/v1/keys.proto",
     "cinnabar/v1/audit.proto",
     "cinnabar/v1/workers.proto",
     "cinnabar/internal/v1/feed.proto",

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, roles};
+use super::{Session, keys::keepers::KeepersReport, roles};
 use crate::{
     Failure,
     words::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no},
@@ -20,6 +20,7 @@ struct StatusReport {
     feature_level: u32,
     software: String,
     edges: Vec<EdgeRow>,
+    keepers: Option<KeepersReport>,
 }
 
 #[derive(Serialize)]
@@ -53,6 +54,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         feature_level: status.feature_level,
         software: status.software,
         edges: status.edges.into_iter().map(edge).collect(),
+        keepers: status.keepers.map(KeepersReport::from),
     };
     if session.out.is_json() {
         return session.out.json(&report);
@@ -66,6 +68,9 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         ("feature level", report.feature_level.to_string()),
     ];
     session.out.record(&report, &fields)?;
+    if let Some(keepers) = &report.keepers {
+        keepers.print_trouble(session.out)?;
+    }
     if report.edges.is_empty() {
         // Only tokens for the whole cluster see its nodes.
         let may_see = client.list_fleet(v1::ListFleetRequest::default()).await.is_ok();

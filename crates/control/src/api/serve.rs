@@ -76,6 +76,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health
         .add_service(v1::bindings_server::BindingsServer::new(services()))
         .add_service(v1::audit_server::AuditServer::new(services()))
         .add_service(v1::levels_server::LevelsServer::new(services()))
+        .add_service(v1::keys_server::KeysServer::new(services()))
         .add_service(v1::receipts_server::ReceiptsServer::new(services()))
         .add_service(v1::snapshots_server::SnapshotsServer::new(services()))
         .add_service(v1::fleet_server::FleetServer::new(services()))

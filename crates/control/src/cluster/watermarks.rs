@@ -111,6 +111,7 @@ impl Exchange {
             claimed_ms_ago: to_millis(report.claimed_ago),
             feature_level: report.level.get(),
             certificate_ends_ms: self.standings.certificate_ends(report.node).map_or(0, UnixMillis::get),
+            keepers: report.keepers.as_deref().cloned(),
         });
         let standing = internal::ControlStanding {
             applied: Some(own.applied.into()),
@@ -118,6 +119,7 @@ impl Exchange {
             unlocked: own.unlocked,
             certificate_ends_ms: own.certificate_ends.map_or(0, UnixMillis::get),
             hears: self.standings.hears().into_iter().map(NodeId::get).collect(),
+            keepers: self.standings.keepers(self.node).as_deref().cloned(),
         };
         (internal::WatermarksReply { rows: rows.collect(), standing: Some(standing) }, version)
     }
@@ -134,6 +136,7 @@ impl Exchange {
                 unlocked: told.unlocked,
                 certificate_ends: parse_expiry(told.certificate_ends_ms),
             };
+            self.standings.record_keepers(from, told.keepers);
             self.standings.record_report(from, standing, told.hears.into_iter().map(NodeId::new), self.clock.monotonic());
         }
         self.acks.merge(from, &reports);
@@ -153,6 +156,7 @@ fn parse_report(row: &internal::Watermark) -> Report {
         heard_ago: Duration::from_millis(row.heard_ms_ago),
         claimed_ago: Duration::from_millis(row.claimed_ms_ago),
         level: FeatureLevel::new(row.feature_level),
+        keepers: row.keepers.clone().map(Arc::new),
     }
 }
 

@@ -138,7 +138,7 @@ fn missing_for_root(
     if state.envelope(domain, epoch, EnvelopeHolder::Root(id)).map_err(damaged)?.is_some() {
         return Ok(None);
     }
-    let Some(root) = core.enrolment.root() else { return Ok(None) };
+    let Some(root) = keys::root_key::open_for_sealing(core, state) else { return Ok(None) };
     let wrapped = core.ring.wrap_kek(&*core.entropy, &root, domain, epoch).map_err(not_sealed)?;
     Ok(Some((EnvelopeHolder::Root(root.root_key_id()), EnvelopeRecord { bytes: wrapped.as_bytes().to_vec() })))
 }

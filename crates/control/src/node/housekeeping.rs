@@ -5,7 +5,11 @@ use std::{sync::Arc, time::Duration};
 
 use state::CommandBody;
 
-use crate::{cluster::enrol::replace, core::Core, keys::retire};
+use crate::{
+    cluster::enrol::replace,
+    core::Core,
+    keys::{retire, root_key},
+};
 
 /// The node looks for open jobs this often.
 const EVERY: Duration = Duration::from_millis(500);
@@ -25,6 +29,7 @@ pub(crate) async fn run(core: Arc<Core>) {
             continue;
         }
         replace::maintain_authorities(&core).await;
+        root_key::retire_if_due(&core).await;
         retire::retire_epochs(&core, &mut retire_after).await;
         while let Some(job) = core.consensus.local_state().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
             if let Err(error) = core.propose_own(CommandBody::Step { job }).await {

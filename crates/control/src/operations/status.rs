@@ -19,6 +19,7 @@ use crate::{
     },
     core::Core,
     error::damaged,
+    keys::keepers,
 };
 
 /// A status names at most this many edges and relays. `Fleet` lists all of them.
@@ -63,6 +64,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
     // Use this node's own view, which works without a majority, too.
     let (caller, state) = core.identify_here(&call).await?;
     let edges = if caller.may(Right::ReadMetadata, GrantScope::Cluster) { list_edges(&core)? } else { Vec::new() };
+    let nodes = caller.may(Right::ReadCluster, GrantScope::Cluster).then(|| keepers::list_nodes(&core, &state)).transpose()?;
     let raft = core.consensus.status();
     let leader = core.leader().await.and_then(|leader| state.node(leader).ok().flatten()).map(|record| record.name.to_string());
     Ok(v1::NodeStatus {
@@ -77,6 +79,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         unlocked: !core.ring.is_locked(),
         feature_level: state.settings().map_err(damaged)?.map_or(0, |settings| settings.feature_level.get()),
         edges,
+        keepers: nodes.map(|nodes| keepers::summarize(nodes, false)),
         age_ms: None,
         connected: true,
         problems: if core.ring.is_locked() {

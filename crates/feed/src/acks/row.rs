@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Notify;
 use types::{FeatureLevel, NodeId, Position};
+use wire::internal::KeeperReport;
 
 use super::{Report, Via};
 
@@ -31,13 +32,14 @@ pub(super) fn since(now: Moment, then: Moment) -> Duration {
 }
 
 /// The last report of one stream of the node.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct StreamReport {
     pub(super) durable: Option<Position>,
     pub(super) connected: bool,
     pub(super) heard: Moment,
     pub(super) claimed: Moment,
     pub(super) level: FeatureLevel,
+    pub(super) keepers: Option<Arc<KeeperReport>>,
 }
 
 /// The newest stream of the node at this process.
@@ -128,6 +130,7 @@ impl NodeReports {
             heard: ago(now, report.heard_ago),
             claimed: ago(now, report.claimed_ago),
             level: report.level,
+            keepers: report.keepers.clone(),
         };
         self.highest = self.highest.max(report.durable);
         match self.remote.iter_mut().find(|(node, _)| *node == reporter) {

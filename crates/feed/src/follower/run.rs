@@ -119,6 +119,8 @@ pub struct Follower {
     snapshot: Option<oneshot::Receiver<Result<Position, FeedError>>>,
     /// The peer that was dialled last.
     peer: Option<String>,
+    /// The node's report about its keepers, if it makes one. It counts as seen once it was sent.
+    keepers: Option<watch::Receiver<proto::KeeperReport>>,
 }
 
 enum Event {
@@ -131,9 +133,16 @@ enum Event {
 impl Follower {
     /// Makes a follower around a core that has recovered.
     pub fn new(core: FollowerCore, options: FollowerOptions, parts: FollowerParts) -> Self {
-        let follower = Self { options, parts, core: Some(core), status: watch::Sender::default(), snapshot: None, peer: None };
+        let follower =
+            Self { options, parts, core: Some(core), status: watch::Sender::default(), snapshot: None, peer: None, keepers: None };
         follower.update_status(|_| {});
         follower
+    }
+
+    /// Makes the follower tell each control node about the node's keepers, and about every change of that report.
+    #[must_use]
+    pub fn reporting(self, keepers: watch::Receiver<proto::KeeperReport>) -> Self {
+        Self { keepers: Some(keepers), ..self }
     }
 
     pub fn status(&self) -> watch::Receiver<FollowerStatus> {
@@ -221,7 +230,8 @@ impl Follower {
         };
         let mut link = dialled.map_err(FeedError::Dial)?;
         self.peer = Some(link.peer.clone());
-        self.send(&mut link, Up::Hello(self.make_hello()?)).await?;
+        let hello = self.make_hello()?;
+        self.send(&mut link, Up::Hello(hello)).await?;
         self.update_status(|status| status.peer = Some(link.peer.clone()));
         let mut last_fresh = self.parts.clock.monotonic();
         let mut silence = self.parts.clock.sleep(silence_max);
@@ -240,8 +250,9 @@ impl Follower {
                         *fresh = true;
                         last_fresh = self.parts.clock.monotonic();
                     }
-                    if let Some(synced) = handled.acknowledge {
-                        self.send(&mut link, Up::Ack(self.make_ack(synced))).await?;
+                    if let Some(synced) = handled.acknowledge.or_else(|| self.repeat_for_keepers().filter(|_| handled.fresh)) {
+                        let ack = self.make_ack(synced);
+                        self.send(&mut link, Up::Ack(ack)).await?;
                     }
                     self.update_status(|status| {
                         status.sync = if status.published.is_some() { SyncState::Following } else { SyncState::NotSynced }
@@ -311,7 +322,7 @@ impl Follower {
         result
     }
 
-    fn make_hello(&self) -> Result<proto::Hello, FeedError> {
+    fn make_hello(&mut self) -> Result<proto::Hello, FeedError> {
         let core = self.core.as_ref().ok_or(FeedError::Lost)?;
         let synced = core.synced();
         Ok(proto::Hello {
@@ -326,14 +337,23 @@ impl Follower {
             holds: self.parts.keys.held_epochs(),
             held_back: synced.is_some() && core.published().is_none(),
             marks: chain_points_to_proto(core.chain_points()),
+            keepers: self.keepers.as_mut().map(|keepers| keepers.borrow_and_update().clone()),
         })
     }
 
-    fn make_ack(&self, synced: DurablePosition) -> proto::Ack {
+    /// Returns the position to acknowledge once more, if a new report about the keepers waits. Readers must see that position, because an
+    /// acknowledgement counts for receipts.
+    fn repeat_for_keepers(&self) -> Option<DurablePosition> {
+        let core = self.core.as_ref().filter(|_| self.keepers.as_ref().is_some_and(has_changed))?;
+        core.synced().filter(|synced| core.published() == Some(synced.position))
+    }
+
+    fn make_ack(&mut self, synced: DurablePosition) -> proto::Ack {
         proto::Ack {
             position: Some(synced.position.into()),
             chain_hash: Bytes::copy_from_slice(synced.chain_hash.as_bytes()),
             signature: Bytes::new(),
+            keepers: self.keepers.as_mut().filter(|keepers| has_changed(keepers)).map(|keepers| keepers.borrow_and_update().clone()),
             feature_level: self.options.level.get(),
         }
     }
@@ -415,6 +435,10 @@ impl Follower {
         let bound = Backoff::new(self.options.backoff_min, self.options.backoff_max).pause_after(failures);
         jitter_between(Duration::ZERO, bound, self.parts.entropy.number())
     }
+}
+
+fn has_changed(keepers: &watch::Receiver<proto::KeeperReport>) -> bool {
+    keepers.has_changed().unwrap_or(false)
 }
 
 /// Opens a stream to the next peer that has not asked the follower to stay away. If all have asked, it takes the next one anyway.

@@ -286,6 +286,8 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::KekEpoch { .. }
         | CommandBody::CreateDomain { .. }
         | CommandBody::SetSignerSet { .. }
+        | CommandBody::RotateRoot
+        | CommandBody::RetireRootKey
         | CommandBody::RotateAuthority(_)
         | CommandBody::FinishAuthority { .. }
         | CommandBody::RaiseFeatureLevel { .. }

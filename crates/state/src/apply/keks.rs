@@ -124,8 +124,11 @@ pub(super) fn put_envelopes(
         if envelope.bytes.is_empty() || envelope.bytes.len() > WRAP_BYTES_MAX {
             return refuse(Reason::EnvelopeLength { bytes: envelope.bytes.len(), max: WRAP_BYTES_MAX });
         }
-        if let EnvelopeHolder::Node(node) = recipient {
-            check_key_holder(view, *node, domain)?;
+        match recipient {
+            EnvelopeHolder::Node(node) => check_key_holder(view, *node, domain)?,
+            // The command was made before the retirement. Do not refuse it: it may be a revocation.
+            EnvelopeHolder::Root(_) if view.has(key::RootKeyRetired) => continue,
+            EnvelopeHolder::Root(_) | EnvelopeHolder::Recovery => {}
         }
         view.put(key::Envelope { domain: domain.clone(), epoch, recipient: *recipient }, envelope);
     }

@@ -571,6 +571,10 @@ pub enum CommandBody {
     CreateJoinTokenForDomains { token: NewJoinToken, hash: [u8; 32], domains: DomainSet },
     /// Moves a store to another key domain. New values are sealed there at once, and a background job seals the others again.
     MoveStore { account: AccountId, store: StoreId, domain: KeyDomain },
+    /// Asks every node to lock its keys anew, with the keepers that its configuration names now.
+    RotateRoot,
+    /// Deletes the envelopes for root key files, and ends their use.
+    RetireRootKey,
 }
 
 impl fmt::Debug for CommandBody {

@@ -127,6 +127,8 @@ kinds! {
     CreateStoreInDomain = 79, "create-store-in-domain", level 8, needs ManageDomains;
     CreateJoinTokenForDomains = 80, "create-join-token-for-domains", level 8, needs ManageJoinTokens;
     MoveStore = 81, "move-store", level 8, needs ManageDomains;
+    RotateRoot = 86, "rotate-root", level 8, needs ManageKekEpochs;
+    RetireRootKey = 87, "retire-root-key", level 8, needs Housekeep;
 }
 
 impl CommandKind {

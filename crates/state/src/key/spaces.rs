@@ -154,6 +154,8 @@ keyspaces! {
     0x22 => StoreScopes { store: StoreId }: ScopeSet,
     /// The key domains of edges whose join token named some. Other edges hold `global`.
     0x23 => NodeDomains { node: NodeId }: record::DomainSet,
+    /// The last rotation of the root, one record.
+    0x2c => RootRotation: record::RootRotationRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operators' tokens by hash.
@@ -240,6 +242,8 @@ keyspaces! {
     0xa9 => CurrentDeks { account: AccountId, domain: KeyDomain }: record::CurrentDeksRecord,
     /// The key domains that a join token gives to its edges, if it names some.
     0xaa => JoinTokenDomains { token: TokenId }: record::DomainSet,
+    /// The time since which root key files are no longer used, one record.
+    0xb8 => RootKeyRetired: record::RootKeyRetiredRecord,
 }
 
 impl Keyspace {

@@ -12,8 +12,8 @@ use crate::{
     key::{self, RecordKey},
     record::{
         AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, GenerationRecord, KekEpochRecord,
-        KekState, NodeRecord, RecoveryRecord, SecretRecord, SettingsRecord, SignerSetRecord, StoreRecord, TrustRecord, ValueRecord,
-        WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
+        KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord, SignerSetRecord, StoreRecord, TrustRecord,
+        ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -99,6 +99,8 @@ impl Propagated {
         trust() -> TrustRecord = key::Trust;
         /// The public halves of the offline recovery key; `None` if the cluster has no such key.
         recovery() -> RecoveryRecord = key::Recovery;
+        /// The last rotation of the root; `None` if there was none.
+        root_rotation() -> RootRotationRecord = key::RootRotation;
         /// The signed statement that began a generation.
         generation_record(generation: Generation) -> GenerationRecord = key::Generation { generation };
         /// A signer set by its version.

@@ -113,3 +113,18 @@ impl fmt::Debug for EnvelopeRecord {
         write!(f, "EnvelopeRecord({} bytes)", self.bytes.len())
     }
 }
+
+/// The last rotation of the root. Propagated. Each node locks its keys anew if it did that for an earlier time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootRotationRecord {
+    /// The log time identifies the rotation. A counter would not, because a restore sets it back while edges remember it.
+    pub began: UnixMillis,
+}
+stored!(RootRotationRecord, "a record of the root's rotation");
+
+/// Says that keepers have replaced the root key files, so no epoch is sealed for those any more. Control only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootKeyRetiredRecord {
+    pub since: UnixMillis,
+}
+stored!(RootKeyRetiredRecord, "a record of the root key's retirement");

@@ -307,6 +307,10 @@ reasons! {
         "node {node} does not hold the key domain {domain}, so it may have none of its epochs";
     726 DomainsNeedEdge: InvalidArgument, "only a join token for edges names key domains: control nodes hold all, and relays none";
     727 NoDomainNamed: InvalidArgument, "an edge must hold at least one key domain";
+    751 EpochNotSealedForRecovery { epoch: KekEpoch, domain: KeyDomain }: Precondition,
+        "epoch {epoch} of the key domain {domain} is not sealed for a recovery key";
+    752 EpochNotSealedForNode { epoch: KekEpoch, domain: KeyDomain, node: NodeId }: Precondition,
+        "epoch {epoch} of the key domain {domain} is not sealed for control node {node} yet";
 
     // Workers.
     800 NoWorker { worker: WorkerName }: NotFound, "no worker {worker}";

@@ -101,6 +101,8 @@ prop_compose! {
             Keyspace::AccountDomain => TypedKey::AccountDomain { account },
             Keyspace::CurrentDeks => TypedKey::CurrentDeks { account, domain },
             Keyspace::JoinTokenDomains => TypedKey::JoinTokenDomains { token },
+            Keyspace::RootRotation => TypedKey::RootRotation,
+            Keyspace::RootKeyRetired => TypedKey::RootKeyRetired,
             Keyspace::Head => TypedKey::Head,
             Keyspace::OperatorToken => TypedKey::OperatorToken { hash },
             Keyspace::OperatorTokenId => TypedKey::OperatorTokenId { token },

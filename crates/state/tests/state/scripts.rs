@@ -314,6 +314,8 @@ impl Script {
                     reason => ChangePhase::Failed { reason: reason.repeat(100) },
                 },
             })),
+            "rotate-root" => CommandBody::RotateRoot,
+            "retire-root-key" => CommandBody::RetireRootKey,
             "note-reads" => {
                 let store = store(&args.next()?);
                 // `A/web/2` means that the worker `web` has read A at node 2.

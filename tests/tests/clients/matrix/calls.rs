@@ -277,6 +277,8 @@ fn cluster() -> Vec<Call> {
         }),
         call("Cluster.FinishAuthority", |_, _| v1::FinishAuthorityRequest::default().encode_to_vec()),
         call("Fleet.List", |_, _| v1::ListFleetRequest::default().encode_to_vec()),
+        call("Keys.Status", |_, _| v1::KeyStatusRequest::default().encode_to_vec()),
+        call("Keys.RotateRoot", |_, _| v1::RotateRootRequest::default().encode_to_vec()),
         call("Levels.Show", |_, _| v1::ShowLevelRequest::default().encode_to_vec()),
         call("Levels.Raise", |_, _| v1::RaiseLevelRequest { to: Some(1), ..Default::default() }.encode_to_vec()),
         call("Nodes.List", |_, _| v1::ListNodesRequest::default().encode_to_vec()),

@@ -5,12 +5,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
 use feed::{Changes, Changing};
 use parking_lot::{Mutex, MutexGuard};
 use types::{FeatureLevel, NodeId, Position, UnixMillis};
+use wire::internal::KeeperReport;
 
 /// A control node's report about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,6 +44,8 @@ struct Inner {
     /// For each control node that is heard here, the nodes that it hears.
     hears: BTreeMap<NodeId, BTreeSet<NodeId>>,
     certificates: BTreeMap<NodeId, UnixMillis>,
+    /// The reports of control nodes about their keepers, including this node's own.
+    keepers: BTreeMap<NodeId, Arc<KeeperReport>>,
 }
 
 /// The last report of another control node.
@@ -133,6 +137,19 @@ impl Standings {
         let inner = self.lock();
         let told = inner.controls.get(&node).and_then(|known| known.standing.certificate_ends);
         told.or_else(|| inner.certificates.get(&node).copied())
+    }
+
+    /// Records a control node's report about its keepers. A node that went back to an older program sends none, and its last one is void.
+    pub(crate) fn record_keepers(&self, node: NodeId, report: Option<KeeperReport>) {
+        let mut inner = self.lock();
+        inner.keepers.remove(&node);
+        if let Some(report) = report.filter(|_| inner.keepers.len() < CONTROLS_MAX) {
+            inner.keepers.insert(node, Arc::new(report));
+        }
+    }
+
+    pub(crate) fn keepers(&self, node: NodeId) -> Option<Arc<KeeperReport>> {
+        self.lock().keepers.get(&node).cloned()
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

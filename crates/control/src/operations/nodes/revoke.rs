@@ -148,7 +148,7 @@ async fn make_epochs(
         let newest = all.iter().filter(|epoch| epoch.domain == active.domain).map(|epoch| epoch.n).max();
         let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
         let epoch = newest.and_then(KekEpoch::next).ok_or_else(full)?;
-        let (cluster, entropy, root) = (core.cluster, core.entropy.clone(), core.enrolment.root());
+        let (cluster, entropy, root) = (core.cluster, core.entropy.clone(), keys::root_key::open_for_sealing(core, state));
         let domain = active.domain.clone();
         // Thousands of envelopes take a good part of a second, so make them off the async threads.
         let work = tokio::task::spawn_blocking(move || -> Result<_, SealError> {

@@ -1,0 +1,138 @@
+//! Shows how the nodes keep their private keys, for `key status`, `key rotate root` and `status`.
+
+use serde::Serialize;
+use types::escape_invisible;
+use wire::v1;
+
+use crate::{
+    Failure, Output,
+    words::{non_empty, role_name, some_or_dash, time_or_none},
+};
+
+/// A sentence names at most this many nodes.
+const NAMED_MAX: usize = 5;
+
+#[derive(Serialize)]
+pub(crate) struct KeepersReport {
+    pub(super) total: u32,
+    clear: u32,
+    failing: u32,
+    pub(super) lagging: u32,
+    unreported: u32,
+    nodes: Vec<NodeRow>,
+}
+
+#[derive(Serialize)]
+struct NodeRow {
+    node: String,
+    node_id: u64,
+    role: &'static str,
+    connected: bool,
+    /// This is `None` if the node has not reported, and empty if its keys lie in the clear.
+    keepers: Option<Vec<String>>,
+    locked: Option<String>,
+    problem: Option<String>,
+    lags: bool,
+    has_root_key: bool,
+}
+
+impl From<v1::KeeperOverview> for KeepersReport {
+    fn from(overview: v1::KeeperOverview) -> Self {
+        let row = |node: v1::NodeKeepers| NodeRow {
+            role: role_name(node.role()),
+            node: node.node_name,
+            node_id: node.node_id,
+            connected: node.connected,
+            keepers: node.reported.then_some(node.keepers),
+            locked: time_or_none(node.locked_ms),
+            problem: non_empty(node.problem),
+            lags: node.lags,
+            has_root_key: node.has_root_key,
+        };
+        let v1::KeeperOverview { total, clear, failing, lagging, unreported, nodes } = overview;
+        Self { total, clear, failing, lagging, unreported, nodes: nodes.into_iter().map(row).collect() }
+    }
+}
+
+impl NodeRow {
+    fn is_clear(&self) -> bool {
+        self.keepers.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    fn describe_state(&self) -> String {
+        let state = match &self.keepers {
+            None => "no report",
+            Some(keepers) if keepers.is_empty() => "keys in the clear",
+            Some(_) if self.problem.is_some() => "keeper fails",
+            Some(_) => "ok",
+        };
+        let lags = if self.lags { ", lags" } else { "" };
+        format!("{state}{lags}{}", if self.connected { "" } else { ", down" })
+    }
+
+    fn explain_lag(&self) -> &'static str {
+        match self {
+            Self { connected: false, .. } => "down",
+            Self { keepers: None, .. } => "no report",
+            Self { problem: Some(_), .. } => "keeper fails",
+            _ => "not done yet",
+        }
+    }
+}
+
+impl KeepersReport {
+    /// Prints the table of the nodes that the server has listed.
+    pub(super) fn print_nodes(&self, out: Output) -> Result<(), Failure> {
+        out.rows(&["node", "role", "keepers", "locked", "state"], &self.nodes, |row| {
+            let keepers = row.keepers.as_ref().and_then(|keepers| non_empty(keepers.join(", ")));
+            vec![row.node.clone(), row.role.to_owned(), some_or_dash(keepers), some_or_dash(row.locked.as_ref()), row.describe_state()]
+        })?;
+        match (self.total as usize).saturating_sub(self.nodes.len()) {
+            0 => Ok(()),
+            more => out.line(&format!("and {more} more: `cinnabar key status --all` lists them")),
+        }
+    }
+
+    /// Prints a line for each kind of trouble, after an empty one. It prints nothing if all is well.
+    pub(crate) fn print_trouble(&self, out: Output) -> Result<(), Failure> {
+        let lines = self.list_trouble();
+        if lines.is_empty() { Ok(()) } else { out.line(&format!("\n{}", lines.join("\n"))) }
+    }
+
+    pub(super) fn list_trouble(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.clear > 0 {
+            let names = self.name_nodes(self.clear, |row| row.is_clear().then(|| row.node.clone()));
+            lines.push(format!("Keys lie in the clear on {names}. Add a [[keeper]], or a stolen disk opens the secrets."));
+        }
+        if self.unreported > 0 {
+            let why = |row: &NodeRow| format!("{} ({})", row.node, if row.connected { "older program" } else { "down" });
+            let names = self.name_nodes(self.unreported, |row| row.keepers.is_none().then(|| why(row)));
+            lines.push(format!("Keys may lie in the clear on {names}: there is no report."));
+        }
+        let failing = self.nodes.iter().filter_map(|row| Some((&row.node, escape_invisible(row.problem.as_ref()?))));
+        lines.extend(failing.take(NAMED_MAX).map(|(node, problem)| format!("A keeper of {node} fails: {problem}")));
+        if self.failing as usize > NAMED_MAX {
+            lines.push(format!("Keepers fail on {} nodes in all.", self.failing));
+        }
+        if self.lagging > 0 {
+            let names = self.name_nodes(self.lagging, |row| row.lags.then(|| format!("{} ({})", row.node, row.explain_lag())));
+            lines.push(format!("The root rotation waits for {names}. Keep the old root."));
+        }
+        lines
+    }
+
+    /// Names the nodes on which a root key file lies.
+    pub(super) fn list_root_key_holders(&self) -> Vec<&str> {
+        self.nodes.iter().filter(|row| row.has_root_key).map(|row| row.node.as_str()).collect()
+    }
+
+    /// Names the first few of `count` nodes.
+    fn name_nodes(&self, count: u32, name: impl Fn(&NodeRow) -> Option<String>) -> String {
+        let names: Vec<_> = self.nodes.iter().filter_map(name).take(NAMED_MAX).collect();
+        match (count as usize).saturating_sub(names.len()) {
+            0 => names.join(", "),
+            more => format!("{} and {more} more", names.join(", ")),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Runs `key rotate root`, and shows the root's part of `key status`.
+
+use serde::Serialize;
+use wire::{ErrorKind, v1};
+
+use super::keepers::KeepersReport;
+use crate::{
+    Failure, RotateRoot,
+    commands::{
+        progress::{Progress, follow_job},
+        session::Session,
+    },
+    words::{format_time, time_or_none},
+};
+
+#[derive(Serialize)]
+pub(super) struct RootReport {
+    rotation: Option<String>,
+    root_key_epochs: u32,
+    root_key_retired: Option<String>,
+    root_key_blockers: Vec<String>,
+}
+
+impl From<v1::RootStatus> for RootReport {
+    fn from(root: v1::RootStatus) -> Self {
+        Self {
+            rotation: time_or_none(root.rotation_ms),
+            root_key_epochs: root.root_key_epochs,
+            root_key_retired: time_or_none(root.root_key_retired_ms),
+            root_key_blockers: root.root_key_blockers,
+        }
+    }
+}
+
+impl RootReport {
+    pub(super) fn list_fields(&self, keepers: &KeepersReport) -> Vec<(&'static str, String)> {
+        let rotation = match (&self.rotation, keepers.lagging) {
+            (None, _) => "none so far".to_owned(),
+            (Some(began), 0) => format!("began {began}, complete: the old root may go"),
+            (Some(began), lagging) => {
+                format!("began {began}, done on {} of {} nodes", keepers.total.saturating_sub(lagging), keepers.total)
+            }
+        };
+        let holders = keepers.list_root_key_holders().join(", ");
+        let root_key = match (&self.root_key_retired, self.root_key_blockers.join("; ")) {
+            (Some(_), _) if holders.is_empty() => "not used".to_owned(),
+            (Some(_), _) => format!("no longer used: destroy it on {holders}, where it still opens older logs and archives"),
+            (None, _) if self.root_key_epochs == 0 => "opens nothing".to_owned(),
+            (None, blockers) if blockers.is_empty() => "opens all values; the leader is about to retire it".to_owned(),
+            (None, blockers) => format!("opens all values, and stays in use: {blockers}"),
+        };
+        vec![("root rotation", rotation), ("root key file", root_key)]
+    }
+}
+
+/// `key rotate root` prints this as JSON.
+#[derive(Serialize)]
+struct RotationReport {
+    rotation: String,
+    complete: bool,
+    /// This is `None` if the command did not wait.
+    keepers: Option<KeepersReport>,
+}
+
+pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(), Failure> {
+    let (out, client) = (session.out, session.control()?);
+    let began_ms = if arguments.resume {
+        client.key_status(v1::KeyStatusRequest::default()).await?.root.unwrap_or_default().rotation_ms
+    } else {
+        client.rotate_root(v1::RotateRootRequest::default()).await?.rotation_ms
+    };
+    if began_ms == 0 {
+        return Err(Failure::with_kind(ErrorKind::Precondition, "the root was never rotated: leave out --resume to begin"));
+    }
+    let rotation = format_time(began_ms);
+    if arguments.no_wait {
+        out.say("the rotation has begun. Keep the old root until `cinnabar key status` says that it may go");
+        return if out.is_json() { out.json(&RotationReport { rotation, complete: false, keepers: None }) } else { Ok(()) };
+    }
+    let ask = async || {
+        let reply = client.key_status(v1::KeyStatusRequest::default()).await?;
+        let keepers = KeepersReport::from(reply.keepers.unwrap_or_default());
+        // The node that answers may not have applied the command yet. It would then count the rotation before.
+        let is_known = reply.root.is_some_and(|root| root.rotation_ms >= began_ms);
+        let done = if is_known { keepers.total.saturating_sub(keepers.lagging) } else { 0 };
+        Ok((Progress { done: done.into(), total: keepers.total.into(), is_finished: is_known && keepers.lagging == 0 }, keepers))
+    };
+    let (Progress { done, total, is_finished }, keepers) = follow_job(out, "nodes are done", Some(session.global.timeout), ask).await?;
+    keepers.list_trouble().iter().for_each(|line| out.warn(line));
+    if out.is_json() {
+        out.json(&RotationReport { rotation, complete: is_finished, keepers: Some(keepers) })?;
+    } else if is_finished {
+        out.line("no node lags: the old root may go, unless a node's configuration still names it (see `cinnabar key status --all`)")?;
+    }
+    if !is_finished {
+        return Err(Failure::deadline(format!(
+            "{done} of {total} nodes were done when the time was up. The rotation goes on: wait for it with `cinnabar key rotate root --resume`"
+        )));
+    }
+    Ok(())
+}

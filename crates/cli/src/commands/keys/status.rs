@@ -1,0 +1,78 @@
+//! Runs `key status`.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use types::roughly;
+use wire::v1;
+
+use super::{keepers::KeepersReport, root::RootReport};
+use crate::{Failure, Output, commands::session::Session, words::format_time};
+
+#[derive(Serialize)]
+struct KeyReport {
+    domains: Vec<DomainRow>,
+    root: RootReport,
+    keepers: KeepersReport,
+}
+
+#[derive(Serialize)]
+struct DomainRow {
+    name: String,
+    epochs: Vec<EpochRow>,
+}
+
+#[derive(Serialize)]
+struct EpochRow {
+    epoch: u32,
+    state: &'static str,
+    created: String,
+    age_ms: u64,
+    data_keys: u64,
+    nodes: u32,
+}
+
+impl DomainRow {
+    fn new(domain: v1::DomainKeys, now_ms: u64) -> Self {
+        let row = |epoch: &v1::EpochStatus| EpochRow {
+            epoch: epoch.epoch,
+            state: match epoch.state() {
+                v1::EpochState::Announced => "announced",
+                v1::EpochState::Active => "active",
+                v1::EpochState::Retired => "retired",
+                v1::EpochState::Unspecified => "unknown",
+            },
+            created: format_time(epoch.created_ms),
+            age_ms: now_ms.saturating_sub(epoch.created_ms),
+            data_keys: epoch.data_keys,
+            nodes: epoch.nodes,
+        };
+        Self { epochs: domain.epochs.iter().map(row).collect(), name: domain.name }
+    }
+}
+
+pub(super) async fn run(session: &Session, all_nodes: bool) -> Result<(), Failure> {
+    let (out, reply) = (session.out, session.control()?.key_status(v1::KeyStatusRequest { all_nodes }).await?);
+    let report = KeyReport {
+        domains: reply.domains.into_iter().map(|domain| DomainRow::new(domain, reply.now_ms)).collect(),
+        root: reply.root.unwrap_or_default().into(),
+        keepers: reply.keepers.unwrap_or_default().into(),
+    };
+    if out.is_json() {
+        return out.json(&report);
+    }
+    print_epochs(out, &report.domains)?;
+    out.line("")?;
+    out.record(&report, &report.root.list_fields(&report.keepers))?;
+    out.line("")?;
+    report.keepers.print_nodes(out)?;
+    report.keepers.print_trouble(out)
+}
+
+fn print_epochs(out: Output, domains: &[DomainRow]) -> Result<(), Failure> {
+    let rows: Vec<_> = domains.iter().flat_map(|domain| domain.epochs.iter().map(|epoch| (&domain.name, epoch))).collect();
+    out.rows(&["domain", "kek epoch", "state", "age", "data keys", "nodes"], &rows, |(domain, row)| {
+        let age = roughly(Duration::from_millis(row.age_ms));
+        vec![(*domain).clone(), row.epoch.to_string(), row.state.to_owned(), age, row.data_keys.to_string(), row.nodes.to_string()]
+    })
+}

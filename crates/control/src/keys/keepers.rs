@@ -1,0 +1,95 @@
+//! Shows how each node keeps its private keys, from the node's last report.
+//!
+//! An edge reports on its feed stream, and control nodes pass that on with its acknowledgements. A control node reports with its standing.
+//! Reports stay in memory. So a node that is down keeps its last report only until all control nodes have restarted.
+
+use feed::AckRow;
+use state::{State, record::NodeRole};
+use wire::{PublicError, v1};
+
+use crate::{core::Core, error::damaged};
+
+/// An overview names this many edges for each kind of trouble.
+const TROUBLED_SHOWN_MAX: u32 = 10;
+/// A list of all nodes ends here, so that it fits into one reply.
+const NODES_SHOWN_MAX: usize = 10_000;
+
+/// Lists the control nodes and edges that are not revoked, by rising id.
+pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
+    let rotation = state.root_rotation().map_err(damaged)?.map_or(0, |rotation| rotation.began.get());
+    let (acks, mut nodes) = (core.publisher.acks(), Vec::new());
+    for node in state.each_node() {
+        let (node, record) = node.map_err(damaged)?;
+        let (role, connected, report) = match record.role {
+            _ if record.revoked.is_some() => continue,
+            NodeRole::Relay => continue,
+            NodeRole::Control => (v1::NodeRole::Control, node == core.node || core.standings.is_heard(node), core.standings.keepers(node)),
+            NodeRole::Edge => (v1::NodeRole::Edge, acks.row(node).is_some_and(|AckRow { connected, .. }| connected), acks.keepers(node)),
+        };
+        let named =
+            v1::NodeKeepers { node_id: node.get(), node_name: record.name.to_string(), role: role.into(), connected, ..Default::default() };
+        nodes.push(match report {
+            None => v1::NodeKeepers { lags: rotation > 0, ..named },
+            Some(report) => v1::NodeKeepers {
+                reported: true,
+                keepers: report.keepers.clone(),
+                problem: report.problem.clone(),
+                lags: !report.keepers.is_empty() && report.rotation_ms < rotation,
+                locked_ms: report.locked_ms,
+                has_root_key: report.has_root_key,
+                ..named
+            },
+        });
+    }
+    Ok(nodes)
+}
+
+/// Returns true if the node has said that its keys lie on its disk in the clear.
+pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
+    node.reported && node.keepers.is_empty()
+}
+
+/// Counts the nodes by their trouble. The list keeps the control nodes and the first edges with each kind of trouble, unless `all` is set.
+pub(crate) fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
+    let mut overview = v1::KeeperOverview { total: nodes.len() as u32, ..Default::default() };
+    for node in nodes {
+        let mut is_shown = all || node.role() == v1::NodeRole::Control;
+        for (count, applies) in [
+            (&mut overview.clear, is_clear(&node)),
+            (&mut overview.failing, !node.problem.is_empty()),
+            (&mut overview.lagging, node.lags),
+            (&mut overview.unreported, !node.reported),
+        ] {
+            *count += u32::from(applies);
+            is_shown |= applies && *count <= TROUBLED_SHOWN_MAX;
+        }
+        if is_shown && overview.nodes.len() < NODES_SHOWN_MAX {
+            overview.nodes.push(node);
+        }
+    }
+    overview
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overview_of_a_thousand_edges_counts_all_and_names_a_few_of_each_trouble() {
+        let edge = |node_id| v1::NodeKeepers {
+            node_id,
+            role: v1::NodeRole::Edge.into(),
+            reported: node_id != 999,
+            keepers: if node_id < 500 { Vec::new() } else { vec!["tpm".to_owned()] },
+            problem: if node_id == 700 { "no device".to_owned() } else { String::new() },
+            ..Default::default()
+        };
+        let control = v1::NodeKeepers { role: v1::NodeRole::Control.into(), ..edge(1000) };
+        let nodes: Vec<_> = (0..1000).map(edge).chain([control]).collect();
+        let overview = summarize(nodes.clone(), false);
+        assert_eq!((overview.total, overview.clear, overview.failing, overview.unreported), (1001, 500, 1, 1));
+        let named: Vec<_> = overview.nodes.iter().map(|node| node.node_id).collect();
+        assert_eq!(named, (0..10).chain([700, 999, 1000]).collect::<Vec<_>>());
+        assert_eq!(summarize(nodes, true).nodes.len(), 1001);
+    }
+}

@@ -1,0 +1,73 @@
+//! Ends the use of root key files once keepers have taken their place.
+//!
+//! A root key file (`keys.root`) lies on a control node's disk and opens every epoch, so it defeats that node's keeper. But a cluster
+//! without keepers relies on it as a spare, which unlocks nodes and opens archives. So the leader retires the root key only when every
+//! control node is running with keepers that work. `apply` then checks that no epoch needs the root key any more.
+
+use seal::FileRoot;
+use state::{CommandBody, CommandKind, EnvelopeHolder, Principal, State};
+use wire::{PublicError, v1};
+
+use crate::{
+    core::Core,
+    error::damaged,
+    keys::{self, keepers},
+    operations::write::convert_judgement,
+};
+
+/// Opens this node's root key file, so that an epoch can be sealed for it. Returns none if there is none, or if it is retired.
+pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
+    matches!(state.root_key_retired(), Ok(None)).then(|| core.enrolment.root())?
+}
+
+/// Counts the epochs that a root key file opens.
+pub(crate) fn count_epochs(state: &State) -> Result<usize, PublicError> {
+    let is_root = |holder: &EnvelopeHolder| matches!(holder, EnvelopeHolder::Root(_));
+    let epochs = keys::all_epochs(state).map_err(damaged)?;
+    Ok(epochs.iter().filter(|epoch| state.envelope_holders(&epoch.domain, epoch.n).iter().any(is_root)).count())
+}
+
+/// Lists the reasons why the root key cannot be retired yet.
+pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, PublicError> {
+    let nodes = keepers::list_nodes(core, state)?;
+    let mut blockers: Vec<_> = nodes.iter().filter(|node| node.role() == v1::NodeRole::Control).filter_map(describe_blocker).collect();
+    let (level, needed) = (state.feature_level().map_err(damaged)?, CommandKind::RetireRootKey.level());
+    if level < needed {
+        blockers.push(format!("the feature level is {level}, not {needed}"));
+    } else if blockers.is_empty() {
+        let rehearsed = state.rehearse_body(Principal::Node { node: core.node }, &CommandBody::RetireRootKey, core.now());
+        blockers.extend(convert_judgement(rehearsed).err().map(|refusal| refusal.message));
+    }
+    Ok(blockers)
+}
+
+fn describe_blocker(node: &v1::NodeKeepers) -> Option<String> {
+    let why = match node {
+        v1::NodeKeepers { connected: false, .. } => "is not heard",
+        v1::NodeKeepers { reported: false, .. } => "has not reported its keepers",
+        _ if node.keepers.is_empty() => "has no keeper",
+        _ if !node.problem.is_empty() => "has a keeper that fails",
+        _ => return None,
+    };
+    Some(format!("{} {why}", node.node_name))
+}
+
+/// Retires the root key if nothing stands in the way. Only the leader calls this, again and again.
+pub(crate) async fn retire_if_due(core: &Core) {
+    if let Err(error) = propose_if_due(core).await {
+        tracing::warn!(kind = error.kind.name(), reason = error.message, "cannot retire the root key; this node will try again");
+    }
+}
+
+async fn propose_if_due(core: &Core) -> Result<(), PublicError> {
+    let state = core.consensus.local_state();
+    // Look at this node first, because a cluster without keepers comes here twice a second for ever.
+    let has_keeper = core.standings.keepers(core.node).is_some_and(|report| !report.keepers.is_empty());
+    if !has_keeper || state.root_key_retired().map_err(damaged)?.is_some() || !list_blockers(core, &state)?.is_empty() {
+        return Ok(());
+    }
+    drop(state);
+    core.propose_own(CommandBody::RetireRootKey).await?;
+    tracing::info!("every control node has a keeper, so the cluster no longer uses root key files: destroy them");
+    Ok(())
+}

@@ -1,0 +1,63 @@
+//! The status of the cluster's keys. The operations that change keys are in the modules below, and each adds its part to the status.
+
+mod root;
+
+use std::sync::Arc;
+
+use state::{
+    EnvelopeHolder, GrantScope, RecordError, Right, State,
+    record::{KekEpochRecord, KekState},
+};
+use wire::{PublicError, v1};
+
+pub(crate) use self::root::ROTATE_ROOT;
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::damaged,
+    keys::{self, keepers},
+};
+
+pub(crate) static STATUS: Operation<v1::KeyStatusRequest, v1::KeyStatusReply> =
+    Operation::read("keys.status", Need::Everywhere(Right::ReadCluster), &status).polled();
+
+async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> Result<v1::KeyStatusReply, PublicError> {
+    // Use this node's own view, which works without a majority. A dead keeper may be the reason why there is none.
+    let (caller, state) = core.identify_here(&call).await?;
+    caller.require(GrantScope::Cluster)?;
+    Ok(v1::KeyStatusReply {
+        domains: list_domains(&state).map_err(damaged)?,
+        keepers: Some(keepers::summarize(keepers::list_nodes(&core, &state)?, message.all_nodes)),
+        root: Some(root::show_status(&core, &state)?),
+        now_ms: keys::now(&core, &state).get(),
+    })
+}
+
+fn list_domains(state: &State) -> Result<Vec<v1::DomainKeys>, RecordError> {
+    let show_domain = |epochs: &[KekEpochRecord]| {
+        let shown = epochs.iter().filter_map(|epoch| show_epoch(state, epoch).transpose());
+        Ok(v1::DomainKeys { name: epochs[0].domain.to_string(), epochs: shown.collect::<Result<_, _>>()? })
+    };
+    keys::all_epochs(state)?.chunk_by(|one, next| one.domain == next.domain).map(show_domain).collect()
+}
+
+/// Returns none for a destroyed epoch.
+fn show_epoch(state: &State, epoch: &KekEpochRecord) -> Result<Option<v1::EpochStatus>, RecordError> {
+    let shown = match epoch.state {
+        KekState::Announced => v1::EpochState::Announced,
+        KekState::Active => v1::EpochState::Active,
+        KekState::Retired => v1::EpochState::Retired,
+        KekState::Destroyed => return Ok(None),
+    };
+    let holders = state.envelope_holders(&epoch.domain, epoch.n);
+    Ok(Some(v1::EpochStatus {
+        epoch: epoch.n.get(),
+        state: shown.into(),
+        created_ms: epoch.created.get(),
+        data_keys: state.epoch_uses(&epoch.domain, epoch.n)?,
+        nodes: holders.iter().filter(|holder| matches!(holder, EnvelopeHolder::Node(_))).count() as u32,
+    }))
+}
