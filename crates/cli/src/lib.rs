@@ -35,9 +35,10 @@ pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
     BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand, ClusterInit, Command,
     ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, DevArgs, ExecArgs, FileForm, Format, Global, ImportArgs,
-    JoinTokenCommand, KeyCommand, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand,
-    RemoteArgs, RenderArgs, RoleCommand, RotateCommand, RotateRoot, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs,
-    SnapshotCommand, SnapshotRestore, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRun,
+    JoinTokenCommand, KeyCommand, KeySettings, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission,
+    QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand,
+    SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs,
+    WorkerCommand, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

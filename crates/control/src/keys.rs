@@ -3,15 +3,18 @@
 
 pub(crate) mod epochs;
 pub(crate) mod exposure;
+pub(crate) mod jobs;
 pub(crate) mod keepers;
+mod reseal;
 pub(crate) mod retire;
 pub(crate) mod root_key;
+pub(crate) mod rotate;
 
 use feed::Handover;
 use seal::{DekWrap, Kek, KekName, NodePublicKey, RootProvider, SealError, ValueContext};
 use seams::Entropy;
 use state::{
-    EnvelopeHolder, NewDek, SealedInput, SealingDek, State,
+    EnvelopeHolder, NewDek, NewEpoch, SealedInput, SealingDek, State,
     limits::PAGE_MAX,
     record::{DekRecord, EnvelopeRecord, KekEpochRecord, KekState, NodeRole, WrappedDek},
 };
@@ -88,6 +91,18 @@ impl SealingKey {
         let wrap = DekWrap { epoch: self.epoch, bytes: &self.wrapped };
         let sealed = core.ring.seal_value(&*core.entropy, &context, wrap, plaintext).map_err(not_sealed)?;
         Ok(SealedInput { value_id, dek: self.id, domain: self.domain.clone(), sealed })
+    }
+
+    /// Opens a value that this key has just sealed.
+    fn open(
+        &self,
+        core: &Core,
+        (store, secret, name): (StoreId, SecretId, &SecretName),
+        value: &SealedInput,
+    ) -> Result<seal::Plaintext, SealError> {
+        let context =
+            ValueContext { account: self.account, store, secret, name, value_id: value.value_id, dek: self.id, domain: &self.domain };
+        core.ring.open_value(&context, DekWrap { epoch: self.epoch, bytes: &self.wrapped }, &value.sealed)
     }
 }
 
@@ -227,13 +242,23 @@ pub(crate) fn open_value(
     value_id: ValueId,
 ) -> Result<seal::Plaintext, PublicError> {
     let gone = || PublicError::new(ErrorKind::Precondition, "the source's value was replaced in the meantime: try again");
-    let value = state.value(secret, value_id).map_err(damaged)?.ok_or_else(gone)?;
-    let dek = state.dek(record.account, value.dek).map_err(damaged)?.ok_or_else(gone)?;
-    let wrap = dek.wrap(&value.domain).ok_or_else(gone)?;
+    open_sealed(core, state, record, value_id, &state.value(secret, value_id).map_err(damaged)?.ok_or_else(gone)?)
+}
+
+fn open_sealed(
+    core: &Core,
+    state: &State,
+    record: &state::record::SecretRecord,
+    value_id: ValueId,
+    value: &state::record::ValueRecord,
+) -> Result<seal::Plaintext, PublicError> {
+    let dek = state.dek(record.account, value.dek).map_err(damaged)?;
+    let wrap = dek.as_ref().and_then(|dek| dek.wrap(&value.domain));
+    let wrap = wrap.ok_or_else(|| PublicError::new(ErrorKind::Internal, "the data key of a value is missing"))?;
     let context = ValueContext {
         account: record.account,
         store: record.store,
-        secret,
+        secret: value.secret,
         name: &record.name,
         value_id,
         dek: value.dek,
@@ -270,6 +295,39 @@ impl NewKek {
         }
         Ok(Self { kek, commitment, envelopes })
     }
+}
+
+/// Makes the epoch that follows the newest one of a domain, and returns it with its key. The command is shared by `domains` new epochs, so
+/// it may not have room for all recipients. The control nodes and the recovery key go first, and [`epochs`] adds the rest.
+pub(crate) async fn make_next_epoch(
+    core: &Core,
+    state: &State,
+    domain: &KeyDomain,
+    mut recipients: Vec<(seal::Recipient, NodePublicKey)>,
+    domains: usize,
+) -> Result<(NewEpoch, Kek), PublicError> {
+    const ENVELOPES_AT_ONCE: usize = 3000;
+    // The recovery key is the last recipient.
+    let room = ENVELOPES_AT_ONCE / domains;
+    if recipients.len() > room {
+        recipients.drain(room - 1..recipients.len() - 1);
+    }
+    let newest = all_epochs(state).map_err(damaged)?.into_iter().filter(|epoch| epoch.domain == *domain).map(|epoch| epoch.n).max();
+    let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
+    let epoch = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next).ok_or_else(full)?;
+    let (cluster, entropy, root, domain) = (core.cluster, core.entropy.clone(), root_key::open_for_sealing(core, state), domain.clone());
+    let make = move || {
+        let root = root.as_ref().map(|root| root as &dyn RootProvider);
+        let NewKek { kek, commitment, envelopes } =
+            NewKek::make(&*entropy, root, &KekName { cluster, domain: &domain, epoch }, recipients)?;
+        Ok((NewEpoch { domain, epoch, commitment, envelopes }, kek))
+    };
+    run_blocking(make).await?.map_err(not_sealed)
+}
+
+/// Runs work off the async threads. An envelope takes a tenth of a millisecond, and there can be thousands of them.
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PublicError> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down"))
 }
 
 /// Converts a recipient to the form that the state uses in its keys.

@@ -36,7 +36,9 @@ mod own_secrets;
 mod readers;
 mod reminders;
 mod requests;
+mod reseal;
 mod root;
+mod rotation;
 mod secret_edits;
 mod secrets;
 mod stores;
@@ -235,6 +237,13 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::MintDek { account, dek, grace } => deks::mint(view, *account, dek, *grace),
         CommandBody::RewrapDeks { items } => deks::rewrap(view, items),
         CommandBody::KekEpoch { domain, epoch, step } => keks::step_epoch(view, domain, *epoch, step),
+        CommandBody::ChangeKeySettings { edits } => rotation::change_settings(view, edits),
+        CommandBody::RotateKek { domains, reseal } => rotation::request(view, domains, *reseal),
+        CommandBody::FinishKekRotation => rotation::finish(view),
+        CommandBody::StartReseal => reseal::start(view),
+        CommandBody::ResealValues(step) => reseal::step(view, step),
+        CommandBody::FinishReseal(place) => reseal::finish(view, *place),
+        CommandBody::DeleteUnusedDeks => reseal::delete_unused(view),
         CommandBody::RotateAuthority(new) => authorities::rotate(view, identity, new),
         CommandBody::FinishAuthority { number, force } => authorities::finish(view, identity, *number, *force),
         CommandBody::NoteCertificate { node, authority } => authorities::note_certificate(view, *node, *authority),

@@ -51,9 +51,10 @@ pub use audit::{AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRigh
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
     AccountEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster,
-    KekStep, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret,
-    NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, Rewrap,
-    RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret,
+    NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealPlace,
+    ResealStep, ResealedValue, Rewrap, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit,
+    WorkerLimitsEdit, WorkerUpload,
 };
 pub use format::FormatError;
 pub use generation::{
@@ -69,7 +70,9 @@ pub use propagated::{
 pub use reads::{Read, trace_reads};
 pub use refusal::{Arguments, Declaration, List, Optional, Reason, Refusal, RefusalKind};
 pub use reply::{Reply, ReplyBody};
-pub use state::{Applied, DeletedStore, DeletionPreview, LoadError, Operator, Page, SealingDek, State, Write, read_all_pages};
+pub use state::{
+    Applied, DeletedStore, DeletionPreview, KeptSecret, LoadError, Operator, Page, SealingDek, State, Unused, Write, read_all_pages,
+};
 pub use statement::{AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError};
 
 use types::FeatureLevel;

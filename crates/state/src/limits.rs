@@ -123,6 +123,13 @@ pub const REQUEST_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 pub const DEK_GRACE: Duration = Duration::from_secs(5 * 60);
 /// The most values sealed under one data key. Each value has its own derived key, so this bounds only how much a leaked data key can open.
 pub const DEK_USES_MAX: u64 = 1 << 20;
+/// Since feature level 8, sealers replace a data key after this time at the latest. Unused keys are deleted, so they do not pile up.
+pub const DEK_AGE: Duration = Duration::from_secs(24 * 60 * 60);
+/// The default for the age at which the leader replaces a KEK: 90 days.
+pub const KEK_EVERY_USUAL_MS: u64 = 90 * 86_400_000;
+/// The least age that can be set for that. A replaced KEK is kept for a day, so a shorter interval would pile them up.
+pub const KEK_EVERY_MIN_DAYS: u64 = 1;
+pub const KEK_EVERY_MAX_DAYS: u64 = 3650;
 /// The most records in one page of a list.
 pub const PAGE_MAX: usize = 1000;
 

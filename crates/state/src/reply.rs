@@ -132,4 +132,16 @@ pub enum ReplyBody {
     RootRotationBegun { began: UnixMillis },
     /// No epoch is sealed for a root key file any more.
     RootKeyRetired,
+    /// The new settings of key rotation are in force.
+    KeySettingsChanged,
+    /// The leader will replace the KEKs.
+    KekRotationRequested,
+    /// New KEKs wrap all data keys.
+    KekRotationFinished,
+    /// A job will seal all values again.
+    ResealStarted,
+    /// A reseal has moved one step on.
+    ResealStepped,
+    /// This many data keys were deleted.
+    UnusedDeksDeleted { count: u32 },
 }

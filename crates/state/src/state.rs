@@ -11,9 +11,10 @@ mod operators;
 mod preview;
 mod readers;
 mod root;
+mod rotation;
 mod workers;
 
-use std::{ops::Deref, sync::Arc};
+use std::{ops::Deref, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use types::{AccountId, DekId, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, StoreId, TokenId, UnixMillis};
@@ -25,11 +26,12 @@ pub use operators::Operator;
 pub(crate) use operators::{managed_within, member_of, own_account};
 pub use preview::DeletionPreview;
 pub(crate) use preview::trim_to_fit;
+pub use rotation::{KeptSecret, Unused};
 
 use crate::{
-    AuditEntry, ChangeSet, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError, Refusal, Reply, TypedKey,
+    AuditEntry, ChangeSet, CommandKind, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError, Refusal, Reply, TypedKey,
     key::{self, RecordKey},
-    limits::Quota,
+    limits::{DEK_AGE, Quota},
     map::Records,
     propagated::decode_content,
     record::{
@@ -250,11 +252,11 @@ impl State {
     pub fn sealing_dek(&self, account: AccountId, domain: &KeyDomain, now: UnixMillis) -> Result<SealingDek, RecordError> {
         let current = self.current_deks(account, domain)?.current;
         let (Some(id), Some(settings)) = (current, self.settings()?) else { return Ok(SealingDek::Mint { replaces: current }) };
-        let dek = self.dek(account, id)?.filter(|dek| {
-            dek.state == DekState::Active
-                && dek.era == settings.dek_era
-                && now.since(dek.created).as_millis() < u128::from(settings.dek_age_max_ms)
-        });
+        let deletes_unused = settings.feature_level >= CommandKind::DeleteUnusedDeks.level();
+        let age_max = Duration::from_millis(settings.dek_age_max_ms).min(if deletes_unused { DEK_AGE } else { Duration::MAX });
+        let dek = self
+            .dek(account, id)?
+            .filter(|dek| dek.state == DekState::Active && dek.era == settings.dek_era && now.since(dek.created) < age_max);
         match dek {
             Some(dek) if self.dek_uses(account, id)? < settings.dek_uses_max => Ok(SealingDek::Use(Box::new(dek))),
             _ => Ok(SealingDek::Mint { replaces: current }),

@@ -2,6 +2,7 @@
 
 pub(super) mod keepers;
 mod root;
+pub(super) mod rotation;
 mod status;
 
 use super::Session;
@@ -11,5 +12,8 @@ pub(super) async fn run(session: &Session, command: KeyCommand) -> Result<(), Fa
     match command {
         KeyCommand::Status { all } => status::run(session, all).await,
         KeyCommand::Rotate(RotateCommand::Root(arguments)) => root::rotate(session, arguments).await,
+        KeyCommand::Rotate(RotateCommand::Kek(arguments)) => rotation::rotate_kek(session, arguments).await,
+        KeyCommand::Reseal { no_wait } => rotation::reseal(session, no_wait).await,
+        KeyCommand::Settings(settings) => rotation::change_settings(session, settings).await,
     }
 }

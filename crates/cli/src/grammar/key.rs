@@ -13,6 +13,17 @@ pub enum KeyCommand {
     /// Replace a key while the cluster serves
     #[command(subcommand)]
     Rotate(RotateCommand),
+    /// Seal every value under a new data key, and delete the old keys.
+    ///
+    /// This covers old versions and deleted secrets. Readers notice nothing: versions, times and tags stay the same. The leader does the
+    /// work, and goes on if the command ends earlier. Run the command again to follow a reseal that is running.
+    Reseal {
+        /// Begin the reseal, and do not wait for it
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Show or change how often the KEK is replaced, and whether a reseal follows
+    Settings(KeySettings),
 }
 
 #[derive(Debug, Subcommand)]
@@ -22,6 +33,33 @@ pub enum RotateCommand {
     /// First name the new root in each node's configuration, or rotate the key in your KMS. The command waits until no node lags, for as
     /// long as --timeout says. Only then may the old root go. The rotation goes on if the command ends earlier.
     Root(RotateRoot),
+    /// Replace the key-encryption key (KEK), and wrap all data keys under the new one.
+    ///
+    /// Values that are written afterwards get new data keys. The leader does the work, and goes on if the command ends earlier.
+    Kek(RotateKek),
+}
+
+#[derive(Debug, Args)]
+pub struct RotateKek {
+    /// Replace only the KEK of this key domain. Repeat it for several
+    #[arg(long = "domain", value_name = "NAME")]
+    pub domains: Vec<String>,
+    /// Afterwards seal all values under new data keys, as `key reseal` does
+    #[arg(long)]
+    pub reseal: bool,
+    /// Begin the rotation, and do not wait for it
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct KeySettings {
+    /// Replace a KEK at this age, such as 30d, or `never`. A new cluster has 90d
+    #[arg(long, value_name = "D")]
+    pub rotate_kek_every: Option<String>,
+    /// Seal all values again after each rotation of the KEK
+    #[arg(long, value_name = "yes|no", value_parser = clap::builder::BoolishValueParser::new(), hide_possible_values = true)]
+    pub reseal_after_rotation: Option<bool>,
 }
 
 #[derive(Debug, Args)]

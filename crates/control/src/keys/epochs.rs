@@ -13,7 +13,7 @@ use state::{
     record::{EnvelopeRecord, KekState},
 };
 use types::{KekEpoch, KeyDomain};
-use wire::{ErrorKind, PublicError};
+use wire::PublicError;
 
 use crate::{
     core::Core,
@@ -108,7 +108,7 @@ async fn complete_envelopes(core: &Core, state: &State) -> Result<(), PublicErro
     Ok(())
 }
 
-/// Seals an epoch for many recipients. Each takes a tenth of a millisecond, so this runs off the async threads.
+/// Seals an epoch for many recipients.
 async fn seal_envelopes(
     core: &Core,
     domain: &KeyDomain,
@@ -116,15 +116,14 @@ async fn seal_envelopes(
     recipients: Vec<(seal::Recipient, NodePublicKey)>,
 ) -> Result<Vec<(EnvelopeHolder, EnvelopeRecord)>, PublicError> {
     let (ring, entropy, domain) = (core.ring.clone(), core.entropy.clone(), domain.clone());
-    let work = tokio::task::spawn_blocking(move || {
+    let work = keys::run_blocking(move || {
         let one = |(recipient, key): (seal::Recipient, NodePublicKey)| {
             let bytes = ring.seal_envelope(&*entropy, &domain, epoch, recipient, &key)?;
             Ok((keys::stored_recipient(recipient), EnvelopeRecord { bytes }))
         };
         recipients.into_iter().map(one).collect::<Result<Vec<_>, SealError>>()
     });
-    let stopping = |_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down");
-    work.await.map_err(stopping)?.map_err(not_sealed)
+    work.await?.map_err(not_sealed)
 }
 
 /// Wraps an epoch under this node's root key, unless the state already has that envelope.

@@ -1,16 +1,17 @@
 //! Lists the values that a node could open. They count as known to everyone who has that node.
 //!
-//! A node that holds keys gets every key epoch that is not destroyed while it is a member. So it could open each value that is sealed under
-//! a data key from before its revocation, even if nobody ever asked it to. Newer values are sealed under newer data keys.
+//! A node gets every key epoch of its domains that is not destroyed while it is a member. So it could open each plaintext that was sealed
+//! for one of these domains before its revocation, even if nobody ever asked it to. The age of a value's data key says nothing about that:
+//! a copy, a reseal or a move to another domain seals the same plaintext under a new key. So the list goes by the value's origin.
 //!
 //! Deleted secrets that can be brought back are listed last, because they would return with these values. The node could also open values
 //! that are gone by now, but nothing is left of them to list.
 
 use state::{
     Key, State, TypedKey,
-    record::{DekRecord, NodeRecord, NodeRole, SecretRecord, ValueRecord},
+    record::{DomainSet, NodeRecord, SecretRecord, ValueRecord},
 };
-use types::{SecretId, UnixMillis, ValueId};
+use types::{NodeId, SecretId, UnixMillis, ValueId};
 use wire::{PublicError, v1};
 
 use crate::error::damaged;
@@ -18,20 +19,17 @@ use crate::error::damaged;
 /// Returns a page of the secrets whose values the node could open, and the key at which the next page begins.
 pub(crate) fn list_exposed(
     state: &State,
-    node: &NodeRecord,
+    (node, record): (NodeId, &NodeRecord),
     after: Option<&Key>,
     limit: usize,
 ) -> Result<(Vec<v1::ExposedSecret>, Option<Key>), PublicError> {
-    if node.role == NodeRole::Relay {
-        return Ok((Vec::new(), None));
-    }
-    let until = node.revoked.unwrap_or(UnixMillis::new(u64::MAX));
+    let held = &Held { domains: state.domains_of_node(node).map_err(damaged)?, until: record.revoked.unwrap_or(UnixMillis::new(u64::MAX)) };
     let some = |versions: Vec<u64>| Some(versions).filter(|versions| !versions.is_empty());
     let deleted_before = after.filter(|key| matches!(key.decode(), Ok(TypedKey::Deleted { .. })));
     let mut exposed = Vec::new();
     if deleted_before.is_none() {
         let page = state.all_secrets(after, limit, |secret, record| {
-            list_exposed_versions(state, record, until, |value| state.value(secret, value)).map(some)
+            list_exposed_versions(state, record, held, |value| state.value(secret, value)).map(some)
         });
         let page = page.map_err(damaged)?;
         let last = page.items.last().map(|(secret, record, _)| TypedKey::Secret { store: record.store, secret: *secret });
@@ -47,7 +45,7 @@ pub(crate) fn list_exposed(
         }
     }
     let page = state.all_deleted_secrets(deleted_before, limit - exposed.len(), |secret, record| {
-        list_exposed_versions(state, &record.secret, until, |value| state.deleted_value(secret, value)).map(some)
+        list_exposed_versions(state, &record.secret, held, |value| state.deleted_value(secret, value)).map(some)
     });
     let page = page.map_err(damaged)?;
     for (secret, record, versions) in page.items {
@@ -80,18 +78,24 @@ fn show_exposed(
     })
 }
 
-/// Lists the versions that are sealed under a data key from `until` or before. `sealed` finds the value of a version.
+/// The domains that a node holds or held, and the time until which it did.
+struct Held {
+    domains: DomainSet,
+    until: UnixMillis,
+}
+
+/// Lists the versions whose plaintext was sealed for a domain while the node held it, or before. `sealed` finds the value of a version.
 fn list_exposed_versions(
     state: &State,
     record: &SecretRecord,
-    until: UnixMillis,
+    held: &Held,
     sealed: impl Fn(ValueId) -> Result<Option<ValueRecord>, state::RecordError>,
 ) -> Result<Vec<u64>, state::RecordError> {
     let mut versions = Vec::new();
     for entry in &record.versions {
         let Some(value) = sealed(entry.value_id)? else { continue };
-        let dek: Option<DekRecord> = state.dek(record.account, value.dek)?;
-        if dek.is_some_and(|dek| dek.created <= until) {
+        let origin = state.origin(value.secret, entry, &value.domain)?;
+        if origin.domains.iter().any(|(domain, since)| held.domains.contains(domain) && *since <= held.until) {
             versions.push(entry.version.get());
         }
     }

@@ -1,14 +1,12 @@
 //! Retires old key epochs: wraps their data keys again under the active epoch, then destroys them.
 //!
-//! Each revocation of a node that holds keys starts a new epoch, but a node can hold at most [`OPEN_EPOCHS_MAX`]. Retiring an epoch does
+//! Each rotation, and each revocation of a node that holds keys, starts a new epoch, but a node can hold at most [`OPEN_EPOCHS_MAX`]. Retiring an epoch does
 //! not protect old values from the revoked node, which had their data keys, too. New values have new data keys.
 //!
 //! **Invariants**
 //! 1. A data key moves to an epoch only when every node of its domain has an envelope of that epoch.
 //! 2. An epoch is kept as long as requests from its time are remembered, because their fingerprints need the key of `global`. If there are
 //!    too many epochs, it is not kept that long, and those of other domains go first.
-
-use std::time::Duration;
 
 use state::{
     CommandBody, KekStep, Rewrap, State,
@@ -30,31 +28,10 @@ const CROWDED: usize = OPEN_EPOCHS_MAX / 2;
 /// A command has at most this many data keys, which take about 100 KiB.
 const KEYS_AT_A_TIME: usize = 500;
 
-/// After a failure, wait this long before the next attempt.
-const AGAIN_AFTER: Duration = Duration::from_secs(60);
-
-/// Takes all steps that are due. Only the leader calls this, again and again. After a failure it does nothing until `pause`.
-pub(crate) async fn retire_epochs(core: &Core, pause: &mut Duration) {
-    if core.clock.monotonic() < *pause {
-        return;
-    }
-    // Each step needs the state that the previous one left.
-    while !core.tasks.token().is_cancelled() {
-        match propose_next_step(core, &core.consensus.local_state()).await {
-            Ok(true) => {}
-            Ok(false) => return,
-            Err(error) => {
-                *pause = core.clock.monotonic() + AGAIN_AFTER;
-                let (kind, reason) = (error.kind.name(), error.message);
-                return tracing::warn!(kind, reason, "an old key epoch could not be retired; the node will try again");
-            }
-        }
-    }
-}
-
 /// Proposes one command for the oldest epoch that is due. Returns false if there is nothing to do.
-async fn propose_next_step(core: &Core, state: &State) -> Result<bool, PublicError> {
-    let Some((over, active)) = find_due(core, state)? else { return Ok(false) };
+pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
+    let state = core.consensus.local_state();
+    let Some((over, active)) = find_due(core, &state)? else { return Ok(false) };
     let keys = state.deks_under(&over.domain, over.n, KEYS_AT_A_TIME).map_err(damaged)?;
     let body = if keys.is_empty() {
         CommandBody::KekEpoch { domain: over.domain.clone(), epoch: over.n, step: KekStep::Destroy }
@@ -71,6 +48,7 @@ async fn propose_next_step(core: &Core, state: &State) -> Result<bool, PublicErr
         let items = keys.iter().filter_map(|dek| anew(dek).transpose()).collect::<Result<_, _>>()?;
         CommandBody::RewrapDeks { items }
     };
+    drop(state);
     core.propose_own(body).await?;
     let (domain, epoch) = (&over.domain, over.n);
     if keys.is_empty() {
@@ -85,12 +63,18 @@ async fn propose_next_step(core: &Core, state: &State) -> Result<bool, PublicErr
 fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpochRecord)>, PublicError> {
     let epochs = keys::all_epochs(state).map_err(damaged)?;
     let now = keys::now(core, state);
-    let crowded = epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed).count() > CROWDED;
-    let is_over = |epoch: &&KekEpochRecord| {
+    let crowded = is_crowded(&epochs);
+    let rotation = state.kek_rotation().map_err(damaged)?.unwrap_or_default();
+    let mut due = Vec::new();
+    for epoch in epochs.iter().filter(|epoch| epoch.state == KekState::Retired) {
         let next = epochs.iter().find(|next| next.domain == epoch.domain && next.n > epoch.n);
-        epoch.state == KekState::Retired && next.is_some_and(|next| crowded || next.created.plus(REQUEST_AGE) <= now)
-    };
-    let mut due: Vec<_> = epochs.iter().filter(is_over).collect();
+        let is_over = next.is_some_and(|next| crowded || next.created.plus(REQUEST_AGE) <= now);
+        // A rotation moves the data keys at once, although their epoch is kept.
+        let is_rotated = rotation.replaces_epoch(&epoch.domain, epoch.n);
+        if is_over || is_rotated && state.epoch_uses(&epoch.domain, epoch.n).map_err(damaged)? > 0 {
+            due.push(epoch);
+        }
+    }
     due.dedup_by_key(|over| over.domain.clone());
     due.sort_by_key(|over| over.domain.is_global());
     let held = |epoch: &KekEpochRecord| core.ring.has_epoch(&epoch.domain, epoch.n);
@@ -102,6 +86,10 @@ fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpo
         }
     }
     Ok(None)
+}
+
+pub(super) fn is_crowded(epochs: &[KekEpochRecord]) -> bool {
+    epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed).count() > CROWDED
 }
 
 /// Returns true if every recipient of the epoch's domain has its envelope.

@@ -115,6 +115,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     core.spawn("keep marks", chain_points::save_periodically(core.clone(), file));
     core.spawn("save snapshots", snapshots::run(core.clone(), config.snapshots.clone(), config.keys.node.clone()));
     core.spawn("keep key epochs", epochs::maintain_epochs(core.clone(), unlocked));
+    core.spawn("rotate keys", keys::jobs::run(core.clone()));
     core.spawn("housekeeping", housekeeping::run(core.clone()));
 
     core.open();

@@ -1,15 +1,11 @@
-//! Some work is left for later, and done in bounded steps: clearing what a deleted store or secret held, and retiring old key epochs. This
+//! Some work is left for later, and done in bounded steps: clearing what a deleted store or secret held. This
 //! node also reports its address and feature level when the registry has others.
 
 use std::{sync::Arc, time::Duration};
 
 use state::CommandBody;
 
-use crate::{
-    cluster::enrol::replace,
-    core::Core,
-    keys::{retire, root_key},
-};
+use crate::{cluster::enrol::replace, core::Core, keys::root_key};
 
 /// The node looks for open jobs this often.
 const EVERY: Duration = Duration::from_millis(500);
@@ -19,7 +15,6 @@ const OVERDUE_MAX: usize = 10_000;
 
 /// Runs until the node stops. A step that fails is tried again in the next round. Jobs are part of the state, so none is lost.
 pub(crate) async fn run(core: Arc<Core>) {
-    let mut retire_after = Duration::ZERO;
     while core.pause(EVERY).await {
         count_overdue(&core);
         report_address_and_level(&core).await;
@@ -30,7 +25,6 @@ pub(crate) async fn run(core: Arc<Core>) {
         }
         replace::maintain_authorities(&core).await;
         root_key::retire_if_due(&core).await;
-        retire::retire_epochs(&core, &mut retire_after).await;
         while let Some(job) = core.consensus.local_state().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
             if let Err(error) = core.propose_own(CommandBody::Step { job }).await {
                 tracing::warn!(%job, kind = error.kind.name(), reason = error.message, "a background step failed; this node will try again");

@@ -1,6 +1,7 @@
 //! The status of the cluster's keys. The operations that change keys are in the modules below, and each adds its part to the status.
 
 mod root;
+mod rotation;
 
 use std::sync::Arc;
 
@@ -10,7 +11,10 @@ use state::{
 };
 use wire::{PublicError, v1};
 
-pub(crate) use self::root::ROTATE_ROOT;
+pub(crate) use self::{
+    root::ROTATE_ROOT,
+    rotation::{CHANGE_SETTINGS, RESEAL, ROTATE_KEK},
+};
 use crate::{
     api::{
         call::Call,
@@ -26,12 +30,13 @@ pub(crate) static STATUS: Operation<v1::KeyStatusRequest, v1::KeyStatusReply> =
 
 async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> Result<v1::KeyStatusReply, PublicError> {
     // Use this node's own view, which works without a majority. A dead keeper may be the reason why there is none.
-    let (caller, state) = core.identify_here(&call).await?;
+    let (caller, state) = if message.newest { core.identify_on_newest(&call).await? } else { core.identify_here(&call).await? };
     caller.require(GrantScope::Cluster)?;
     Ok(v1::KeyStatusReply {
         domains: list_domains(&state).map_err(damaged)?,
         keepers: Some(keepers::summarize(keepers::list_nodes(&core, &state)?, message.all_nodes)),
         root: Some(root::show_status(&core, &state)?),
+        rotation: Some(rotation::show_status(&state)?),
         now_ms: keys::now(&core, &state).get(),
     })
 }

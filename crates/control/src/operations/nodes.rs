@@ -221,7 +221,7 @@ async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> 
     let target = IdOrName::parse("node", message.node)?;
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
-    let (_, record) = revoke::find_node(state, &target)?;
-    let (secrets, last) = exposure::list_exposed(state, &record, after.as_ref(), size)?;
+    let (node, record) = revoke::find_node(state, &target)?;
+    let (secrets, last) = exposure::list_exposed(state, (node, &record), after.as_ref(), size)?;
     Ok(v1::ExposureReply { secrets, next_page: page_token(last) })
 }

@@ -28,9 +28,8 @@ pub(super) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     if deks.current != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
         return refuse(Reason::DataKeyNotCurrent);
     }
-    let Some(dek) = view.read(key::Dek { account, dek: value.dek })? else {
-        return Err(Halt::Broken { what: "an account names a data key that is not there" }.into());
-    };
+    // A key of an earlier era may have been deleted.
+    let dek = view.require(key::Dek { account, dek: value.dek }, || Reason::DataKeyNotCurrent)?;
     if dek.era != settings.dek_era {
         return refuse(Reason::DataKeyExposed);
     }
@@ -164,4 +163,19 @@ pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody
         count += 1;
     }
     Ok(ReplyBody::DeksRewrapped { count })
+}
+
+/// Begins a new era, so that no existing data key seals anything more. Returns its number.
+pub(super) fn begin_era(view: &mut View<'_>) -> Verdict<u32> {
+    let mut settings = view.settings()?;
+    settings.dek_era = settings.dek_era.saturating_add(1);
+    view.put(key::Settings, &settings);
+    Ok(settings.dek_era)
+}
+
+/// Deletes a data key. Its account may go on naming it as current until the next value brings a new one.
+pub(super) fn delete(view: &mut View<'_>, dek: &DekRecord) -> Result<(), Halt> {
+    view.delete(key::Dek { account: dek.account, dek: dek.id });
+    view.delete(key::DekUses { account: dek.account, dek: dek.id });
+    dek.wraps.iter().try_for_each(|wrap| view.change_count(epoch_uses_key(wrap), |uses| uses.checked_sub(1)))
 }

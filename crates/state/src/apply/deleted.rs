@@ -1,8 +1,8 @@
 //! Keeps deleted secrets and stores for a while, undeletes them, and destroys them.
 //!
 //! A deleted secret disappears from edges and consumers at once. Control nodes keep copies of its record and its sealed values,
-//! and put them back to undelete it. The values are not sealed again. They can still be opened after any rotation, because data
-//! keys are kept, and a KEK epoch is destroyed only when it wraps none of them. If a revoked node could open the values, the
+//! and put them back to undelete it. A reseal covers these copies too. They can still be opened after any rotation, because their
+//! data keys are kept, and a KEK epoch is destroyed only when it wraps none of them. If a revoked node could open the values, the
 //! secret is listed as exposed again.
 //!
 //! A secret is kept for a limited time, in log time. Each account may also keep only so many secrets and bytes, and its oldest

@@ -10,7 +10,7 @@
 
 use types::{AccountId, FeatureLevel, KeyDomain, StoreId, StoreName};
 
-use super::{Halt, Identity, Verdict, View, enrolment, keks, refuse, stores};
+use super::{Halt, Identity, Verdict, View, enrolment, keks, refuse, reseal, stores};
 use crate::{
     CommandKind, NewEpoch, NewJoinToken, Reason, ReplyBody,
     key::{self, RecordKey},
@@ -69,6 +69,7 @@ pub(super) fn move_store(view: &mut View<'_>, account: AccountId, store: StoreId
     if read_store_domain(view, store)? != *domain {
         assign(view, key::StoreDomain { store }, domain)?;
         view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
+        reseal::start_for_store(view, store);
     }
     Ok(ReplyBody::StoreEdited)
 }

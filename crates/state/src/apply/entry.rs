@@ -16,8 +16,8 @@ const TEXT_BYTES_MAX: usize = 128;
 /// The level since which entries list rights.
 const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
 
-/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads or the retirement of a
-/// worker's versions that succeeds, because these change nothing that people manage.
+/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, a step of a reseal or the
+/// retirement of a worker's versions that succeeds, because these change nothing that people manage.
 pub(super) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
@@ -26,7 +26,10 @@ pub(super) fn append_audit_entry(
 ) -> Result<Option<AuditEntry>, Halt> {
     if matches!(
         (&command.body, result),
-        (CommandBody::Tick | CommandBody::NoteReads { .. } | CommandBody::RetireWorkerVersions { .. }, Ok(_))
+        (
+            CommandBody::Tick | CommandBody::NoteReads { .. } | CommandBody::ResealValues(_) | CommandBody::RetireWorkerVersions { .. },
+            Ok(_)
+        )
     ) {
         return Ok(None);
     }
@@ -280,7 +283,14 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::RevokeRole { member, .. } => AuditTarget { account: member.account, ..none },
         CommandBody::EditLimits { account, .. } => AuditTarget { account: *account, ..none },
         CommandBody::InitCluster(init) => AuditTarget { token: Some(init.operator_token_id), ..none },
+        CommandBody::ResealValues(step) => AuditTarget { account: Some(step.account), store: Some(step.store), ..none },
+        CommandBody::FinishReseal(place) => AuditTarget { store: place.job, ..none },
         CommandBody::NoteCalls(_)
+        | CommandBody::ChangeKeySettings { .. }
+        | CommandBody::RotateKek { .. }
+        | CommandBody::FinishKekRotation
+        | CommandBody::StartReseal
+        | CommandBody::DeleteUnusedDeks
         | CommandBody::NoteReads { .. }
         | CommandBody::RewrapDeks { .. }
         | CommandBody::KekEpoch { .. }

@@ -2,7 +2,7 @@
 
 use types::{KekEpoch, KeyDomain};
 
-use super::{Verdict, View, domains, refuse};
+use super::{Verdict, View, deks, domains, refuse, rotation};
 use crate::{
     EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, key,
     limits::{ENVELOPES_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
@@ -24,6 +24,14 @@ pub(super) fn step_epoch(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoc
         }
         KekStep::Activate => {
             let record = find_epoch(view, domain, epoch, &[KekState::Announced])?;
+            if view.level()? >= rotation::LEVEL {
+                // A revocation has come in between, and the revoked node may have this epoch.
+                if view.state.active_kek_epoch(domain)?.is_some_and(|active| active.n > epoch) {
+                    return refuse(Reason::EpochOvertaken { epoch, domain: domain.clone() });
+                }
+                // Whoever has the old KEK has the data keys too, however they are wrapped from now on.
+                deks::begin_era(view)?;
+            }
             activate(view, record)?;
         }
         // An active epoch retires only when another one becomes active. So there is always one for new data keys.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{FeatureLevel, NodeId, VALUE_BYTES_MAX};
 
-use super::{Verdict, View, authorities, enrolment, keks, limits, readers, refuse};
+use super::{Verdict, View, authorities, deks, enrolment, keks, limits, readers, refuse};
 use crate::{
     CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode,
     NewSignerSet, Prefix, Reason, ReplyBody, Role, TypedKey, key,
@@ -184,9 +184,7 @@ pub(super) fn revoke(
         return refuse(Reason::RevocationRepeatsDomain);
     }
     view.put(key::Node { node }, &NodeRecord { revoked: Some(view.time), ..record });
-    let mut settings = view.settings()?;
-    settings.dek_era = settings.dek_era.saturating_add(1);
-    view.put(key::Settings, &settings);
+    deks::begin_era(view)?;
     if enrolment::unshare_authority(view, node)? && keys == NodeKeys::Exposed {
         authorities::mark_exposed(view)?;
     }

@@ -7,7 +7,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Verdict, View, deks, refuse, reminders, secret_edits};
+use super::{Halt, Verdict, View, deks, refuse, reminders, rotation, secret_edits};
 use crate::{
     CommandKind, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput, SecretEdit, Stage, key,
     limits::{ITEMS_MAX, VERSIONS_MAX},
@@ -274,8 +274,16 @@ pub(super) fn duplicate(
     new_dek: Option<&NewDek>,
 ) -> Verdict<ReplyBody> {
     let record = find_secret(view, source)?;
-    if record.version(source_version).is_none() {
+    let Some(entry) = record.version(source_version) else {
         return refuse(Reason::CopiedVersionGone { version: source_version, secret: record.name.clone() });
+    };
+    // Whoever could open the source knows the copy, too.
+    if view.level()? >= rotation::LEVEL {
+        let sealed = view.read(key::Value { secret: source.secret, value: entry.value_id })?;
+        let sealed = sealed.ok_or(Halt::Broken { what: "a version names a value that is not there" })?;
+        let mut origin = view.state.origin(source.secret, entry, &sealed.domain)?;
+        origin.add_domain(&item.value.domain, view.time);
+        view.put(key::Origin { secret: item.id, value: item.value.value_id }, &origin);
     }
     create(view, source.account, source.store, std::slice::from_ref(item), new_dek)
 }

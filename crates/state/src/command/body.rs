@@ -9,7 +9,7 @@ use types::{
     TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
-use super::{AccountEdit, ReminderEdit, SecretEdit, WorkerEdit, WorkerUpload};
+use super::{AccountEdit, KeyEdit, ReminderEdit, ResealPlace, ResealStep, SecretEdit, WorkerEdit, WorkerUpload};
 use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
     limits::Quota,
@@ -575,6 +575,20 @@ pub enum CommandBody {
     RotateRoot,
     /// Deletes the envelopes for root key files, and ends their use.
     RetireRootKey,
+    /// Changes the settings of key rotation. The edits are applied in order: all of them, or none.
+    ChangeKeySettings { edits: Vec<KeyEdit> },
+    /// Requests new KEKs for these domains, or for all if the list is empty. With `reseal`, a reseal follows.
+    RotateKek { domains: Vec<KeyDomain>, reseal: bool },
+    /// Ends the rotation, once new KEKs are active and wrap all data keys.
+    FinishKekRotation,
+    /// Retires all data keys, and starts the job that seals every value under a new one.
+    StartReseal,
+    /// Takes one step of a reseal.
+    ResealValues(Box<ResealStep>),
+    /// Ends a reseal after its last step.
+    FinishReseal(ResealPlace),
+    /// Deletes data keys that no value needs.
+    DeleteUnusedDeks,
 }
 
 impl fmt::Debug for CommandBody {

@@ -127,8 +127,15 @@ kinds! {
     CreateStoreInDomain = 79, "create-store-in-domain", level 8, needs ManageDomains;
     CreateJoinTokenForDomains = 80, "create-join-token-for-domains", level 8, needs ManageJoinTokens;
     MoveStore = 81, "move-store", level 8, needs ManageDomains;
+    ChangeKeySettings = 82, "change-key-settings", level 8, needs ManageKekEpochs;
+    RotateKek = 83, "rotate-kek", level 8, needs ManageKekEpochs;
+    FinishKekRotation = 84, "finish-kek-rotation", level 8, needs Housekeep;
+    StartReseal = 85, "start-reseal", level 8, needs ManageKekEpochs;
     RotateRoot = 86, "rotate-root", level 8, needs ManageKekEpochs;
     RetireRootKey = 87, "retire-root-key", level 8, needs Housekeep;
+    ResealValues = 89, "reseal-values", level 8, needs Housekeep;
+    FinishReseal = 90, "finish-reseal", level 8, needs Housekeep;
+    DeleteUnusedDeks = 91, "delete-unused-deks", level 8, needs Housekeep;
 }
 
 impl CommandKind {

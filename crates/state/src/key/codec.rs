@@ -199,23 +199,28 @@ fn narrow(bytes: [u8; 16]) -> Option<NodeId> {
     u64::try_from(u128::from_be_bytes(bytes)).ok().map(NodeId::new)
 }
 
-/// `None` stands for the cluster.
-impl Part for Option<AccountId> {
-    fn write(&self, key: Writer) -> Writer {
-        match self {
-            None => key.variant(0, &NOTHING),
-            Some(account) => key.variant(1, account.as_bytes()),
-        }
-    }
+macro_rules! optional_ids {
+    ($($id:ident),*) => {$(
+        /// `None` stands for the cluster.
+        impl Part for Option<$id> {
+            fn write(&self, key: Writer) -> Writer {
+                match self {
+                    None => key.variant(0, &NOTHING),
+                    Some(id) => key.variant(1, id.as_bytes()),
+                }
+            }
 
-    fn read(key: &mut Reader<'_>) -> Option<Self> {
-        match key.variant()? {
-            (0, NOTHING) => Some(None),
-            (1, account) => Some(Some(AccountId::from_bytes(account))),
-            _ => None,
+            fn read(key: &mut Reader<'_>) -> Option<Self> {
+                match key.variant()? {
+                    (0, NOTHING) => Some(None),
+                    (1, id) => Some(Some($id::from_bytes(id))),
+                    _ => None,
+                }
+            }
         }
-    }
+    )*};
 }
+optional_ids!(AccountId, StoreId);
 
 impl Part for BoundTo {
     fn write(&self, key: Writer) -> Writer {

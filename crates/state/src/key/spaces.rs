@@ -242,6 +242,14 @@ keyspaces! {
     0xa9 => CurrentDeks { account: AccountId, domain: KeyDomain }: record::CurrentDeksRecord,
     /// The key domains that a join token gives to its edges, if it names some.
     0xaa => JoinTokenDomains { token: TokenId }: record::DomainSet,
+    /// The settings of key rotation, one record.
+    0xb0 => KeySettings: record::KeySettingsRecord,
+    /// The rotation of KEKs that is in progress, one record.
+    0xb1 => KekRotation: record::KekRotationRecord,
+    /// Jobs that seal values again: all of them, or those of one store.
+    0xb2 => Reseal { store: Option<StoreId> }: record::ResealRecord,
+    /// The origins of values that were copied, or that changed their domain.
+    0xb3 => Origin { secret: SecretId, value: ValueId }: record::OriginRecord,
     /// The time since which root key files are no longer used, one record.
     0xb8 => RootKeyRetired: record::RootKeyRetiredRecord,
 }

@@ -72,7 +72,7 @@ pub struct DekRecord {
     /// When it was minted, in log time.
     pub created: UnixMillis,
     pub state: DekState,
-    /// The era in which the key was minted. Revoking a node begins a new era, and keys of older eras seal nothing more.
+    /// The era in which the key was minted. A revocation, a new KEK and a reseal each begin a new era. Keys of older eras seal nothing more.
     pub era: u32,
 }
 stored!(DekRecord, "a data key record");

@@ -23,11 +23,11 @@ pub struct SettingsRecord {
     pub lease_ms: u64,
     /// The quota of accounts that have none of their own.
     pub quota: Quota,
-    /// The age at which sealers replace a data key.
+    /// The age at which sealers replace a data key. Since feature level 8, it is [`DEK_AGE`](crate::limits::DEK_AGE) at most.
     pub dek_age_max_ms: u64,
     /// The most values that a data key may seal. `apply` refuses more with [`Reseal`](crate::RefusalKind::Reseal).
     pub dek_uses_max: u64,
-    /// The current era of data keys. Each revocation of a node begins a new one: see [`DekRecord::era`](super::DekRecord::era).
+    /// The current era of data keys. See [`DekRecord::era`](super::DekRecord::era).
     pub dek_era: u32,
     /// The version of the signer set in force.
     pub signer_set: u32,
@@ -35,7 +35,7 @@ pub struct SettingsRecord {
 stored!(SettingsRecord, "a settings record");
 
 impl SettingsRecord {
-    /// The settings of a new cluster. Edges serve for 7 days while offline. The lease is 60 s. A data key lasts for 30 days or 2^20 values.
+    /// The settings of a new cluster. Edges serve for 7 days while offline. The lease is 60 s. A data key seals 2^20 values at most.
     pub fn defaults(cluster: ClusterId) -> Self {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;
         Self {

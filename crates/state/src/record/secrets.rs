@@ -98,7 +98,7 @@ pub struct VersionEntry {
     pub created: UnixMillis,
 }
 
-/// A sealed value, stored under its secret and value id. Propagated. It never changes.
+/// A sealed value, stored under its secret and value id. Propagated. A reseal replaces it, but its plaintext never changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ValueRecord {
     pub secret: SecretId,

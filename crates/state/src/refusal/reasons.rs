@@ -272,7 +272,7 @@ reasons! {
 
     // Data keys and key epochs.
     700 DataKeyNotCurrent: Reseal, "the value is sealed under a data key that is not current";
-    701 DataKeyExposed: Reseal, "the value is sealed under a data key from before a node was revoked";
+    701 DataKeyExposed: Reseal, "the value is sealed under a data key from before a revocation, a new KEK or a reseal";
     702 DataKeyUsedUp: Reseal, "the value's data key has been used as often as it may";
     703 DataKeyOfOtherDomain { domain: KeyDomain }: InvalidArgument, "the value's data key is not wrapped for the key domain {domain}";
     704 DataKeyReplaced: Precondition, "another data key became current meanwhile";
@@ -307,6 +307,13 @@ reasons! {
         "node {node} does not hold the key domain {domain}, so it may have none of its epochs";
     726 DomainsNeedEdge: InvalidArgument, "only a join token for edges names key domains: control nodes hold all, and relays none";
     727 NoDomainNamed: InvalidArgument, "an edge must hold at least one key domain";
+    736 KekInterval { min_days: u64, max_days: u64 }: InvalidArgument, "a KEK can last from {min_days} to {max_days} days, or for ever";
+    737 NoKekRotation: Precondition, "no rotation of KEKs is in progress";
+    738 KekRotationUnfinished { domain: KeyDomain }: Precondition, "a KEK of the key domain {domain} that is to be replaced is still in use";
+    739 ResealMovedOn: Precondition, "the reseal has moved on, ended or started over since this step was made";
+    740 ResealChangesValue { secret: SecretId }: InvalidArgument, "a value of the secret {secret} was sealed again with another length";
+    741 EpochOvertaken { epoch: KekEpoch, domain: KeyDomain }: Precondition,
+        "epoch {epoch} of the key domain {domain} cannot become active, because a newer one is";
     751 EpochNotSealedForRecovery { epoch: KekEpoch, domain: KeyDomain }: Precondition,
         "epoch {epoch} of the key domain {domain} is not sealed for a recovery key";
     752 EpochNotSealedForNode { epoch: KekEpoch, domain: KeyDomain, node: NodeId }: Precondition,

@@ -6,12 +6,13 @@ use serde::Serialize;
 use types::roughly;
 use wire::v1;
 
-use super::{keepers::KeepersReport, root::RootReport};
+use super::{keepers::KeepersReport, root::RootReport, rotation::RotationReport};
 use crate::{Failure, Output, commands::session::Session, words::format_time};
 
 #[derive(Serialize)]
 struct KeyReport {
     domains: Vec<DomainRow>,
+    rotation: RotationReport,
     root: RootReport,
     keepers: KeepersReport,
 }
@@ -52,9 +53,10 @@ impl DomainRow {
 }
 
 pub(super) async fn run(session: &Session, all_nodes: bool) -> Result<(), Failure> {
-    let (out, reply) = (session.out, session.control()?.key_status(v1::KeyStatusRequest { all_nodes }).await?);
+    let (out, reply) = (session.out, session.control()?.key_status(v1::KeyStatusRequest { all_nodes, newest: false }).await?);
     let report = KeyReport {
         domains: reply.domains.into_iter().map(|domain| DomainRow::new(domain, reply.now_ms)).collect(),
+        rotation: reply.rotation.unwrap_or_default().into(),
         root: reply.root.unwrap_or_default().into(),
         keepers: reply.keepers.unwrap_or_default().into(),
     };
@@ -63,7 +65,7 @@ pub(super) async fn run(session: &Session, all_nodes: bool) -> Result<(), Failur
     }
     print_epochs(out, &report.domains)?;
     out.line("")?;
-    out.record(&report, &report.root.list_fields(&report.keepers))?;
+    out.record(&report, &[report.rotation.list_fields(), report.root.list_fields(&report.keepers)].concat())?;
     out.line("")?;
     report.keepers.print_nodes(out)?;
     report.keepers.print_trouble(out)

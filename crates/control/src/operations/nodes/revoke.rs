@@ -1,9 +1,9 @@
 //! Revokes a node: one command excludes it from everything, and replaces the keys that it may know.
 
-use seal::{Kek, KekName, SealError};
+use seal::Kek;
 use state::{
     CommandBody, NewEpoch, NewSignerSet, State,
-    record::{JoinTokenRecord, KekState, NodeRecord, NodeRole},
+    record::{JoinTokenRecord, NodeRecord, NodeRole},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId};
 use wire::{ErrorKind, PublicError, parse::IdOrName, reason};
@@ -12,15 +12,12 @@ use crate::{
     api::call::Call,
     cluster::enrol::{replace, signers},
     core::Core,
-    error::{damaged, not_sealed},
-    keys::{self, NewKek},
+    error::damaged,
+    keys,
 };
 
 /// If the key epoch or the signer set changes meanwhile, the command must be made again. Try this many times.
 const ATTEMPTS_MAX: u32 = 4;
-/// The command contains at most this many envelopes in all domains together, those of control nodes first. The others follow right
-/// after it, in portions.
-const ENVELOPES_AT_ONCE: usize = 3000;
 
 /// A new epoch, with its key until that is in the key ring.
 struct PendingKek {
@@ -134,32 +131,14 @@ async fn make_epochs(
     if record.role == NodeRole::Relay || record.revoked.is_some() {
         return Ok((Vec::new(), Vec::new()));
     }
-    let all = keys::all_epochs(state).map_err(damaged)?;
     let domains = state.domains_of_node(node).map_err(damaged)?;
     let (mut made, mut fresh) = (Vec::new(), Vec::new());
-    for active in all.iter().filter(|epoch| epoch.state == KekState::Active && domains.contains(&epoch.domain)) {
-        let mut recipients = keys::recipients(state, &active.domain)?;
+    for domain in &domains {
+        let mut recipients = keys::recipients(state, domain)?;
         recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));
-        // The recovery key is the last recipient. Keep it in this command, and leave out the nodes before it.
-        let room = ENVELOPES_AT_ONCE / domains.len();
-        if recipients.len() > room {
-            recipients.drain(room - 1..recipients.len() - 1);
-        }
-        let newest = all.iter().filter(|epoch| epoch.domain == active.domain).map(|epoch| epoch.n).max();
-        let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
-        let epoch = newest.and_then(KekEpoch::next).ok_or_else(full)?;
-        let (cluster, entropy, root) = (core.cluster, core.entropy.clone(), keys::root_key::open_for_sealing(core, state));
-        let domain = active.domain.clone();
-        // Thousands of envelopes take a good part of a second, so make them off the async threads.
-        let work = tokio::task::spawn_blocking(move || -> Result<_, SealError> {
-            let name = KekName { cluster, domain: &domain, epoch };
-            let root = root.as_ref().map(|root| root as &dyn seal::RootProvider);
-            NewKek::make(&*entropy, root, &name, recipients)
-        });
-        let stopping = |_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down");
-        let NewKek { kek, commitment, envelopes } = work.await.map_err(stopping)?.map_err(not_sealed)?;
-        made.push(NewEpoch { domain: active.domain.clone(), epoch, commitment, envelopes });
-        fresh.push(PendingKek { domain: active.domain.clone(), epoch, commitment, kek });
+        let (new, kek) = keys::make_next_epoch(core, state, domain, recipients, domains.len()).await?;
+        fresh.push(PendingKek { domain: domain.clone(), epoch: new.epoch, commitment: new.commitment, kek });
+        made.push(new);
     }
     Ok((made, fresh))
 }

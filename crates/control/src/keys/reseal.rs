@@ -1,0 +1,114 @@
+//! Takes the steps of a reseal: opens the next values of a job, and seals them under the current data key of their store's domain.
+//!
+//! **Invariants**
+//! 1. A new sealed value replaces the only copy of the old one. So it is opened and compared before it is proposed.
+//! 2. A value that does not open stays as it is, with its data key. The job counts it, logs its secret, and goes on.
+
+use std::sync::Arc;
+
+use state::{
+    CommandBody, KeptSecret, ResealPlace, ResealStep, ResealedValue, State,
+    record::{ResealRecord, ValueRecord},
+};
+use types::{KeyDomain, StoreId, ValueId};
+use wire::{ErrorKind, PublicError};
+
+use crate::{
+    core::Core,
+    error::{damaged, not_sealed},
+    keys::{self, SealingKey},
+};
+
+/// One step seals at most this many values, and about this many bytes. Other writers wait behind it for a few milliseconds.
+const VALUES_AT_A_TIME: usize = 250;
+const BYTES_AT_A_TIME: usize = 1 << 20;
+/// One step looks at no more secrets than this, even if none of them needs anything.
+const SECRETS_AT_A_TIME: u32 = 2_000;
+
+/// Proposes one command. Returns false if no job is open.
+pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicError> {
+    let state = core.consensus.local_state();
+    // The job of a store goes first, because edges of its new domain wait for it.
+    let Some((within, job)) = state.reseals().map_err(damaged)?.into_iter().rfind(|(_, job)| job.ended.is_none()) else { return Ok(false) };
+    let (values, unreadable) = (job.values_resealed, job.values_unreadable);
+    let planner = core.clone();
+    let body = keys::run_blocking(move || plan_step(&planner, &state, within, &job)).await??;
+    let is_last = matches!(body, CommandBody::FinishReseal(_));
+    core.propose_own(body).await?;
+    if is_last {
+        tracing::info!(store = within.map(tracing::field::display), values, unreadable, "the values are sealed again");
+    }
+    Ok(true)
+}
+
+fn plan_step(core: &Core, state: &State, within: Option<StoreId>, job: &ResealRecord) -> Result<CommandBody, PublicError> {
+    let from = ResealPlace { job: within, id: job.id, cursor: job.cursor };
+    let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(damaged)? else { return Ok(CommandBody::FinishReseal(from)) };
+    let (account, store) = (secret.record.account, secret.record.store);
+    let domain = state.domain_of_store(store).map_err(damaged)?;
+    let key = SealingKey::choose(core, state, account, &domain, VALUES_AT_A_TIME)?;
+    let step =
+        ResealStep { from, account, store, new_dek: None, values: Vec::new(), last_done: None, secrets_done: 0, values_unreadable: 0 };
+    let mut plan = Plan { core, state, era: job.era, domain, key, step, bytes: 0 };
+    while plan.add_secret(&secret)? && plan.step.secrets_done < SECRETS_AT_A_TIME {
+        let Some(next) = state.next_kept_secret(Some(store), Some((store, secret.id))).map_err(damaged)? else { break };
+        secret = next;
+    }
+    let new_dek = plan.key.new_dek.filter(|_| !plan.step.values.is_empty());
+    Ok(CommandBody::ResealValues(Box::new(ResealStep { new_dek, ..plan.step })))
+}
+
+/// A step while its values are collected.
+struct Plan<'a> {
+    core: &'a Core,
+    state: &'a State,
+    era: u32,
+    domain: KeyDomain,
+    key: SealingKey,
+    step: ResealStep,
+    bytes: usize,
+}
+
+impl Plan<'_> {
+    /// Adds the values of a secret that need it. Returns false if the step is full before all of them are in it.
+    fn add_secret(&mut self, secret: &KeptSecret) -> Result<bool, PublicError> {
+        let mut unreadable = 0;
+        for (id, value) in &secret.values {
+            let dek = self.state.dek(secret.record.account, value.dek).map_err(damaged)?;
+            if value.domain == self.domain && dek.is_some_and(|dek| dek.era >= self.era) {
+                continue;
+            }
+            if self.step.values.len() >= VALUES_AT_A_TIME || self.bytes >= BYTES_AT_A_TIME {
+                return Ok(false);
+            }
+            match self.seal_again(secret, *id, value)? {
+                Some(resealed) => self.step.values.push(resealed),
+                None => unreadable += 1,
+            }
+            self.bytes += value.sealed.plaintext_len();
+        }
+        self.step.last_done = Some(secret.id);
+        self.step.secrets_done += 1;
+        self.step.values_unreadable += unreadable;
+        Ok(true)
+    }
+
+    /// Returns `None` if the value is damaged. If only this node lacks its key, that is an error, and the step is tried again.
+    fn seal_again(&self, secret: &KeptSecret, id: ValueId, value: &ValueRecord) -> Result<Option<ResealedValue>, PublicError> {
+        let plaintext = match keys::open_sealed(self.core, self.state, &secret.record, id, value) {
+            Ok(plaintext) => plaintext,
+            Err(error) if error.kind == ErrorKind::Locked => return Err(error),
+            Err(error) => {
+                let (store, secret) = (secret.record.store, secret.id);
+                tracing::error!(%store, %secret, reason = error.message, "a value cannot be opened, so it is not sealed again");
+                return Ok(None);
+            }
+        };
+        let place = (secret.record.store, secret.id, &secret.record.name);
+        let sealed = self.key.seal(self.core, place, id, plaintext.expose())?;
+        if self.key.open(self.core, place, &sealed).map_err(not_sealed)?.expose() != plaintext.expose() {
+            return Err(PublicError::new(ErrorKind::Internal, "a value that was just sealed opens to other bytes"));
+        }
+        Ok(Some(ResealedValue { secret: secret.id, replaces: value.dek, value: sealed }))
+    }
+}

@@ -1,0 +1,94 @@
+//! Replaces KEKs while the cluster serves: when an operator asks for it, and when a KEK has reached its age.
+//!
+//! 1. The leader announces a new epoch, with envelopes. [`epochs`](super::epochs) adds those that did not fit.
+//! 2. When every node has an envelope, and has had the time to open it, the leader activates the epoch. From then on, values get new data
+//!    keys.
+//! 3. [`retire`](super::retire) wraps the existing data keys under the new epoch. That ends the rotation.
+//! 4. A day later, `retire` destroys the old epoch.
+//!
+//! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the key.
+
+use state::{
+    CommandBody, KekStep, NewEpoch, State,
+    record::{KekEpochRecord, KekRotationRecord, KekState},
+};
+use types::{KeyDomain, UnixMillis};
+use wire::PublicError;
+
+use crate::{
+    core::Core,
+    error::damaged,
+    keys::{self, retire},
+};
+
+/// An epoch is announced for this long before it becomes active. By then, the control nodes have opened it.
+const ANNOUNCED_MS: u64 = 2_000;
+
+/// Proposes one command. Returns false if there is nothing to do now.
+pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
+    let state = core.consensus.local_state();
+    if state.feature_level().map_err(damaged)? < CommandBody::FinishKekRotation.kind().level() {
+        return Ok(false);
+    }
+    let epochs = keys::all_epochs(&state).map_err(damaged)?;
+    let body = match (advance_announced(core, &state, &epochs)?, state.kek_rotation().map_err(damaged)?) {
+        (Some(body), _) => Some(body),
+        (None, Some(rotation)) => continue_rotation(core, &state, &epochs, &rotation).await?,
+        (None, None) => request_if_due(core, &state, &epochs)?,
+    };
+    drop(state);
+    let Some(body) = body else { return Ok(false) };
+    let kind = body.kind();
+    core.propose_own(body).await?;
+    tracing::info!(step = %kind, "the rotation of KEKs has moved on");
+    Ok(true)
+}
+
+/// Activates an announced epoch that is ready. Retires one that a revocation or a restore has overtaken, because the nodes that were shut
+/// out may have it.
+fn advance_announced(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
+    for announced in epochs.iter().filter(|epoch| epoch.state == KekState::Announced) {
+        let is_overtaken = epochs.iter().any(|other| other.domain == announced.domain && other.n > announced.n);
+        let has_waited = keys::now(core, state).get().saturating_sub(announced.created.get()) >= ANNOUNCED_MS;
+        let step = match () {
+            () if is_overtaken => KekStep::Retire,
+            () if has_waited && retire::has_all_envelopes(state, announced)? => KekStep::Activate,
+            () => continue,
+        };
+        return Ok(Some(CommandBody::KekEpoch { domain: announced.domain.clone(), epoch: announced.n, step }));
+    }
+    Ok(None)
+}
+
+/// Announces the next epoch that the rotation needs, or ends the rotation when all is done.
+async fn continue_rotation(
+    core: &Core,
+    state: &State,
+    epochs: &[KekEpochRecord],
+    rotation: &KekRotationRecord,
+) -> Result<Option<CommandBody>, PublicError> {
+    for (domain, replaces) in &rotation.replaces {
+        let newest = epochs.iter().rfind(|epoch| epoch.domain == *domain);
+        // While the epochs are crowded, the room that is left belongs to revocations.
+        if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced) && !retire::is_crowded(epochs) {
+            let recipients = keys::recipients(state, domain)?;
+            let (NewEpoch { domain, epoch, commitment, envelopes }, _) = keys::make_next_epoch(core, state, domain, recipients, 1).await?;
+            return Ok(Some(CommandBody::KekEpoch { domain, epoch, step: KekStep::Announce { commitment, envelopes } }));
+        }
+    }
+    Ok(state.find_unfinished_domain(rotation).map_err(damaged)?.is_none().then_some(CommandBody::FinishKekRotation))
+}
+
+fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
+    let now = keys::now(core, state);
+    let due = list_due_times(state, epochs)?.into_iter().filter(|(_, at)| *at <= now);
+    let domains: Vec<_> = due.map(|(domain, _)| domain).collect();
+    Ok((!domains.is_empty()).then_some(CommandBody::RotateKek { domains, reseal: false }))
+}
+
+/// Lists the times at which the leader will replace the active KEKs. The list is empty if it does not do that.
+pub(crate) fn list_due_times(state: &State, epochs: &[KekEpochRecord]) -> Result<Vec<(KeyDomain, UnixMillis)>, PublicError> {
+    let Some(every) = state.key_settings().map_err(damaged)?.kek_every_ms else { return Ok(Vec::new()) };
+    let active = epochs.iter().filter(|epoch| epoch.state == KekState::Active);
+    Ok(active.map(|epoch| (epoch.domain.clone(), UnixMillis::new(epoch.created.get().saturating_add(every)))).collect())
+}

@@ -1,0 +1,105 @@
+//! Requests a rotation of KEKs or a reseal, changes their settings, and shows their part of the key status. The leader does the work, in
+//! [`keys::jobs`].
+
+use std::sync::Arc;
+
+use state::{
+    CommandBody, CommandKind, KeyEdit, State,
+    limits::DOMAINS_MAX,
+    record::{KekEpochRecord, KekRotationRecord, KekState, ResealRecord},
+};
+use types::{KeyDomain, StoreId, UnixMillis};
+use wire::{
+    PublicError,
+    parse::{self, FieldError},
+    v1,
+};
+
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::damaged,
+    keys::{self, rotate},
+    operations::write,
+};
+
+pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, PublicError> {
+    let (settings, epochs) = (state.key_settings().map_err(damaged)?, keys::all_epochs(state).map_err(damaged)?);
+    let is_available = state.feature_level().map_err(damaged)? >= CommandKind::RotateKek.level();
+    let next = rotate::list_due_times(state, &epochs)?.into_iter().map(|(_, at)| at).min().filter(|_| is_available);
+    let reseals = state.reseals().map_err(damaged)?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
+    Ok(v1::RotationStatus {
+        available: is_available,
+        kek_every_ms: settings.kek_every_ms.unwrap_or(0),
+        reseal_after_rotation: settings.reseal_after_rotation,
+        next_rotation_ms: next.map_or(0, UnixMillis::get),
+        in_progress: state.kek_rotation().map_err(damaged)?.map(|rotation| show_rotation(state, &epochs, &rotation)).transpose()?,
+        reseals: reseals.collect::<Result<_, _>>()?,
+    })
+}
+
+fn show_rotation(state: &State, epochs: &[KekEpochRecord], rotation: &KekRotationRecord) -> Result<v1::KekRotation, PublicError> {
+    let mut shown = v1::KekRotation { began_ms: rotation.began.get(), reseal: rotation.reseal, ..Default::default() };
+    for (domain, replaces) in &rotation.replaces {
+        shown.domains.push(domain.to_string());
+        for epoch in epochs.iter().filter(|epoch| epoch.domain == *domain && epoch.state != KekState::Destroyed) {
+            let count = state.epoch_uses(domain, epoch.n).map_err(damaged)?;
+            shown.data_keys += count;
+            shown.data_keys_done += if epoch.n > *replaces { count } else { 0 };
+        }
+    }
+    Ok(shown)
+}
+
+fn show_reseal(state: &State, store: Option<StoreId>, job: &ResealRecord) -> Result<v1::ResealStatus, PublicError> {
+    let record = store.map(|store| state.store_even_deleting(store)).transpose().map_err(damaged)?.flatten();
+    Ok(v1::ResealStatus {
+        store_id: store.map(|store| store.to_string()).unwrap_or_default(),
+        store_name: record.map(|record| record.name.to_string()).unwrap_or_default(),
+        began_ms: job.began.get(),
+        ended_ms: job.ended.map_or(0, UnixMillis::get),
+        // Secrets come and go while the job runs.
+        secrets: if job.ended.is_some() { job.secrets_done } else { job.secrets.max(job.secrets_done) },
+        secrets_done: job.secrets_done,
+        values_resealed: job.values_resealed,
+        values_unreadable: job.values_unreadable,
+    })
+}
+
+pub(crate) static ROTATE_KEK: Operation<v1::RotateKekRequest, v1::RotateKekReply> =
+    Operation::change("keys.rotate_kek", Need::Everywhere(CommandKind::RotateKek.right()), &rotate_kek);
+
+async fn rotate_kek(core: Arc<Core>, call: Call, message: v1::RotateKekRequest) -> Result<v1::RotateKekReply, PublicError> {
+    if message.domains.len() > DOMAINS_MAX {
+        return Err(FieldError::new("domains", format!("has more than {DOMAINS_MAX} names")).into());
+    }
+    let domains: Vec<KeyDomain> = message.domains.into_iter().map(|name| parse::name("domains", name)).collect::<Result<_, _>>()?;
+    let body = CommandBody::RotateKek { domains, reseal: message.reseal };
+    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?;
+    Ok(v1::RotateKekReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static RESEAL: Operation<v1::ResealRequest, v1::ResealReply> =
+    Operation::change("keys.reseal", Need::Everywhere(CommandKind::StartReseal.right()), &reseal);
+
+async fn reseal(core: Arc<Core>, call: Call, _: v1::ResealRequest) -> Result<v1::ResealReply, PublicError> {
+    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::StartReseal)).await?;
+    Ok(v1::ResealReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static CHANGE_SETTINGS: Operation<v1::ChangeKeySettingsRequest, v1::ChangeKeySettingsReply> =
+    Operation::change("keys.change_settings", Need::Everywhere(CommandKind::ChangeKeySettings.right()), &change_settings);
+
+async fn change_settings(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::ChangeKeySettingsRequest,
+) -> Result<v1::ChangeKeySettingsReply, PublicError> {
+    let every = message.kek_every_ms.map(|every| KeyEdit::KekEvery(Some(every).filter(|every| *every > 0)));
+    let edits: Vec<_> = every.into_iter().chain(message.reseal_after_rotation.map(KeyEdit::ResealAfterRotation)).collect();
+    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::ChangeKeySettings { edits: edits.clone() })).await?;
+    Ok(v1::ChangeKeySettingsReply { receipt: Some(reply.position.into()) })
+}

@@ -1,0 +1,48 @@
+//! The parts of the commands that rotate keys and seal values again.
+
+use serde::{Deserialize, Serialize};
+use types::{AccountId, DekId, LogIndex, SecretId, StoreId};
+
+use super::{NewDek, SealedInput};
+
+/// One change of the settings of key rotation. The position of a variant is stored, so add new ones at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum KeyEdit {
+    /// Sets the age in milliseconds at which the leader replaces a KEK. `None` turns that off.
+    KekEvery(Option<u64>),
+    /// Decides whether a reseal follows each rotation.
+    ResealAfterRotation(bool),
+}
+
+/// The job that a step belongs to, and the place from which the step continues it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResealPlace {
+    /// The store whose job this is; `None` for the job that covers all values.
+    pub job: Option<StoreId>,
+    pub id: LogIndex,
+    pub cursor: Option<(StoreId, SecretId)>,
+}
+
+/// One step of a reseal. All its values belong to one store, so that one data key seals them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResealStep {
+    pub from: ResealPlace,
+    pub account: AccountId,
+    pub store: StoreId,
+    pub new_dek: Option<NewDek>,
+    pub values: Vec<ResealedValue>,
+    /// The last secret that is done after this step. It is `None` if the first secret has more values than one step takes.
+    pub last_done: Option<SecretId>,
+    pub secrets_done: u32,
+    /// The number of values of these secrets that could not be opened.
+    pub values_unreadable: u32,
+}
+
+/// The same plaintext under the same value id, sealed under another data key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResealedValue {
+    pub secret: SecretId,
+    /// The data key of the sealed value that was opened.
+    pub replaces: DekId,
+    pub value: SealedInput,
+}

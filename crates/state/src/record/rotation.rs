@@ -1,0 +1,82 @@
+//! Records of key rotation: its settings, the jobs in progress, and the origins of values. Control only. They exist since feature level 8.
+
+use serde::{Deserialize, Serialize};
+use types::{KekEpoch, KeyDomain, LogIndex, SecretId, StoreId, UnixMillis};
+
+use crate::{format::stored, limits::KEK_EVERY_USUAL_MS};
+
+/// The settings of key rotation, one record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KeySettingsRecord {
+    /// The leader replaces a KEK of this age. With `None`, only operators do.
+    pub kek_every_ms: Option<u64>,
+    /// True if a reseal follows each rotation.
+    pub reseal_after_rotation: bool,
+}
+stored!(KeySettingsRecord, "a key settings record");
+
+impl Default for KeySettingsRecord {
+    fn default() -> Self {
+        Self { kek_every_ms: Some(KEK_EVERY_USUAL_MS), reseal_after_rotation: false }
+    }
+}
+
+/// The rotation of KEKs that is in progress, one record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KekRotationRecord {
+    /// The newest epoch that each domain had when its rotation was requested. The rotation is done when a later epoch is active and wraps
+    /// all data keys.
+    pub replaces: Vec<(KeyDomain, KekEpoch)>,
+    /// True if a reseal starts when the rotation is done.
+    pub reseal: bool,
+    /// The time of the first request, in log time.
+    pub began: UnixMillis,
+}
+stored!(KekRotationRecord, "a KEK rotation record");
+
+impl KekRotationRecord {
+    pub fn replaces_epoch(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
+        self.replaces.iter().any(|(other, last)| other == domain && epoch <= *last)
+    }
+}
+
+/// A job that seals values again: all of them, or those of one store. The record of the last job for all values stays when it has ended.
+/// That of a store stays only if a value could not be opened.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResealRecord {
+    /// The index of the command that started the job. Steps name it, so that a step of an earlier job is refused.
+    pub id: LogIndex,
+    /// The job replaces values whose data key is of an earlier era. It also replaces those that are sealed for another domain than their
+    /// store's.
+    pub era: u32,
+    /// The last secret that is done. The job goes by rising store and secret, deleted or not.
+    pub cursor: Option<(StoreId, SecretId)>,
+    /// The number of secrets when the job started.
+    pub secrets: u64,
+    pub secrets_done: u64,
+    pub values_resealed: u64,
+    /// The number of values that could not be opened. They stay as they are, and keep their data keys.
+    pub values_unreadable: u64,
+    /// When the job started, in log time.
+    pub began: UnixMillis,
+    /// When the job ended, in log time.
+    pub ended: Option<UnixMillis>,
+}
+stored!(ResealRecord, "a reseal record");
+
+/// The domains that a plaintext was ever sealed for, each with the first time. It is stored under the secret and the value id, and only
+/// for copies and for values that changed their domain. Any other value has been in its domain since its version was made.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OriginRecord {
+    pub domains: Vec<(KeyDomain, UnixMillis)>,
+}
+stored!(OriginRecord, "an origin record");
+
+impl OriginRecord {
+    /// Notes that the plaintext is sealed for a domain from now on, unless it was so before.
+    pub(crate) fn add_domain(&mut self, domain: &KeyDomain, now: UnixMillis) {
+        if self.domains.iter().all(|(known, _)| known != domain) {
+            self.domains.push((domain.clone(), now));
+        }
+    }
+}

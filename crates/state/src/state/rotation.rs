@@ -1,0 +1,150 @@
+//! Reads for the rotation of keys: its jobs, the values that they walk through, and the keys that nothing needs.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use types::{DekId, KeyDomain, SecretId, StoreId, ValueId};
+
+use super::State;
+use crate::{
+    Content, Key, Keyspace, Prefix, RecordError, TypedKey, key,
+    propagated::decode_content as decode,
+    record::{
+        DekRecord, DekState, KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord, SecretRecord, ValueRecord, VersionEntry,
+    },
+};
+
+/// The records that no value needs.
+#[derive(Default)]
+pub struct Unused {
+    pub deks: Vec<DekRecord>,
+    /// The values that are gone, but still have an origin.
+    pub origins: Vec<(SecretId, ValueId)>,
+}
+
+/// A secret with all its sealed values, whether it is deleted or not.
+pub struct KeptSecret {
+    pub id: SecretId,
+    pub record: SecretRecord,
+    pub values: BTreeMap<ValueId, ValueRecord>,
+}
+
+impl State {
+    pub fn key_settings(&self) -> Result<KeySettingsRecord, RecordError> {
+        Ok(self.read_control(key::KeySettings)?.unwrap_or_default())
+    }
+
+    /// The rotation of KEKs that is in progress.
+    pub fn kek_rotation(&self) -> Result<Option<KekRotationRecord>, RecordError> {
+        self.read_control(key::KekRotation)
+    }
+
+    /// Finds a domain in which an epoch that the rotation replaces is still active, or still wraps a data key.
+    pub fn find_unfinished_domain(&self, rotation: &KekRotationRecord) -> Result<Option<KeyDomain>, RecordError> {
+        let all = Prefix::keyspace(Keyspace::EpochUses);
+        for (domain, replaces) in &rotation.replaces {
+            let is_replaced = self.active_kek_epoch(domain)?.is_some_and(|active| active.n > *replaces);
+            // An epoch without data keys has no count.
+            if !is_replaced || self.keys_of::<key::EpochUses>(&all).any(|key| key.domain == *domain && key.epoch <= *replaces) {
+                return Ok(Some(domain.clone()));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Lists the reseal jobs, each with its store. The job for all values has none, and comes first.
+    pub fn reseals(&self) -> Result<Vec<(Option<StoreId>, ResealRecord)>, RecordError> {
+        let all = Prefix::keyspace(Keyspace::Reseal);
+        let read = |key: key::Reseal| Ok(self.read_control(key.clone())?.map(|job| (key.store, job)));
+        self.keys_of(&all).map(read).filter_map(Result::transpose).collect()
+    }
+
+    /// Returns the domains that the plaintext of a version was ever sealed for. `domain` is the one that it is sealed for now.
+    pub fn origin(&self, secret: SecretId, entry: &VersionEntry, domain: &KeyDomain) -> Result<OriginRecord, RecordError> {
+        let stored = self.read_control(key::Origin { secret, value: entry.value_id })?;
+        Ok(stored.unwrap_or_else(|| OriginRecord { domains: vec![(domain.clone(), entry.created)] }))
+    }
+
+    /// Counts the secrets of a store, or of all stores, with the deleted ones that are kept.
+    pub(crate) fn count_secrets_even_deleted(&self, store: Option<StoreId>) -> u64 {
+        let (live, deleted) = secret_prefixes(store);
+        (self.scan(&live).count() + self.scan_control(&deleted).count()) as u64
+    }
+
+    /// Finds the secret that follows `after`, by store and id, among the secrets and the deleted secrets of a store or of all stores.
+    pub fn next_kept_secret(&self, within: Option<StoreId>, after: Option<(StoreId, SecretId)>) -> Result<Option<KeptSecret>, RecordError> {
+        let (live, deleted) = secret_prefixes(within);
+        let after_live = after.map(|(store, secret)| TypedKey::Secret { store, secret }.encode());
+        let after_deleted = after.map(|(store, secret)| TypedKey::Deleted { store, secret }.encode());
+        let firsts = [self.scan_after(&live, after_live.as_ref()).next(), self.scan_control_after(&deleted, after_deleted.as_ref()).next()];
+        let places = firsts.into_iter().flatten().filter_map(|(key, _)| match key.decode() {
+            Ok(TypedKey::Secret { store, secret } | TypedKey::Deleted { store, secret }) => Some((store, secret)),
+            _ => None,
+        });
+        places.min().map_or(Ok(None), |(store, secret)| self.kept_secret(store, secret))
+    }
+
+    /// While a secret is being deleted, it has a record and a copy.
+    fn kept_secret(&self, store: StoreId, id: SecretId) -> Result<Option<KeptSecret>, RecordError> {
+        let live = self.secret_even_deleting(store, id)?;
+        let deleted = self.read_control(key::Deleted { store, secret: id })?.map(|deleted| deleted.secret);
+        let mut values = BTreeMap::new();
+        for entry in deleted.iter().flat_map(|record| &record.versions) {
+            values.extend(self.deleted_value(id, entry.value_id)?.map(|value| (entry.value_id, value)));
+        }
+        for entry in live.iter().flat_map(|record| &record.versions) {
+            values.extend(self.value(id, entry.value_id)?.map(|value| (entry.value_id, value)));
+        }
+        Ok(live.or(deleted).map(|record| KeptSecret { id, record, values }))
+    }
+
+    /// Finds up to `most` data keys that no value needs, and as many origins. This may read the head of every stored value, because a
+    /// wrong count of uses would destroy values.
+    pub fn find_unused(&self, most: usize) -> Result<Unused, RecordError> {
+        let Some(settings) = self.settings()? else { return Ok(Unused::default()) };
+        let mut retired: BTreeMap<DekId, DekRecord> = BTreeMap::new();
+        for (key, content) in self.scan(&Prefix::keyspace(Keyspace::Dek)) {
+            let dek: DekRecord = decode(key, content)?;
+            if dek.state == DekState::Retired || dek.era != settings.dek_era {
+                retired.insert(dek.id, dek);
+            }
+        }
+        let (live, deleted) = (Prefix::keyspace(Keyspace::Value), Prefix::keyspace(Keyspace::DeletedValue));
+        for (key, content) in self.scan(&live).chain(self.scan_control(&deleted)) {
+            if retired.is_empty() {
+                break;
+            }
+            retired.remove(&read_dek_of_value(key, content)?);
+        }
+        let is_gone = |&(secret, value): &(SecretId, ValueId)| {
+            [TypedKey::Value { secret, value }, TypedKey::DeletedValue { secret, value }]
+                .iter()
+                .all(|key| self.stored(&key.encode()).is_none())
+        };
+        let all = Prefix::keyspace(Keyspace::Origin);
+        let origins = self.keys_of(&all).map(|key::Origin { secret, value }| (secret, value)).filter(is_gone).take(most).collect();
+        Ok(Unused { deks: retired.into_values().take(most).collect(), origins })
+    }
+}
+
+fn secret_prefixes(store: Option<StoreId>) -> (Prefix, Prefix) {
+    match store {
+        Some(store) => (Prefix::secrets(store), Prefix::deleted(store)),
+        None => (Prefix::keyspace(Keyspace::Secret), Prefix::keyspace(Keyspace::Deleted)),
+    }
+}
+
+/// Reads which data key has sealed a value, without copying the sealed bytes.
+fn read_dek_of_value(key: &Key, content: &Content) -> Result<DekId, RecordError> {
+    /// The format byte and the first fields of a [`ValueRecord`].
+    #[derive(Deserialize)]
+    struct Head {
+        format: u8,
+        _secret: SecretId,
+        dek: DekId,
+    }
+    match content.inline().map(|bytes| postcard::take_from_bytes::<Head>(bytes)) {
+        Some(Ok((Head { format: 1, dek, .. }, _))) => Ok(dek),
+        _ => decode::<ValueRecord>(key, content).map(|value| value.dek),
+    }
+}
