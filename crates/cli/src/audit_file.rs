@@ -166,6 +166,8 @@ pub struct AuditTargetLine {
     pub permission: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub reach: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub domains: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account_name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -248,6 +250,7 @@ impl From<v1::AuditEntry> for AuditEntryLine {
                 token_name: non_empty(target.token_name),
                 permission: non_empty(target.permission),
                 reach: target.reach,
+                domains: target.domains,
                 account_name: non_empty(target.account_name),
                 store_name: non_empty(target.store_name),
                 secret_names: target.secret_names,

@@ -8,6 +8,7 @@ mod cluster;
 mod consumers;
 mod contexts;
 mod deletion;
+mod domains;
 mod edge_reader;
 mod environment;
 mod execute;

@@ -25,7 +25,7 @@ pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify}
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{ExecArgs, OnChange, RenderArgs};
-pub use key::{KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
+pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
@@ -330,6 +330,14 @@ pub enum AccountCommand {
         /// The account, by id or name; by default the one in use
         account: Option<String>,
     },
+    /// Change the settings of an account. This needs an administrator of the cluster
+    Edit {
+        /// The account, by id or name; by default the one in use
+        account: Option<String>,
+        /// Put its new stores into this key domain. Existing stores stay where they are
+        #[arg(long, value_name = "DOMAIN")]
+        domain: String,
+    },
 }
 
 #[derive(Debug, Subcommand)]
@@ -338,6 +346,9 @@ pub enum StoreCommand {
     Create {
         /// The name of the store, unique in the account
         name: String,
+        /// Put the store into this key domain instead of the account's default. This needs an administrator of the cluster
+        #[arg(long, value_name = "DOMAIN")]
+        domain: Option<String>,
     },
     /// List the stores of the account.
     ///
@@ -362,6 +373,24 @@ pub enum StoreCommand {
         #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',', required = true)]
         scopes: Vec<String>,
         /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Move a store to another key domain, and seal all its values again there.
+    ///
+    /// Edges that lack the new domain stop serving the store. They could open its values until now, so give the secrets new values if you
+    /// do not trust these edges. This needs an administrator of the cluster. The move goes on if the command ends earlier: run it
+    /// again to follow it.
+    Move {
+        /// The store, by id or name
+        store: String,
+        /// The new key domain
+        #[arg(long, value_name = "DOMAIN")]
+        domain: String,
+        /// Do not ask for confirmation if edges stop serving the store
+        #[arg(long)]
+        yes: bool,
+        /// Also wait until every edge has the values as they are sealed now
         #[arg(long)]
         wait: bool,
     },

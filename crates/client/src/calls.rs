@@ -63,11 +63,21 @@ impl Client {
     /// Waits until every known edge has `position` on its disk, or until `wait` has passed. In both cases, the reply says how many edges
     /// have it.
     pub async fn wait_live(&self, position: Position, wait: Duration) -> Result<v1::WaitLiveReply, ClientError> {
+        self.wait_live_for_store(None, position, wait).await
+    }
+
+    /// Does the same as [`Client::wait_live`] for a change in one store. Only the edges that hold the store's key domain count.
+    pub async fn wait_live_for_store(
+        &self,
+        store: Option<v1::StoreRef>,
+        position: Position,
+        wait: Duration,
+    ) -> Result<v1::WaitLiveReply, ClientError> {
         let end = Instant::now() + wait;
         loop {
             let step = end.saturating_duration_since(Instant::now()).min(WAIT_STEP);
             let deadline_ms = to_millis(step);
-            let request = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms };
+            let request = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() };
             let reply = self.timeout(step + WAIT_MARGIN).wait_live_once(request).await?;
             if reply.is_everywhere() || end.saturating_duration_since(Instant::now()).is_zero() {
                 return Ok(reply);

@@ -98,7 +98,7 @@ impl Edge {
         let addresses = Addresses { unix: listen.unix.path.clone(), grpc: doors.address().unwrap_or(listen.grpc), health };
 
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
-        let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)));
+        let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node));
         let renewing = Upstream::renewal(cluster, Arc::clone(&serving), peers.clone());
         let renewing_tls = ClientTls::load(&config.tls, Expect::AcceptedBy(Arc::new(renewing)))?;
         let judge = Upstream::feed(cluster, Arc::clone(&serving), peers);

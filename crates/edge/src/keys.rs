@@ -33,7 +33,7 @@ use seal::{KekName, KeyRing, NodeKeyPair, open_envelope};
 use seams::{Disk, Entropy, OpenMode};
 use state::{
     FormatError, Keyspace, Prefix, Propagated,
-    record::{KekEpochRecord, KekState},
+    record::{DomainSet, KekEpochRecord, KekState},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId};
 use wire::internal as proto;
@@ -63,6 +63,8 @@ struct Inner {
     waiting: BTreeMap<EpochName, Bytes>,
     /// The epochs in the published state.
     announced: Vec<KekEpochRecord>,
+    /// The key domains that this edge does not hold. It never gets their epochs, and does not miss them.
+    foreign: DomainSet,
     /// Epochs whose envelope is in a file.
     filed: BTreeSet<EpochName>,
     /// Envelopes that have matched but are not in a file yet.
@@ -139,6 +141,7 @@ impl EdgeKeys {
         if inner.forgotten {
             return;
         }
+        inner.foreign = state.foreign_domains(self.node).unwrap_or_default();
         if inner.announced != announced {
             inner.announced = announced;
             inner.has_destroyed = true;
@@ -166,7 +169,12 @@ impl EdgeKeys {
     /// Drops all keys and envelopes for ever, because this node is revoked.
     pub(crate) fn forget(&self) {
         let mut inner = self.lock();
-        *inner = Inner { announced: std::mem::take(&mut inner.announced), forgotten: true, ..Inner::default() };
+        *inner = Inner {
+            announced: std::mem::take(&mut inner.announced),
+            foreign: std::mem::take(&mut inner.foreign),
+            forgotten: true,
+            ..Inner::default()
+        };
         self.ring.lock();
     }
 
@@ -184,11 +192,11 @@ impl EdgeKeys {
         removed.is_ok()
     }
 
-    /// Returns the epochs that are in use but whose keys are missing here. If there are none, the node can open everything.
+    /// Returns the epochs of this edge's domains that are in use but whose keys are missing here.
     pub(crate) fn missing(&self) -> Vec<EpochName> {
         let inner = self.lock();
         let usable = inner.announced.iter().filter(|record| matches!(record.state, KekState::Active | KekState::Retired));
-        let missing = usable.filter(|record| !self.ring.has_epoch(&record.domain, record.n));
+        let missing = usable.filter(|record| !inner.foreign.contains(&record.domain) && !self.ring.has_epoch(&record.domain, record.n));
         missing.map(|record| (record.domain.clone(), record.n)).collect()
     }
 
@@ -297,6 +305,10 @@ impl KeyReceiver for EdgeKeys {
         self.open_waiting(&mut inner);
         // The next state may be hours away, and a restart without the control plane needs the envelope.
         self.write_envelopes(&mut inner);
+    }
+
+    fn lacks_epochs(&self) -> bool {
+        !self.missing().is_empty()
     }
 
     fn held_epochs(&self) -> Vec<proto::KeyEpoch> {

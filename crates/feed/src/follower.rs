@@ -124,6 +124,11 @@ pub trait KeyReceiver: Send + Sync + 'static {
 
     /// Returns the epochs whose keys the node already has.
     fn held_epochs(&self) -> Vec<proto::KeyEpoch>;
+
+    /// Returns true if the node cannot open some values that it should serve from the published state. It acknowledges nothing then.
+    fn lacks_epochs(&self) -> bool {
+        false
+    }
 }
 
 /// Takes no keys, for tests.

@@ -118,6 +118,9 @@ pub enum LookupError {
         /// The KEK epoch that wraps the data key.
         epoch: KekEpoch,
     },
+    /// This edge never gets the keys of the value's domain. The message does not say which domains it holds.
+    #[error("the value is sealed in the key domain {domain}, which this edge does not hold")]
+    ForeignDomain { domain: KeyDomain },
     /// The record does not open with its own keys, so this copy or its keys are damaged.
     #[error("this node cannot decrypt the value, because its copy or its keys are damaged: ask another node")]
     Damaged,
@@ -163,6 +166,7 @@ impl LookupError {
             Self::TooStale { .. } => ErrorKind::TooStale,
             Self::TooManyNames { .. } => ErrorKind::TooLarge,
             Self::KeyMissing { .. } | Self::Unreadable | Self::NodeRevoked | Self::Stopping | Self::ConnectionOld => ErrorKind::Unavailable,
+            Self::ForeignDomain { .. } => ErrorKind::ForeignDomain,
             Self::Busy { .. } => ErrorKind::Busy,
             Self::Damaged => ErrorKind::Internal,
         }

@@ -19,7 +19,10 @@ use wire::{
 use crate::{
     Age, Caller, LookupError, OpenedValue, ReaderTable, Serving, Tag,
     counters::Counters,
-    prepare::{Disk, Query, check_freshness, check_permission, choose_version, convert_seal_error, identify_caller, prepare, require_view},
+    prepare::{
+        Disk, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error, identify_caller, prepare,
+        require_view,
+    },
     prepared::{Prepared, RawTarget},
     serving::View,
 };
@@ -261,11 +264,16 @@ impl Lookup {
     /// Says which value [`Lookup::get`] would open now, without opening it.
     ///
     /// # Errors
-    /// Returns the errors of [`Lookup::get`], except those that only opening the value can show.
+    /// Returns the errors of [`Lookup::get`], except those that only opening the value, or reading it from the disk, can show.
     pub fn peek(&self, query: &Query<'_>) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
         let view = self.serving.view();
         let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), query)?, query)?;
         let (version, value) = choose_version(&permitted, query.wanted)?;
+        if !permitted.view.foreign.is_empty()
+            && let Some(record) = permitted.view.state.value_inline(permitted.id, value)?
+        {
+            check_domain(permitted.view, &record)?;
+        }
         Ok((permitted.id, version, permitted.view.position().generation, value.into()))
     }
 

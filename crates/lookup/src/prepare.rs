@@ -1,5 +1,5 @@
-//! Decides a lookup for the first time. [`prepare`] has the steps: [`check_permission`], [`choose_version`], [`read_sealed`] and
-//! [`unlock_key`].
+//! Decides a lookup for the first time. [`prepare`] has the steps: [`check_permission`], [`choose_version`], [`read_sealed`],
+//! [`check_domain`] and [`unlock_key`].
 //!
 //! **Invariants**
 //! 1. All steps read the same immutable state of the cluster.
@@ -53,6 +53,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
         let permitted = check_permission(serving, view, query)?;
         let (version, value_id) = choose_version(&permitted, wanted)?;
         let Some((record, dek)) = read_sealed(&permitted, value_id, disk)? else { return Ok(None) };
+        check_domain(view, &record)?;
         let value = unlock_key(serving, &permitted, value_id, record, &dek)?;
         Ok::<_, LookupError>(Some((permitted, version, value_id, value, caller.expires(&view.state)?)))
     });
@@ -229,6 +230,11 @@ fn read_sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<
     };
     let dek = state.dek(permitted.secret.account, record.dek)?.ok_or(LookupError::Damaged)?;
     Ok(Some((record, dek)))
+}
+
+/// Checks that this node holds the key domain that the value is sealed in. While a store moves, that is not the same for all its values.
+pub(crate) fn check_domain(view: &View, value: &ValueRecord) -> Result<(), LookupError> {
+    if view.foreign.contains(&value.domain) { Err(LookupError::ForeignDomain { domain: value.domain.clone() }) } else { Ok(()) }
 }
 
 /// Unlocks the value's key. The context says where the record was found, so a record that was moved to another place does not open.

@@ -17,10 +17,10 @@ use std::{
 use arc_swap::{ArcSwapOption, Guard};
 use seal::KeyRing;
 use seams::Clock;
-use state::{Propagated, ServedState};
+use state::{Propagated, ServedState, record::DomainSet};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use types::{Position, UnixMillis};
+use types::{NodeId, Position, UnixMillis};
 
 use crate::{
     Age, Checkpoint,
@@ -37,6 +37,8 @@ pub(crate) struct View {
     served: Option<Arc<ServedState>>,
     /// Lookups are refused if the state is older than this. None means no limit.
     pub(crate) edge_offline_max: Option<Duration>,
+    /// The key domains that this node does not hold. A control node holds all.
+    pub(crate) foreign: DomainSet,
 }
 
 impl View {
@@ -49,6 +51,8 @@ impl View {
 pub struct Serving {
     clock: Arc<dyn Clock>,
     keys: Arc<KeyRing>,
+    /// The edge that serves; none on a control node.
+    edge: Option<NodeId>,
     view: ArcSwapOption<View>,
     checkpoint: ArcSwapOption<Checkpoint>,
     prepared: PreparedLookups,
@@ -63,12 +67,19 @@ impl Serving {
         Self {
             clock,
             keys,
+            edge: None,
             view: ArcSwapOption::empty(),
             checkpoint: ArcSwapOption::empty(),
             prepared: PreparedLookups::default(),
             revoked: AtomicBool::new(false),
             position: watch::Sender::new(None),
         }
+    }
+
+    /// Refuses lookups in the key domains that this edge does not hold.
+    #[must_use]
+    pub fn for_edge(self, edge: NodeId) -> Self {
+        Self { edge: Some(edge), ..self }
     }
 
     /// Shows `served` to readers. If it is older than the current one, it is ignored and logged, because readers must never go back.
@@ -88,7 +99,9 @@ impl Serving {
             return;
         }
         let edge_offline_max = read_offline_max(&state);
-        self.view.store(Some(Arc::new(View { state, served, edge_offline_max })));
+        // If the edge's record is damaged, foreign lookups still fail, because the keys are missing.
+        let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
+        self.view.store(Some(Arc::new(View { state, served, edge_offline_max, foreign })));
         self.position.send_replace(Some(position));
     }
 

@@ -63,6 +63,9 @@ pub struct AuditDetail {
     /// The rights that a token or member has, or had. Since feature level 4.
     #[serde(skip)]
     pub rights: Option<AuditRights>,
+    /// The key domains that the command names. Since feature level 8. No command is about both these and rights.
+    #[serde(skip)]
+    pub domains: Vec<types::KeyDomain>,
 }
 
 /// The rights that a token or a member got, or that it had when it was replaced or removed.
@@ -121,13 +124,16 @@ const PLAIN: u8 = 1;
 const DETAILED: u8 = 2;
 /// The format since level 4, with the rights behind the fields of the second format. Only entries with rights have it.
 const WITH_RIGHTS: u8 = 3;
+/// The format since level 8, with the key domains behind the fields of the second format. Only entries with domains have it.
+const WITH_DOMAINS: u8 = 4;
 
 impl AuditEntry {
     /// Returns the stored bytes: one format byte, then the fields in order as postcard. Format 2 adds the detail at the end, and
-    /// format 3 adds the rights behind it.
+    /// format 3 adds the rights behind it. Format 4 has key domains in their place.
     pub fn encode(&self) -> Bytes {
         match &self.detail {
             None => format::encode(PLAIN, self),
+            Some(detail) if !detail.domains.is_empty() => format::encode(WITH_DOMAINS, &(self, detail, &detail.domains)),
             Some(detail) => match &detail.rights {
                 None => format::encode(DETAILED, &(self, detail)),
                 Some(rights) => format::encode(WITH_RIGHTS, &(self, detail, rights)),
@@ -143,9 +149,13 @@ impl AuditEntry {
                 let (entry, detail): (Self, AuditDetail) = format::decode(what, DETAILED, bytes)?;
                 Ok(Self { detail: Some(detail), ..entry })
             }
-            _ => {
+            Some(&WITH_RIGHTS) => {
                 let (entry, detail, rights): (Self, AuditDetail, AuditRights) = format::decode(what, WITH_RIGHTS, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { rights: Some(rights), ..detail }), ..entry })
+            }
+            _ => {
+                let (entry, detail, domains): (Self, AuditDetail, _) = format::decode(what, WITH_DOMAINS, bytes)?;
+                Ok(Self { detail: Some(AuditDetail { domains, ..detail }), ..entry })
             }
         }
     }

@@ -55,6 +55,8 @@ pub enum ErrorKind {
     TooStale,
     /// Cinnabar itself failed. The log of the server has the cause.
     Internal,
+    /// The value is sealed in a key domain that this edge does not hold.
+    ForeignDomain,
 }
 
 struct KindFacts {
@@ -70,7 +72,7 @@ struct KindFacts {
 
 /// One row for each kind, in the order of the enum. The table in `docs/errors.md` is made from it.
 #[rustfmt::skip]
-static TABLE: [KindFacts; 24] = {
+static TABLE: [KindFacts; 25] = {
     use ErrorKind::*;
     use v1::ErrorKind as Wire;
     [
@@ -194,6 +196,11 @@ static TABLE: [KindFacts; 24] = {
             code: Code::Internal, http: 500, retryable: false, exit: 1,
             advice: "Report it with the request id: the server's log has the cause.",
         },
+        KindFacts {
+            kind: ForeignDomain, name: "foreign_domain", number: Wire::ForeignDomain,
+            code: Code::PermissionDenied, http: 403, retryable: false, exit: 4,
+            advice: "Ask an edge of that key domain; `cinnabar node list` shows the domains of each node.",
+        },
     ]
 };
 
@@ -276,8 +283,8 @@ mod tests {
     #[test]
     fn table_has_every_kind_of_the_proto_file_exactly_once() {
         let mut numbers: Vec<_> = ErrorKind::all().map(|kind| kind.number() as i32).collect();
-        assert_eq!(numbers, (1..=24).collect::<Vec<_>>(), "in the order of the proto file, none missing, none twice");
-        assert!(v1::ErrorKind::try_from(25).is_err(), "a kind was added to error.proto: add its row and raise the numbers here");
+        assert_eq!(numbers, (1..=25).collect::<Vec<_>>(), "in the order of the proto file, none missing, none twice");
+        assert!(v1::ErrorKind::try_from(26).is_err(), "a kind was added to error.proto: add its row and raise the numbers here");
         numbers.dedup();
         assert_eq!(ErrorKind::all().map(ErrorKind::name).collect::<BTreeSet<_>>().len(), numbers.len(), "names differ");
         for kind in ErrorKind::all() {

@@ -284,6 +284,15 @@ impl Fleet {
         self.add_all(&[], &[name.to_owned()]).await;
     }
 
+    /// Adds a new edge that holds these key domains, given between commas, and waits until it is ready.
+    pub async fn add_edge_for_domains(&mut self, name: &str, domains: &str) {
+        self.place(name, Role::Edge).await;
+        let token = self.folder.path().join(format!("{name}.token"));
+        self.cli.ok(&["node", "token", "create", "edge", "--name", name, "--domain", domains, "--out", &token.display().to_string()]).await;
+        self.configure(name, Some(&token));
+        self.start_node(name).await;
+    }
+
     /// Starts a new node, which joins with a token of its own.
     async fn launch_with_token(&mut self, name: &str) {
         let token = self.token(name, self.role(name)).await;

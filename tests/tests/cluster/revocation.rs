@@ -63,7 +63,7 @@ impl Loot {
 }
 
 /// The newest state, read from an archive with the recovery key.
-async fn state(fleet: &Fleet) -> State {
+pub(super) async fn state(fleet: &Fleet) -> State {
     let file = fleet.folder().join("look.cbsnap");
     fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
     let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();

@@ -31,6 +31,7 @@ const ADVICE: &[(&[&str], &str)] = &[
         &[
             "too_many_accounts", "too_many_consumers", "too_many_consumer_tokens", "too_many_tokens", "too_many_members",
             "too_many_member_tokens", "too_many_roles", "too_many_nodes", "too_many_join_tokens", "too_many_workers", "too_many_own_secrets",
+            "too_many_domains",
         ],
         "No quota raises this.",
     ),
@@ -54,6 +55,10 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&[reason::ALL_LOCKED], "`cinnabar status` shows whether a node is unlocked."),
     (&[reason::AUDIT_ENTRIES_MISSING], "--since names the time at which the export begins."),
     (&[reason::ISSUER_UNKNOWN], "The cluster's certificate authority may have been replaced since this context learned it: copy `identity/ca.pem` from the data folder of a control node, and run `cinnabar context ca NAME --ca FILE`"),
+
+    // Key domains.
+    (&["no_domain"], "`cinnabar key domain list` shows the domains, and `cinnabar key domain create {domain}` makes one."),
+    (&["domains_need_edge"], "Leave out --domain."),
 
     // Lookups.
     (&[reason::CONSUMER_ABSENT], "Check the account's id under [[peer]] in the edge's configuration, or create the consumer: `cinnabar consumer create {consumer}`."),

@@ -4,7 +4,7 @@ use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{Session, deletion, fetch};
+use super::{Session, deletion, domains, fetch};
 use crate::{
     AccountCommand, Failure, QuotaCommand,
     words::{format_duration, format_time},
@@ -15,17 +15,27 @@ struct AccountRow {
     id: String,
     name: String,
     created: String,
+    default_domain: String,
 }
 
 impl From<v1::Account> for AccountRow {
     fn from(account: v1::Account) -> Self {
-        Self { id: account.id, name: account.name, created: format_time(account.created_ms) }
+        let default_domain = domains::or_global(account.default_domain);
+        Self { id: account.id, name: account.name, created: format_time(account.created_ms), default_domain }
     }
 }
 
 impl AccountRow {
     fn print(&self, session: &Session) -> Result<(), Failure> {
-        session.out.record(self, &[("id", self.id.clone()), ("name", self.name.clone()), ("created", self.created.clone())])
+        let mut fields = vec![("id", self.id.clone()), ("name", self.name.clone()), ("created", self.created.clone())];
+        if !domains::are_global(self.domains()) {
+            fields.push(("default domain", self.default_domain.clone()));
+        }
+        session.out.record(self, &fields)
+    }
+
+    fn domains(&self) -> &[String] {
+        std::slice::from_ref(&self.default_domain)
     }
 }
 
@@ -42,11 +52,20 @@ pub(super) async fn run(session: &Session, command: AccountCommand) -> Result<()
                 Ok((reply.accounts, reply.next_page))
             });
             let rows: Vec<AccountRow> = accounts.await?.into_iter().map(AccountRow::from).collect();
-            session.out.rows(&["id", "name", "created"], &rows, |row| vec![row.id.clone(), row.name.clone(), row.created.clone()])
+            domains::print_rows(session, ("default domain", AccountRow::domains), &["id", "name", "created"], &rows, |row| {
+                vec![row.id.clone(), row.name.clone(), row.created.clone()]
+            })
         }
         AccountCommand::Show { account } => {
             let account = account.map_or_else(|| session.account(), Ok)?;
             AccountRow::from(client.show_account(v1::ShowAccountRequest { account }).await?).print(session)
+        }
+        AccountCommand::Edit { account, domain } => {
+            let account = account.map_or_else(|| session.account(), Ok)?;
+            let request = v1::EditAccountRequest { account, default_domain: Some(domain.clone()), ..Default::default() };
+            AccountRow::from(client.edit_account(request).await?.account.unwrap_or_default()).print(session)?;
+            session.out.say(&format!("new stores belong to {domain}. `cinnabar store move STORE --domain {domain}` moves an existing one"));
+            Ok(())
         }
     }
 }

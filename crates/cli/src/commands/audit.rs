@@ -185,7 +185,11 @@ fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
     let member = target.member.as_ref().map(|member| format!("{member}{}", describe_rights(target)));
     let store = target.store_name.as_ref().or(target.store_id.as_ref()).map(|store| format!("store {store}"));
     let account = target.account_name.as_ref().or(target.account_id.as_ref()).map(|account| format!("account {account}"));
-    node.or(token).or(member).or(store).or(account).unwrap_or_else(|| "-".to_owned())
+    let domains = (!target.domains.is_empty()).then(|| format!("key domain {}", target.domains.join(", ")));
+    match (node.or(token).or(member).or(store).or(account), domains) {
+        (Some(named), Some(domains)) => format!("{named}: {domains}"),
+        (named, domains) => named.or(domains).unwrap_or_else(|| "-".to_owned()),
+    }
 }
 
 /// Describes the rights of a token or a member, and the token's name.

@@ -72,9 +72,13 @@ pub(super) async fn bind(
     let consumer = Some(session.consumer(consumer)?);
     let request = v1::BindRequest { consumer, name, target: Some(target), replace, ..Default::default() };
     let reply = client.bind(request).await?;
-    let row = BindingRow::from(reply.binding.unwrap_or_default());
+    let binding = reply.binding.unwrap_or_default();
+    // A replaced binding may have led into another key domain, so all edges count then.
+    let store = Some(v1::StoreRef { account: binding.account_id.clone(), store: binding.store_id.clone() });
+    let store = store.filter(|store| !replace && !store.store.is_empty());
+    let row = BindingRow::from(binding);
     session.out.record(&row, &[("bound", format!("{} reads {} as {}", row.consumer, row.target, row.name))])?;
-    session.wait_if(wait, &client, reply.receipt).await
+    session.wait_for_store_if(wait, &client, store, reply.receipt).await
 }
 
 pub(super) async fn unbind(session: &Session, consumer: &str, name: Option<String>, wait: bool) -> Result<(), Failure> {

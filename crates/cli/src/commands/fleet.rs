@@ -3,7 +3,7 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, fetch, status::NEVER};
+use super::{Session, domains, fetch, status::NEVER};
 use crate::{
     Failure,
     words::{format_position, role_name, some_or_dash, time_or_none},
@@ -21,6 +21,7 @@ struct FleetRow {
     seen: Option<String>,
     feature_level: Option<u32>,
     certificate_ends: Option<String>,
+    domains: Vec<String>,
 }
 
 impl From<v1::FleetNode> for FleetRow {
@@ -37,6 +38,7 @@ impl From<v1::FleetNode> for FleetRow {
             seen: time_or_none(node.seen_ms),
             feature_level: (node.feature_level != 0).then_some(node.feature_level),
             certificate_ends: time_or_none(node.certificate_ends_ms),
+            domains: node.domains,
         }
     }
 }
@@ -49,7 +51,7 @@ pub(super) async fn run(session: &Session) -> Result<(), Failure> {
     });
     let rows: Vec<FleetRow> = nodes.await?.into_iter().map(FleetRow::from).collect();
     let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "level", "certificate ends"];
-    session.out.rows(&headers, &rows, |row| {
+    domains::print_rows(session, ("domains", |row: &FleetRow| &row.domains), &headers, &rows, |row| {
         vec![
             row.node.clone(),
             row.node_id.to_string(),

@@ -5,12 +5,13 @@ mod root;
 pub(super) mod rotation;
 mod status;
 
-use super::Session;
+use super::{Session, domains};
 use crate::{Failure, KeyCommand, RotateCommand};
 
 pub(super) async fn run(session: &Session, command: KeyCommand) -> Result<(), Failure> {
     match command {
         KeyCommand::Status { all } => status::run(session, all).await,
+        KeyCommand::Domain(command) => domains::run(session, command).await,
         KeyCommand::Rotate(RotateCommand::Root(arguments)) => root::rotate(session, arguments).await,
         KeyCommand::Rotate(RotateCommand::Kek(arguments)) => rotation::rotate_kek(session, arguments).await,
         KeyCommand::Reseal { no_wait } => rotation::reseal(session, no_wait).await,

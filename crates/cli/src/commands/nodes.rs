@@ -6,7 +6,7 @@ use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{Session, fetch};
+use super::{Session, domains, fetch};
 use crate::{
     Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind,
     words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no},
@@ -22,6 +22,7 @@ struct NodeRow {
     labels: Vec<String>,
     joined: String,
     revoked: Option<String>,
+    domains: Vec<String>,
 }
 
 impl From<v1::Node> for NodeRow {
@@ -35,6 +36,7 @@ impl From<v1::Node> for NodeRow {
             feature_level: node.feature_level,
             joined: format_time(node.created_ms),
             revoked: time_or_none(node.revoked_ms),
+            domains: node.domains,
         }
     }
 }
@@ -50,6 +52,7 @@ struct TokenRow {
     node_ids: Vec<u64>,
     created_by: String,
     expires: String,
+    domains: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -96,7 +99,8 @@ async fn list(session: &Session) -> Result<(), Failure> {
         Ok((reply.nodes, reply.next_page))
     });
     let rows: Vec<NodeRow> = nodes.await?.into_iter().map(NodeRow::from).collect();
-    session.out.rows(&["node", "id", "role", "address", "level", "labels", "joined", "revoked"], &rows, |row| {
+    let headers = ["node", "id", "role", "address", "level", "labels", "joined", "revoked"];
+    domains::print_rows(session, ("domains", |row: &NodeRow| &row.domains), &headers, &rows, |row| {
         vec![
             row.node.clone(),
             row.node_id.to_string(),
@@ -113,11 +117,15 @@ async fn list(session: &Session) -> Result<(), Failure> {
 async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), Failure> {
     let client = session.control()?;
     match command {
-        JoinTokenCommand::Create { role, name, label, uses, expires_in, out } => {
+        JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, out } => {
             let labels = label.iter().map(|label| match label.split_once('=') {
                 Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
                 _ => Err(Failure::usage("--label takes KEY=VALUE")),
             });
+            if !domains::are_global(&domains) {
+                // An older control node would ignore the domains, and hand out the keys of `global`. It refuses this call.
+                client.list_domains(v1::ListDomainsRequest {}).await?;
+            }
             let request = v1::CreateJoinTokenRequest {
                 role: match role {
                     NodeKind::Control => v1::NodeRole::Control,
@@ -129,6 +137,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 uses,
                 expires_in_ms: to_millis(expires_in),
                 request_id: String::new(),
+                domains,
             };
             // Open the file first, so that no token is made that nobody gets.
             let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
@@ -155,7 +164,8 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 Ok((reply.tokens, reply.next_page))
             });
             let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
-            session.out.rows(&["token id", "role", "name", "state", "uses left", "nodes", "made by", "expires"], &rows, |row| {
+            let headers = ["token id", "role", "name", "state", "uses left", "nodes", "made by", "expires"];
+            domains::print_rows(session, ("domains", |row: &TokenRow| &row.domains), &headers, &rows, |row| {
                 let nodes: Vec<String> = row.node_ids.iter().map(u64::to_string).collect();
                 vec![
                     row.token_id.clone(),
@@ -196,6 +206,7 @@ impl From<v1::JoinToken> for TokenRow {
             node_ids: token.node_ids,
             created_by: token.created_by,
             expires: format_time(token.expires_ms),
+            domains: token.domains,
         }
     }
 }

@@ -124,11 +124,12 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 None => format!("the deleted secret {secret}"),
             };
             session.confirm(&format!("destroying {what}"), yes)?;
-            let secret = Some(session.secret(&secret)?);
-            let request = v1::DestroySecretRequest { secret, version: version.unwrap_or(0), force, ..Default::default() };
+            let secret = session.secret(&secret)?;
+            let store = (!secret.store.is_empty()).then(|| v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() });
+            let request = v1::DestroySecretRequest { secret: Some(secret), version: version.unwrap_or(0), force, ..Default::default() };
             let reply = client.destroy_secret(request).await?;
             session.out.say(&format!("destroyed {what}"));
-            session.wait_if(wait, &client, reply.receipt).await
+            session.wait_for_store_if(wait, &client, store, reply.receipt).await
         }
     }
 }
@@ -190,7 +191,8 @@ async fn print_when_live(
     if !wait {
         return SecretRow::from(written).print(session);
     }
-    let waited = session.wait_live(client, receipt).await;
+    let store = Some(v1::StoreRef { account: session.account()?, store: written.store_id.clone() });
+    let waited = session.wait_live(client, store.filter(|store| !store.store.is_empty()), receipt).await;
     let now = fetch::secret(client, session.secret_by_id(&written)?).await.unwrap_or(written);
     SecretRow::from(now).print(session)?;
     waited
@@ -220,7 +222,7 @@ async fn delete_secret(session: &Session, client: &Client, secret: &str, force: 
     }
     let what = deletion::describe_secret(secret, preview.as_ref());
     session.ask(&if readers.is_empty() { what } else { format!("{what}. {readers}") }, yes)?;
-    let request = v1::DeleteSecretsRequest { store: Some(store), secrets: vec![found.id], force, ..Default::default() };
+    let request = v1::DeleteSecretsRequest { store: Some(store.clone()), secrets: vec![found.id], force, ..Default::default() };
     let reply = client.delete_secrets(request).await?;
     session.out.say(&match &preview {
         Some(preview) if preview.kept == 0 => format!("deleted {secret} for good"),
@@ -229,5 +231,5 @@ async fn delete_secret(session: &Session, client: &Client, secret: &str, force: 
     if let Some(losses) = preview.as_ref().and_then(deletion::describe_losses) {
         session.out.say(&losses);
     }
-    session.wait_if(wait, client, reply.receipt).await
+    session.wait_for_store_if(wait, client, Some(store), reply.receipt).await
 }

@@ -184,15 +184,31 @@ impl Session {
     }
 
     pub(crate) async fn wait_if(&self, wait: bool, client: &Client, receipt: Option<v1::Receipt>) -> Result<(), Failure> {
-        if wait { self.wait_live(client, receipt).await } else { Ok(()) }
+        self.wait_for_store_if(wait, client, None, receipt).await
     }
 
-    /// Waits until every edge holds the receipt's position. If the time runs out,
+    /// Waits only for the edges that hold the key domain of `store`.
+    pub(crate) async fn wait_for_store_if(
+        &self,
+        wait: bool,
+        client: &Client,
+        store: Option<v1::StoreRef>,
+        receipt: Option<v1::Receipt>,
+    ) -> Result<(), Failure> {
+        if wait { self.wait_live(client, store, receipt).await } else { Ok(()) }
+    }
+
+    /// Waits until every edge that counts holds the receipt's position. If the time runs out,
     /// it fails with exit code 7: the change is written, but some edges lack it.
-    pub(crate) async fn wait_live(&self, client: &Client, receipt: Option<v1::Receipt>) -> Result<(), Failure> {
+    pub(crate) async fn wait_live(
+        &self,
+        client: &Client,
+        store: Option<v1::StoreRef>,
+        receipt: Option<v1::Receipt>,
+    ) -> Result<(), Failure> {
         let position = receipt.and_then(|receipt| receipt.position).map(Position::from).unwrap_or_default();
         let bar = self.out.show_spinner(format!("waiting until {position} is live at every edge"));
-        let reply = client.wait_live(position, self.global.timeout).await;
+        let reply = client.wait_live_for_store(store, position, self.global.timeout).await;
         bar.finish_and_clear();
         let reply = reply?;
         if reply.is_everywhere() {

@@ -2,13 +2,17 @@
 
 use client::Client;
 use serde::Serialize;
+use types::join_first;
 use wire::v1;
 
-use super::{Session, deletion, fetch, usage};
+use super::{Session, deletion, domains, fetch, keys::rotation, usage};
 use crate::{
     Failure, StoreCommand,
     words::{format_scopes, format_time, some_or_dash, time_or_none},
 };
+
+/// A question names at most this many edges.
+const EDGES_SHOWN: usize = 5;
 
 #[derive(Serialize)]
 pub(super) struct StoreRow {
@@ -16,6 +20,7 @@ pub(super) struct StoreRow {
     pub(super) name: String,
     pub(super) account_id: String,
     pub(super) scopes: Vec<String>,
+    pub(super) domain: String,
     pub(super) created: String,
     pub(super) modified: String,
     pub(super) deleted: Option<String>,
@@ -30,6 +35,7 @@ impl From<v1::Store> for StoreRow {
             name: store.name,
             account_id: store.account_id,
             scopes: store.scopes,
+            domain: domains::or_global(store.domain),
             created: format_time(store.created_ms),
             modified: format_time(store.modified_ms),
             deleted: time_or_none(store.deleted_ms),
@@ -41,7 +47,7 @@ impl From<v1::Store> for StoreRow {
 
 impl StoreRow {
     fn print(&self, session: &Session) -> Result<(), Failure> {
-        let fields = [
+        let mut fields = vec![
             ("id", self.id.clone()),
             ("name", self.name.clone()),
             ("account", self.account_id.clone()),
@@ -49,17 +55,22 @@ impl StoreRow {
             ("created", self.created.clone()),
             ("modified", self.modified.clone()),
         ];
+        if !domains::are_global(self.domains()) {
+            fields.push(("domain", self.domain.clone()));
+        }
         session.out.record(self, &fields)
+    }
+
+    fn domains(&self) -> &[String] {
+        std::slice::from_ref(&self.domain)
     }
 }
 
 pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), Failure> {
     let client = session.control()?;
     match command {
-        StoreCommand::Create { name } => {
-            let request = v1::CreateStoreRequest { account: session.account()?, name, ..Default::default() };
-            StoreRow::from(client.create_store(request).await?.store.unwrap_or_default()).print(session)
-        }
+        StoreCommand::Create { name, domain } => create_store(session, &client, name, domain).await,
+        StoreCommand::Move { store, domain, yes, wait } => move_store(session, &client, &store, domain, yes, wait).await,
         StoreCommand::List { deleted: true } => {
             let account = session.account()?;
             let stores = fetch::all_pages(|page| {
@@ -67,7 +78,8 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
                 async { client.list_deleted_stores(request).await.map(|reply| (reply.stores, reply.next_page)) }
             });
             let rows: Vec<StoreRow> = stores.await?.into_iter().map(StoreRow::from).collect();
-            session.out.rows(&["name", "id", "deleted", "secrets", "undelete until"], &rows, |row| {
+            let headers = ["name", "id", "deleted", "secrets", "undelete until"];
+            domains::print_rows(session, ("domain", StoreRow::domains), &headers, &rows, |row| {
                 let secrets = row.deleted_secrets.unwrap_or_default().to_string();
                 let (deleted, until) = (some_or_dash(row.deleted.as_ref()), some_or_dash(row.undelete_until.as_ref()));
                 vec![row.name.clone(), row.id.clone(), deleted, secrets, until]
@@ -75,7 +87,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
         }
         StoreCommand::List { deleted: false } => {
             let rows: Vec<StoreRow> = fetch::stores(&client, &session.account()?).await?.into_iter().map(StoreRow::from).collect();
-            session.out.rows(&["name", "id", "created", "modified"], &rows, |row| {
+            domains::print_rows(session, ("domain", StoreRow::domains), &["name", "id", "created", "modified"], &rows, |row| {
                 vec![row.name.clone(), row.id.clone(), row.created.clone(), row.modified.clone()]
             })
         }
@@ -83,10 +95,10 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
         StoreCommand::Edit { store, scopes, wait } => {
             let store = session.store(&store)?;
             usage::warn_of_store(session, &client, &store, &scopes).await?;
-            let request = v1::EditStoreRequest { store: Some(store), scopes, ..Default::default() };
+            let request = v1::EditStoreRequest { store: Some(store.clone()), scopes, ..Default::default() };
             let reply = client.edit_store(request).await?;
             StoreRow::from(reply.store.unwrap_or_default()).print(session)?;
-            session.wait_if(wait, &client, reply.receipt).await
+            session.wait_for_store_if(wait, &client, Some(store), reply.receipt).await
         }
         StoreCommand::Delete { store, force, yes, wait } => delete_store(session, &client, &store, force, yes, wait).await,
         StoreCommand::Undelete { store, name, wait } => {
@@ -102,6 +114,49 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             session.wait_if(wait, &client, reply.receipt).await
         }
     }
+}
+
+async fn create_store(session: &Session, client: &Client, name: String, domain: Option<String>) -> Result<(), Failure> {
+    // An empty name, as from a variable that is not set, must not mean the default.
+    if domain.as_deref() == Some("") {
+        return Err(Failure::usage("--domain needs the name of a key domain"));
+    }
+    let request =
+        v1::CreateStoreRequest { account: session.account()?, name, domain: domain.clone().unwrap_or_default(), ..Default::default() };
+    let made = StoreRow::from(client.create_store(request).await?.store.unwrap_or_default());
+    made.print(session)?;
+    match domain {
+        // An older control node ignores the field.
+        Some(domain) if domain != made.domain => Err(Failure::failed(format!(
+            "the store was created in the key domain {}, and not in {domain}: delete it, or move it",
+            made.domain
+        ))),
+        _ => Ok(()),
+    }
+}
+
+async fn move_store(session: &Session, client: &Client, store: &str, domain: String, yes: bool, wait: bool) -> Result<(), Failure> {
+    let before = StoreRow::from(fetch::store(client, session.store(store)?).await?);
+    let losing = domains::list_losing_edges(client, &before.domain, &domain).await?;
+    if !losing.is_empty() {
+        let edges = join_first(&losing, EDGES_SHOWN);
+        session.ask(&format!("edges without the key domain {domain} will stop serving {}: {edges}", before.name), yes)?;
+    }
+    let request = v1::MoveStoreRequest { store: Some(session.store(&before.id)?), domain, ..Default::default() };
+    let moved = StoreRow::from(client.move_store(request).await?.store.unwrap_or_default());
+    rotation::wait_for_store(session, &before.id).await?;
+    moved.print(session)?;
+    if let Some(edge) = losing.first() {
+        session.out.say(&format!(
+            "edges of {} may know the values until they are replaced: `cinnabar node exposure {edge}` lists them",
+            before.domain
+        ));
+    }
+    if wait {
+        let position = client.status(v1::ShowStatusRequest {}).await?.position;
+        session.wait_live(client, None, Some(v1::Receipt { position })).await?;
+    }
+    Ok(())
 }
 
 async fn delete_store(session: &Session, client: &Client, store: &str, force: bool, yes: bool, wait: bool) -> Result<(), Failure> {

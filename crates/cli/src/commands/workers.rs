@@ -231,7 +231,7 @@ async fn deploy(
     let reply = client.deploy_worker(v1::DeployWorkerRequest { shares: shares.clone(), ..request }).await?;
     session.out.say(&format!("deployed {}: {}", worker.name, shown.join(", ")));
     if wait {
-        session.wait_live(client, reply.receipt).await?;
+        session.wait_live(client, None, reply.receipt).await?;
         wait_for_runners(session, client, worker, &shares).await?;
     }
     Ok(())

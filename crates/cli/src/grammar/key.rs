@@ -24,6 +24,22 @@ pub enum KeyCommand {
     },
     /// Show or change how often the KEK is replaced, and whether a reseal follows
     Settings(KeySettings),
+    /// Manage key domains, which decide which edges can open which stores
+    #[command(subcommand)]
+    Domain(DomainCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum DomainCommand {
+    /// Create a key domain with keys of its own.
+    ///
+    /// A cluster has at most 16, and none can be deleted.
+    Create {
+        /// The name: lower letters, digits and `-`
+        name: String,
+    },
+    /// List the key domains, with the numbers of their stores and edges
+    List,
 }
 
 #[derive(Debug, Subcommand)]

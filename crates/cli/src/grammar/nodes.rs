@@ -58,6 +58,9 @@ pub enum JoinTokenCommand {
         /// Give the node this label. May be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         label: Vec<String>,
+        /// Give the edge the keys of this key domain instead of `global`. May be repeated
+        #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
+        domains: Vec<String>,
         /// Let this many nodes join with the token
         #[arg(long, default_value_t = 1, value_name = "N")]
         uses: u32,

@@ -95,6 +95,7 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
         token_name: text(rights.and_then(|rights| rights.name.as_ref())),
         permission: text(rights.and_then(|rights| rights.permission).map(Permission::name)),
         reach: rights.iter().flat_map(|rights| &rights.reach).copied().map(scope).collect(),
+        domains: detail.iter().flat_map(|detail| &detail.domains).map(ToString::to_string).collect(),
         ..Default::default()
     }
 }

@@ -1,11 +1,13 @@
 //! Finds out on which edges a position is live, and waits until it is live on all of them.
+//!
+//! For a change in one store, only the edges of its key domain count. The functions here take that domain, or none for all edges.
 
 use std::time::Duration;
 
 use feed::Liveness;
 use seams::timeout;
 use state::{State, record::NodeRole};
-use types::{NodeId, Position};
+use types::{KeyDomain, NodeId, Position, StoreId};
 
 use super::watermarks::PeerCalls;
 use crate::core::Core;
@@ -16,12 +18,16 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 impl Core {
     /// Waits until `position` is live on every edge that counts. The wait also goes on while another running control node is silent here,
     /// because its edges are unknown then. It is safe to cancel this.
-    pub(crate) async fn wait_live(&self, position: Position) -> Liveness {
+    pub(crate) async fn wait_live(&self, position: Position, domain: Option<&KeyDomain>) -> Liveness {
         let mut heard = self.standings.subscribe();
         loop {
             heard.read_latest();
             if self.heard_elsewhere().is_empty() {
-                let live = self.publisher.acks().wait_live(position, |node| counts_for_receipts(&self.consensus.local_state(), node)).await;
+                let live = self
+                    .publisher
+                    .acks()
+                    .wait_live(position, |node| counts_for_receipts(&self.consensus.local_state(), node, domain))
+                    .await;
                 if self.heard_elsewhere().is_empty() {
                     return live;
                 }
@@ -40,37 +46,38 @@ impl Core {
     }
 
     /// Counts the edges on which `position` is live now.
-    pub(crate) fn count_live(&self, position: Position) -> Liveness {
+    pub(crate) fn count_live(&self, position: Position, domain: Option<&KeyDomain>) -> Liveness {
         let state = self.consensus.local_state();
-        self.publisher.acks().count_live(position, |node| counts_for_receipts(&state, node))
+        self.publisher.acks().count_live(position, |node| counts_for_receipts(&state, node, domain))
     }
 
     /// Returns the position that every edge that counts holds. It is none if there is no such edge, if one of them has reported nothing
     /// yet, or if there may be edges that this node does not know.
-    pub(crate) fn live_everywhere(&self, state: &State) -> Option<Position> {
+    pub(crate) fn live_everywhere(&self, state: &State, domain: Option<&KeyDomain>) -> Option<Position> {
         if !self.heard_elsewhere().is_empty() {
             return None;
         }
         let rows = self.publisher.acks().rows().into_iter();
-        let counted = rows.filter(|row| row.active && counts_for_receipts(state, row.node));
+        let counted = rows.filter(|row| row.active && counts_for_receipts(state, row.node, domain));
         counted.map(|row| row.durable).min().flatten()
     }
 
     /// Does the same as [`Core::live_everywhere`], but returns none as soon as it finds an edge that lacks the change at `changed`. Right
     /// after a write, nearly every edge is behind. So the cost of a write does not grow with the number of edges.
-    pub(crate) fn live_since(&self, state: &State, changed: Position) -> Option<Position> {
-        match self.publisher.acks().first_behind(changed, |node| counts_for_receipts(state, node)) {
+    pub(crate) fn live_since(&self, state: &State, changed: Position, domain: Option<&KeyDomain>) -> Option<Position> {
+        match self.publisher.acks().first_behind(changed, |node| counts_for_receipts(state, node, domain)) {
             Some(_) => None,
-            None => self.live_everywhere(state),
+            None => self.live_everywhere(state, domain),
         }
     }
 
     /// Names up to `most` edges that do not hold `position` yet.
-    pub(crate) fn name_edges_behind(&self, position: Position, most: usize) -> Vec<String> {
+    pub(crate) fn name_edges_behind(&self, position: Position, domain: Option<&KeyDomain>, most: usize) -> Vec<String> {
         let state = self.consensus.local_state();
         let rows = self.publisher.acks().rows().into_iter();
-        let behind =
-            rows.filter(|row| row.active && counts_for_receipts(&state, row.node) && row.durable.is_none_or(|durable| durable < position));
+        let behind = rows.filter(|row| {
+            row.active && counts_for_receipts(&state, row.node, domain) && row.durable.is_none_or(|durable| durable < position)
+        });
         self.name_nodes(behind.map(|row| row.node).take(most))
     }
 
@@ -81,8 +88,18 @@ impl Core {
     }
 }
 
-/// Returns true if a receipt waits for this node: it must be a registered edge that is not revoked. The acknowledgements say which edges
-/// were seen lately.
-pub(crate) fn counts_for_receipts(state: &State, node: NodeId) -> bool {
-    state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_none() && record.role == NodeRole::Edge)
+/// Returns the key domain whose edges count for a change in this store, or none if all edges count. They do while the store
+/// moves, because the edges of its former domain still serve some of its values.
+pub(crate) fn find_counted_domain(state: &State, store: StoreId) -> Option<KeyDomain> {
+    if state.domains().len() < 2 || state.reseals().ok()?.iter().any(|(of, job)| *of == Some(store) && job.ended.is_none()) {
+        return None;
+    }
+    state.domain_of_store(store).ok()
+}
+
+/// Returns true if a receipt waits for this node: it must be a registered edge of the domain that is not revoked. The acknowledgements say
+/// which edges were seen lately.
+pub(crate) fn counts_for_receipts(state: &State, node: NodeId, domain: Option<&KeyDomain>) -> bool {
+    let is_edge = state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_none() && record.role == NodeRole::Edge);
+    is_edge && domain.is_none_or(|domain| state.domains_of_node(node).is_ok_and(|held| held.contains(domain)))
 }

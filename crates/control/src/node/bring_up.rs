@@ -178,5 +178,5 @@ async fn tell_address(core: &Core, known: &str) {
 /// Lists the edges in the registry that are not revoked.
 fn list_edges(state: &State) -> Result<Vec<NodeId>, state::RecordError> {
     let nodes: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
-    Ok(nodes.into_iter().map(|(node, _)| node).filter(|node| counts_for_receipts(state, *node)).collect())
+    Ok(nodes.into_iter().map(|(node, _)| node).filter(|node| counts_for_receipts(state, *node, None)).collect())
 }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, CommandKind, GrantScope, LimitsEdit, ReplyBody, Right, State};
-use types::AccountId;
+use state::{AccountEdit, CommandBody, CommandKind, GrantScope, LimitsEdit, ReplyBody, Right, State};
+use types::{AccountId, KeyDomain};
 use wire::{
     PublicError,
     parse::{self, AccountTarget},
@@ -19,11 +19,11 @@ use crate::{
     },
     core::Core,
     error::damaged,
-    operations::{resolve, show, write},
+    operations::{keys::domains, resolve, show, write},
 };
 
 fn show_account(state: &State, id: AccountId) -> Result<v1::Account, PublicError> {
-    Ok(show::account(id, &resolve::account_record(state, id)?))
+    show::account(state, id, &resolve::account_record(state, id)?)
 }
 
 /// Returns the quota of an account, and how much of it is used.
@@ -67,7 +67,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsRequest) -> 
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id)).map_err(damaged)?;
-    let seen = found.items.iter().map(|(id, record)| show::account(*id, record)).collect();
+    let seen = found.items.iter().map(|(id, record)| show::account(state, *id, record)).collect::<Result<_, _>>()?;
     Ok(v1::ListAccountsReply { accounts: seen, next_page: page_token(found.next) })
 }
 
@@ -76,6 +76,24 @@ pub(crate) static SHOW: Operation<v1::ShowAccountRequest, v1::Account> = Operati
 async fn show(core: Arc<Core>, call: Call, message: v1::ShowAccountRequest) -> Result<v1::Account, PublicError> {
     let target = AccountTarget::parse_optional("account", message.account)?;
     core.read(&call, |state, caller| show_account(state, resolve::account(state, caller, target.as_ref())?)).await
+}
+
+pub(crate) static EDIT: Operation<v1::EditAccountRequest, v1::EditAccountReply> =
+    Operation::change("accounts.edit", Need::Everywhere(CommandKind::ChangeAccount.right()), &edit);
+
+async fn edit(core: Arc<Core>, call: Call, message: v1::EditAccountRequest) -> Result<v1::EditAccountReply, PublicError> {
+    let target = AccountTarget::parse_optional("account", message.account)?;
+    let domain: KeyDomain = parse::name("default_domain", parse::required("default_domain", message.default_domain)?)?;
+    let plan = |state: &State, caller: &Caller| {
+        let account = resolve::account(state, caller, target.as_ref())?;
+        domains::check_level(state)?;
+        Ok(CommandBody::ChangeAccount { account, edits: vec![AccountEdit::DefaultDomain(domain.clone())] })
+    };
+    let account = match write::commit_command(&core, &call, plan).await? {
+        (Some(CommandBody::ChangeAccount { account, .. }), _) => Some(show_account(&core.consensus.local_state(), account)?),
+        _ => None,
+    };
+    Ok(v1::EditAccountReply { account })
 }
 
 pub(crate) static SHOW_QUOTA: Operation<v1::ShowQuotaRequest, v1::Quota> =

@@ -10,7 +10,7 @@ use state::{
 use types::{NodeId, Position, UnixMillis, to_millis};
 use wire::{PublicError, v1};
 
-use super::{nodes::show_role, page_token, parse_page, status::last_seen_ms};
+use super::{nodes::show_role, page_token, parse_page, show, status::last_seen_ms};
 use crate::{
     api::{
         call::Call,
@@ -44,6 +44,7 @@ fn show_node(core: &Core, state: &State, leader: Option<NodeId>, node: NodeId, r
         node_name: record.name.to_string(),
         role: show_role(record.role).into(),
         certificate_ends_ms: core.standings.certificate_ends(node).map_or(0, UnixMillis::get),
+        domains: show::domains(state.domains_of_node(node).map_err(damaged)?),
         ..Default::default()
     };
     let durable = match record.role {

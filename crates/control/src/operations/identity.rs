@@ -92,7 +92,7 @@ fn show_account(state: &State, caller: &Caller, id: AccountId, record: &AccountR
     roles.dedup();
     let may = caller.may(Right::ReadMetadata, GrantScope::Account(id));
     let quota = may.then(|| accounts::quota(state, id)).transpose()?;
-    Ok(VisibleAccount { account: show::account(id, record), roles, quota })
+    Ok(VisibleAccount { account: show::account(state, id, record)?, roles, quota })
 }
 
 fn visible_accounts(state: &State, caller: &Caller) -> Result<Vec<(AccountId, AccountRecord)>, PublicError> {

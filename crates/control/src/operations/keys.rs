@@ -1,5 +1,6 @@
 //! The status of the cluster's keys. The operations that change keys are in the modules below, and each adds its part to the status.
 
+pub(super) mod domains;
 mod root;
 mod rotation;
 
@@ -12,6 +13,7 @@ use state::{
 use wire::{PublicError, v1};
 
 pub(crate) use self::{
+    domains::{CREATE_DOMAIN, LIST_DOMAINS},
     root::ROTATE_ROOT,
     rotation::{CHANGE_SETTINGS, RESEAL, ROTATE_KEK},
 };

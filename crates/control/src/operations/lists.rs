@@ -29,6 +29,7 @@ use wire::{
 use super::bindings::BindingOwner;
 use crate::{
     api::{call::Call, caller::Caller, limits::take_place},
+    cluster::live::find_counted_domain,
     core::Core,
     error::damaged,
     operations::{
@@ -179,7 +180,7 @@ pub(super) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -
         return select_by_name(&core, &state, store, &window);
     }
     run_aside(move || {
-        let live = if order == Order::Status { core.live_everywhere(&state) } else { None };
+        let live = if order == Order::Status { core.live_everywhere(&state, find_counted_domain(&state, store).as_ref()) } else { None };
         select_by_scan(
             &core,
             &state,
@@ -269,8 +270,10 @@ fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -
     Ok(CountedPage { items: show_secrets(core, state, &found)?, total: total as u64 })
 }
 
+/// Shows secrets of one store.
 pub(super) fn show_secrets(core: &Core, state: &State, found: &[(SecretId, SecretRecord)]) -> Result<Vec<v1::Secret>, PublicError> {
-    let live = core.live_everywhere(state);
+    let domain = found.first().and_then(|(_, record)| find_counted_domain(state, record.store));
+    let live = core.live_everywhere(state, domain.as_ref());
     found.iter().map(|(id, record)| show::secret(core, state, *id, record, live, Position::default())).collect()
 }
 

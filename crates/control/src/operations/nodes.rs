@@ -14,9 +14,9 @@ use seal::JoinToken;
 use state::{
     CommandBody, CommandKind, GrantScope, NewJoinToken, ReplyBody, Right, State,
     limits::PAGE_MAX,
-    record::{JoinTokenRecord, NodeRecord, NodeRole},
+    record::{DomainSet, JoinTokenRecord, NodeRecord, NodeRole},
 };
-use types::{Hash, NodeId, TokenId, UnixMillis};
+use types::{Hash, KeyDomain, NodeId, TokenId, UnixMillis};
 use wire::{
     ErrorKind, PublicError,
     parse::{self, FieldError, IdOrName},
@@ -34,7 +34,7 @@ use crate::{
     core::Core,
     error::{damaged, unexpected},
     keys::{self, exposure},
-    operations::write,
+    operations::{keys::domains, show, write},
 };
 
 /// A join token is valid for this long by default.
@@ -60,8 +60,8 @@ fn parse_role(number: i32) -> Result<NodeRole, PublicError> {
     }
 }
 
-fn show_node(node: NodeId, record: NodeRecord) -> v1::Node {
-    v1::Node {
+fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node, PublicError> {
+    Ok(v1::Node {
         node_id: node.get(),
         name: record.name.to_string(),
         role: show_role(record.role).into(),
@@ -70,10 +70,12 @@ fn show_node(node: NodeId, record: NodeRecord) -> v1::Node {
         labels: record.labels.into_iter().collect(),
         created_ms: record.created.get(),
         revoked_ms: record.revoked.map_or(0, UnixMillis::get),
-    }
+        domains: show::domains(state.domains_of_node(node).map_err(damaged)?),
+    })
 }
 
-fn show_token(token: JoinTokenRecord, now: UnixMillis) -> v1::JoinToken {
+fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<v1::JoinToken, PublicError> {
+    let domains = show::domains(state.domains_of_join_token(&token).map_err(damaged)?);
     let state = if token.revoked.is_some() {
         v1::JoinTokenState::Revoked
     } else if token.uses_left == 0 {
@@ -83,7 +85,7 @@ fn show_token(token: JoinTokenRecord, now: UnixMillis) -> v1::JoinToken {
     } else {
         v1::JoinTokenState::Usable
     };
-    v1::JoinToken {
+    Ok(v1::JoinToken {
         token_id: token.token_id.to_string(),
         role: show_role(token.role).into(),
         name: token.name.map(|name| name.to_string()).unwrap_or_default(),
@@ -94,7 +96,8 @@ fn show_token(token: JoinTokenRecord, now: UnixMillis) -> v1::JoinToken {
         uses_left: token.uses_left,
         state: state.into(),
         node_ids: token.enrolled.into_iter().map(NodeId::get).collect(),
-    }
+        domains,
+    })
 }
 
 /// Returns the newest state, once this node's certificate comes from the certificate authority (CA) that issues now.
@@ -139,7 +142,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Res
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
     let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
-    let nodes = found.items.into_iter().map(|(node, record)| show_node(node, record)).collect();
+    let nodes = found.items.into_iter().map(|(node, record)| show_node(state, node, record)).collect::<Result<_, _>>()?;
     Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
 }
 
@@ -150,6 +153,9 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
     let role = parse_role(message.role)?;
     let name = Some(message.name).filter(|name| !name.is_empty()).map(|name| parse::name("name", name)).transpose()?;
     let labels: BTreeMap<String, String> = message.labels.into_iter().collect();
+    let domains = message.domains.into_iter().map(|domain| parse::name("domains", domain)).collect::<Result<DomainSet, _>>()?;
+    // The default needs no record, so it can be named at every feature level.
+    let is_default = domains.is_empty() || role == NodeRole::Edge && domains.iter().all(KeyDomain::is_global);
     let uses = if message.uses == 0 { 1 } else { message.uses };
     let lifetime = if message.expires_in_ms == 0 { USUAL_LIFETIME_MS } else { message.expires_in_ms };
     core.require_everywhere(&call).await?;
@@ -157,9 +163,13 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
     let token = generate_token(&core, &state)?;
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
-    let plan = |_: &State, caller: &Caller| {
+    let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
-        Ok(CommandBody::CreateJoinToken { token: new.clone(), hash: token.hash() })
+        if is_default {
+            return Ok(CommandBody::CreateJoinToken { token: new.clone(), hash: token.hash() });
+        }
+        domains::check_level(state)?;
+        Ok(CommandBody::CreateJoinTokenForDomains { token: new.clone(), hash: token.hash(), domains: domains.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::JoinTokenCreated { token: made } = reply.body else { return Err(unexpected()) };
@@ -181,7 +191,7 @@ async fn list_join_tokens(core: Arc<Core>, call: Call, message: v1::ListJoinToke
     let (_, state) = &core.require_everywhere(&call).await?;
     let found = state.join_tokens(after.as_ref(), size).map_err(damaged)?;
     let now = keys::now(&core, state);
-    let tokens = found.items.into_iter().map(|token| show_token(token, now)).collect();
+    let tokens = found.items.into_iter().map(|token| show_token(state, token, now)).collect::<Result<_, _>>()?;
     Ok(v1::ListJoinTokensReply { tokens, next_page: page_token(found.next) })
 }
 
@@ -211,7 +221,7 @@ async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> 
     let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
     let void = revoke::list_join_tokens(&state, node)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = void.map(|token| token.token_id.to_string()).collect();
-    Ok(v1::RevokeNodeReply { node: Some(show_node(node, record)), receipt: Some(reply.position.into()), join_tokens })
+    Ok(v1::RevokeNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()), join_tokens })
 }
 
 pub(crate) static EXPOSURE: Operation<v1::ExposureRequest, v1::ExposureReply> =

@@ -6,7 +6,7 @@ use state::{GrantScope, Right};
 use types::Position;
 use wire::{
     ErrorKind, PublicError,
-    parse::{FieldError, required},
+    parse::{FieldError, StoreTarget, required},
     v1,
 };
 
@@ -15,7 +15,9 @@ use crate::{
         call::Call,
         operation::{Need, Operation},
     },
+    cluster::live::find_counted_domain,
     core::Core,
+    operations::resolve,
 };
 
 /// The wait ends this long before the request's time is over, so that the answer still arrives.
@@ -26,24 +28,30 @@ const NAMES_MAX: usize = 100;
 pub(crate) static WAIT_LIVE: Operation<v1::WaitLiveRequest, v1::WaitLiveReply> =
     Operation::read("receipts.wait_live", Need::Known, &wait_live).polled();
 
-/// Waits until a position is live on all edges, or until the time is over.
+/// Waits until a position is live on all edges that count, or until the time is over.
 async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) -> Result<v1::WaitLiveReply, PublicError> {
     let position = Position::from(required("position", message.position)?);
+    let store: Option<StoreTarget> = message.store.map(|store| resolve::parse_required("store", Some(store))).transpose()?;
     // Every identified caller may wait, because the number of edges reveals no secret. Only callers who may read the cluster's metadata see
     // the names of edges.
-    let (head, names) =
-        core.read(&call, |state, caller| Ok((state.position(), caller.may(Right::ReadMetadata, GrantScope::Cluster)))).await?;
+    let read = core.read(&call, |state, caller| {
+        let store = store.as_ref().map(|store| resolve::store(state, caller, store)).transpose()?;
+        let domain = store.and_then(|store| find_counted_domain(state, store.id));
+        Ok((state.position(), caller.may(Right::ReadMetadata, GrantScope::Cluster), domain))
+    });
+    let (head, names, domain) = read.await?;
+    let domain = domain.as_ref();
     if position > head {
         return Err(FieldError::new("position", format_args!("is {position}, which does not exist yet; the newest is {head}")).into());
     }
     let wait = Duration::from_millis(message.deadline_ms).min(core.request_timeout.saturating_sub(ANSWER_WITHIN));
     let (live, unheard) = tokio::select! {
         biased;
-        live = core.wait_live(position) => (live, Vec::new()),
-        () = core.clock.sleep(wait) => (core.count_live(position), core.heard_elsewhere()),
+        live = core.wait_live(position, domain) => (live, Vec::new()),
+        () = core.clock.sleep(wait) => (core.count_live(position, domain), core.heard_elsewhere()),
         () = core.tasks.token().cancelled() => return Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: ask another")),
     };
-    let behind = if names { core.name_edges_behind(position, NAMES_MAX) } else { Vec::new() };
+    let behind = if names { core.name_edges_behind(position, domain, NAMES_MAX) } else { Vec::new() };
     Ok(v1::WaitLiveReply {
         position: Some(position.into()),
         edges_live: u32::try_from(live.live).unwrap_or(u32::MAX),

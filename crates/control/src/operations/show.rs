@@ -2,7 +2,9 @@
 
 use state::{
     DeletedStore, Reminder, State,
-    record::{AccountRecord, BindingRecord, BindingTarget, ConsumerRecord, DeletedRecord, ReaderRecord, SecretRecord, StoreRecord},
+    record::{
+        AccountRecord, BindingRecord, BindingTarget, ConsumerRecord, DeletedRecord, DomainSet, ReaderRecord, SecretRecord, StoreRecord,
+    },
 };
 use types::{
     AccountId, BindingName, Comment, ConsumerRef, NodeId, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis,
@@ -10,23 +12,29 @@ use types::{
 };
 use wire::{PublicError, v1};
 
-use crate::{core::Core, error::damaged};
+use crate::{cluster::live::find_counted_domain, core::Core, error::damaged};
 
-pub(crate) fn account(id: AccountId, record: &AccountRecord) -> v1::Account {
-    v1::Account { id: id.to_string(), name: record.name.to_string(), created_ms: record.created.get() }
+pub(crate) fn account(state: &State, id: AccountId, record: &AccountRecord) -> Result<v1::Account, PublicError> {
+    let default_domain = state.default_domain(id).map_err(damaged)?.to_string();
+    Ok(v1::Account { id: id.to_string(), name: record.name.to_string(), created_ms: record.created.get(), default_domain })
+}
+
+pub(crate) fn domains(domains: DomainSet) -> Vec<String> {
+    domains.iter().map(ToString::to_string).collect()
 }
 
 fn scope_names(scopes: ScopeSet) -> Vec<String> {
     v1::ScopeList::from(SecretScopes::Own(scopes)).scopes
 }
 
-/// Shows an existing store with its scopes.
+/// Shows an existing store with its scopes and its key domain.
 pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, PublicError> {
     let scopes = state.store_scopes(id).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS);
-    Ok(v1::Store { scopes: scope_names(scopes), ..store(id, record) })
+    let domain = state.domain_of_store(id).map_err(damaged)?.to_string();
+    Ok(v1::Store { scopes: scope_names(scopes), domain, ..store(id, record) })
 }
 
-/// Shows a store without its scopes.
+/// Shows a store without its scopes and its key domain.
 pub(crate) fn store(id: StoreId, record: &StoreRecord) -> v1::Store {
     v1::Store {
         id: id.to_string(),
@@ -39,16 +47,18 @@ pub(crate) fn store(id: StoreId, record: &StoreRecord) -> v1::Store {
 }
 
 /// Shows a deleted store that can be brought back.
-pub(crate) fn deleted_store(id: StoreId, found: &DeletedStore) -> v1::Store {
-    v1::Store {
+pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) -> Result<v1::Store, PublicError> {
+    Ok(v1::Store {
+        domain: state.domain_of_store(id).map_err(damaged)?.to_string(),
         deleted_ms: found.record.deleted.get(),
         deleted_secrets: found.secrets as u64,
         undelete_until_ms: found.until.get(),
         ..store(id, &found.record.store)
-    }
+    })
 }
 
-/// Shows a secret's metadata and its status. The status is pending until every edge that was seen lately holds the newest change.
+/// Shows a secret's metadata and its status. The status is pending until every edge of its key domain that was seen lately holds the
+/// newest change.
 ///
 /// `live` is the position that all these edges hold. `written` is the position of a change that was made just now, because `core.recent`
 /// may not know it yet.
@@ -123,7 +133,8 @@ pub(crate) fn is_live(core: &Core, id: SecretId, live: Option<Position>, written
 
 /// Shows a secret as it is now.
 pub(crate) fn secret_now(core: &Core, state: &State, id: SecretId, record: &SecretRecord) -> Result<v1::Secret, PublicError> {
-    secret(core, state, id, record, core.live_since(state, core.recent.changed_at(id)), Position::default())
+    let live = core.live_since(state, core.recent.changed_at(id), find_counted_domain(state, record.store).as_ref());
+    secret(core, state, id, record, live, Position::default())
 }
 
 /// Shows a secret as it is after a write. If it is gone by now, the write was still done, and the secret is shown as deleted.
@@ -134,7 +145,7 @@ pub(crate) fn secret_after(core: &Core, store: StoreId, id: SecretId, written: P
         let status = if state.position() < written { v1::SecretStatus::Pending } else { v1::SecretStatus::Deleted };
         return Ok(v1::Secret { id: id.to_string(), store_id: store.to_string(), status: status.into(), ..Default::default() });
     };
-    let live = core.live_since(&state, core.recent.changed_at(id).max(written));
+    let live = core.live_since(&state, core.recent.changed_at(id).max(written), find_counted_domain(&state, store).as_ref());
     secret(core, &state, id, &record, live, written)
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use state::{CommandBody, CommandKind, DeletionPreview, ReplyBody, Right, State};
-use types::{StoreId, StoreName};
+use types::{KeyDomain, StoreId, StoreName};
 use wire::{
     PublicError,
     parse::{self, AccountTarget, StoreTarget},
@@ -11,7 +11,7 @@ use wire::{
 };
 
 pub(crate) use super::usage::PREVIEW_EDIT;
-use super::{lists, page_token, parse_page, secrets, usage};
+use super::{keys::domains, lists, page_token, parse_page, secrets, usage};
 use crate::{
     api::{
         call::Call,
@@ -32,10 +32,18 @@ pub(crate) static CREATE: Operation<v1::CreateStoreRequest, v1::CreateStoreReply
 async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) -> Result<v1::CreateStoreReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;
     let name: StoreName = parse::name("name", message.name)?;
+    let domain: Option<KeyDomain> = (!message.domain.is_empty()).then(|| parse::name("domain", message.domain)).transpose()?;
     let store = StoreId::from_bytes(core.entropy.id());
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, account.as_ref())?;
-        Ok(CommandBody::CreateStore { account, store, name: name.clone() })
+        match domain.clone() {
+            // A cluster with only `global` takes its name at every feature level.
+            Some(domain) if !domain.is_global() || state.domains().len() > 1 => {
+                domains::check_level(state)?;
+                Ok(CommandBody::CreateStoreInDomain { account, store, name: name.clone(), domain })
+            }
+            _ => Ok(CommandBody::CreateStore { account, store, name: name.clone() }),
+        }
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreCreated { store } = reply.body else { return Err(crate::error::unexpected()) };
@@ -72,6 +80,25 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Res
         _ => None,
     };
     Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static CHANGE_DOMAIN: Operation<v1::MoveStoreRequest, v1::MoveStoreReply> =
+    Operation::change("stores.change_domain", Need::Everywhere(CommandKind::MoveStore.right()), &move_store);
+
+async fn move_store(core: Arc<Core>, call: Call, message: v1::MoveStoreRequest) -> Result<v1::MoveStoreReply, PublicError> {
+    let target: StoreTarget = parse_required("store", message.store)?;
+    let domain: KeyDomain = parse::name("domain", message.domain)?;
+    let plan = |state: &State, caller: &Caller| {
+        let store = resolve::store(state, caller, &target)?;
+        domains::check_level(state)?;
+        Ok(CommandBody::MoveStore { account: store.account, store: store.id, domain: domain.clone() })
+    };
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
+    let store = match body {
+        Some(CommandBody::MoveStore { store, .. }) => show_changed_store(&core, store)?,
+        _ => None,
+    };
+    Ok(v1::MoveStoreReply { store, receipt: Some(reply.position.into()) })
 }
 
 pub(crate) static LIST: Operation<v1::ListStoresRequest, v1::ListStoresReply> =
@@ -113,8 +140,9 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStoreRequest) ->
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
-    let kept = core.consensus.local_state().deleted_store(store).map_err(damaged)?;
-    Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept: kept.map(|found| show::deleted_store(store, &found)) })
+    let state = core.consensus.local_state();
+    let kept = state.deleted_store(store).map_err(damaged)?.map(|found| show::deleted_store(&state, store, &found)).transpose()?;
+    Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept })
 }
 
 pub(crate) static PREVIEW_DELETE: Operation<v1::PreviewDeleteRequest, v1::PreviewDeleteReply> =
@@ -152,7 +180,7 @@ async fn list_deleted(core: Arc<Core>, call: Call, message: v1::ListDeletedStore
     let account = resolve::account(state, caller, account.as_ref())?;
     let may = |id| caller.sees_store(account, id);
     let found = state.deleted_stores(account, after.as_ref(), size, may).map_err(damaged)?;
-    let stores = found.items.iter().map(|(id, found)| show::deleted_store(*id, found)).collect();
+    let stores = found.items.iter().map(|(id, found)| show::deleted_store(state, *id, found)).collect::<Result<_, _>>()?;
     Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
 }
 

@@ -192,7 +192,7 @@ async fn data_key_is_replaced_when_its_uses_are_spent() {
 }
 
 async fn wait_live(node: &crate::harness::Node<'_>, position: v1::Position, deadline_ms: u64) -> Result<v1::WaitLiveReply, PublicError> {
-    let mut request = Request::new(v1::WaitLiveRequest { position: Some(position), deadline_ms });
+    let mut request = Request::new(v1::WaitLiveRequest { position: Some(position), deadline_ms, store: None });
     request.metadata_mut().insert("authorization", node.bearer().parse().unwrap());
     let reply = ReceiptsClient::new(node.channel(None)).wait_live(request).await;
     reply.map(tonic::Response::into_inner).map_err(|status| PublicError::from_status(&status))

@@ -60,7 +60,7 @@ async fn retry_of_other_changes_gets_the_first_answer() {
     let account = v1::CreateAccountRequest { name: ACCOUNT.into(), id: String::new(), request_id: id(1) };
     let made = client.create_account(account.clone()).await.unwrap();
     assert_eq!(client.create_account(account).await.unwrap(), made);
-    let store = v1::CreateStoreRequest { account: ACCOUNT.into(), name: "default".into(), request_id: id(2) };
+    let store = v1::CreateStoreRequest { account: ACCOUNT.into(), name: "default".into(), request_id: id(2), ..Default::default() };
     let stored = client.create_store(store.clone()).await.unwrap();
     assert_eq!(client.create_store(store).await.unwrap(), stored);
     client.create_secrets(create(vec![item("A", "a")])).await.unwrap();
@@ -162,7 +162,7 @@ async fn request_id_with_other_content_is_refused_and_of_another_operator_is_ano
     refused(client.create_secrets(creating("A", "two")).await, ErrorKind::RequestReused);
     refused(client.create_secrets(creating("B", "one")).await, ErrorKind::RequestReused);
     // The id was used for another operation, though the message encodes to the same bytes.
-    let store = v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), request_id: id(1) };
+    let store = v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), request_id: id(1), ..Default::default() };
     refused(client.create_store(store).await, ErrorKind::RequestReused);
     for value in ["two", "three"] {
         let setting = v1::SetValueRequest { request_id: id(2), ..set("A", value) };

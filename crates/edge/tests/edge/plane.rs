@@ -75,6 +75,8 @@ pub(crate) struct Plane {
     publisher: Arc<Publisher>,
     /// Answer subscriptions with the status "revoked" but without any proof, as control nodes of the first release do.
     pub(crate) refusing: Arc<AtomicBool>,
+    /// Hand out no envelopes, as if the edge had none yet.
+    pub(crate) withholding: Arc<AtomicBool>,
     tls: ServerTls,
     address: SocketAddr,
     server: Option<TokioSpawn>,
@@ -84,10 +86,13 @@ pub(crate) struct Plane {
 }
 
 /// Hands every subscriber the envelope that was made for the edge. Only the edge's key opens it.
-struct Envelopes(Vec<u8>);
+struct Envelopes(Vec<u8>, Arc<AtomicBool>);
 
 impl Handover for Envelopes {
     fn envelopes(&self, _state: &State, _node: NodeId) -> Result<Vec<proto::Envelope>, state::RecordError> {
+        if self.1.load(std::sync::atomic::Ordering::Acquire) {
+            return Ok(Vec::new());
+        }
         Ok(vec![proto::Envelope { domain: domain().to_string(), epoch: epoch().get(), envelope: self.0.clone().into() }])
     }
 }
@@ -138,7 +143,8 @@ impl Plane {
             authority: AuthorityRecord { certificate: vec![1], envelopes: Vec::new() },
             recovery: Some(RecoveryRecord { signing_key: recovery_key().public(), envelope_key: vec![7; 1218], first_set: Vec::new() }),
         };
-        let parts = publisher_parts(&clock, &envelope);
+        let withholding = Arc::default();
+        let parts = publisher_parts(&clock, &envelope, &withholding);
         let publisher = Publisher::new(PublisherOptions::new(CLUSTER, CONTROL), signing, parts, &State::empty());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -153,6 +159,7 @@ impl Plane {
             dek: None,
             publisher,
             refusing: Arc::default(),
+            withholding,
             tls,
             address,
             server: None,
@@ -182,6 +189,10 @@ impl Plane {
         let reply = applied.result.unwrap();
         self.publisher.applied(applied.change_set.as_slice(), &self.state);
         reply.position
+    }
+
+    pub(crate) fn acks(&self) -> &Acks {
+        self.publisher.acks()
     }
 
     /// Advances log time and publishes a checkpoint of it.
@@ -275,7 +286,7 @@ impl Plane {
         let begun = begin_generation(copy, &beginning, |bytes| recovery.sign_bytes(bytes)).unwrap();
         self.state = begun.state;
         self.index = self.state.applied_index().get();
-        let parts = publisher_parts(&self.clock, &self.envelope);
+        let parts = publisher_parts(&self.clock, &self.envelope, &self.withholding);
         self.publisher = Publisher::new(PublisherOptions::new(CLUSTER, CONTROL), signing, parts, &self.state);
         self.state.position()
     }
@@ -338,11 +349,11 @@ pub(crate) fn recovery_key() -> SigningKey {
     SigningKey::generate(&seams::sim::SimEntropy::new(11))
 }
 
-fn publisher_parts(clock: &Arc<dyn Clock>, envelope: &[u8]) -> PublisherParts {
+fn publisher_parts(clock: &Arc<dyn Clock>, envelope: &[u8], withholding: &Arc<AtomicBool>) -> PublisherParts {
     PublisherParts {
         clock: clock.clone(),
         offload: Arc::new(Inline),
-        handover: Arc::new(Envelopes(envelope.to_vec())),
+        handover: Arc::new(Envelopes(envelope.to_vec(), withholding.clone())),
         acks: Acks::new(AcksOptions::default(), clock.clone()),
     }
 }

@@ -112,6 +112,29 @@ async fn edge_with_a_full_disk_serves_on_says_so_and_follows_when_there_is_room(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn edge_without_the_epoch_of_a_value_counts_for_receipts_only_once_it_has_it() {
+    let mut plane = Plane::start().await;
+    plane.write("GREETING", "hello");
+    let position = plane.bind("API_KEY", "GREETING");
+    // The first time, the position comes with the stream. The second time, the edge has it on its disk, but has lost its envelope.
+    for _ in 0..2 {
+        plane.withholding.store(true, Ordering::Release);
+        plane.tick();
+        let edge = plane.edge().await;
+        until_status(&edge, |status| status.connected && status.position == Some(position)).await;
+        assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await, Err(ErrorKind::Unavailable));
+        assert_eq!(plane.acks().count_live(position, |_| true), feed::Liveness { live: 0, of: 1 });
+
+        plane.withholding.store(false, Ordering::Release);
+        plane.tick();
+        tokio::time::timeout(PATIENCE, plane.acks().wait_live(position, |_| true)).await.unwrap();
+        assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap().value, b"hello");
+        edge.shutdown(PATIENCE).await.unwrap();
+        std::fs::remove_dir_all(plane.data().join("keks")).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_that_is_revoked_serves_nothing_more_and_again_after_a_restart() {
     let mut plane = Plane::start().await;
     let edge = plane.edge().await;

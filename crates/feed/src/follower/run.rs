@@ -230,7 +230,10 @@ impl Follower {
         };
         let mut link = dialled.map_err(FeedError::Dial)?;
         self.peer = Some(link.peer.clone());
-        let hello = self.make_hello()?;
+        // Receipts must not count an edge that cannot open its values. So a position is acknowledged only when their keys are here too.
+        let shown = self.core.as_ref().filter(|core| core.published().is_some()).and_then(FollowerCore::synced);
+        let mut unacknowledged = shown.filter(|_| self.parts.keys.lacks_epochs());
+        let hello = self.make_hello(unacknowledged.is_some())?;
         self.send(&mut link, Up::Hello(hello)).await?;
         self.update_status(|status| status.peer = Some(link.peer.clone()));
         let mut last_fresh = self.parts.clock.monotonic();
@@ -250,7 +253,8 @@ impl Follower {
                         *fresh = true;
                         last_fresh = self.parts.clock.monotonic();
                     }
-                    if let Some(synced) = handled.acknowledge.or_else(|| self.repeat_for_keepers().filter(|_| handled.fresh)) {
+                    unacknowledged = handled.acknowledge.or(unacknowledged).or_else(|| self.repeat_for_keepers().filter(|_| handled.fresh));
+                    if let Some(synced) = unacknowledged.take_if(|_| !self.parts.keys.lacks_epochs()) {
                         let ack = self.make_ack(synced);
                         self.send(&mut link, Up::Ack(ack)).await?;
                     }
@@ -322,7 +326,7 @@ impl Follower {
         result
     }
 
-    fn make_hello(&mut self) -> Result<proto::Hello, FeedError> {
+    fn make_hello(&mut self, lacks_epochs: bool) -> Result<proto::Hello, FeedError> {
         let core = self.core.as_ref().ok_or(FeedError::Lost)?;
         let synced = core.synced();
         Ok(proto::Hello {
@@ -335,7 +339,7 @@ impl Follower {
             resume: core.resume(),
             software: env!("CARGO_PKG_VERSION").into(),
             holds: self.parts.keys.held_epochs(),
-            held_back: synced.is_some() && core.published().is_none(),
+            held_back: lacks_epochs || synced.is_some() && core.published().is_none(),
             marks: chain_points_to_proto(core.chain_points()),
             keepers: self.keepers.as_mut().map(|keepers| keepers.borrow_and_update().clone()),
         })

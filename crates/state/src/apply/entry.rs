@@ -4,9 +4,9 @@ use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
 
 use super::{Halt, Identity, View, operators};
 use crate::{
-    AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, Grant, GrantScope, MemberRef,
-    Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, key,
-    limits::{GRANTS_MAX, REACH_MAX},
+    AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, Grant, GrantScope,
+    MemberRef, NewEpoch, Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, key,
+    limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord},
     state::{member_of, own_account},
 };
@@ -112,6 +112,19 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
         }
         CommandBody::Destroy { version: Some(version), .. } => Some(AuditDetail { version: Some(*version), ..none }),
         CommandBody::RollOperatorToken { replaces, .. } => Some(AuditDetail { replaced: Some(*replaces), ..none }),
+        CommandBody::CreateDomain { epoch: NewEpoch { domain, .. } }
+        | CommandBody::CreateStoreInDomain { domain, .. }
+        | CommandBody::MoveStore { domain, .. } => Some(AuditDetail { domains: vec![domain.clone()], ..none }),
+        CommandBody::CreateJoinTokenForDomains { domains, .. } => {
+            Some(AuditDetail { domains: domains.iter().take(DOMAINS_MAX).cloned().collect(), ..none })
+        }
+        CommandBody::RotateKek { domains, .. } if !domains.is_empty() => {
+            Some(AuditDetail { domains: copy_at_most(domains, DOMAINS_MAX), ..none })
+        }
+        CommandBody::ChangeAccount { edits, .. } => edits.iter().rev().find_map(|edit| match edit {
+            AccountEdit::DefaultDomain(domain) => Some(AuditDetail { domains: vec![domain.clone()], ..AuditDetail::default() }),
+            _ => None,
+        }),
         _ => None,
     }
 }

@@ -139,6 +139,10 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantS
             }
             own.chain(stores.into_iter().map(bind_in(*account))).collect()
         }
+        // The domain decides which edges get the values, so a tenant cannot choose it. Its refusal is the same for every name.
+        CommandBody::CreateStoreInDomain { account, domain, .. } if *domain != view.state.default_domain(*account)? => {
+            own.chain([(Right::ManageDomains, GrantScope::Cluster)]).collect()
+        }
         _ => own.collect(),
     })
 }
@@ -166,6 +170,7 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         CommandBody::Bind { consumer, store, .. } => GrantScope::Store(consumer.account, *store),
         CommandBody::Unbind { consumer, name } => view.state.reach_of_binding(consumer, name)?,
         CommandBody::CreateStore { account, .. }
+        | CommandBody::CreateStoreInDomain { account, .. }
         | CommandBody::MintDek { account, .. }
         | CommandBody::UploadWorker { account, .. }
         | CommandBody::DeployWorker { account, .. }

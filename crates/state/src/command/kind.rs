@@ -124,7 +124,7 @@ kinds! {
     ChangeAccount = 76, "change-account", level 8, needs SetQuota;
     ChangeSecret = 77, "change-secret", level 8, needs ManageSecrets;
     CreateDomain = 78, "create-key-domain", level 8, needs ManageDomains;
-    CreateStoreInDomain = 79, "create-store-in-domain", level 8, needs ManageDomains;
+    CreateStoreInDomain = 79, "create-store-in-domain", level 8, needs ManageStores;
     CreateJoinTokenForDomains = 80, "create-join-token-for-domains", level 8, needs ManageJoinTokens;
     MoveStore = 81, "move-store", level 8, needs ManageDomains;
     ChangeKeySettings = 82, "change-key-settings", level 8, needs ManageKekEpochs;

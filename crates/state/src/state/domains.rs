@@ -1,5 +1,7 @@
 //! Reads about key domains. Edges know the domains and who holds them. Only control nodes know the domain of a store.
 
+use std::collections::BTreeMap;
+
 use types::{AccountId, KeyDomain, NodeId, StoreId};
 
 use super::State;
@@ -31,6 +33,16 @@ impl Propagated {
         }
     }
 
+    /// The key domains whose values a node can never open. There are none if this state is older than the node.
+    pub fn foreign_domains(&self, node: NodeId) -> Result<DomainSet, RecordError> {
+        let all = self.domains();
+        // Edges ask this for each new state, and most clusters have only `global`.
+        if all.len() < 2 || self.node(node)?.is_none() {
+            return Ok(DomainSet::new());
+        }
+        Ok(&all - &self.domains_of_node(node)?)
+    }
+
     /// `named` has the domains that the join token named, if it named any.
     fn domains_of_role(&self, role: NodeRole, named: Option<DomainSet>) -> DomainSet {
         match role {
@@ -46,6 +58,17 @@ impl State {
     /// another one until they are sealed again.
     pub fn domain_of_store(&self, store: StoreId) -> Result<KeyDomain, RecordError> {
         Ok(self.read_control(key::StoreDomain { store })?.unwrap_or_else(KeyDomain::global))
+    }
+
+    /// Counts the stores of each domain that has some. This reads every store.
+    pub fn count_stores_by_domain(&self) -> Result<BTreeMap<KeyDomain, u64>, RecordError> {
+        let mut counts = BTreeMap::new();
+        for key::Store { store } in self.keys_of(&Prefix::keyspace(Keyspace::Store)) {
+            if self.store(store)?.is_some() {
+                *counts.entry(self.domain_of_store(store)?).or_default() += 1;
+            }
+        }
+        Ok(counts)
     }
 
     /// The key domain of an account's new stores.

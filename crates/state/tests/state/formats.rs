@@ -105,7 +105,7 @@ prop_compose! {
             Keyspace::KeySettings => TypedKey::KeySettings,
             Keyspace::KekRotation => TypedKey::KekRotation,
             Keyspace::Reseal => TypedKey::Reseal { store: Some(store) },
-            Keyspace::Origin => TypedKey::Origin { secret, value },
+            Keyspace::Origin => TypedKey::Origin { secret: SecretId::from_bytes(one), value: ValueId::from_bytes(two) },
             Keyspace::RootKeyRetired => TypedKey::RootKeyRetired,
             Keyspace::Head => TypedKey::Head,
             Keyspace::OperatorToken => TypedKey::OperatorToken { hash },

@@ -6,6 +6,7 @@
 //! then hold the same records.
 
 mod arguments;
+mod domains;
 mod entries;
 mod looks;
 mod values;
@@ -58,6 +59,7 @@ scripts! {
     quotas;
     requests;
     data_keys;
+    key_domains;
     kek_epochs;
     nodes_and_signers;
     levels;
@@ -423,6 +425,7 @@ impl Script {
                 CommandBody::RecoverAccess { token: token(&name), hash: hash(&name), expires: args.time("expires", now)?.ok_or("no end")? }
             }
             name if name.contains("-worker") => self.worker_body(name, args)?,
+            "create-domain" | "default-domain" | "move-store" => domains::parse_body(&line.name, args)?,
             "raise-level" => CommandBody::RaiseFeatureLevel { to: types::FeatureLevel::new(args.parse()?) },
             "tick" => CommandBody::Tick,
             "step" => CommandBody::Step { job: JobId::new(LogIndex::new(args.parse()?)) },
@@ -555,7 +558,11 @@ impl Runner for Script {
                 self.world.apply(Self::principal(line)?, request, body);
             }
         }
-        let body = self.body(line, &mut args)?;
+        let domain = args.key("in");
+        let mut body = self.body(line, &mut args)?;
+        if let Some(domain) = domain {
+            body = self.put_into_domain(body, &domain)?;
+        }
         args.0.reject_rest()?;
         let applied = self.world.apply(Self::principal(line)?, request, body);
         let shown = self.show(line, &applied)?;

@@ -89,6 +89,13 @@ fn accounts() -> Vec<Call> {
         call("Accounts.SetQuota", |tenant, _| {
             v1::SetQuotaRequest { account: tenant.account.clone(), secrets_max: Some(100), ..Default::default() }.encode_to_vec()
         }),
+        call("Accounts.Edit", |tenant, _| {
+            let default_domain = Some("global".into());
+            v1::EditAccountRequest { account: tenant.account.clone(), default_domain, ..Default::default() }.encode_to_vec()
+        }),
+        call("Stores.ChangeDomain", |tenant, _| {
+            v1::MoveStoreRequest { store: tenant.store(), domain: "global".into(), ..Default::default() }.encode_to_vec()
+        }),
         call("Stores.Create", |tenant, _| {
             v1::CreateStoreRequest { account: tenant.account.clone(), name: "store".into(), ..Default::default() }.encode_to_vec()
         }),
@@ -200,7 +207,7 @@ fn consumers() -> Vec<Call> {
         call("Consumers.ListTokens", |tenant, _| v1::ListConsumerTokensRequest { consumer: tenant.consumer() }.encode_to_vec()),
         call("Receipts.WaitLive", |_, _| {
             let position = Some(v1::Position { generation: 1, revision: 1 });
-            v1::WaitLiveRequest { position, deadline_ms: 1000 }.encode_to_vec()
+            v1::WaitLiveRequest { position, deadline_ms: 1000, store: None }.encode_to_vec()
         }),
     ]
 }
@@ -278,6 +285,9 @@ fn cluster() -> Vec<Call> {
         call("Cluster.FinishAuthority", |_, _| v1::FinishAuthorityRequest::default().encode_to_vec()),
         call("Fleet.List", |_, _| v1::ListFleetRequest::default().encode_to_vec()),
         call("Keys.Status", |_, _| v1::KeyStatusRequest::default().encode_to_vec()),
+        // Refused, because the domain exists.
+        call("Keys.CreateDomain", |_, _| v1::CreateDomainRequest { name: "global".into(), ..Default::default() }.encode_to_vec()),
+        call("Keys.ListDomains", |_, _| v1::ListDomainsRequest {}.encode_to_vec()),
         call("Keys.RotateRoot", |_, _| v1::RotateRootRequest::default().encode_to_vec()),
         call("Keys.RotateKek", |_, _| v1::RotateKekRequest::default().encode_to_vec()),
         call("Keys.Reseal", |_, _| v1::ResealRequest::default().encode_to_vec()),

@@ -180,7 +180,7 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
         (K::NotFound, "secret") => RestCode::new(404, 1001, "secret_not_found"),
         (K::NotFound | K::NotBound | K::Absent, _) => not_found(),
         (K::Unauthenticated | K::Revoked, _) => RestCode::new(401, 10000, "Authentication error"),
-        (K::Denied | K::ScopeNotAllowed, _) => denied(),
+        (K::Denied | K::ScopeNotAllowed | K::ForeignDomain, _) => denied(),
         (K::Busy, _) => RestCode::new(429, 971, "Please wait and consider throttling your request speed"),
         (K::Reseal | K::NotLeader | K::Unavailable | K::Locked | K::DeadlineExceeded | K::NotSynced | K::TooStale, _) => {
             RestCode::new(503, 1105, "service_unavailable")

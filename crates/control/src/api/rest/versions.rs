@@ -91,6 +91,8 @@ pub(super) async fn rollback(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     params(
         ("position" = String, Path, pattern = "^[0-9]{1,9}[.][0-9]{1,9}$", description = "What an answer's `cinnabar-receipt` said, such as 1.42"),
         ("wait_seconds" = Option<u64>, Query, description = "How long to wait; not at all if left out"),
+        ("store_id" = Option<String>, Query, description = "Count only the edges that hold the key domain of this store"),
+        ("account_id" = Option<String>, Query, description = "The account of that store, unless the token is for one account only"),
     ),
     responses((status = 200, body = Envelope<Arrival>)),
 )]
@@ -98,7 +100,9 @@ pub(super) async fn receipt(ask: Ask) -> Result<Answer<Arrival>, Failure> {
     let position: Position = ask.param("position").parse().map_err(|error| FieldError::malformed("position", error))?;
     let wait = Duration::from_secs(ask.query.number("wait_seconds")?.unwrap_or_default());
     let deadline_ms = to_millis(wait);
-    let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms };
+    let account = ask.query.get("account_id").unwrap_or_default().to_owned();
+    let store = ask.query.get("store_id").map(|store| v1::StoreRef { account, store: store.to_owned() });
+    let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store };
     let reply = ask.run(&operations::receipts::WAIT_LIVE, wanted).await?;
     let (live, v1::WaitLiveReply { edges_live, edges_known, .. }) = (reply.is_everywhere(), reply);
     Ok(Answer::new(Arrival { position: position.to_string(), live, edges_live, edges_known }))

@@ -24,6 +24,7 @@ pub(super) fn shown_entry(entry: &AuditEntry) -> String {
         ("replaces", detail.replaced.map(|id| id.to_string())),
         ("version", detail.version.map(|version| version.to_string())),
         ("rights", detail.rights.as_ref().map(rights_of)),
+        ("domains", (!detail.domains.is_empty()).then(|| format!("{:?}", detail.domains))),
     ];
     for (name, part) in parts {
         part.into_iter().for_each(|part| text += &format!(" {name}={part}"));

@@ -158,6 +158,8 @@ impl Script {
                 SealingDek::Mint { replaces: Some(dek) } => format!("mint, replacing {dek}"),
                 SealingDek::Mint { replaces: None } => "mint the first".into(),
             },
+            "domain-of" => state.domain_of_store(store(&args.next()?))?.to_string(),
+            "domains-of" => format!("{:?}", state.domains_of_node(types::NodeId::new(args.parse()?))?),
             "epochs" => {
                 let page = state.all_kek_epochs(None, 100)?;
                 let line = |epoch: &state::record::KekEpochRecord| format!("{} {} {:?}\n", epoch.domain, epoch.n, epoch.state);

@@ -1,0 +1,78 @@
+//! Runs `key domain`, and shows key domains in other commands.
+
+use client::Client;
+use serde::Serialize;
+use wire::v1;
+
+use super::{Session, fetch};
+use crate::{DomainCommand, Failure, words::format_time};
+
+/// Every cluster has this domain. An older control node names no domain, because it knows no other.
+const GLOBAL: &str = "global";
+
+#[derive(Serialize)]
+struct DomainRow {
+    name: String,
+    stores: u64,
+    edges: u64,
+    created: String,
+}
+
+pub(super) async fn run(session: &Session, command: DomainCommand) -> Result<(), Failure> {
+    let client = session.control()?;
+    match command {
+        DomainCommand::Create { name } => {
+            client.create_domain(v1::CreateDomainRequest { name: name.clone(), ..Default::default() }).await?;
+            if let Some(row) = fetch_rows(&client).await?.into_iter().find(|row| row.name == name) {
+                session.out.record(&row, &[("name", row.name.clone()), ("created", row.created.clone())])?;
+            }
+            session.out.say(&format!(
+                "no edge holds it yet. `cinnabar node token create edge --domain {name}` admits one, and `cinnabar store create STORE --domain {name}` makes a store for it"
+            ));
+            Ok(())
+        }
+        DomainCommand::List => session.out.rows(&["name", "stores", "edges", "created"], &fetch_rows(&client).await?, |row| {
+            vec![row.name.clone(), row.stores.to_string(), row.edges.to_string(), row.created.clone()]
+        }),
+    }
+}
+
+async fn fetch_rows(client: &Client) -> Result<Vec<DomainRow>, Failure> {
+    let to_row = |v1::Domain { name, created_ms, stores, edges }| DomainRow { name, stores, edges, created: format_time(created_ms) };
+    Ok(client.list_domains(v1::ListDomainsRequest {}).await?.domains.into_iter().map(to_row).collect())
+}
+
+pub(super) fn or_global(domain: String) -> String {
+    if domain.is_empty() { GLOBAL.to_owned() } else { domain }
+}
+
+pub(super) fn are_global(domains: &[String]) -> bool {
+    domains.iter().all(|domain| domain == GLOBAL)
+}
+
+/// Prints rows with one more column for their key domains. A table leaves that out if it would only say `global`.
+pub(super) fn print_rows<T: Serialize>(
+    session: &Session,
+    (header, domains): (&str, fn(&T) -> &[String]),
+    headers: &[&str],
+    rows: &[T],
+    cells: impl Fn(&T) -> Vec<String>,
+) -> Result<(), Failure> {
+    if rows.iter().all(|row| are_global(domains(row))) {
+        return session.out.rows(headers, rows, cells);
+    }
+    session.out.rows(&[headers, &[header]].concat(), rows, |row| [cells(row), vec![domains(row).join(",")]].concat())
+}
+
+/// Names the edges that hold the domain `from`, but not `to`.
+pub(super) async fn list_losing_edges(client: &Client, from: &String, to: &String) -> Result<Vec<String>, Failure> {
+    let nodes = fetch::all_pages(|page| async {
+        let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page) }).await?;
+        Ok((reply.nodes, reply.next_page))
+    });
+    let nodes = nodes.await?;
+    // Control nodes hold every domain. If nobody holds `to`, it does not exist, and the move says so.
+    let exists = nodes.iter().any(|node| node.domains.contains(to));
+    let loses = |node: &v1::Node| exists && node.revoked_ms == 0 && node.domains.contains(from) && !node.domains.contains(to);
+    Ok(nodes.into_iter().filter(loses).map(|node| node.name).collect())
+}

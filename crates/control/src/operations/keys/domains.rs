@@ -1,0 +1,70 @@
+//! Creates and lists key domains. Stores, accounts and join tokens name their domains in their own operations.
+
+use std::sync::Arc;
+
+use state::{CommandBody, CommandKind, RecordError, Right, State, record::NodeRole};
+use types::{KekEpoch, KeyDomain};
+use wire::{ErrorKind, PublicError, parse, v1};
+
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::{damaged, level_needed},
+    keys,
+    operations::{lists, write},
+};
+
+/// Keeps commands about domains out of the log while older nodes may be running. They would stop at a command that they do not know.
+pub(crate) fn check_level(state: &State) -> Result<(), PublicError> {
+    let needed = CommandKind::CreateDomain.level();
+    if state.feature_level().map_err(damaged)? < needed {
+        return Err(level_needed(ErrorKind::Level, "a key domain", needed));
+    }
+    Ok(())
+}
+
+pub(crate) static CREATE_DOMAIN: Operation<v1::CreateDomainRequest, v1::CreateDomainReply> =
+    Operation::change("keys.create_domain", Need::Everywhere(CommandKind::CreateDomain.right()), &create);
+
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateDomainRequest) -> Result<v1::CreateDomainReply, PublicError> {
+    let domain: KeyDomain = parse::name("name", message.name)?;
+    let (_, state) = core.require_everywhere(&call).await?;
+    check_level(&state)?;
+    // No edge holds a new domain. If the name is taken, `apply` refuses the command or repeats its first answer, so it needs no envelopes.
+    let recipients = if state.has_domain(&domain) { Vec::new() } else { keys::recipients(&state, &domain)? };
+    let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients, 1).await?;
+    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::CreateDomain { epoch: epoch.clone() })).await?;
+    // This node, too, takes the key from its envelope.
+    keys::refresh_ring(&core, &core.consensus.local_state());
+    Ok(v1::CreateDomainReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static LIST_DOMAINS: Operation<v1::ListDomainsRequest, v1::ListDomainsReply> =
+    Operation::read("keys.list_domains", Need::Everywhere(Right::ReadCluster), &list);
+
+async fn list(core: Arc<Core>, call: Call, _: v1::ListDomainsRequest) -> Result<v1::ListDomainsReply, PublicError> {
+    let (_, state) = core.require_everywhere(&call).await?;
+    lists::run_aside(move || Ok(v1::ListDomainsReply { domains: show_domains(&state).map_err(damaged)? })).await
+}
+
+fn show_domains(state: &State) -> Result<Vec<v1::Domain>, RecordError> {
+    let (stores, mut edges) = (state.count_stores_by_domain()?, Vec::new());
+    for node in state.each_node() {
+        let (node, record) = node?;
+        if record.role == NodeRole::Edge && record.revoked.is_none() {
+            edges.push(state.domains_of_node(node)?);
+        }
+    }
+    let show = |domain: KeyDomain| {
+        Ok(v1::Domain {
+            name: domain.to_string(),
+            created_ms: state.kek_epoch(&domain, KekEpoch::new(1))?.map_or(0, |first| first.created.get()),
+            stores: stores.get(&domain).copied().unwrap_or_default(),
+            edges: edges.iter().filter(|held| held.contains(&domain)).count() as u64,
+        })
+    };
+    state.domains().into_iter().map(show).collect()
+}
