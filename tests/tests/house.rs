@@ -29,6 +29,8 @@ const PLAN: &[(&str, &[&str])] = &[
     ("wire", &["types"]),
     ("import_file", &["types", "wire"]),
     ("runtime", &["types", "seams", "disk"]),
+    // Owns a node's private keys. Its ciphers come from `seal`.
+    ("keeper", &["types", "seams", "seal", "runtime"]),
     // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
     // (`runtime`). It is a crate of its own, because both servers and `cluster init` make and keep identities in the same way.
     ("enrol", &["types", "seams", "seal", "state", "wire", "runtime"]),
@@ -41,13 +43,19 @@ const PLAN: &[(&str, &[&str])] = &[
     // Runs workers beside an edge. The edge tells it what to run.
     ("workers", &["types", "seams", "runtime"]),
     ("control", SERVER),
-    ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "enrol", "feed", "lookup", "doors", "workers"]),
+    ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "keeper", "enrol", "feed", "lookup", "doors", "workers"]),
     ("client", &["types", "disk", "wire"]),
     ("cli", &["types", "disk", "wire", "import_file", "runtime", "client"]),
     // Commands that need keys or the formats of the state, which `cli` must not have.
-    ("offline", &["types", "seams", "seal", "state", "wire", "runtime", "enrol", "feed", "consensus", "archive", "control", "cli"]),
+    (
+        "offline",
+        &["types", "seams", "seal", "state", "wire", "runtime", "keeper", "enrol", "feed", "consensus", "archive", "control", "cli"],
+    ),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
-    ("launch", &["types", "seams", "seal", "state", "wire", "runtime", "enrol", "feed", "control", "edge", "client", "cli", "offline"]),
+    (
+        "launch",
+        &["types", "seams", "seal", "state", "wire", "runtime", "keeper", "enrol", "feed", "control", "edge", "client", "cli", "offline"],
+    ),
     (
         "bench",
         &[
@@ -82,6 +90,7 @@ const SERVER: &[&str] = &[
     "wire",
     "import_file",
     "runtime",
+    "keeper",
     "enrol",
     "feed",
     "lookup",
@@ -101,6 +110,7 @@ const EVERYTHING: &[&str] = &[
     "wire",
     "import_file",
     "runtime",
+    "keeper",
     "enrol",
     "feed",
     "lookup",

@@ -15,6 +15,7 @@
 mod audit;
 mod control;
 mod edge;
+mod keepers;
 mod peers;
 mod rates;
 mod sections;
@@ -34,6 +35,7 @@ pub use control::{
     ControlCertificates, ControlConfig, ControlKeys, ControlLimits, ControlListen, NewCluster, Registered, RegisteredRole, Voters,
 };
 pub use edge::{ControlPlane, EdgeCertificates, EdgeConfig, EdgeKeys, EdgeLimits, EdgeListen};
+pub use keepers::{KeeperConfig, KeeperKind};
 pub use peers::{ConsumerPattern, PeerRule, UnitRule};
 pub use rates::Rates;
 pub use sections::{ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen};

@@ -37,7 +37,7 @@ pub use issue::{
     AUTHORITY_LIFETIME, CERTIFICATE_NAMES_MAX, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem,
     first_certificate, issued_by, trust_pem, trust_version,
 };
-pub use material::TlsError;
+pub use material::{TlsError, TlsIdentity};
 pub use server::{ClientCertificates, Registered, ServerTls};
 
 /// The protocol name of gRPC in the TLS handshake.

@@ -1,5 +1,5 @@
 //! Builds the associated data that binds sealed and wrapped bytes to their place. The list below has all labels, including those that
-//! `archive` and `authority` use.
+//! `archive`, `authority` and `lock` use.
 //!
 //! All associated data, derivation info and HPKE info consists of a label and fields in a fixed order. Each is preceded by its length as
 //! two bytes, big-endian. So two different lists of fields never give the same bytes. Different purposes have different labels.
@@ -12,6 +12,7 @@
 //! cinnabar kek envelope     format, cluster, key domain, KEK epoch, recipient
 //! cinnabar archive key      format, cluster, archive id, recipient
 //! cinnabar authority key    format, cluster, recipient
+//! cinnabar lock key         format, id of the locked file
 //! cinnabar kek commitment   cluster, key domain, KEK epoch
 //! cinnabar fingerprint      cluster, key domain, KEK epoch
 //! ```

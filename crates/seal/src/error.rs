@@ -19,6 +19,8 @@ pub enum Subject {
     /// The key of a snapshot archive in an envelope, to a node or to the recovery key.
     ArchiveKey,
     ArchiveChunk(u32),
+    LockedKeys,
+    LockKey,
 }
 
 impl fmt::Display for Subject {
@@ -34,6 +36,8 @@ impl fmt::Display for Subject {
             Self::RootFile => f.write_str("root key file"),
             Self::ArchiveKey => f.write_str("key of the archive"),
             Self::ArchiveChunk(number) => write!(f, "chunk {number} of the archive"),
+            Self::LockedKeys => f.write_str("file of locked keys"),
+            Self::LockKey => f.write_str("wrapped lock key"),
         }
     }
 }

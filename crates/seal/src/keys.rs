@@ -103,6 +103,9 @@ key!(
 key!(
     /// The key of one snapshot archive. It is used for nothing else.
     ArchiveKey);
+key!(
+    /// The key of the file in which a node's private keys are locked. Each keeper wraps it.
+    LockKey);
 
 pub struct Plaintext(Vec<u8>);
 

@@ -23,8 +23,7 @@
 //! **Concurrency**: all calls are synchronous, and threads may share a [`KeyRing`]. Opening a small value takes about a microsecond, and
 //! opening an envelope about a hundred. Keep envelopes off the async threads.
 //!
-//! `state` decides which epoch is active, and counts the uses of a DEK. [`FileRoot`] is the only root provider so far, but the trait allows
-//! for hardware devices.
+//! `state` decides which epoch is active, and counts the uses of a DEK. The crate `keeper` protects a node's own keys with a [`LockKey`].
 
 mod archive;
 mod authority;
@@ -37,6 +36,7 @@ mod error;
 mod file_root;
 mod keks;
 mod keys;
+mod lock;
 mod recovery;
 mod ring;
 mod root;
@@ -51,7 +51,7 @@ pub use envelope::{ENVELOPE_BYTES, NODE_KEY_FILE_BYTES, NODE_PUBLIC_KEY_BYTES, N
 pub use error::{SealError, Subject};
 pub use file_root::FileRoot;
 pub use keks::commitment;
-pub use keys::{ArchiveKey, Dek, KEY_BYTES, Kek, Plaintext, RootKey};
+pub use keys::{ArchiveKey, Dek, KEY_BYTES, Kek, LockKey, Plaintext, RootKey};
 pub use recovery::{RecoveryKey, RecoveryPublicKey};
 pub use ring::{KeyRing, MintedDek, UNKEYED, fingerprint_epoch, unkeyed_fingerprint};
 pub use root::{RootProvider, WRAPPED_KEK_BYTES, WrappedKek};

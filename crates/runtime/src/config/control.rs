@@ -11,8 +11,9 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, NodeName};
 
 use super::{
-    AuditConfig, ByteSize, Checks, ConnectionLimits, DurationOrNever, Fault, HostPort, Join, LogConfig, Node, PeerRule, Rates, Shutdown,
-    SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
+    AuditConfig, ByteSize, Checks, ConnectionLimits, DurationOrNever, Fault, HostPort, Join, KeeperConfig, LogConfig, Node, PeerRule,
+    Rates, Shutdown, SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
+    keepers::check_keepers,
     sections::{check_names, identity_path, resolve_paths},
     units::duration,
 };
@@ -29,6 +30,8 @@ pub struct ControlConfig {
     pub tls: TlsFiles,
     #[serde(default)]
     pub keys: ControlKeys,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keeper: Vec<KeeperConfig>,
     pub certificates: ControlCertificates,
     pub cluster: NewCluster,
     pub voters: Voters,
@@ -167,12 +170,13 @@ pub struct ControlCertificates {
     pub names: Vec<String>,
 }
 
-/// The files with a control node's keys. All must have mode 0600. A relative path starts at `node.data_dir`.
+/// The files with a control node's keys. All must have mode 0600. A relative path starts at `node.data_dir`. With a
+/// `[[keeper]]`, `keys.signing` and `keys.node` are in the locked file instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ControlKeys {
     /// The root key, which encrypts the other keys. Only the node that created or restored the cluster has it. After the first start, you
-    /// can take it offline.
+    /// can take it offline. With a `[[keeper]]`, none is made. One that is left on the disk opens all values, so move it away.
     pub root: PathBuf,
     /// This key signs everything that is sent to edges.
     pub signing: PathBuf,
@@ -247,6 +251,7 @@ impl Default for ControlConfig {
             join: Join::default(),
             tls: TlsFiles::default(),
             keys: ControlKeys::default(),
+            keeper: Vec::new(),
             certificates: ControlCertificates::default(),
             cluster: NewCluster::default(),
             voters: Voters::default(),
@@ -372,6 +377,7 @@ impl Checks for ControlConfig {
 
     fn check(&self) -> Result<(), Fault> {
         self.node.check()?;
+        check_keepers(&self.keeper, &self.node.data_dir)?;
         if self.listen.grpc == self.listen.health && self.listen.grpc.port() != 0 {
             return Err(("listen.health", "is the address of listen.grpc; give it another port".into()));
         }

@@ -9,9 +9,10 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort, Join, LogConfig, Node, PeerRule,
-    Shutdown, TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
+    ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort, Join, KeeperConfig, LogConfig, Node,
+    PeerRule, Shutdown, TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
     control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, without_last_dot},
+    keepers::check_keepers,
     sections::{MAX_WAIT_MS, check_names, identity_path, resolve_paths, socket_mode},
     units::duration,
 };
@@ -29,6 +30,8 @@ pub struct EdgeConfig {
     pub tls: TlsFiles,
     #[serde(default)]
     pub keys: EdgeKeys,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub keeper: Vec<KeeperConfig>,
     pub certificates: EdgeCertificates,
     pub connections: ConnectionLimits,
     pub limits: EdgeLimits,
@@ -84,8 +87,8 @@ pub struct EdgeCertificates {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EdgeKeys {
-    /// This key opens the envelopes in which the edge gets key-encryption keys. The file must have mode 0600. If it is missing, the first
-    /// start creates it.
+    /// This key opens the envelopes in which the edge gets key-encryption keys. The file must have mode 0600. The edge makes it before it
+    /// joins. With a `[[keeper]]`, the key is in the locked file instead.
     pub node: PathBuf,
     /// The first set of the control plane's signing keys. At its first start, the edge trusts only these. Joining a cluster writes this
     /// file.
@@ -135,6 +138,7 @@ impl Default for EdgeConfig {
             join: Join::default(),
             tls: TlsFiles::default(),
             keys: EdgeKeys::default(),
+            keeper: Vec::new(),
             certificates: EdgeCertificates::default(),
             connections: ConnectionLimits::default(),
             limits: EdgeLimits::default(),
@@ -236,6 +240,7 @@ impl Checks for EdgeConfig {
 
     fn check(&self) -> Result<(), Fault> {
         self.node.check()?;
+        check_keepers(&self.keeper, &self.node.data_dir)?;
         check_names("certificates.names", &self.certificates.names)?;
         self.listen.unix.check("listen.unix.path")?;
         self.listen.credentials.check("listen.credentials.path")?;

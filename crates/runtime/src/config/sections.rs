@@ -28,8 +28,8 @@ pub struct Node {
     pub id: Option<NodeId>,
     /// The node's name, for people.
     pub name: NodeName,
-    /// The folder for everything that the node stores: encrypted values, and the keys that open them. Anyone who has this folder can read
-    /// all values, so encrypt the disk. If it is missing, the node creates it with mode 0700.
+    /// The folder for everything that the node stores: encrypted values, and the keys that open them. Without a `[[keeper]]`, anyone who
+    /// has this folder can read all values. If it is missing, the node creates it with mode 0700.
     pub data_dir: PathBuf,
     /// The id of the cluster. By default, it is the one in the node's certificate.
     ///
@@ -80,7 +80,7 @@ mod hex_id {
 pub struct TlsFiles {
     /// The node's certificate, followed by those that link it to the CA. It has exactly one URI name, `spiffe://CLUSTER/node/ID`.
     pub cert: PathBuf,
-    /// The certificate's private key, with mode 0600.
+    /// The certificate's private key, with mode 0600. With a `[[keeper]]`, it is in the locked file instead.
     pub key: PathBuf,
     /// The CA certificates with which other nodes are verified.
     pub ca: PathBuf,
@@ -114,8 +114,8 @@ pub(super) fn resolve_paths<'a>(data_dir: &Path, paths: impl IntoIterator<Item =
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Join {
-    /// The file with the join token, with mode 0600. If it is missing or empty, the node waits for it. You can delete it after the join.
-    /// The variable `CINNABAR_JOIN_TOKEN_FILE` can name another file.
+    /// The file with the join token, with mode 0600. If it is missing or empty, the node waits for it. Delete it after the join: a
+    /// token with uses left admits a thief. The variable `CINNABAR_JOIN_TOKEN_FILE` can name another file.
     ///
     /// Example: `"/etc/cinnabar/join.token"`
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -22,11 +22,11 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use types::{ClusterId, Hash, NodeId};
 
 use super::{
-    ALPN_H2, PeerCertificate, TlsError, authority_fingerprint, client_provider,
+    ALPN_H2, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint, client_provider,
     expiry::{has_expired, last_moment, millis},
     material,
 };
-use crate::config::{HostPort, TlsFiles};
+use crate::config::HostPort;
 
 pub type ClientTlsStream = tokio_rustls::client::TlsStream<TcpStream>;
 
@@ -118,15 +118,16 @@ struct Material {
 }
 
 impl Material {
-    fn load(files: &TlsFiles) -> Result<Self, TlsError> {
-        Ok(Self { own: Some(material::load_own(files, &client_provider())?), roots: material::load_roots(&files.ca)? })
+    fn load(identity: &TlsIdentity) -> Result<Self, TlsError> {
+        Ok(Self { own: Some(material::load_own(identity, &client_provider())?), roots: material::load_roots(&identity.files.ca)? })
     }
 }
 
 impl ClientTls {
     /// Creates a client with its own certificate, for a node or a consumer.
-    pub fn load(files: &TlsFiles, expect: Expect) -> Result<Self, TlsError> {
-        Self::build(Material::load(files)?, &files.ca, expect)
+    pub fn load(identity: impl Into<TlsIdentity>, expect: Expect) -> Result<Self, TlsError> {
+        let identity = identity.into();
+        Self::build(Material::load(&identity)?, &identity.files.ca, expect)
     }
 
     /// Creates a client that uses a token instead of a certificate, and trusts this CA.
@@ -155,8 +156,8 @@ impl ClientTls {
 
     /// Reads the files again. New connections use them.
     /// After an error, the old files stay in use.
-    pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
-        self.current.store(Arc::new(Material::load(files)?));
+    pub fn reload(&self, identity: impl Into<TlsIdentity>) -> Result<(), TlsError> {
+        self.current.store(Arc::new(Material::load(&identity.into())?));
         Ok(())
     }
 

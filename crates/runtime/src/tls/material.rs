@@ -14,6 +14,7 @@ use rustls::{
 };
 
 use x509_parser::prelude::{FromDer, X509Certificate};
+use zeroize::Zeroizing;
 
 use super::{IdentityError, PeerCertificate};
 use crate::{SecretFileError, config::TlsFiles, read_checked_file, read_secret_file};
@@ -45,6 +46,38 @@ impl TlsError {
     }
 }
 
+/// The files of a certificate and its CAs, and its private key. A node has the key in memory, because its disk may have only a locked copy.
+/// An identity that is made [from files](TlsFiles) reads the key each time.
+#[derive(Clone)]
+pub struct TlsIdentity {
+    pub files: TlsFiles,
+    key: Option<Arc<Zeroizing<Vec<u8>>>>,
+}
+
+impl TlsIdentity {
+    /// Uses this key, in PEM form. `files.key` then appears only in errors.
+    pub fn with_key(files: TlsFiles, pem: &[u8]) -> Self {
+        Self { files, key: Some(Arc::new(Zeroizing::new(pem.to_vec()))) }
+    }
+
+    /// Returns the private key in PEM form.
+    pub fn expose_key(&self) -> Result<Arc<Zeroizing<Vec<u8>>>, SecretFileError> {
+        self.key.clone().map_or_else(|| Ok(Arc::new(Zeroizing::new(read_secret_file(&self.files.key)?))), Ok)
+    }
+}
+
+impl From<&TlsFiles> for TlsIdentity {
+    fn from(files: &TlsFiles) -> Self {
+        Self { files: files.clone(), key: None }
+    }
+}
+
+impl From<&Self> for TlsIdentity {
+    fn from(identity: &Self) -> Self {
+        identity.clone()
+    }
+}
+
 /// A node's certificate with its key, and the identity in it.
 #[derive(Debug)]
 pub(super) struct OwnCertificate {
@@ -53,10 +86,11 @@ pub(super) struct OwnCertificate {
 }
 
 /// Reads the certificate and its key, and checks that they belong together.
-pub(super) fn load_own(files: &TlsFiles, provider: &CryptoProvider) -> Result<OwnCertificate, TlsError> {
+pub(super) fn load_own(identity: &TlsIdentity, provider: &CryptoProvider) -> Result<OwnCertificate, TlsError> {
+    let files = &identity.files;
     let chain = load_certificates(&files.cert)?;
     let certificate = PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
-    let pem = read_secret_file(&files.key)?;
+    let pem = identity.expose_key()?;
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| TlsError::NoPem { path: files.key.clone(), what: "private key" })?;
     let key = CertifiedKey::from_der(chain, key, provider).map_err(TlsError::unusable(&files.key))?;
     Ok(OwnCertificate { key: Arc::new(key), certificate })
@@ -64,10 +98,10 @@ pub(super) fn load_own(files: &TlsFiles, provider: &CryptoProvider) -> Result<Ow
 
 /// Like [`load_own`], but the chain includes the CA. A joining node knows only the fingerprint of the CA, so the server has to show it the
 /// certificate.
-pub(super) fn load_own_with_authority(files: &TlsFiles, provider: &CryptoProvider) -> Result<OwnCertificate, TlsError> {
-    let mut own = load_own(files, provider)?;
+pub(super) fn load_own_with_authority(identity: &TlsIdentity, provider: &CryptoProvider) -> Result<OwnCertificate, TlsError> {
+    let mut own = load_own(identity, provider)?;
     let last = own.key.cert.last().cloned();
-    let authorities = load_certificates(&files.ca)?;
+    let authorities = load_certificates(&identity.files.ca)?;
     let above = last.and_then(|last| authorities.into_iter().find(|authority| authority != &last && signed_by(&last, authority)));
     if let Some(authority) = above {
         let mut key = CertifiedKey::clone(&own.key);

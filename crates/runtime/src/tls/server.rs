@@ -21,11 +21,10 @@ use tokio_util::sync::CancellationToken;
 use types::{Hash, UnixMillis};
 
 use super::{
-    ALPN_H2, PeerCertificate, TlsError, authority_fingerprint,
+    ALPN_H2, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
     expiry::{has_expired, last_moment},
     material, provider,
 };
-use crate::config::TlsFiles;
 
 /// Decides if clients need a certificate. If a client presents one, it must be valid in either case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,11 +58,12 @@ pub struct ServerTls {
 
 impl ServerTls {
     /// Reads the files and builds the configuration. It opens no port.
-    pub fn load(files: &TlsFiles, clients: ClientCertificates) -> Result<Self, TlsError> {
+    pub fn load(identity: impl Into<TlsIdentity>, clients: ClientCertificates) -> Result<Self, TlsError> {
+        let identity = identity.into();
         let current =
-            Arc::new(Handshaker { material: ArcSwap::from_pointee(Material::load(files, &[])?), clients, registered: OnceLock::new() });
+            Arc::new(Handshaker { material: ArcSwap::from_pointee(Material::load(&identity, &[])?), clients, registered: OnceLock::new() });
         let builder = ServerConfig::builder_with_provider(provider());
-        let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(&files.cert))?;
+        let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(&identity.files.cert))?;
         let mut config = builder.with_client_cert_verifier(current.clone()).with_cert_resolver(current.clone());
         config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -88,9 +88,9 @@ impl ServerTls {
     /// Reads the files again. New handshakes use them. Open connections continue, except those for which only a CA vouched that is no
     /// longer in the files. These are cut.
     /// After an error, the old files stay in use.
-    pub fn reload(&self, files: &TlsFiles) -> Result<(), TlsError> {
+    pub fn reload(&self, identity: impl Into<TlsIdentity>) -> Result<(), TlsError> {
         let before = self.current.material.load_full();
-        let material = Arc::new(Material::load(files, &before.authorities)?);
+        let material = Arc::new(Material::load(&identity.into(), &before.authorities)?);
         self.current.material.store(material.clone());
         for authority in before.authorities.iter().filter(|before| material.authority(&before.fingerprint).is_none()) {
             tracing::warn!(authority = %authority.fingerprint, "a certificate authority is no longer trusted; connections that depended on it were closed");
@@ -149,8 +149,8 @@ struct Authority {
 }
 
 impl Material {
-    fn load(files: &TlsFiles, before: &[Authority]) -> Result<Self, TlsError> {
-        let own = material::load_own_with_authority(files, &provider())?;
+    fn load(identity: &TlsIdentity, before: &[Authority]) -> Result<Self, TlsError> {
+        let (own, files) = (material::load_own_with_authority(identity, &provider())?, &identity.files);
         let verifier =
             |roots| WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(TlsError::unusable(&files.ca));
         let mut authorities: Vec<Authority> = Vec::new();

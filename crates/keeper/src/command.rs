@@ -1,0 +1,185 @@
+//! Keepers that are programs: the kind `command`, and the kind `pkcs11`, for which our own binary is the program.
+//!
+//! ```text
+//! PROGRAM ARGUMENTS... wrap CONTEXT      stdin: the 32 bytes of the key    stdout: 1 to 4096 bytes
+//! PROGRAM ARGUMENTS... unwrap CONTEXT    stdin: the output of `wrap`       stdout: the 32 bytes of the key
+//! ```
+//!
+//! Exit code 0 is success, and [`EXIT_REFUSED`] says that the credentials were refused. The last line on stderr explains a failure. The
+//! program runs in a process group of its own, which is killed when the program ends or the call is dropped.
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsString,
+    io,
+    path::PathBuf,
+    process::{ExitStatus, Stdio},
+};
+
+use futures::future::BoxFuture;
+use runtime::config::KeeperConfig;
+use rustix::process::{Pid, Signal, kill_process_group};
+use seal::{KEY_BYTES, LockKey};
+use sha2::{Digest, Sha256};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
+    process::{Child, Command},
+};
+use zeroize::Zeroizing;
+
+use crate::{
+    CallError, Context,
+    kind::{Credentials, Keeper, WRAPPED_BYTES_MAX, read_secret},
+};
+
+/// The exit code for refused credentials. It is `EX_NOPERM` of sysexits.h.
+pub const EXIT_REFUSED: u8 = 77;
+/// This path leads to the running binary, even after an upgrade has replaced its file.
+const OWN_BINARY: &str = "/proc/self/exe";
+/// systemd addresses the node with these variables. A tool that finds them would speak for it.
+const NOT_INHERITED: [&str; 4] = ["NOTIFY_SOCKET", "LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"];
+/// Only the end of stderr is kept, and only the start of its last line is shown.
+const STDERR_BYTES_KEPT: usize = 4096;
+const LINE_CHARACTERS_MAX: usize = 400;
+
+pub(crate) struct CommandKeeper {
+    program: PathBuf,
+    arguments: Vec<OsString>,
+    env: BTreeMap<String, String>,
+    /// This is set for the kind `pkcs11`.
+    login: Option<Login>,
+}
+
+struct Login {
+    /// Module and token. A PIN that one token has refused may be right for another.
+    token: String,
+    pin_file: PathBuf,
+}
+
+impl CommandKeeper {
+    pub(crate) fn program(config: &KeeperConfig) -> Self {
+        let mut words = config.command.iter().map(OsString::from);
+        Self { program: words.next().unwrap_or_default().into(), arguments: words.collect(), env: config.env.clone(), login: None }
+    }
+
+    /// A library that crashes or hangs takes only the child with it, and every call has a fresh login.
+    pub(crate) fn pkcs11(config: &KeeperConfig) -> Self {
+        let (module, pin_file) = (config.module.clone().unwrap_or_default(), config.pin_file.clone().unwrap_or_default());
+        let (token, key) = (config.token.as_deref().unwrap_or_default(), config.key.as_deref().unwrap_or_default());
+        let arguments = [
+            "keeper".to_owned(),
+            "pkcs11".to_owned(),
+            format!("--module={}", module.display()),
+            format!("--token={token}"),
+            format!("--key={key}"),
+            format!("--pin-file={}", pin_file.display()),
+        ];
+        let login = Some(Login { token: format!("{}\0{token}\0", module.display()), pin_file });
+        Self { program: OWN_BINARY.into(), arguments: arguments.map(OsString::from).into(), env: config.env.clone(), login }
+    }
+
+    async fn run(&self, verb: &str, context: Context, input: &[u8]) -> Result<Zeroizing<Vec<u8>>, CallError> {
+        let mut command = Command::new(&self.program);
+        command.args(&self.arguments).arg(verb).arg(context.to_string());
+        for name in NOT_INHERITED {
+            command.env_remove(name);
+        }
+        command.envs(&self.env).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).process_group(0).kill_on_drop(true);
+        let child = command.spawn().map_err(|error| CallError::Failed(format!("cannot run {}: {error}", self.program.display())))?;
+        let (status, output, stderr) =
+            exchange(child, input).await.map_err(|error| CallError::Failed(format!("{verb} failed: {error}")))?;
+        if status.success() {
+            return Ok(output);
+        }
+        let said = last_line(&stderr).unwrap_or_else(|| "it gave no reason".to_owned());
+        Err(match status.code() {
+            Some(code) if code == i32::from(EXIT_REFUSED) => {
+                let until = if self.login.is_some() { "the PIN file changes" } else { "the node restarts" };
+                CallError::Refused(format!("its credentials were refused, so it is not asked again until {until}: {said}"))
+            }
+            _ => CallError::Failed(format!("{verb} failed ({status}): {said}")),
+        })
+    }
+}
+
+impl Keeper for CommandKeeper {
+    fn wrap<'a>(&'a self, context: Context, key: &'a LockKey) -> BoxFuture<'a, Result<Vec<u8>, CallError>> {
+        Box::pin(async move {
+            let wrapped = self.run("wrap", context, key.expose()).await?;
+            if wrapped.is_empty() { Err(CallError::Failed("wrap printed nothing".into())) } else { Ok(wrapped.to_vec()) }
+        })
+    }
+
+    fn unwrap<'a>(&'a self, context: Context, wrapped: &'a [u8]) -> BoxFuture<'a, Result<LockKey, CallError>> {
+        Box::pin(async move {
+            let mut output = self.run("unwrap", context, wrapped).await?;
+            let got = output.len();
+            let key = <&mut [u8; KEY_BYTES]>::try_from(output.as_mut_slice());
+            key.map(LockKey::take)
+                .map_err(|_| CallError::Failed(format!("unwrap printed {got} bytes, but a key has {KEY_BYTES} raw bytes")))
+        })
+    }
+
+    fn credentials(&self) -> BoxFuture<'_, Result<Option<Credentials>, CallError>> {
+        Box::pin(async move {
+            let hash = match &self.login {
+                Some(Login { token, pin_file }) => {
+                    Sha256::new().chain_update(token).chain_update(crate::pkcs11::trim_pin(&read_secret(pin_file).await?))
+                }
+                None => Sha256::new().chain_update(format!("{:?}", (&self.program, &self.arguments, &self.env))),
+            };
+            Ok(Some(hash.finalize().into()))
+        })
+    }
+}
+
+/// Kills a process group when it is dropped.
+struct Group(Option<Pid>);
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        // An error means that the group has ended already.
+        let _ = self.0.map(|group| kill_process_group(group, Signal::KILL));
+    }
+}
+
+/// Feeds the program, and returns its status, its stdout and the end of its stderr.
+async fn exchange(mut child: Child, input: &[u8]) -> io::Result<(ExitStatus, Zeroizing<Vec<u8>>, Vec<u8>)> {
+    let group = Group(child.id().and_then(|id| Pid::from_raw(id.try_into().ok()?)));
+    let (Some(mut stdin), Some(stdout), Some(stderr)) = (child.stdin.take(), child.stdout.take(), child.stderr.take()) else {
+        return Err(io::ErrorKind::BrokenPipe.into());
+    };
+    let ended = async move {
+        // A program may fail without reading. Its status then says more than the broken pipe.
+        let _ = stdin.write_all(input).await;
+        drop(stdin);
+        let status = child.wait().await;
+        // A process that the program left behind would keep the pipes open.
+        drop(group);
+        status
+    };
+    tokio::try_join!(ended, read_output(stdout), read_end(stderr))
+}
+
+async fn read_output(stdout: impl AsyncRead + Unpin) -> io::Result<Zeroizing<Vec<u8>>> {
+    // Allocate enough at once, because a buffer that grows leaves copies of the key behind.
+    let mut output = Zeroizing::new(Vec::with_capacity(2 * WRAPPED_BYTES_MAX));
+    if stdout.take(WRAPPED_BYTES_MAX as u64 + 1).read_to_end(&mut output).await? > WRAPPED_BYTES_MAX {
+        return Err(io::Error::other(format!("it printed more than {WRAPPED_BYTES_MAX} bytes")));
+    }
+    Ok(output)
+}
+
+async fn read_end(mut stderr: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
+    let mut end = Vec::with_capacity(2 * STDERR_BYTES_KEPT);
+    while stderr.read_buf(&mut end).await? > 0 {
+        end.drain(..end.len().saturating_sub(STDERR_BYTES_KEPT));
+    }
+    Ok(end)
+}
+
+fn last_line(stderr: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(stderr);
+    let line = text.lines().map(str::trim).rfind(|line| !line.is_empty())?;
+    Some(types::escape_invisible(&line.chars().take(LINE_CHARACTERS_MAX).collect::<String>()).into_owned())
+}

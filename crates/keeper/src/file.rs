@@ -1,0 +1,51 @@
+//! The keeper of the kind `file`: a key that systemd or Kubernetes brings from outside the disk. Each call reads it again.
+
+use std::{path::PathBuf, sync::Arc};
+
+use futures::future::BoxFuture;
+use seal::{KEY_BYTES, LockKey};
+use seams::Entropy;
+use zeroize::Zeroizing;
+
+use crate::{
+    CallError, Context,
+    kind::{Credentials, Keeper, read_secret},
+};
+
+pub(crate) struct FileKeeper {
+    pub(crate) path: PathBuf,
+    pub(crate) entropy: Arc<dyn Entropy>,
+}
+
+impl FileKeeper {
+    async fn read_key(&self) -> Result<Zeroizing<Vec<u8>>, CallError> {
+        let bytes = read_secret(&self.path).await?;
+        // A key in text form gains and loses its line break when people copy it.
+        let key = if bytes.is_ascii() { bytes.trim_ascii() } else { &bytes };
+        if key.len() < KEY_BYTES {
+            let (path, got) = (self.path.display(), key.len());
+            return Err(CallError::Failed(format!("{path} has {got} bytes, but a key needs at least {KEY_BYTES} random ones")));
+        }
+        Ok(Zeroizing::new(key.to_vec()))
+    }
+}
+
+impl Keeper for FileKeeper {
+    fn wrap<'a>(&'a self, context: Context, key: &'a LockKey) -> BoxFuture<'a, Result<Vec<u8>, CallError>> {
+        Box::pin(async move {
+            let secret = self.read_key().await?;
+            key.wrap(&*self.entropy, context.0, &secret).map_err(CallError::failed)
+        })
+    }
+
+    fn unwrap<'a>(&'a self, context: Context, wrapped: &'a [u8]) -> BoxFuture<'a, Result<LockKey, CallError>> {
+        Box::pin(async move {
+            let other = |_| CallError::Failed(format!("{} has another key than the one that locked the file", self.path.display()));
+            LockKey::unwrap(context.0, &self.read_key().await?, wrapped).map_err(other)
+        })
+    }
+
+    fn credentials(&self) -> BoxFuture<'_, Result<Option<Credentials>, CallError>> {
+        Box::pin(async { Ok(None) })
+    }
+}

@@ -1,0 +1,182 @@
+//! Reads, writes and removes the files that have a node's private keys: the locked one, and those in the clear.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use runtime::{
+    RealDisk,
+    config::{ControlConfig, EdgeConfig, IDENTITY_FOLDER},
+};
+use seal::Plaintext;
+use seams::{Disk, OpenMode};
+
+use crate::{KeeperError, KeyName, LockedFile, PrivateKeys};
+
+const LOCKED_FILE: &str = "keys.locked";
+/// No file of keys comes near this size.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The places of a node's private keys.
+#[derive(Clone)]
+pub struct KeyFiles {
+    pub(crate) disk: Arc<dyn Disk>,
+    pub(crate) locked: PathBuf,
+    clear: BTreeMap<KeyName, PathBuf>,
+}
+
+impl KeyFiles {
+    pub fn control(config: &ControlConfig) -> Self {
+        let data = &config.node.data_dir;
+        let clear = [
+            (KeyName::Identity, config.tls.key.clone()),
+            (KeyName::Envelope, config.keys.node.clone()),
+            (KeyName::Signing, config.keys.signing.clone()),
+            (KeyName::Founding, data.join(KeyName::Founding.to_string())),
+        ];
+        Self::new(data, clear.into())
+    }
+
+    pub fn edge(config: &EdgeConfig) -> Self {
+        Self::new(
+            &config.node.data_dir,
+            [(KeyName::Identity, config.tls.key.clone()), (KeyName::Envelope, config.keys.node.clone())].into(),
+        )
+    }
+
+    fn new(data: &Path, clear: BTreeMap<KeyName, PathBuf>) -> Self {
+        Self { disk: Arc::new(RealDisk), locked: data.join(IDENTITY_FOLDER).join(LOCKED_FILE), clear }
+    }
+
+    /// The path of the locked file, which need not exist.
+    pub fn locked(&self) -> &Path {
+        &self.locked
+    }
+
+    /// The file in which this key would lie in the clear.
+    pub(crate) fn clear(&self, name: KeyName) -> &Path {
+        self.clear.get(&name).unwrap_or(&self.locked)
+    }
+
+    /// Returns a key that this node cannot run without, and that is not among `keys`.
+    pub(crate) fn find_missing(&self, keys: &PrivateKeys) -> Option<KeyName> {
+        self.clear.keys().copied().find(|name| *name != KeyName::Founding && keys.get(*name).is_none())
+    }
+
+    pub(crate) fn read_locked(&self) -> Result<Option<LockedFile>, KeeperError> {
+        // The mode does not matter, because nothing in the file is secret.
+        let file = absent_as_none(self.disk.open(&self.locked, OpenMode::Read)).map_err(failed("open", &self.locked))?;
+        let bytes = file.map(|file| read_all(&*file)).transpose().map_err(failed("read", &self.locked))?;
+        bytes.map(|bytes| LockedFile::decode(&self.locked, &bytes)).transpose()
+    }
+
+    /// Replaces the locked file durably, and reads it back.
+    pub(crate) fn write_locked(&self, file: &LockedFile) -> Result<(), KeeperError> {
+        self.replace(&self.locked, &file.encode()?)?;
+        if self.read_locked()?.as_ref() != Some(file) {
+            return Err(KeeperError::Damaged { path: self.locked.clone(), detail: "it differs from what was just written" });
+        }
+        Ok(())
+    }
+
+    /// Makes the name of the locked file durable. A process that was killed may have renamed the file without doing that.
+    pub(crate) fn sync_locked(&self) -> Result<(), KeeperError> {
+        self.sync_folder_of(&self.locked)
+    }
+
+    pub(crate) fn remove_locked(&self) -> Result<(), KeeperError> {
+        self.remove(&self.locked)
+    }
+
+    /// Reads those keys that have a file in the clear.
+    pub(crate) fn read_clear(&self) -> Result<PrivateKeys, KeeperError> {
+        let mut keys = PrivateKeys::default();
+        for (name, path) in &self.clear {
+            // Only this error proves that there is no key. After any other, a new key must not take its place.
+            let Some(file) = absent_as_none(self.disk.open(path, OpenMode::Read)).map_err(failed("open", path))? else { continue };
+            let bytes = match file.is_private() {
+                Ok(true) => read_all(&*file).map_err(failed("read", path))?,
+                // This accepts a mounted file that a group can read, and explains what is wrong with any other.
+                _ => runtime::read_secret_file(path)?,
+            };
+            keys.0.insert(*name, Arc::new(Plaintext::from_vec(bytes)));
+        }
+        Ok(keys)
+    }
+
+    /// Writes each key into its own file, the founding last. A file that already has its key stays, because it may be mounted.
+    pub fn write_clear(&self, keys: &PrivateKeys) -> Result<(), KeeperError> {
+        let there = self.read_clear()?;
+        for (name, bytes) in &keys.0 {
+            let path = self.clear.get(name).ok_or(KeeperError::Damaged { path: self.locked.clone(), detail: "it is a control node's" })?;
+            if there.get(*name) == Some(bytes) { self.sync_folder_of(path)? } else { self.replace(path, bytes.expose())? }
+        }
+        Ok(())
+    }
+
+    /// Fails if a file in the clear has a key that is not among the locked ones. Removing or replacing it would lose that key.
+    pub(crate) fn check_clear_are_copies(&self, locked: &PrivateKeys) -> Result<(), KeeperError> {
+        match self.read_clear()?.0.iter().find(|(name, bytes)| locked.get(**name) != Some(bytes)) {
+            Some((name, _)) => Err(KeeperError::Conflict { clear: self.clear(*name).to_owned(), locked: self.locked.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn remove_all_clear(&self) -> Result<(), KeeperError> {
+        self.clear.values().try_for_each(|path| self.remove(path))
+    }
+
+    /// Removes a file durably, and also the copy that an interrupted write may have left beside it.
+    pub(crate) fn remove(&self, path: &Path) -> Result<(), KeeperError> {
+        for path in [&path.with_added_extension("new"), path] {
+            // Look first. On a file system that is mounted read-only, even removing a missing file fails.
+            if absent_as_none(self.disk.open(path, OpenMode::Read)).map_err(failed("open", path))?.is_some() {
+                self.disk.remove_file(path).map_err(failed("remove", path))?;
+                self.sync_folder_of(path)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn replace(&self, path: &Path, bytes: &[u8]) -> Result<(), KeeperError> {
+        let folder = folder_of(path);
+        self.disk.create_dir_all(folder).map_err(failed("create", folder))?;
+        self.disk.replace(path, bytes).map_err(failed("write", path))
+    }
+
+    fn sync_folder_of(&self, path: &Path) -> Result<(), KeeperError> {
+        match self.disk.sync_dir(folder_of(path)) {
+            // A read-only file system has nothing to sync, and some say so in this way.
+            Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::ReadOnlyFilesystem) => Ok(()),
+            synced => synced.map_err(failed("sync the folder of", path)),
+        }
+    }
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().unwrap_or(Path::new("/"))
+}
+
+fn read_all(file: &dyn seams::DiskFile) -> io::Result<Vec<u8>> {
+    let length = file.len()?;
+    if length > FILE_BYTES_MAX {
+        return Err(io::ErrorKind::FileTooLarge.into());
+    }
+    let mut bytes = vec![0; length as usize];
+    file.read_exact_at(&mut bytes, 0)?;
+    Ok(bytes)
+}
+
+fn absent_as_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> KeeperError {
+    move |source| KeeperError::Io { operation, path: path.to_owned(), source }
+}

@@ -1,0 +1,134 @@
+//! The layout of `identity/keys.locked`.
+//!
+//! ```text
+//! offset  bytes  content
+//! 0       8      magic "CBN-LCK\0"
+//! 8       1      format: 1
+//! 9              postcard of `LockedFile`: id, slots (keeper's name, wrapped lock key), slot of the recovery key, sealed content, checksum
+//!
+//! content        postcard of `Stored`: round, time, public half of the recovery key, keys (name, bytes)
+//! ```
+//!
+//! The checksum is the SHA-256 of id and sealed content. It tells a damaged file from a keeper that returns a wrong key. Neither it nor the
+//! seal covers the slots, so that one damaged slot does not spoil the others.
+
+use std::{fmt, path::Path, str::FromStr};
+
+use seal::{LockKey, NodePublicKey, SealError};
+use seams::Entropy;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use types::UnixMillis;
+use zeroize::Zeroizing;
+
+use crate::{KeeperError, KeyName, Locked, PrivateKeys};
+
+const MAGIC: &[u8; 8] = b"CBN-LCK\0";
+const FORMAT: u8 = 1;
+
+/// The random id of a locked file. A keeper binds what it wraps to it. As text it has 32 hex digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Context(pub(crate) [u8; 16]);
+
+impl fmt::Display for Context {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:032x}", u128::from_be_bytes(self.0))
+    }
+}
+
+impl FromStr for Context {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex);
+        number.map(|number| Self(number.to_be_bytes())).ok_or("the context must have 32 hex digits")
+    }
+}
+
+/// A locked file that is not opened. Nothing in it is secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockedFile {
+    pub(crate) id: Context,
+    pub(crate) slots: Vec<Slot>,
+    pub(crate) recovery_slot: Option<Vec<u8>>,
+    sealed: Vec<u8>,
+    checksum: [u8; 32],
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Slot {
+    pub(crate) keeper: String,
+    pub(crate) wrapped: Vec<u8>,
+}
+
+/// The sealed part of the file.
+#[derive(Clone)]
+pub(crate) struct Content {
+    pub(crate) locked: Locked,
+    /// Each new file gets a slot for this key, even while the state cannot be read.
+    pub(crate) recovery: Option<NodePublicKey>,
+    pub(crate) keys: PrivateKeys,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Stored<'a> {
+    round: u64,
+    at_ms: u64,
+    recovery: Option<&'a [u8]>,
+    #[serde(borrow)]
+    keys: Vec<(KeyName, &'a [u8])>,
+}
+
+impl LockedFile {
+    /// Seals the content. The slots must have `key`, wrapped under `id`.
+    pub(crate) fn seal(entropy: &dyn Entropy, id: Context, key: &LockKey, slots: Vec<Slot>, content: &Content) -> Result<Self, SealError> {
+        let recovery = content.recovery.as_ref().map(NodePublicKey::encode);
+        let keys: Vec<_> = content.keys.0.iter().map(|(name, bytes)| (*name, bytes.expose())).collect();
+        // Allocate enough at once, because a buffer that grows leaves copies behind.
+        let room = 64 + recovery.as_ref().map_or(0, Vec::len) + keys.iter().map(|(_, bytes)| 16 + bytes.len()).sum::<usize>();
+        let mut buffer = Zeroizing::new(vec![0; room]);
+        let stored = Stored { round: content.locked.round, at_ms: content.locked.at.get(), recovery: recovery.as_deref(), keys };
+        let plain = postcard::to_slice(&stored, &mut buffer).map_err(|_| SealError::Defect { operation: "encode a node's keys" })?;
+        let sealed = key.seal_content(entropy, id.0, plain)?;
+        let recovery_slot = content.recovery.as_ref().map(|to| key.seal_for_recovery(entropy, id.0, to)).transpose()?;
+        Ok(Self { id, slots, recovery_slot, checksum: checksum(id, &sealed), sealed })
+    }
+
+    /// Returns none if this is not the file's lock key.
+    pub(crate) fn open(&self, key: &LockKey) -> Option<Content> {
+        let plain = key.open_content(self.id.0, &self.sealed).ok()?;
+        let stored: Stored<'_> = postcard::from_bytes(plain.expose()).ok()?;
+        Some(Content {
+            locked: Locked { round: stored.round, at: UnixMillis::new(stored.at_ms) },
+            recovery: stored.recovery.map(NodePublicKey::decode).transpose().ok()?,
+            keys: stored.keys.into_iter().fold(PrivateKeys::default(), |keys, (name, bytes)| keys.with(name, bytes)),
+        })
+    }
+
+    pub(crate) fn slot(&self, keeper: &str) -> Option<&Slot> {
+        self.slots.iter().find(|slot| slot.keeper == keeper)
+    }
+
+    pub(crate) fn encode(&self) -> Result<Vec<u8>, SealError> {
+        postcard::to_extend(self, [&MAGIC[..], &[FORMAT]].concat()).map_err(|_| SealError::Defect { operation: "encode a locked file" })
+    }
+
+    /// Decodes the bytes of a file. `path` appears only in errors.
+    pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, KeeperError> {
+        let damaged = |detail| KeeperError::Damaged { path: path.to_owned(), detail };
+        let file: Self = match bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first) {
+            Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|_| damaged("it is cut or garbled"))?,
+            Some((&got, _)) if got > FORMAT => return Err(KeeperError::NewerFormat { path: path.to_owned(), got }),
+            _ => return Err(damaged("it is not a file of locked keys")),
+        };
+        if file.checksum != checksum(file.id, &file.sealed) {
+            return Err(damaged("its checksum does not match"));
+        }
+        Ok(file)
+    }
+}
+
+fn checksum(id: Context, sealed: &[u8]) -> [u8; 32] {
+    Sha256::new().chain_update(id.0).chain_update(sealed).finalize().into()
+}

@@ -1,0 +1,127 @@
+//! The keepers of one node, and the rules for every call to one: it has a deadline, and refused credentials are not tried again.
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use runtime::config::{KeeperConfig, KeeperKind};
+use seal::LockKey;
+use seams::{Clock, Entropy};
+
+use crate::{
+    CallError, Context, KeeperError, LockedFile,
+    command::CommandKeeper,
+    file::FileKeeper,
+    format::{Content, Slot},
+    kind::{Credentials, Keeper},
+};
+
+/// The problem of a keeper that has no slot in the file.
+pub(crate) const NO_SLOT: &str = "the file has no slot for it";
+
+#[derive(Clone)]
+pub(crate) struct Keepers {
+    pub(crate) configs: Vec<KeeperConfig>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) entropy: Arc<dyn Entropy>,
+    /// The answer to each set of credentials that was refused. Clones share it, so that it outlasts a change of the configuration.
+    refused: Arc<Mutex<HashMap<Credentials, CallError>>>,
+}
+
+/// A locked file, with its lock key and its content.
+pub(crate) struct OpenFile {
+    pub(crate) file: LockedFile,
+    pub(crate) key: LockKey,
+    pub(crate) content: Content,
+}
+
+impl Keepers {
+    pub(crate) fn new(configs: Vec<KeeperConfig>) -> Self {
+        Self { configs, clock: Arc::new(runtime::RealClock::new()), entropy: Arc::new(runtime::OsEntropy), refused: Arc::default() }
+    }
+
+    /// Makes a file with a new id and a new lock key, and a proven slot for every keeper. It writes nothing.
+    pub(crate) async fn lock(&self, content: Content) -> Result<OpenFile, KeeperError> {
+        let (id, key) = (Context(self.entropy.id()), LockKey::generate(&*self.entropy));
+        let mut slots = Vec::new();
+        for config in &self.configs {
+            let slot = self.make_slot(config, id, &key).await;
+            slots.push(slot.map_err(|problem| KeeperError::CannotLock { keeper: config.name.clone(), problem })?);
+        }
+        Ok(OpenFile { file: LockedFile::seal(&*self.entropy, id, &key, slots, &content)?, key, content })
+    }
+
+    /// Has the keeper wrap the key, and proves that it can unwrap it again.
+    pub(crate) async fn make_slot(&self, config: &KeeperConfig, id: Context, key: &LockKey) -> Result<Slot, CallError> {
+        let keeper = self.build(config);
+        let wrapped = self.call(config, &*keeper, keeper.wrap(id, key)).await?;
+        if shows_key(&wrapped, key) {
+            return Err(CallError::Failed("it returned the key without encrypting it".into()));
+        }
+        if self.call(config, &*keeper, keeper.unwrap(id, &wrapped)).await? != *key {
+            return Err(CallError::Failed("it unwrapped another key than it had wrapped".into()));
+        }
+        Ok(Slot { keeper: config.name.clone(), wrapped })
+    }
+
+    /// Opens the file with the keeper's own slot. A keeper without one may have been renamed, so it tries the slots that nobody claims.
+    pub(crate) async fn open(&self, config: &KeeperConfig, file: &LockedFile) -> Result<OpenFile, CallError> {
+        if let Some(slot) = file.slot(&config.name) {
+            return self.open_slot(config, file, slot).await;
+        }
+        let mut problems = vec![NO_SLOT.to_owned()];
+        for slot in file.slots.iter().filter(|slot| self.configs.iter().all(|config| config.name != slot.keeper)) {
+            match self.open_slot(config, file, slot).await {
+                Ok(open) => return Ok(open),
+                Err(problem) => problems.push(format!("it does not open that of keeper {} ({problem})", slot.keeper)),
+            }
+        }
+        Err(CallError::Failed(problems.join(", and ")))
+    }
+
+    pub(crate) async fn open_slot(&self, config: &KeeperConfig, file: &LockedFile, slot: &Slot) -> Result<OpenFile, CallError> {
+        let keeper = self.build(config);
+        let key = self.call(config, &*keeper, keeper.unwrap(file.id, &slot.wrapped)).await?;
+        let content = file.open(&key).ok_or_else(|| CallError::Failed("it unwrapped a key that does not open the file".into()))?;
+        Ok(OpenFile { file: file.clone(), key, content })
+    }
+
+    /// Returns true if the file has a slot for every keeper, and no other.
+    pub(crate) fn match_slots(&self, file: &LockedFile) -> bool {
+        file.slots.len() == self.configs.len() && self.configs.iter().all(|config| file.slot(&config.name).is_some())
+    }
+
+    fn build(&self, config: &KeeperConfig) -> Box<dyn Keeper> {
+        match config.kind {
+            KeeperKind::File => Box::new(FileKeeper { path: config.path.clone().unwrap_or_default(), entropy: self.entropy.clone() }),
+            KeeperKind::Command => Box::new(CommandKeeper::program(config)),
+            KeeperKind::Pkcs11 => Box::new(CommandKeeper::pkcs11(config)),
+        }
+    }
+
+    async fn call<T>(
+        &self,
+        config: &KeeperConfig,
+        keeper: &dyn Keeper,
+        call: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        let unless_refused = async {
+            let Some(credentials) = keeper.credentials().await? else { return call.await };
+            let earlier = self.refused.lock().get(&credentials).cloned();
+            if let Some(refusal) = earlier {
+                return Err(refusal);
+            }
+            call.await.inspect_err(|error| {
+                if matches!(error, CallError::Refused(_)) {
+                    self.refused.lock().insert(credentials, error.clone());
+                }
+            })
+        };
+        let answer = seams::timeout(&*self.clock, config.timeout, unless_refused).await;
+        answer.unwrap_or_else(|| Err(CallError::Failed(format!("it did not answer within {:?}", config.timeout))))
+    }
+}
+
+/// Catches a program that only copies its input. It would pass the proof, and put the lock key on the disk.
+fn shows_key(wrapped: &[u8], key: &LockKey) -> bool {
+    wrapped.windows(seal::KEY_BYTES).any(|window| window == key.expose())
+}

@@ -1,0 +1,46 @@
+//! The private keys of one node. This crate does not parse them: each has the bytes that its own file would have.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use seal::Plaintext;
+use serde::{Deserialize, Serialize};
+
+/// The locked file stores the position of a variant, so add new ones at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum KeyName {
+    /// The key of the node's certificate.
+    Identity,
+    /// This key opens the envelopes of key epochs.
+    Envelope,
+    /// A control node signs the feed with this key.
+    Signing,
+    /// `cluster init` leaves the CA's key for the first start.
+    Founding,
+}
+
+impl fmt::Display for KeyName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Identity => "node.key",
+            Self::Envelope => "envelope.key",
+            Self::Signing => "signing.key",
+            Self::Founding => "founding",
+        })
+    }
+}
+
+/// Clones share the bytes, which are wiped when the last one is dropped.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct PrivateKeys(pub(crate) BTreeMap<KeyName, Arc<Plaintext>>);
+
+impl PrivateKeys {
+    #[must_use]
+    pub fn with(mut self, name: KeyName, bytes: &[u8]) -> Self {
+        self.0.insert(name, Arc::new(Plaintext::copy_of(bytes)));
+        self
+    }
+
+    pub fn get(&self, name: KeyName) -> Option<&Arc<Plaintext>> {
+        self.0.get(&name)
+    }
+}

@@ -1,0 +1,227 @@
+//! Opens a node's keys before it runs, and moves them between the locked file and the files in the clear.
+//!
+//! | on the disk | with a keeper | without |
+//! |---|---|---|
+//! | files in the clear | write the locked file, then remove them | read them |
+//! | the locked file | open it | an error |
+//! | both, after a crash | open it, then remove them | an error |
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use runtime::config::{self, ConfigError, ControlConfig, EdgeConfig, KeeperConfig, KeeperKind};
+use seal::{LockKey, NodePublicKey, RecoveryKey};
+use seams::Disk;
+
+use crate::{
+    Context, KeeperError, KeyFiles, Locked, LockedFile, NodeKeys, PrivateKeys,
+    format::Content,
+    keepers::{Keepers, OpenFile},
+    node::{ConfigFile, Held},
+};
+
+/// The keys of one node on its disk, and the means to open them.
+pub struct KeyStore {
+    files: KeyFiles,
+    keepers: Keepers,
+    load_keepers: fn(&Path) -> Result<Vec<KeeperConfig>, ConfigError>,
+    config_file: Option<PathBuf>,
+    new_keys: PrivateKeys,
+    recovery_slot: Option<NodePublicKey>,
+    recovery_key: Option<RecoveryKey>,
+}
+
+/// The result of [`KeyStore::try_keepers`] for one keeper.
+#[derive(Clone, Debug)]
+pub struct Trial {
+    pub name: String,
+    pub kind: KeeperKind,
+    /// This is none if there is no locked file.
+    pub opens_file: Option<bool>,
+    pub problem: Option<String>,
+}
+
+impl KeyStore {
+    pub fn control(config: &ControlConfig) -> Self {
+        Self::new(KeyFiles::control(config), &config.keeper, |path| Ok(config::load::<ControlConfig>(path)?.keeper))
+    }
+
+    pub fn edge(config: &EdgeConfig) -> Self {
+        Self::new(KeyFiles::edge(config), &config.keeper, |path| Ok(config::load::<EdgeConfig>(path)?.keeper))
+    }
+
+    fn new(files: KeyFiles, keepers: &[KeeperConfig], load_keepers: fn(&Path) -> Result<Vec<KeeperConfig>, ConfigError>) -> Self {
+        let (keepers, new_keys) = (Keepers::new(keepers.to_vec()), PrivateKeys::default());
+        Self { files, keepers, load_keepers, config_file: None, new_keys, recovery_slot: None, recovery_key: None }
+    }
+
+    /// Names the file from which [`NodeKeys::relock`] reads the keepers again. Stdin and pipes can be read only once, so they are ignored.
+    #[must_use]
+    pub fn with_config_file(mut self, path: &Path) -> Self {
+        self.config_file = Some(path.to_owned()).filter(|path| path != Path::new("-") && path.is_file());
+        self
+    }
+
+    /// Brings keys for a node that has no certificate yet. Keys on the disk come first, because the registry may know them from an
+    /// interrupted join.
+    #[must_use]
+    pub fn with_new_keys(mut self, keys: PrivateKeys) -> Self {
+        self.new_keys = keys;
+        self
+    }
+
+    /// Gives a new file a slot for the recovery key that has this public half.
+    #[must_use]
+    pub fn with_recovery_slot(mut self, public: NodePublicKey) -> Self {
+        self.recovery_slot = Some(public);
+        self
+    }
+
+    /// Opens the file with the recovery key instead of a keeper.
+    #[must_use]
+    pub fn with_recovery_key(mut self, key: Option<RecoveryKey>) -> Self {
+        self.recovery_key = key;
+        self
+    }
+
+    #[must_use]
+    pub fn with_disk(mut self, disk: Arc<dyn Disk>) -> Self {
+        self.files.disk = disk;
+        self
+    }
+
+    pub const fn files(&self) -> &KeyFiles {
+        &self.files
+    }
+
+    pub const fn has_keepers(&self) -> bool {
+        !self.keepers.configs.is_empty()
+    }
+
+    /// Makes one attempt to open the keys, and brings the disk into line with the configuration. Call it again if
+    /// [waiting may help](KeeperError::is_worth_waiting).
+    pub async fn open(&self) -> Result<NodeKeys, KeeperError> {
+        match self.files.read_locked()? {
+            Some(file) => self.open_locked(&file).await,
+            None if self.has_keepers() => self.lock_clear().await,
+            None => self.open_clear(),
+        }
+    }
+
+    /// Returns the keys that are there, and writes nothing. The node may be running.
+    pub async fn read(&self) -> Result<PrivateKeys, KeeperError> {
+        match self.files.read_locked()? {
+            Some(file) => Ok(self.open_any_slot(&file).await?.0.content.keys),
+            None => self.files.read_clear(),
+        }
+    }
+
+    /// Writes the keys in the clear, and then removes the locked file. Returns false if there is none.
+    pub async fn unlock(&self) -> Result<bool, KeeperError> {
+        let Some(file) = self.files.read_locked()? else { return Ok(false) };
+        let keys = self.open_any_slot(&file).await?.0.content.keys;
+        self.files.check_clear_are_copies(&keys)?;
+        self.files.write_clear(&keys)?;
+        self.files.remove_locked()?;
+        Ok(true)
+    }
+
+    /// Has each keeper open the locked file, if there is one, and wrap and unwrap a key that is then thrown away. It writes nothing.
+    pub async fn try_keepers(&self) -> Result<Vec<Trial>, KeeperError> {
+        let (file, entropy, mut trials) = (self.files.read_locked()?, &*self.keepers.entropy, Vec::new());
+        for config in &self.keepers.configs {
+            let opened = match &file {
+                Some(file) => Some(self.keepers.open(config, file).await.map(drop)),
+                None => None,
+            };
+            // A keeper that was just added has no slot yet, which is no fault.
+            let has_slot = file.as_ref().is_some_and(|file| file.slot(&config.name).is_some());
+            let problem = match &opened {
+                Some(Err(problem)) if has_slot => Some(problem.clone()),
+                _ => self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err(),
+            };
+            let (opens_file, problem) = (opened.map(|opened| opened.is_ok()), problem.map(|problem| problem.to_string()));
+            trials.push(Trial { name: config.name.clone(), kind: config.kind, opens_file, problem });
+        }
+        Ok(trials)
+    }
+
+    fn open_clear(&self) -> Result<NodeKeys, KeeperError> {
+        let keys = self.gather_keys()?;
+        if !self.new_keys.0.is_empty() {
+            self.files.write_clear(&keys)?;
+        }
+        Ok(self.hand_over(Held::Clear { keys, recovery: self.recovery_slot.clone() }, false))
+    }
+
+    async fn lock_clear(&self) -> Result<NodeKeys, KeeperError> {
+        let locked = Locked { round: 0, at: self.keepers.clock.wall() };
+        let open = self.keepers.lock(Content { locked, recovery: self.recovery_slot.clone(), keys: self.gather_keys()? }).await?;
+        self.files.write_locked(&open.file)?;
+        self.files.remove_all_clear()?;
+        tracing::info!(file = %self.files.locked.display(), "locked this node's keys");
+        let keys = self.hand_over(Held::Locked(Box::new(open)), false);
+        self.keepers.configs.iter().for_each(|config| keys.note_test(&config.name, None));
+        Ok(keys)
+    }
+
+    async fn open_locked(&self, file: &LockedFile) -> Result<NodeKeys, KeeperError> {
+        let (open, tests) = self.open_any_slot(file).await?;
+        if let Some(name) = self.files.find_missing(&open.content.keys) {
+            return Err(KeeperError::NotInside { path: self.files.locked.clone(), name });
+        }
+        self.files.check_clear_are_copies(&open.content.keys)?;
+        self.files.sync_locked()?;
+        self.files.remove_all_clear()?;
+        let by_recovery_key = self.recovery_key.is_some();
+        let keys = self.hand_over(Held::Locked(Box::new(open)), by_recovery_key);
+        tests.into_iter().for_each(|(keeper, problem)| keys.note_test(keeper, problem));
+        // After a recovery, a keeper may be a new device with the old name.
+        if self.has_keepers() && (by_recovery_key || !self.keepers.match_slots(file)) {
+            keys.renew_slots().await;
+        }
+        Ok(keys)
+    }
+
+    /// Asks the keepers in turn. Also returns the name of each one that was asked, and its problem.
+    async fn open_any_slot(&self, file: &LockedFile) -> Result<(OpenFile, Vec<(&str, Option<String>)>), KeeperError> {
+        let path = self.files.locked.clone();
+        if let Some(recovery) = &self.recovery_key {
+            let Some(slot) = &file.recovery_slot else { return Err(KeeperError::NoRecoverySlot { path }) };
+            let opened = LockKey::recover(file.id.0, recovery, slot).ok().and_then(|key| Some((file.open(&key)?, key)));
+            let (content, key) = opened.ok_or(KeeperError::OtherRecoveryKey { path })?;
+            return Ok((OpenFile { file: file.clone(), key, content }, Vec::new()));
+        }
+        if !self.has_keepers() {
+            return Err(KeeperError::NoKeeper { path });
+        }
+        let mut tests = Vec::new();
+        for config in &self.keepers.configs {
+            let opened = self.keepers.open(config, file).await;
+            tests.push((config.name.as_str(), opened.as_ref().err().map(ToString::to_string)));
+            if let Ok(open) = opened {
+                return Ok((open, tests));
+            }
+        }
+        let problems = tests.into_iter().filter_map(|(keeper, problem)| Some(format!("keeper {keeper}: {}", problem?))).collect();
+        Err(KeeperError::NoSlotOpens { path, problems })
+    }
+
+    /// Returns the keys in the clear, and new ones for those that are not there.
+    fn gather_keys(&self) -> Result<PrivateKeys, KeeperError> {
+        let mut keys = self.new_keys.clone();
+        keys.0.extend(self.files.read_clear()?.0);
+        match self.files.find_missing(&keys) {
+            None => Ok(keys),
+            Some(_) if keys.0.is_empty() && self.has_keepers() => Err(KeeperError::Missing { path: self.files.locked.clone() }),
+            Some(name) => Err(KeeperError::Missing { path: self.files.clear(name).to_owned() }),
+        }
+    }
+
+    fn hand_over(&self, held: Held, by_recovery_key: bool) -> NodeKeys {
+        let config_file = self.config_file.clone().map(|path| ConfigFile { path, load_keepers: self.load_keepers });
+        NodeKeys::new(self.files.clone(), self.keepers.clone(), config_file, held, by_recovery_key)
+    }
+}

@@ -1,0 +1,193 @@
+//! `[[keeper]]`: the devices and services that open the file with a node's private keys.
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Fault, check_range_ms, units::duration};
+
+/// With a keeper, the node's private keys are encrypted in `identity/keys.locked`, so that a stolen disk opens no value. Without one, they
+/// lie on the disk in the clear. The next start locks them, and removes their files. If you name several keepers, any one of them opens the
+/// file, and they are asked in this order. `cinnabar keeper test` tries them without starting the node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeeperConfig {
+    /// The keeper's name in the locked file, the log and metrics. It may have letters, digits, `-`, `_` and `.`.
+    ///
+    /// Example: `"hsm"`
+    pub name: String,
+    /// `"pkcs11"` is a key in an HSM. `"command"` is a program that asks a TPM or a KMS. `"file"` is a key from outside this disk.
+    ///
+    /// Example: `"pkcs11"`
+    pub kind: KeeperKind,
+    /// For `"file"`: a file with at least 32 random bytes, raw or as text. Only the node's user may read it, or also a group if it is
+    /// mounted. It must not be on the disk that has the data.
+    ///
+    /// Example: `"/run/credentials/cinnabar-edge.service/keeper"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<PathBuf>,
+    /// For `"command"`: the program and its arguments. The node adds `wrap` or `unwrap`, and a context of 32 hex digits. `wrap` gets 32
+    /// bytes on stdin, and prints up to 4 KiB. `unwrap` does the reverse. After exit code 77, which says that the credentials were
+    /// refused, the program is not run again until the node restarts. The last line on stderr appears in the log and in `/readyz`.
+    ///
+    /// Example: `["/usr/local/bin/my-keeper", "root-1"]`
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub command: Vec<String>,
+    /// For `"pkcs11"`: the library of the HSM. A child process loads it.
+    ///
+    /// Example: `"/usr/lib/softhsm/libsofthsm2.so"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub module: Option<PathBuf>,
+    /// For `"pkcs11"`: the label of the token.
+    ///
+    /// Example: `"cinnabar"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// For `"pkcs11"`: the label of an AES key that can be used with GCM. It must not be extractable.
+    ///
+    /// Example: `"root-1"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// For `"pkcs11"`: the file with the user's PIN, with mode 0600. If the token refuses the PIN, the node waits for another one in this
+    /// file.
+    ///
+    /// Example: `"/run/credentials/cinnabar-control.service/pin"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pin_file: Option<PathBuf>,
+    /// For `"command"` and `"pkcs11"`: variables that are added to the node's own environment. `config show` prints them, so name files
+    /// with secrets here, and not the secrets.
+    ///
+    /// Example: `{ SOFTHSM2_CONF = "/etc/cinnabar/softhsm2.conf" }`
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+    /// One call may take this long. Then the program is killed, with all that it has started.
+    #[serde(default = "default_timeout", with = "duration")]
+    pub timeout: Duration,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum KeeperKind {
+    Pkcs11,
+    Command,
+    File,
+}
+
+impl fmt::Display for KeeperKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Pkcs11 => "pkcs11",
+            Self::Command => "command",
+            Self::File => "file",
+        })
+    }
+}
+
+/// A TPM needs several seconds to derive a key, and the tool of a cloud needs some to start.
+const fn default_timeout() -> Duration {
+    Duration::from_secs(30)
+}
+
+const KEEPERS_MAX: usize = 8;
+const NAME_BYTES_MAX: usize = 63;
+
+pub(super) fn check_keepers(keepers: &[KeeperConfig], data_dir: &Path) -> Result<(), Fault> {
+    if keepers.len() > KEEPERS_MAX {
+        return Err(("keeper", format!("appears {} times, but a node can have at most {KEEPERS_MAX} keepers", keepers.len())));
+    }
+    for (index, keeper) in keepers.iter().enumerate() {
+        keeper.check_name()?;
+        if keepers[..index].iter().any(|earlier| earlier.name == keeper.name) {
+            return Err(("keeper.name", format!("is {} twice: give each keeper a name of its own", keeper.name)));
+        }
+        keeper.check_keys_of_kind()?;
+        keeper.check_values(data_dir)?;
+    }
+    Ok(())
+}
+
+impl KeeperConfig {
+    fn check_name(&self) -> Result<(), Fault> {
+        let is_plain = self.name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if !is_plain || !(1..=NAME_BYTES_MAX).contains(&self.name.len()) {
+            return Err(("keeper.name", format!("must have 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_` or `.`")));
+        }
+        Ok(())
+    }
+
+    fn check_keys_of_kind(&self) -> Result<(), Fault> {
+        let Self { name, kind, .. } = self;
+        let keys = [
+            ("keeper.path", KeeperKind::File, self.path.as_ref().is_some_and(|path| !path.as_os_str().is_empty())),
+            ("keeper.command", KeeperKind::Command, self.command.first().is_some_and(|program| !program.is_empty())),
+            ("keeper.module", KeeperKind::Pkcs11, self.module.as_ref().is_some_and(|path| !path.as_os_str().is_empty())),
+            ("keeper.token", KeeperKind::Pkcs11, self.token.as_ref().is_some_and(|label| !label.is_empty())),
+            ("keeper.key", KeeperKind::Pkcs11, self.key.as_ref().is_some_and(|label| !label.is_empty())),
+            ("keeper.pin_file", KeeperKind::Pkcs11, self.pin_file.as_ref().is_some_and(|path| !path.as_os_str().is_empty())),
+        ];
+        for (key, belongs_to, is_set) in keys {
+            if is_set && belongs_to != *kind {
+                return Err((key, format!("is only for the kind \"{belongs_to}\", but keeper {name} has the kind \"{kind}\"")));
+            }
+            if !is_set && belongs_to == *kind {
+                return Err((key, format!("is missing for keeper {name}: the kind \"{kind}\" needs it")));
+            }
+        }
+        if *kind == KeeperKind::File && !self.env.is_empty() {
+            return Err(("keeper.env", format!("has no effect for keeper {name}, because the kind \"file\" runs no program")));
+        }
+        Ok(())
+    }
+
+    fn check_values(&self, data_dir: &Path) -> Result<(), Fault> {
+        let name = &self.name;
+        if self.env.keys().any(|variable| variable.is_empty() || variable.contains(['=', '\0'])) {
+            return Err(("keeper.env", format!("has a variable for keeper {name} whose name is empty or contains `=`")));
+        }
+        if let (Some(Ok(path)), Ok(data_dir)) = (self.path.as_ref().map(std::path::absolute), std::path::absolute(data_dir))
+            && path.starts_with(data_dir)
+        {
+            return Err(("keeper.path", format!("is inside node.data_dir for keeper {name}, so a thief would get it with the data")));
+        }
+        check_range_ms("keeper.timeout", self.timeout, 100, 600_000)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::{ConfigError, EdgeConfig, parse};
+
+    use super::*;
+
+    #[test]
+    fn keeper_has_exactly_the_keys_of_its_kind() {
+        let wrong_key = |keepers: &str| {
+            let text = format!("[node]\nname = 'e'\ndata_dir = '/data'\n[[keeper]]\n{}", keepers.replace("; ", "\n"));
+            match parse::<EdgeConfig>(Path::new("edge.toml"), &text) {
+                Ok(_) => None,
+                Err(ConfigError::Check { key, .. }) => Some(key),
+                Err(other) => panic!("{other}"),
+            }
+        };
+        let cases = [
+            ("name = 'a'; kind = 'file'; path = '/run/key'", None),
+            ("name = 'a'; kind = 'command'; command = ['tpm']; env = { A = 'b' }; timeout = '5s'", None),
+            ("name = 'a'; kind = 'pkcs11'; module = '/m.so'; token = 't'; key = 'k'; pin_file = '/pin'", None),
+            ("name = 'a'; kind = 'pkcs11'; module = '/m.so'; token = 't'; key = 'k'", Some("keeper.pin_file")),
+            ("name = 'a'; kind = 'command'; command = []", Some("keeper.command")),
+            ("name = 'a'; kind = 'command'; command = ['tpm']; path = '/run/key'", Some("keeper.path")),
+            ("name = 'a'; kind = 'command'; command = ['tpm']; timeout = '0s'", Some("keeper.timeout")),
+            ("name = 'a'; kind = 'file'; path = '/data/key'", Some("keeper.path")),
+            ("name = 'a b'; kind = 'file'; path = '/run/key'", Some("keeper.name")),
+            ("name = 'a'; kind = 'file'; path = '/a'; [[keeper]]; name = 'a'; kind = 'file'; path = '/b'", Some("keeper.name")),
+        ];
+        for (keepers, expected) in cases {
+            assert_eq!(wrong_key(keepers), expected, "{keepers}");
+        }
+    }
+}
