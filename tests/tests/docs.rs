@@ -158,7 +158,7 @@ fn commands_page() -> String {
 
 /// Describes a command, or all commands below it.
 fn describe(command: &Command, name: &str, page: &mut String) {
-    let nouns: Vec<&Command> = command.get_subcommands().filter(|sub| sub.get_name() != "help").collect();
+    let nouns: Vec<&Command> = command.get_subcommands().filter(|sub| sub.get_name() != "help" && !sub.is_hide_set()).collect();
     for sub in &nouns {
         describe(sub, &format!("{name} {}", sub.get_name()), page);
     }

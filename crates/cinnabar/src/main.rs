@@ -15,7 +15,7 @@ use std::{io::Write, process::ExitCode};
 
 use clap::CommandFactory;
 use cli::{Cli, ClusterCommand, Command, Failure, Output, TokenCommand, WorkerCommand};
-use offline::{audit, init, recover, snapshot};
+use offline::{audit, init, keepers, recover, snapshot};
 
 #[global_allocator]
 static ZEROING: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
@@ -38,9 +38,10 @@ fn main() -> ExitCode {
     let result = tokio.block_on(async {
         match command {
             Command::Dev(arguments) => dev::run(&global, arguments).await,
-            Command::Control(arguments) => servers::control(&arguments).await,
+            Command::Control(arguments) => servers::control(&global, &arguments).await,
             Command::Edge(arguments) => servers::edge(&arguments).await,
-            Command::Cluster(ClusterCommand::Init(arguments)) => init::run(&global, &arguments),
+            Command::Cluster(ClusterCommand::Init(arguments)) => Box::pin(init::run(&global, &arguments)).await,
+            Command::Keeper(command) => Box::pin(keepers::run(&global, command)).await,
             Command::Config(command) => servers::config(&global, command),
             Command::Completion { shell } => {
                 // Write the script into memory first. The generator panics if it cannot write, and the reader of a pipe may stop early.

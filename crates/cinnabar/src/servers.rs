@@ -1,11 +1,13 @@
-//! Runs `control`, `edge` and `config`. A server loads its configuration, joins its cluster if necessary, runs, and drains.
+//! Runs `control`, `edge` and `config`. A server loads its configuration, opens its keys, joins its cluster if necessary, runs, and drains.
 
 use std::path::Path;
 
-use cli::{ConfigCommand, Failure, Global, Output, ServerArgs, failed, misused};
+use cli::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, failed, misused};
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
+use keeper::KeyStore;
 use launch::joining;
+use offline::snapshot::read_recovery_key;
 use runtime::{
     config::{self, Checks, ControlConfig, EdgeConfig, LogConfig, WorkersConfig},
     process::{self, Hangup},
@@ -13,18 +15,26 @@ use runtime::{
 };
 
 /// Runs a control node until a signal comes or its voter stops.
-pub(crate) async fn control(arguments: &ServerArgs) -> Result<(), Failure> {
-    let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
+pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<(), Failure> {
+    let config: ControlConfig = config::load(&arguments.server.config).map_err(misused)?;
+    let recovery_key = arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
+    let store = KeyStore::control(&config).with_config_file(&arguments.server.config).with_recovery_key(recovery_key);
     let deadline = config.shutdown.deadline;
     let metrics = start_telemetry(&config.log)?;
     let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
-    tokio::select! {
+    let keys = tokio::select! {
         biased;
-        joined = joining::control(&config) => joined?,
-        // A node that waits for its join token has nothing to finish.
+        keys = Box::pin(joining::control(&config, store, &metrics)) => keys?,
+        // A node that waits for its keeper or its join token has nothing to finish.
         () = signals.cancelled() => return Ok(()),
+    };
+    if keys.report().opened_by_recovery_key {
+        tracing::warn!("the recovery key has opened this node's keys: take it offline again, and start without it once a keeper works");
+    } else if arguments.recovery_key_file.is_some() {
+        tracing::warn!("the recovery key was not needed, because this node's keys were not locked: take it offline again");
     }
-    let control = Box::pin(Control::start(ControlOptions::new(config, metrics))).await.map_err(failed)?;
+    let control =
+        Box::pin(Control::start(ControlOptions { keys: Some(keys), ..ControlOptions::new(config, metrics) })).await.map_err(failed)?;
     process::notify_ready(&format!("serving at {}", control.address()));
     let stopped = tokio::select! {
         biased;
@@ -49,14 +59,15 @@ pub(crate) async fn edge(arguments: &ServerArgs) -> Result<(), Failure> {
     let deadline = config.shutdown.deadline;
     let metrics = start_telemetry(&config.log)?;
     let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
-    tokio::select! {
+    let store = KeyStore::edge(&config).with_config_file(&arguments.config);
+    let keys = tokio::select! {
         biased;
-        joined = joining::edge(&config) => joined?,
+        keys = Box::pin(joining::edge(&config, store, &metrics)) => keys?,
         () = signals.cancelled() => return Ok(()),
-    }
+    };
     let edge = tokio::select! {
         biased;
-        edge = Edge::start(EdgeOptions::new(config, metrics)) => edge.map_err(failed)?,
+        edge = Edge::start(EdgeOptions { keys: Some(keys), ..EdgeOptions::new(config, metrics) }) => edge.map_err(failed)?,
         () = signals.cancelled() => return Err(Failure::failed("stopped by a signal before it began serving")),
     };
     process::notify_ready(&format!("serving at {}", edge.addresses().grpc));

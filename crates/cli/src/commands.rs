@@ -102,6 +102,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         | Command::Dev(_)
         | Command::Control(_)
         | Command::Edge(_)
+        | Command::Keeper(_)
         | Command::Config(_)
         | Command::Completion { .. }
         | Command::Bench(_) => Err(Failure::failed("this is not an operator command")),

@@ -6,6 +6,7 @@ mod audit;
 mod bench;
 mod cluster;
 mod exec;
+mod keeper;
 mod key;
 mod level;
 mod nodes;
@@ -25,6 +26,7 @@ pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify}
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{ExecArgs, OnChange, RenderArgs};
+pub use keeper::{KeeperCommand, KeeperPkcs11};
 pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
@@ -201,9 +203,12 @@ pub enum Command {
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Run a control node
-    Control(ServerArgs),
+    Control(ControlArgs),
     /// Run an edge
     Edge(ServerArgs),
+    /// Test the keepers that lock a node's keys, or unlock the keys, without starting the node
+    #[command(subcommand)]
+    Keeper(KeeperCommand),
     /// Check or show the configuration of a server
     #[command(subcommand)]
     Config(ConfigCommand),
@@ -244,6 +249,15 @@ pub struct ServerArgs {
     /// The server's configuration, a TOML file
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
+}
+
+#[derive(Debug, Args)]
+pub struct ControlArgs {
+    #[command(flatten)]
+    pub server: ServerArgs,
+    /// Open the node's locked keys with the recovery key in this file, because its keeper is dead; `-` is stdin
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]

@@ -34,11 +34,11 @@ pub use failure::{Failure, failed, misused};
 pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
     BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand, ClusterInit, Command,
-    ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, DevArgs, DomainCommand, ExecArgs, FileForm, Format, Global,
-    ImportArgs, JoinTokenCommand, KeyCommand, KeySettings, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs,
-    Permission, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand,
-    SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs,
-    WorkerCommand, WorkerRun,
+    ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, ExecArgs, FileForm, Format,
+    Global, ImportArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LookupArgs,
+    NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RotateCommand, RotateKek,
+    RotateRoot, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotVerify, SourceArgs,
+    StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

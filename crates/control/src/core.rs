@@ -38,6 +38,7 @@ pub(crate) struct Core {
     /// This token is cancelled when the node starts to serve the public.
     pub(crate) opened: CancellationToken,
     pub(crate) ring: Arc<KeyRing>,
+    pub(crate) node_keys: keeper::NodeKeys,
     pub(crate) enrolment: Enrolment,
     pub(crate) publisher: Arc<Publisher>,
     pub(crate) recent: Arc<RecentChanges>,

@@ -12,14 +12,15 @@ use doors::{Doors, LookupLimits, Offer, bind_tcp};
 use enrol::{Layout, Peers, Remote, Renewal, Trust};
 use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
+use keeper::{KeyName, KeyStore};
 use lookup::{Lookup, ReaderTable, Serving};
 use runtime::{
     TokioSpawn, Undrained,
     config::EdgeConfig,
     health::{self, Readiness},
-    tls::{ClientCertificates, ClientTls, Expect, PeerIdentity, ServerTls},
+    tls::{ClientCertificates, ClientTls, Expect, PeerIdentity, ServerTls, TlsIdentity},
 };
-use seal::KeyRing;
+use seal::{KeyRing, NodeKeyPair};
 use seams::Spawn;
 use state::FEATURE_LEVEL_MAX;
 use storage::scripts::ScriptFiles;
@@ -34,7 +35,7 @@ use crate::{
     dial::ControlDial,
     follow::FollowerTask,
     glue::Glue,
-    keys::{EdgeKeys, ensure_node_key},
+    keys::EdgeKeys,
     reads::{self, Reporter},
     revoked::RevocationFlag,
     runners::RunnerReports,
@@ -78,18 +79,24 @@ impl Edge {
     }
 
     async fn open(options: EdgeOptions) -> Result<Self, EdgeError> {
-        let EdgeOptions { config, clock, entropy, disk, metrics, observer, level_max } = options;
+        let EdgeOptions { config, keys, clock, entropy, disk, metrics, observer, level_max } = options;
         let level_max =
             level_max.map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
-        let server_tls = ServerTls::load(&config.tls, ClientCertificates::Optional)?;
-        let (cluster, node) = own_identity(&config, &server_tls)?;
-        let peers = Peers::read(&Layout::edge(&config).peers)?;
-        let anchor = load_anchor(&config.keys.signers, cluster)?;
-        let pair = ensure_node_key(&config.keys.node, &*entropy)?;
         let data = &config.node.data_dir;
         disk.create_dir_all(data).map_err(EdgeError::disk("create the folder (node.data_dir)", data))?;
         let owner = std::fs::metadata(data).map_err(EdgeError::disk("inspect the folder (node.data_dir)", data))?.uid();
         let lock = runtime::DataLock::acquire(data)?;
+        let node_keys = match keys {
+            Some(keys) => keys,
+            None => Box::pin(KeyStore::edge(&config).open()).await?,
+        };
+        let identity = node_keys.tls_identity(&config.tls)?;
+        let server_tls = ServerTls::load(&identity, ClientCertificates::Optional)?;
+        let (cluster, node) = own_identity(&config, &server_tls)?;
+        let peers = Peers::read(&Layout::edge(&config).peers)?;
+        let anchor = load_anchor(&config.keys.signers, cluster)?;
+        let pair = NodeKeyPair::from_file_bytes(node_keys.get(KeyName::Envelope)?.expose())
+            .map_err(|source| EdgeError::NodeKey { path: node_keys.path(KeyName::Envelope), source })?;
         runtime::prepare_room(data);
         let listen = &config.listen;
         let doors = Doors::bind(Some(("listen.unix.path", &listen.unix)), Some(("listen.grpc", listen.grpc))).await?;
@@ -100,9 +107,9 @@ impl Edge {
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
         let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node));
         let renewing = Upstream::renewal(cluster, Arc::clone(&serving), peers.clone());
-        let renewing_tls = ClientTls::load(&config.tls, Expect::AcceptedBy(Arc::new(renewing)))?;
+        let renewing_tls = ClientTls::load(&identity, Expect::AcceptedBy(Arc::new(renewing)))?;
         let judge = Upstream::feed(cluster, Arc::clone(&serving), peers);
-        let client_tls = ClientTls::load(&config.tls, Expect::AcceptedBy(Arc::new(judge)))?;
+        let client_tls = ClientTls::load(&identity, Expect::AcceptedBy(Arc::new(judge)))?;
         let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(ReaderTable::new(reads::ROWS_MAX)), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
@@ -129,7 +136,7 @@ impl Edge {
         let users = (server_tls.clone(), client_tls.clone(), renewing_tls);
         let doubted = Arc::new(AtomicBool::new(false));
         let shared = (Arc::clone(lookup.serving()), Arc::clone(&doubted), readiness.clone());
-        let renewal = renewal(&config, users, shared, Arc::clone(&clock), Arc::clone(&entropy));
+        let renewal = renewal(&config, identity, users, shared, Arc::clone(&clock), Arc::clone(&entropy));
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
         let following = FollowerTask {
@@ -208,6 +215,7 @@ impl Edge {
 /// Makes the task that renews the certificate. The doors, the feed and the renewal itself load each new one.
 fn renewal(
     config: &EdgeConfig,
+    identity: TlsIdentity,
     (server, feed, own): (ServerTls, ClientTls, ClientTls),
     (serving, doubted, readiness): (Arc<Serving>, Arc<AtomicBool>, Readiness),
     clock: Arc<dyn seams::Clock>,
@@ -217,6 +225,7 @@ fn renewal(
     let source = Remote::new(move || endpoints.clone(), own.clone(), Arc::clone(&clock));
     Renewal {
         layout: Layout::edge(config),
+        identity,
         name: config.node.name.clone(),
         names: config.certificate_names(),
         readiness,
@@ -224,9 +233,9 @@ fn renewal(
         entropy,
         source: Arc::new(source),
         users: vec![
-            Box::new(move |files| server.reload(files)),
-            Box::new(move |files| feed.reload(files)),
-            Box::new(move |files| own.reload(files)),
+            Box::new(move |identity| server.reload(identity)),
+            Box::new(move |identity| feed.reload(identity)),
+            Box::new(move |identity| own.reload(identity)),
         ],
         trust: Some(Box::new(move || {
             let trust = serving.served_state()?.state.trust().ok().flatten()?;

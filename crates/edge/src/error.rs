@@ -3,7 +3,7 @@
 use std::{io, path::PathBuf};
 
 use feed::FeedError;
-use runtime::{SecretFileError, tls::TlsError};
+use runtime::tls::TlsError;
 use seal::SealError;
 use types::{ClusterId, NodeId};
 
@@ -25,8 +25,8 @@ pub enum EdgeError {
         "edge: node.cluster is {configured}, but the certificate is for cluster {certified}: correct node.cluster, or use the right certificate"
     )]
     OtherCluster { configured: ClusterId, certified: ClusterId },
-    #[error("edge: the node key file (keys.node) cannot be used")]
-    NodeKeyFile(#[from] SecretFileError),
+    #[error("edge: this node's keys cannot be used")]
+    Keeper(#[from] keeper::KeeperError),
     /// The file was read, but has no valid key.
     #[error("edge: the node key in {path} (keys.node) cannot be used: put it back as it was, or revoke the edge and let it join again")]
     NodeKey {

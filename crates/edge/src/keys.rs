@@ -28,9 +28,8 @@ use std::{
 use bytes::Bytes;
 use feed::KeyReceiver;
 use parking_lot::{Mutex, MutexGuard};
-use runtime::{SecretFileError, read_secret_file, write_secret_file};
 use seal::{KekName, KeyRing, NodeKeyPair, open_envelope};
-use seams::{Disk, Entropy, OpenMode};
+use seams::{Disk, OpenMode};
 use state::{
     FormatError, Keyspace, Prefix, Propagated,
     record::{DomainSet, KekEpochRecord, KekState},
@@ -75,20 +74,6 @@ struct Inner {
     unremoved: BTreeSet<EpochName>,
     /// This is true after the node was revoked. It then accepts no envelopes.
     forgotten: bool,
-}
-
-/// Reads the node's key file. At the first start, it makes a new key and writes the file. The node registry has the public half.
-pub fn ensure_node_key(path: &Path, entropy: &dyn Entropy) -> Result<NodeKeyPair, EdgeError> {
-    let failed = |source| EdgeError::NodeKey { path: path.to_owned(), source };
-    match read_secret_file(path).map(zeroize::Zeroizing::new) {
-        Ok(bytes) => return NodeKeyPair::from_file_bytes(&bytes).map_err(failed),
-        // Only this error proves that there is no key. A new one in place of the old could not open the envelopes on disk.
-        Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error.into()),
-    }
-    let pair = NodeKeyPair::generate(entropy).map_err(failed)?;
-    write_secret_file(path, &pair.to_file_bytes())?;
-    Ok(pair)
 }
 
 impl EdgeKeys {

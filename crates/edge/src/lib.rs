@@ -36,6 +36,5 @@ mod workers;
 
 pub use edge::{Addresses, Edge};
 pub use error::EdgeError;
-pub use keys::ensure_node_key;
 pub use options::{EdgeObserver, EdgeOptions};
 pub use status::EdgeStatus;

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keeper::NodeKeys;
 use runtime::{config::EdgeConfig, telemetry::Metrics};
 use seams::{Clock, Disk, Entropy};
 use types::{FeatureLevel, Position};
@@ -21,8 +22,10 @@ pub trait EdgeObserver: Send + Sync + 'static {
 pub struct EdgeOptions {
     /// The configuration, already checked. If it says port 0, the system chooses a port, and [`crate::Edge::addresses`] returns it.
     pub config: EdgeConfig,
+    /// The node's private keys. Without them, the start makes one attempt to open them.
+    pub keys: Option<NodeKeys>,
     pub clock: Arc<dyn Clock>,
-    /// The randomness for waits, and for the node's key at the first start.
+    /// The randomness for waits.
     pub entropy: Arc<dyn Entropy>,
     /// The disk for the log, snapshot files and envelopes. The table opens its own files.
     pub disk: Arc<dyn Disk>,
@@ -39,6 +42,7 @@ impl EdgeOptions {
     pub fn new(config: EdgeConfig, metrics: Metrics) -> Self {
         Self {
             config,
+            keys: None,
             clock: Arc::new(runtime::RealClock::new()),
             entropy: Arc::new(runtime::OsEntropy),
             disk: Arc::new(runtime::RealDisk),

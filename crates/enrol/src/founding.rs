@@ -1,18 +1,17 @@
 //! The file that `cluster init` leaves for the first start of the first control node.
 //!
 //! ```text
-//! founding   in the data folder, mode 0600
+//! founding   in the data folder, mode 0600; with a keeper, inside the locked file
 //! offset  bytes  content
 //! 0       8      magic "CBN-FND\0"
 //! 8       1      format: 1
 //! 9              postcard of `Founding`: cluster, operator token's hash, CA certificate, CA key, recovery keys
 //! ```
 //!
-//! It holds the CA's private key in plaintext. The first start removes the file, once the log has the key in sealed form.
+//! It holds the CA's private key in plaintext. The first start removes it, once the log has the key in sealed form.
 
-use std::{fs, io, path::Path};
+use std::path::Path;
 
-use runtime::{SecretFileError, read_secret_file, write_secret_file};
 use serde::{Deserialize, Serialize};
 use types::ClusterId;
 use zeroize::{Zeroize, Zeroizing};
@@ -49,33 +48,10 @@ pub struct RecoveryKeys {
 }
 
 impl Founding {
-    /// The name of the file in the data folder.
-    pub const FILE: &str = "founding";
-
-    /// Writes the file into the data folder. It is on the disk when this returns.
-    pub fn write(&self, data: &Path) -> Result<(), EnrolError> {
-        let path = data.join(Self::FILE);
-        let damaged = |error: postcard::Error| EnrolError::Damaged { path: path.clone(), detail: error.to_string() };
-        let body = Zeroizing::new(postcard::to_stdvec(self).map_err(damaged)?);
-        let mut bytes = Zeroizing::new(Vec::with_capacity(9 + body.len()));
-        bytes.extend_from_slice(MAGIC);
-        bytes.push(FORMAT);
-        bytes.extend_from_slice(&body);
-        Ok(write_secret_file(&path, &bytes)?)
-    }
-
-    /// Reads the file from the data folder. Returns none if there is no file.
-    ///
-    /// # Errors
-    /// [`EnrolError::File`] if it cannot be read or if others may read it, [`EnrolError::Damaged`].
-    pub fn read(data: &Path) -> Result<Option<Self>, EnrolError> {
-        let path = data.join(Self::FILE);
-        let bytes = match read_secret_file(&path) {
-            Ok(bytes) => Zeroizing::new(bytes),
-            Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error.into()),
-        };
-        Self::decode(&path, &bytes).map(Some)
+    /// Returns the bytes of the file.
+    pub fn encode(&self) -> Result<Zeroizing<Vec<u8>>, postcard::Error> {
+        let body = Zeroizing::new(postcard::to_stdvec(self)?);
+        Ok(Zeroizing::new([&MAGIC[..], &[FORMAT], &body].concat()))
     }
 
     /// Decodes the bytes of a file. The caller must wipe them. The errors name `path`.
@@ -85,16 +61,6 @@ impl Founding {
             Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|error| damaged(error.to_string())),
             Some((&got, _)) if got > FORMAT => Err(damaged(format!("its format is {got}; this version knows {FORMAT}"))),
             _ => Err(damaged("it is not a founding file".to_owned())),
-        }
-    }
-
-    /// Removes the file from the data folder. It is no error if there is none.
-    pub fn remove(data: &Path) -> Result<(), EnrolError> {
-        let path = data.join(Self::FILE);
-        let failed = |source| EnrolError::Io { operation: "remove", path: path.clone(), source };
-        match fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-            _ => fs::File::open(data).and_then(|folder| folder.sync_all()).map_err(failed),
         }
     }
 }
@@ -110,9 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn founding_round_trips_and_is_gone_after_remove() {
-        let data = tempfile::tempdir().unwrap();
-        assert!(Founding::read(data.path()).unwrap().is_none());
+    fn founding_round_trips() {
         let founding = Founding {
             cluster: ClusterId::from_bytes([1; 16]),
             operator_token: [2; 32],
@@ -120,22 +84,15 @@ mod tests {
             authority_key: vec![4; 100],
             recovery: RecoveryKeys { signing: [5; 32], envelope: vec![6; 1218], first_set: vec![7; 64] },
         };
-        founding.write(data.path()).unwrap();
-        let read = Founding::read(data.path()).unwrap().unwrap();
+        let read = Founding::decode(Path::new("founding"), &founding.encode().unwrap()).unwrap();
         assert_eq!((read.cluster, read.operator_token, &read.recovery), (founding.cluster, [2; 32], &founding.recovery));
         assert_eq!((&read.authority_certificate, &read.authority_key), (&founding.authority_certificate, &founding.authority_key));
-        Founding::remove(data.path()).unwrap();
-        Founding::remove(data.path()).unwrap();
-        assert!(Founding::read(data.path()).unwrap().is_none());
     }
 
     #[test]
     fn founding_damaged_or_newer_is_refused_by_the_file_name() {
-        let data = tempfile::tempdir().unwrap();
-        let path = data.path().join(Founding::FILE);
         for bytes in [&b""[..], b"nonsense", b"CBN-FND\0", b"CBN-FND\0\x01\x10\x01", b"CBN-FND\0\x02whatever"] {
-            write_secret_file(&path, bytes).unwrap();
-            let error = Founding::read(data.path()).err().unwrap().to_string();
+            let error = Founding::decode(Path::new("founding"), bytes).err().unwrap().to_string();
             assert!(error.contains("founding is damaged"), "{error}");
         }
     }

@@ -1,6 +1,6 @@
 //! Joining: a node trades a token for a place in the registry and its first certificate.
 //!
-//! The keys are made first and kept. The control plane remembers which key used which token. So if an answer is lost, the node asks again
+//! The caller has made the keys and stored them. The control plane remembers which key used which token. So if an answer is lost, the node asks again
 //! with the same key and gets the same number. The answer is checked against the token and the key before anything is written. The
 //! certificate is written last.
 
@@ -13,7 +13,7 @@ use runtime::{
     tls::{ClientTls, PeerCertificate, PeerIdentity, authority_fingerprint, certificates_pem},
     write_checked_file, write_secret_file,
 };
-use seal::{JoinToken, NodeKeyPair};
+use seal::{JoinToken, NodeKeyPair, NodePublicKey};
 use seams::{Clock, Disk, Entropy};
 use state::record::{NodeRole, SignerSetRecord};
 use types::{Backoff, ClusterId, NodeId, NodeName};
@@ -44,6 +44,8 @@ pub struct JoinOptions<'a> {
     pub names: &'a [String],
     /// The address at which others will reach the node. Only control nodes have one.
     pub address: Option<&'a HostPort>,
+    pub key: &'a NodeKey,
+    pub envelope_key: &'a NodePublicKey,
     /// The public half of the key that signs the feed. Only control nodes have one.
     pub signing_key: Option<[u8; 32]>,
     pub clock: &'a dyn Clock,
@@ -71,7 +73,7 @@ pub fn read_token(path: &std::path::Path) -> Result<JoinToken, EnrolError> {
     JoinToken::parse(text.trim()).map_err(|error| unusable(error.to_string()))
 }
 
-/// Reads the key pair that opens envelopes. If there is no file, this makes a new pair.
+/// Reads the key pair that opens envelopes from a file in the clear. If there is no file, this makes a new pair.
 pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<NodeKeyPair, EnrolError> {
     match read_secret_file(path) {
         Ok(bytes) => NodeKeyPair::from_file_bytes(&Zeroizing::new(bytes))
@@ -85,8 +87,7 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
     }
 }
 
-/// Joins the cluster that the token names. While no endpoint can be reached, this keeps trying. If it is cancelled, only the keys are left
-/// on the disk.
+/// Joins the cluster that the token names. While no endpoint can be reached, this keeps trying. If it is cancelled, it leaves no file.
 ///
 /// # Errors
 /// [`EnrolError::Refused`] if the control plane refuses the node, [`EnrolError::Nowhere`] if every endpoint shows another CA or cluster
@@ -94,13 +95,11 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
 pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let layout = options.layout;
     layout.make_folders(options.disk)?;
-    let key = NodeKey::read_or_create(&layout.tls.key)?;
-    let pair = envelope_key(&layout.envelope_key, options.entropy)?;
     let request = JoinRequest {
         token: options.token.expose_secret().to_vec(),
-        certificate_request: key.request(options.names)?,
+        certificate_request: options.key.request(options.names)?,
         name: options.name.to_string(),
-        envelope_key: pair.public().encode(),
+        envelope_key: options.envelope_key.encode(),
         feature_level: crate::feature_level().get(),
         signing_key: options.signing_key.map(|key| key.to_vec()).unwrap_or_default(),
         address: options.address.map(ToString::to_string).unwrap_or_default(),
@@ -109,7 +108,7 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     };
     let tls = ClientTls::joining(options.token.cluster(), options.token.ca())?;
     let (endpoint, reply) = ask_until_admitted(options, &tls, &request).await?;
-    let came = CheckedReply::check(options, &key, endpoint, &reply)?;
+    let came = CheckedReply::check(options, endpoint, &reply)?;
     came.write_files(layout)?;
     tracing::info!(cluster = %came.joined.cluster, node = %came.joined.node, name = reply.name, at = %endpoint, "joined the cluster");
     Ok(came.joined)
@@ -164,13 +163,13 @@ struct CheckedReply {
 }
 
 impl CheckedReply {
-    fn check(options: &JoinOptions<'_>, key: &NodeKey, endpoint: &HostPort, reply: &JoinReply) -> Result<Self, EnrolError> {
+    fn check(options: &JoinOptions<'_>, endpoint: &HostPort, reply: &JoinReply) -> Result<Self, EnrolError> {
         let wrong = |detail: &str| EnrolError::Reply { endpoint: endpoint.to_string(), detail: detail.to_owned() };
         let token = options.token;
         let (cluster, node) = (token.cluster(), NodeId::new(reply.node));
         let certificates: Vec<Vec<u8>> = reply.certificates.iter().map(|der| der.to_vec()).collect();
         let leaf = PeerCertificate::read(certificates.first().ok_or_else(|| wrong("it holds no certificate"))?)?;
-        if leaf.identity != (PeerIdentity::Node { cluster, node }) || leaf.public_key != key.public_key() {
+        if leaf.identity != (PeerIdentity::Node { cluster, node }) || leaf.public_key != options.key.public_key() {
             return Err(wrong("the certificate is for another node or key"));
         }
         check_clock(options.clock, &leaf, endpoint)?;
@@ -289,7 +288,10 @@ mod tests {
         let token = JoinToken::generate(&entropy, CLUSTER, issuer.fingerprint(), signers(1).hash(CLUSTER));
         let (key, other) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
         let (name, endpoint) = ("edge-1".parse().unwrap(), "control-1:7400".parse().unwrap());
+        let pair = NodeKeyPair::generate(&entropy).unwrap();
         let options = JoinOptions {
+            key: &key,
+            envelope_key: pair.public(),
             layout: &layout,
             token: &token,
             endpoints: &[],
@@ -317,10 +319,10 @@ mod tests {
             ("a clock that is ahead", reply(&issuer, &key, CLUSTER, 7, UnixMillis::new(0)), "clocks"),
         ];
         for (what, reply, expected) in wrong {
-            let error = CheckedReply::check(&options, &key, &endpoint, &reply).err().unwrap_or_else(|| panic!("{what} was believed"));
+            let error = CheckedReply::check(&options, &endpoint, &reply).err().unwrap_or_else(|| panic!("{what} was believed"));
             assert!(error.to_string().contains(expected), "{what}: {error}");
         }
-        let came = CheckedReply::check(&options, &key, &endpoint, &good).unwrap();
+        let came = CheckedReply::check(&options, &endpoint, &good).unwrap();
         layout.make_folders(&RealDisk).unwrap();
         assert!(!layout.is_enrolled());
         came.write_files(&layout).unwrap();

@@ -22,7 +22,7 @@ impl NodeKey {
     /// may know its key.
     pub fn read_or_create(path: &Path) -> Result<Self, EnrolError> {
         match read_secret_file(path) {
-            Ok(bytes) => Self::parse(path, bytes),
+            Ok(bytes) => Self::parse(path, &Zeroizing::new(bytes)),
             Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 let key = Self::generate()?;
                 key.write(path)?;
@@ -34,18 +34,23 @@ impl NodeKey {
 
     /// Writes the key into its file. It is on the disk when this returns.
     pub fn write(&self, path: &Path) -> Result<(), EnrolError> {
-        Ok(write_secret_file(path, Zeroizing::new(self.0.serialize_pem()).as_bytes())?)
+        Ok(write_secret_file(path, self.expose_pem().as_bytes())?)
+    }
+
+    /// Returns the key as its file has it.
+    pub fn expose_pem(&self) -> Zeroizing<String> {
+        Zeroizing::new(self.0.serialize_pem())
     }
 
     /// Reads the key from the file.
     pub fn read(path: &Path) -> Result<Self, EnrolError> {
-        Self::parse(path, read_secret_file(path)?)
+        Self::parse(path, &Zeroizing::new(read_secret_file(path)?))
     }
 
-    fn parse(path: &Path, bytes: Vec<u8>) -> Result<Self, EnrolError> {
-        let bytes = Zeroizing::new(bytes);
+    /// Parses the content of a key's file. `path` appears only in errors.
+    pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, EnrolError> {
         let damaged = |detail: &str| EnrolError::Damaged { path: path.to_owned(), detail: detail.to_owned() };
-        let pem = std::str::from_utf8(&bytes).map_err(|_| damaged("it is not in PEM format"))?;
+        let pem = std::str::from_utf8(bytes).map_err(|_| damaged("it is not in PEM format"))?;
         KeyPair::from_pem(pem).map(Self).map_err(|_| damaged("it holds no private key in PEM form"))
     }
 

@@ -9,6 +9,7 @@
 //!   signing.key           signs the feed; control nodes only
 //!   signers               the first signer set, by record or hash
 //!   peers                 the control nodes that this node was last told of
+//!   keys.locked           with a keeper, this has the three private keys instead
 //! ```
 
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The node's own part of enrolment: it makes its keys, joins a cluster, and keeps its certificate fresh.
+//! The node's own part of enrolment: it joins a cluster, and keeps its certificate fresh.
 //!
 //! The replicated registry identifies a node by its public key. The node's certificate is a short lease on that identity, one day long by
 //! default. [`Layout`] says where the node's files are. [`join()`] trades a join token for a place in the registry and the first
@@ -6,8 +6,8 @@
 //! certificates for everyone who has the CA's key: control nodes, and `cluster init`, which leaves a [`Founding`] for the first start.
 //!
 //! **Invariants**
-//! 1. Private keys are made on this machine and stay here, in files of mode 0600. They are never replaced: if an attempt is interrupted,
-//!    the next one uses the same keys.
+//! 1. Private keys are made on this machine and stay here. The caller stores them with the crate `keeper` before it joins, so that an
+//!    interrupted attempt is repeated with the same keys.
 //! 2. The certificate file is written last and as a whole. So a node that has a certificate has all other files, too.
 //! 3. A joining node believes only a server that shows the CA whose fingerprint is in the token. It accepts only the first signer set whose
 //!    hash is in the token.

@@ -18,9 +18,9 @@ use std::{
 
 use futures::future::BoxFuture;
 use runtime::{
-    config::{HostPort, TlsFiles},
+    config::HostPort,
     health::{Check, Readiness},
-    tls::{ClientTls, PeerCertificate, TlsError},
+    tls::{ClientTls, PeerCertificate, TlsError, TlsIdentity},
 };
 use seams::{Clock, Entropy};
 use tokio_util::sync::CancellationToken;
@@ -116,7 +116,7 @@ impl Source for Remote {
 }
 
 /// Loads renewed files, such as [`runtime::tls::ServerTls::reload`].
-pub type Reload = Box<dyn Fn(&TlsFiles) -> Result<(), TlsError> + Send + Sync>;
+pub type Reload = Box<dyn Fn(&TlsIdentity) -> Result<(), TlsError> + Send + Sync>;
 
 /// Returns the CAs that the node's state names. This is none if the first CA was never replaced.
 pub type Believed = Box<dyn Fn() -> Option<Trust> + Send + Sync>;
@@ -124,6 +124,8 @@ pub type Believed = Box<dyn Fn() -> Option<Trust> + Send + Sync>;
 /// Renews the certificate of one node.
 pub struct Renewal {
     pub layout: Layout,
+    /// The files of `layout`, with the node's key.
+    pub identity: TlsIdentity,
     /// The node's name, for the log and metrics.
     pub name: NodeName,
     /// The names that the node would like to have in its certificate.
@@ -182,7 +184,7 @@ impl Renewal {
     }
 
     fn reload_users(&self) -> Result<(), TlsError> {
-        self.users.iter().try_for_each(|reload| reload(&self.layout.tls))
+        self.users.iter().try_for_each(|reload| reload(&self.identity))
     }
 
     /// Runs one round, and returns how long to wait until the next one.
@@ -342,7 +344,7 @@ impl Renewal {
 
     /// Makes one attempt. It checks the new certificate before it replaces the old one.
     async fn renew(&self, held: &PeerCertificate) -> Result<UnixMillis, EnrolError> {
-        let key = NodeKey::read(&self.layout.tls.key)?;
+        let key = NodeKey::parse(&self.identity.files.key, &self.identity.expose_key()?)?;
         let renewed = self.source.renew(key.request(&self.names)?).await?;
         let wrong = |detail: &str| EnrolError::Reply { endpoint: "the control plane".to_owned(), detail: detail.to_owned() };
         let leaf = PeerCertificate::read(renewed.certificates.first().ok_or_else(|| wrong("it holds no certificate"))?)?;

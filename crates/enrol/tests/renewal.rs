@@ -100,12 +100,13 @@ impl World {
 
     fn start(&self) -> CancellationToken {
         let (cancel, taken) = (CancellationToken::new(), self.taken.clone());
-        let take = move |files: &TlsFiles| {
-            taken.lock().unwrap().push(PeerCertificate::read_pem(&files.cert).unwrap().not_after);
+        let take = move |identity: &runtime::tls::TlsIdentity| {
+            taken.lock().unwrap().push(PeerCertificate::read_pem(&identity.files.cert).unwrap().not_after);
             Ok(())
         };
         let renewal = Renewal {
             layout: self.layout.clone(),
+            identity: (&self.layout.tls).into(),
             name: "edge-1".parse().unwrap(),
             names: self.names.clone(),
             readiness: self.readiness.clone(),
@@ -231,6 +232,7 @@ async fn certificate_of_another_key_never_replaces_the_own_one() {
         Arc::new(Confused(Authority { issuer, clock: world.clock.clone(), away: AtomicBool::new(false), asked: AtomicUsize::new(0) }));
     let renewal = Renewal {
         layout: world.layout.clone(),
+        identity: (&world.layout.tls).into(),
         name: "edge-1".parse().unwrap(),
         names: Vec::new(),
         readiness: Readiness::new(),
@@ -269,6 +271,7 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
     let (taking, path) = (taken.clone(), ca.clone());
     let renewal = Renewal {
         layout: world.layout.clone(),
+        identity: (&world.layout.tls).into(),
         name: "edge-1".parse().unwrap(),
         names: Vec::new(),
         readiness: Readiness::new(),

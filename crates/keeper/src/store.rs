@@ -30,7 +30,7 @@ pub struct KeyStore {
     config_file: Option<PathBuf>,
     new_keys: PrivateKeys,
     recovery_slot: Option<NodePublicKey>,
-    recovery_key: Option<RecoveryKey>,
+    recovery_key: Option<Box<RecoveryKey>>,
 }
 
 /// The result of [`KeyStore::try_keepers`] for one keeper.
@@ -82,7 +82,7 @@ impl KeyStore {
     /// Opens the file with the recovery key instead of a keeper.
     #[must_use]
     pub fn with_recovery_key(mut self, key: Option<RecoveryKey>) -> Self {
-        self.recovery_key = key;
+        self.recovery_key = key.map(Box::new);
         self
     }
 

@@ -7,6 +7,7 @@ use client::{Client, Config, Tls, Token};
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
 use enrol::Layout;
+use keeper::KeyStore;
 use runtime::{
     RealClock,
     config::{self, EdgeConfig},
@@ -84,14 +85,15 @@ impl Cluster {
     async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
         let file = config.keys.signers.with_extension("join.token");
         if let Ok(earlier) = enrol::read_token(&file)
-            && joining::edge_with_token(config, &earlier).await.is_ok()
+            && joining::edge_with_token(config, KeyStore::edge(config), &self.metrics, &earlier).await.is_ok()
         {
             return Ok(());
         }
         let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
         let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
         runtime::write_secret_file(&file, token.as_bytes())?;
-        Ok(joining::edge_with_token(config, &JoinToken::parse(&token)?).await?)
+        joining::edge_with_token(config, KeyStore::edge(config), &self.metrics, &JoinToken::parse(&token)?).await?;
+        Ok(())
     }
 
     /// The files that the cluster was started from.

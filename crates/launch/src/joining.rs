@@ -1,4 +1,4 @@
-//! Joins a server to its cluster before it starts, if it has no certificate yet.
+//! Prepares a server's start: it opens its keys, and joins its cluster if it has no certificate yet. Only such a node gets new keys.
 
 use std::{
     path::{Path, PathBuf},
@@ -6,17 +6,22 @@ use std::{
 };
 
 use cli::{Failure, failed};
-use enrol::{JoinOptions, Layout};
+use enrol::{JoinOptions, Layout, NodeKey};
 use feed::SigningKey;
+use keeper::{KeyName, KeyStore, NodeKeys};
+use offline::{identity::OwnKeys, snapshot::OPERATOR_TOKEN_FILE};
 use runtime::{
     DataLock, OsEntropy, RealClock, RealDisk,
-    config::{ControlConfig, EdgeConfig, HostPort},
+    config::{ControlConfig, EdgeConfig, HostPort, Join},
+    telemetry::Metrics,
 };
-use seal::JoinToken;
+use seal::{JoinToken, NodeKeyPair, NodePublicKey};
 use seams::{Clock, Disk};
 use state::record::NodeRole;
 use types::Backoff;
 use zeroize::Zeroizing;
+
+use crate::opening::{open_keys, warn_if_left};
 
 /// This variable names the file of the join token. It overrides `join.token_file`.
 const TOKEN_FILE_VARIABLE: &str = "CINNABAR_JOIN_TOKEN_FILE";
@@ -26,46 +31,66 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A token that is being written is whole after this time.
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 
-/// Joins a control node to its cluster, unless it is a member already.
-pub async fn control(config: &ControlConfig) -> Result<(), Failure> {
-    let layout = Layout::control(config);
+const JOIN_TOKEN_LEFT: &str = "its join token is still there: delete the file, because a token with uses left admits a thief with all keys";
+const ROOT_KEY_LEFT: &str = "the root key file opens every value without the keeper: move it off this machine. A copy of it stays dangerous until the feature level is 8 and the KEK has rotated";
+const OPERATOR_TOKEN_LEFT: &str = "the operator's token from the restore is still there: delete the file once you have logged in";
+
+/// Opens a control node's keys, and joins it to its cluster unless it is a member already.
+pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics) -> Result<NodeKeys, Failure> {
+    let (layout, data) = (Layout::control(config), &config.node.data_dir);
     check_visible(&layout.tls.cert)?;
-    if layout.is_enrolled() {
-        return Ok(());
-    }
-    let token = token_file(config.join.token_file.as_deref(), &config.join.endpoints, &layout, "control")?;
-    let token = wait_for_token(&token).await?;
-    let _lock = lock(&config.node.data_dir)?;
-    layout.make_folders(&RealDisk).map_err(failed)?;
-    let options = JoinOptions {
-        layout: &layout,
-        token: &token,
-        endpoints: &config.join.endpoints,
-        role: NodeRole::Control,
-        name: &config.node.name,
-        names: &config.certificate_names(),
-        address: Some(&config.advertise()),
-        signing_key: Some(signing_key(&config.keys.signing)?),
-        clock: &RealClock::new(),
-        entropy: &OsEntropy,
-        disk: &RealDisk,
+    let keys = if layout.is_enrolled() {
+        let _lock = lock(data)?;
+        open_keys(&store, config.listen.health, metrics).await?
+    } else {
+        let token = wait_for_token(&token_file(&config.join, &config.join.endpoints, &layout, "control")?).await?;
+        let _lock = lock(data)?;
+        let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_control());
+        let keys = open_keys(&store, config.listen.health, metrics).await?;
+        let options = JoinOptions {
+            layout: &layout,
+            token: &token,
+            endpoints: &config.join.endpoints,
+            role: NodeRole::Control,
+            name: &config.node.name,
+            names: &config.certificate_names(),
+            address: Some(&config.advertise()),
+            key: &identity_key(&keys)?,
+            envelope_key: &envelope_key(&keys)?,
+            signing_key: Some(parse_key(&keys, KeyName::Signing, SigningKey::from_file_bytes)?.public()),
+            clock: &RealClock::new(),
+            entropy: &OsEntropy,
+            disk: &RealDisk,
+        };
+        Box::pin(enrol::join(&options)).await.map_err(failed)?;
+        keys
     };
-    Box::pin(enrol::join(&options)).await.map(drop).map_err(failed)
+    warn_if_left(&keys, named_token_file(&config.join).as_deref(), JOIN_TOKEN_LEFT);
+    warn_if_left(&keys, Some(&config.keys.root), ROOT_KEY_LEFT);
+    warn_if_left(&keys, Some(&data.join(OPERATOR_TOKEN_FILE)), OPERATOR_TOKEN_LEFT);
+    Ok(keys)
 }
 
-/// Joins an edge to its cluster, unless it is a member already.
-pub async fn edge(config: &EdgeConfig) -> Result<(), Failure> {
+/// Opens an edge's keys, and joins it to its cluster unless it is a member already.
+pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Result<NodeKeys, Failure> {
     let layout = Layout::edge(config);
     check_visible(&layout.tls.cert)?;
-    if layout.is_enrolled() {
-        return Ok(());
-    }
-    let token = token_file(config.join.token_file.as_deref(), config.join_endpoints(), &layout, "edge")?;
-    edge_with_token(config, &wait_for_token(&token).await?).await
+    let keys = if layout.is_enrolled() {
+        let _lock = lock(&config.node.data_dir)?;
+        open_keys(&store, config.listen.health, metrics).await?
+    } else {
+        let token = wait_for_token(&token_file(&config.join, config.join_endpoints(), &layout, "edge")?).await?;
+        edge_with_token(config, store, metrics, &token).await?
+    };
+    warn_if_left(&keys, named_token_file(&config.join).as_deref(), JOIN_TOKEN_LEFT);
+    Ok(keys)
 }
 
-pub async fn edge_with_token(config: &EdgeConfig, token: &JoinToken) -> Result<(), Failure> {
+/// Makes the keys that an edge lacks, and joins it.
+pub async fn edge_with_token(config: &EdgeConfig, store: KeyStore, metrics: &Metrics, token: &JoinToken) -> Result<NodeKeys, Failure> {
     let _lock = lock(&config.node.data_dir)?;
+    let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_edge());
+    let keys = open_keys(&store, config.listen.health, metrics).await?;
     let options = JoinOptions {
         layout: &Layout::edge(config),
         token,
@@ -74,12 +99,15 @@ pub async fn edge_with_token(config: &EdgeConfig, token: &JoinToken) -> Result<(
         name: &config.node.name,
         names: &config.certificate_names(),
         address: None,
+        key: &identity_key(&keys)?,
+        envelope_key: &envelope_key(&keys)?,
         signing_key: None,
         clock: &RealClock::new(),
         entropy: &OsEntropy,
         disk: &RealDisk,
     };
-    Box::pin(enrol::join(&options)).await.map(drop).map_err(failed)
+    Box::pin(enrol::join(&options)).await.map_err(failed)?;
+    Ok(keys)
 }
 
 /// Fails if nobody can tell whether the certificate exists. The node may be a member that another user has set up. It must not join again.
@@ -92,11 +120,14 @@ fn check_visible(certificate: &Path) -> Result<(), Failure> {
     })
 }
 
+fn named_token_file(join: &Join) -> Option<PathBuf> {
+    runtime::variable(TOKEN_FILE_VARIABLE).map(PathBuf::from).or_else(|| join.token_file.clone())
+}
+
 /// Returns the file of the join token. The error says what to do if none is named.
-fn token_file(configured: Option<&Path>, endpoints: &[HostPort], layout: &Layout, role: &str) -> Result<PathBuf, Failure> {
-    let file = runtime::variable(TOKEN_FILE_VARIABLE).map(PathBuf::from).or_else(|| configured.map(Path::to_owned));
+fn token_file(join: &Join, endpoints: &[HostPort], layout: &Layout, role: &str) -> Result<PathBuf, Failure> {
     let no_certificate = format!("this node has no certificate yet ({} does not exist)", layout.tls.cert.display());
-    let Some(file) = file else {
+    let Some(file) = named_token_file(join) else {
         let first = if role == "control" {
             "run `cinnabar cluster init --config FILE` only if this is the first node of a new cluster. To join an existing cluster, even to replace a node that lost its disk, "
         } else {
@@ -146,20 +177,22 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
     }
 }
 
-/// Locks the data folder. Otherwise two processes could join from it, and would be two nodes with one folder.
+/// Locks the data folder. Otherwise two processes could lock its keys or join from it at the same time.
 fn lock(data: &Path) -> Result<DataLock, Failure> {
     RealDisk.create_dir_all(data).map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
     DataLock::acquire(data).map_err(failed)
 }
 
-/// Returns the public half of the signing key in the file. Creates the key if there is no file.
-fn signing_key(path: &Path) -> Result<[u8; 32], Failure> {
-    if !path.exists() {
-        runtime::write_secret_file(path, &SigningKey::generate(&OsEntropy).to_file_bytes()).map_err(failed)?;
-    }
-    let bytes = Zeroizing::new(runtime::read_secret_file(path).map_err(failed)?);
-    let key = SigningKey::from_file_bytes(&bytes).map_err(|error| Failure::failed(format!("{}: {error}", path.display())))?;
-    Ok(key.public())
+fn identity_key(keys: &NodeKeys) -> Result<NodeKey, Failure> {
+    NodeKey::parse(&keys.path(KeyName::Identity), keys.get(KeyName::Identity).map_err(failed)?.expose()).map_err(failed)
+}
+
+fn envelope_key(keys: &NodeKeys) -> Result<NodePublicKey, Failure> {
+    Ok(parse_key(keys, KeyName::Envelope, NodeKeyPair::from_file_bytes)?.public().clone())
+}
+
+fn parse_key<T, E: std::fmt::Display>(keys: &NodeKeys, name: KeyName, parse: fn(&[u8]) -> Result<T, E>) -> Result<T, Failure> {
+    parse(keys.get(name).map_err(failed)?.expose()).map_err(|error| Failure::failed(format!("{}: {error}", keys.path(name).display())))
 }
 
 #[cfg(test)]

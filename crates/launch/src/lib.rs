@@ -3,4 +3,5 @@
 
 pub mod cluster;
 pub mod joining;
+mod opening;
 pub mod prepare;

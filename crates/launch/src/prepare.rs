@@ -15,6 +15,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Layout, Leaf, NodeKey, Validity, certificates_pem};
+use keeper::KeyFiles;
 use offline::identity::{FIRST_NODE, found_cluster};
 use runtime::{
     OsEntropy, RealClock, RealDisk,
@@ -130,7 +131,7 @@ impl Folder<'_> {
         write_line(CA_KEY, &pem::encode(&pem::Pem::new("PRIVATE KEY", new.founding.authority_key.as_slice())))?;
         write_line("keys/signers", &new.signers.to_string())?;
         write_line("keys/recovery.key", new.recovery.text().expose())?;
-        new.founding.write(&control.node.data_dir)?;
+        KeyFiles::control(control).write_clear(&new.keys)?;
         Ok(write_line(OPERATOR_TOKEN, new.operator.text().expose())?)
     }
 
@@ -183,7 +184,8 @@ impl Folder<'_> {
         // An edge that has a key keeps the way in which it was admitted.
         let id = NodeId::new(FIRST_EDGE + u64::from(number));
         let registered = self.tls_files(&format!("node-{id}"), CA);
-        if registered.key.exists() || admission == Admission::Registered && !edge.tls.key.exists() {
+        let has_begun = |files: &TlsFiles| files.key.exists() || files.cert.exists();
+        if has_begun(&registered) || admission == Admission::Registered && !has_begun(&edge.tls) {
             (edge.node.id, edge.tls, edge.keys.signers) = (Some(id), registered, self.path.join("keys/signers"));
             control.register.push(self.register_edge(&edge, id)?);
         }

@@ -6,8 +6,9 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Founding, Issuer, Layout, Leaf, NodeKey, RecoveryKeys, Validity, certificates_pem};
 use feed::SigningKey;
+use keeper::{KeyName, KeyStore, PrivateKeys};
 use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, tls::PeerIdentity};
-use seal::{FileRoot, OperatorToken, Plaintext, RecoveryKey};
+use seal::{FileRoot, NodeKeyPair, OperatorToken, Plaintext, RecoveryKey};
 use seams::{Clock, Disk, Entropy};
 use state::record::{MemberKey, SignerSetRecord};
 use types::{ClusterId, Hash, NodeId};
@@ -15,8 +16,10 @@ use types::{ClusterId, Hash, NodeId};
 /// The first control node's number, unless the configuration names another.
 pub const FIRST_NODE: NodeId = NodeId::new(1);
 
-/// A cluster whose first node has its keys and its certificate. It cannot start until the caller has written `founding`.
+/// A cluster whose first node has its certificate. It cannot start until the caller has stored `keys`.
 pub struct NewCluster {
+    /// The node's private keys, and the founding.
+    pub keys: PrivateKeys,
     pub founding: Founding,
     pub node: NodeId,
     /// The hash of the first signer set.
@@ -25,27 +28,24 @@ pub struct NewCluster {
     pub operator: OperatorToken,
 }
 
-/// Makes a new cluster's root key and CA, and writes the files of its first control node, like those of a node that joins.
+/// Makes a new cluster's CA and the keys of its first control node, and writes those files of the node that are not secret.
 pub fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
     let cluster = config.node.cluster.unwrap_or_else(|| ClusterId::from_bytes(OsEntropy.id()));
     let node = config.node.id.unwrap_or(FIRST_NODE);
     let layout = Layout::control(config);
     RealDisk.create_dir_all(&config.node.data_dir)?;
     layout.make_folders(&RealDisk)?;
-    open_or_create_root_key(&config.keys.root)?;
+    open_or_create_root_key(config)?;
 
-    let key = NodeKey::read_or_create(&layout.tls.key)?;
-    enrol::envelope_key(&layout.envelope_key, &OsEntropy)?;
-    let signing_key = SigningKey::generate(&OsEntropy);
-    runtime::write_secret_file(&config.keys.signing, &signing_key.to_file_bytes())?;
-    let keys = vec![MemberKey { node, key: signing_key.public() }];
+    let own = OwnKeys::generate()?;
+    let keys = vec![MemberKey { node, key: own.signing.public() }];
     let first_set = SignerSetRecord { version: 1, threshold: 1, keys, signatures: Vec::new() };
     let signers = first_set.hash(cluster);
     runtime::write_checked_file(&layout.signers, format!("{signers}\n").as_bytes())?;
 
     let authority = Authority::create(cluster)?;
     runtime::write_checked_file(&layout.tls.ca, authority.certificate_pem().as_bytes())?;
-    runtime::write_checked_file(&layout.tls.cert, authority.certify_control(config, cluster, node, &key)?.as_bytes())?;
+    runtime::write_checked_file(&layout.tls.cert, authority.certify_control(config, cluster, node, &own.identity)?.as_bytes())?;
 
     let (recovery, operator) = (RecoveryKey::generate(&OsEntropy)?, OperatorToken::generate(&OsEntropy));
     let public = recovery.public();
@@ -61,18 +61,62 @@ pub fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
             first_set: recovery.sign(&first_set.signing_bytes(cluster)).to_vec(),
         },
     };
-    Ok(NewCluster { founding, node, signers, recovery, operator })
+    let keys = own.encode_for_control().with(KeyName::Founding, &founding.encode()?);
+    Ok(NewCluster { keys, founding, node, signers, recovery, operator })
 }
 
-/// Creates the root key, unless the operator has brought one.
-pub(crate) fn open_or_create_root_key(path: &Path) -> Result<FileRoot> {
+/// New private keys for one node.
+pub struct OwnKeys {
+    pub(crate) identity: NodeKey,
+    pub(crate) envelope: NodeKeyPair,
+    pub(crate) signing: SigningKey,
+}
+
+impl OwnKeys {
+    pub fn generate() -> Result<Self> {
+        Ok(Self { identity: NodeKey::generate()?, envelope: NodeKeyPair::generate(&OsEntropy)?, signing: SigningKey::generate(&OsEntropy) })
+    }
+
+    pub fn encode_for_edge(&self) -> PrivateKeys {
+        PrivateKeys::default()
+            .with(KeyName::Identity, self.identity.expose_pem().as_bytes())
+            .with(KeyName::Envelope, &self.envelope.to_file_bytes())
+    }
+
+    pub fn encode_for_control(&self) -> PrivateKeys {
+        self.encode_for_edge().with(KeyName::Signing, &self.signing.to_file_bytes())
+    }
+}
+
+/// Fails unless every keeper works. Call it before anything is written, so that a mistake leaves nothing to clean up.
+pub(crate) async fn require_working_keepers(store: &KeyStore) -> Result<()> {
+    let trials = store.try_keepers().await?;
+    match trials.into_iter().find_map(|trial| Some((trial.name, trial.problem?))) {
+        Some((keeper, problem)) => anyhow::bail!("keeper {keeper} does not work, so nothing was written: {problem}"),
+        None => Ok(()),
+    }
+}
+
+/// Opens the root key that the operator has brought, or creates one. With a keeper it creates none, because that file would open every
+/// value for the thief of the disk.
+pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<FileRoot>> {
+    let path: &Path = &config.keys.root;
     if path.exists() {
-        return FileRoot::open(&RealDisk, path).with_context(|| format!("{} exists, but cannot be used", path.display()));
+        return FileRoot::open(&RealDisk, path).map(Some).with_context(|| format!("{} exists, but cannot be used", path.display()));
+    }
+    if !config.keeper.is_empty() {
+        return Ok(None);
     }
     if let Some(folder) = path.parent() {
         RealDisk.create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     }
-    Ok(FileRoot::create(&RealDisk, &OsEntropy, path)?)
+    Ok(Some(FileRoot::create(&RealDisk, &OsEntropy, path)?))
+}
+
+/// Names the node's keepers and its locked file, for a summary. Returns none if it has no keeper.
+pub(crate) fn describe_keepers(config: &ControlConfig) -> Option<String> {
+    let names: Vec<_> = config.keeper.iter().map(|keeper| format!("{} ({})", keeper.name, keeper.kind)).collect();
+    (!names.is_empty()).then(|| format!("{}, for {}", names.join(", "), KeyStore::control(config).files().locked().display()))
 }
 
 /// A certificate authority (CA) with its private key.

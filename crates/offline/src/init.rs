@@ -1,29 +1,33 @@
 //! Runs `cluster init`, which makes the keys and the identity of a new cluster's first control node before anything runs.
 //!
-//! The founding ([`enrol::Founding`]) is written last, when the operator has the recovery key and the context. The first start needs it, so
+//! The node's keys and the founding ([`enrol::Founding`]) are written last, when the operator has the recovery key and the context. So
 //! no cluster can begin whose keys nobody has. After an interruption, empty the data folder and start over.
 
 use std::io::{self, IsTerminal};
 
 use anyhow::{Context as _, Result, bail};
-use cli::{ClusterInit, Context, Contexts, Destination, Failure, Global, Output, misused};
+use cli::{ClusterInit, Context, Contexts, Destination, Failure, Global, Output, failed, misused};
 use enrol::{Layout, certificates_pem};
+use keeper::KeyStore;
 use runtime::config::{self, ControlConfig};
 use seal::{OperatorToken, RecoveryKey};
 
-use crate::identity::{NewCluster, found_cluster};
+use crate::identity::{NewCluster, describe_keepers, found_cluster, require_working_keepers};
 
 /// The name of the context if the operator gives none.
 const CONTEXT: &str = "default";
 
-pub fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
+pub async fn run(global: &Global, arguments: &ClusterInit) -> Result<(), Failure> {
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let name = global.context.clone().unwrap_or_else(|| CONTEXT.to_owned());
     let mut plan = Plan { config: &config, arguments, recovery_file: None, name: &name, account: global.account.clone() };
     plan.check().map_err(misused)?;
+    let store = KeyStore::control(&config);
+    require_working_keepers(&store).await.map_err(failed)?;
     plan.recovery_file = arguments.recovery_key_file.as_deref().map(|path| Destination::choose(path, None)).transpose()?;
     let out = plan.recovery_file.as_ref().map_or(Output::new(global), |file| file.choose_output(Output::new(global)));
-    plan.carry_out(out)
+    Box::pin(plan.carry_out(store, out))
+        .await
         .map_err(|error| Failure::failed(format!("{error:#}; nothing was founded: empty {} and try again", config.node.data_dir.display())))
 }
 
@@ -69,18 +73,19 @@ impl Plan<'_> {
         Ok(())
     }
 
-    fn carry_out(&self, out: Output) -> Result<()> {
-        let root_made = !self.config.keys.root.exists();
+    async fn carry_out(&self, store: KeyStore, out: Output) -> Result<()> {
+        let had_root = self.config.keys.root.exists();
         let new = found_cluster(self.config)?;
         self.hand_out_recovery_key(&new.recovery, out)?;
         let in_force = self.save_context(&new.operator, certificates_pem([new.founding.authority_certificate.as_slice()]))?;
-        if let Err(error) = new.founding.write(&self.config.node.data_dir) {
+        let store = store.with_new_keys(new.keys.clone()).with_recovery_slot(new.recovery.public().opening);
+        if let Err(error) = store.open().await {
             // Remove the context again. It belongs to no cluster, and would block the next attempt.
             let _ = self.forget_context();
             return Err(error.into());
         }
         // The cluster is founded now. A reader who has gone away must not turn this into a failure.
-        let _ = self.print_summary(out, &new, root_made, in_force);
+        let _ = self.print_summary(out, &new, had_root, in_force);
         Ok(())
     }
 
@@ -121,15 +126,20 @@ impl Plan<'_> {
         })
     }
 
-    fn print_summary(&self, out: Output, new: &NewCluster, root_made: bool, in_force: bool) -> Result<()> {
+    fn print_summary(&self, out: Output, new: &NewCluster, had_root: bool, in_force: bool) -> Result<()> {
         let (config, cluster, node) = (self.config, new.founding.cluster, new.node);
         let root = config.keys.root.display();
         out.line(&format!("cluster    {cluster}"))?;
         out.line(&format!("node       {node} ({}), reached at {}", config.node.name, config.advertise()))?;
-        out.line(&format!(
-            "root key   {root}{}",
-            if root_made { ": keep a copy offline, separate from your backups" } else { " (already existed)" }
-        ))?;
+        match (describe_keepers(config), had_root) {
+            (None, false) => out.line(&format!("root key   {root}: keep a copy offline, separate from your backups"))?,
+            (None, true) => out.line(&format!("root key   {root} (already existed)"))?,
+            (Some(keepers), false) => out.line(&format!("keeper     {keepers}"))?,
+            (Some(keepers), true) => {
+                out.line(&format!("keeper     {keepers}"))?;
+                out.line(&format!("root key   {root} (already existed): it opens every value without the keeper, so move it away"))?;
+            }
+        }
         if let Some(file) = &self.recovery_file {
             out.line(&format!("recovery   {file}: move it offline. Only this key can restore a lost cluster"))?;
         }

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `cluster init` | [`init`], with the keys and certificates of [`identity`] |
 //! | `snapshot verify`, `snapshot restore` | [`snapshot`] |
+//! | `keeper test`, `keeper unlock` | [`keepers`] |
 //! | `audit verify` | [`audit`] |
 //! | `token recover` | [`recover`] |
 //!
@@ -13,5 +14,6 @@
 pub mod audit;
 pub mod identity;
 pub mod init;
+pub mod keepers;
 pub mod recover;
 pub mod snapshot;

@@ -3,6 +3,8 @@
 mod restore;
 mod way_in;
 
+pub use way_in::FILE as OPERATOR_TOKEN_FILE;
+
 use std::{
     fs::File,
     io::{self, IsTerminal, Read},
@@ -10,8 +12,9 @@ use std::{
 };
 
 use archive::{ArchiveError, CheckedArchive, OpenedArchive, Origin};
-use cli::{Command, Failure, Global, Output, SnapshotCommand, SnapshotVerify};
-use runtime::SecretFileError;
+use cli::{Command, Failure, Global, Output, SnapshotCommand, SnapshotVerify, failed, misused};
+use keeper::{KeyName, KeyStore};
+use runtime::{SecretFileError, config};
 use seal::{NodeKeyPair, RecoveryKey};
 use serde::Serialize;
 use types::Hash;
@@ -70,12 +73,15 @@ struct ContentsReport {
 
 fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     let path = &arguments.file;
-    check_stdin_is_used_once([Some(path), arguments.recovery_key_file.as_ref(), arguments.key_file.as_ref()].into_iter().flatten())?;
+    check_stdin_is_used_once(
+        [Some(path), arguments.recovery_key_file.as_ref(), arguments.key_file.as_ref(), arguments.config.as_ref()].into_iter().flatten(),
+    )?;
     let key = match (&arguments.recovery_key_file, &arguments.key_file) {
         (Some(file), _) => Some(OpeningKey::Recovery(read_recovery_key(Some(file), global)?.into())),
         (None, Some(file)) => Some(OpeningKey::Node(node_key(file, global)?.into())),
+        (None, None) if let Some(config) = &arguments.config => Some(OpeningKey::Node(configured_node_key(config)?.into())),
         (None, None) if arguments.signers.is_some() => {
-            return Err(Failure::usage("--signers needs a key that opens the archive: add --recovery-key-file or --key-file"));
+            return Err(Failure::usage("--signers needs a key that opens the archive: add --recovery-key-file, --key-file or --config"));
         }
         (None, None) => None,
     };
@@ -118,7 +124,7 @@ fn report(path: &Path, checked: CheckedArchive, contents: Option<ContentsReport>
         None => (
             &["every checksum, and the SHA-256 over the whole file"],
             &[
-                "what is sealed inside, and who signed it: that needs --recovery-key-file or --key-file",
+                "what is sealed inside, and who signed it: that needs --recovery-key-file, --key-file or --config",
                 "that the header matches the contents",
             ],
         ),
@@ -238,7 +244,7 @@ fn explain_refusal(path: &Path, error: &ArchiveError) -> Failure {
 }
 
 /// Reads the recovery key from a file of mode 0600, from stdin, or from a hidden prompt.
-pub(crate) fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
+pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
     let text = match file.filter(|file| !is_stdin(file)) {
         Some(file) => key_file("the recovery key", file)?,
         None => cli::value::read(None, "recovery key", global.timeout)?,
@@ -260,6 +266,19 @@ fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
     let bytes =
         if is_stdin(file) { cli::value::read(Some(file), "node's key", global.timeout)? } else { key_file("the node's key", file)? };
     NodeKeyPair::from_file_bytes(&bytes).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))
+}
+
+/// Returns the envelope key of a control node, whether it is locked or not.
+fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
+    let config: config::ControlConfig = config::load(path).map_err(misused)?;
+    let keys = wait_for(KeyStore::control(&config).read()).map_err(failed)?;
+    let missing = || Failure::failed(format!("{} does not exist, and the node has no locked keys", config.keys.node.display()));
+    NodeKeyPair::from_file_bytes(keys.get(KeyName::Envelope).ok_or_else(missing)?.expose()).map_err(failed)
+}
+
+/// Waits for a keeper, on the thread that works on the archive.
+fn wait_for<T>(work: impl Future<Output = T>) -> T {
+    tokio::runtime::Handle::current().block_on(work)
 }
 
 /// Chooses what must prove whose archive this is. It is the hash of the first signer set if that was given, or else the recovery key. No

@@ -109,6 +109,12 @@ pub fn notify_ready(status: &str) {
     notify(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
+/// Tells systemd why the server is not ready yet, and not to end it for at least `more`.
+pub fn notify_waiting(status: &str, more: std::time::Duration) {
+    let microseconds = more.as_micros().try_into().unwrap_or(u32::MAX);
+    notify(&[NotifyState::Status(status.lines().next().unwrap_or_default()), NotifyState::ExtendTimeoutUsec(microseconds)]);
+}
+
 /// Tells systemd that the server is stopping.
 pub fn notify_stopping() {
     notify(&[NotifyState::Stopping]);

@@ -13,7 +13,12 @@ pub(super) const TARGETS: &[Target] =
         Target::new("certificate", &["runtime/src/tls/identity.rs"], || vec![material().certificate.clone()], certificate)
             .up_to(4096, 1 << 20),
         Target::new("certificate_request", &["enrol/src/keys.rs"], || vec![material().request.clone()], request).up_to(4096, 1 << 20),
-        Target::new("joining_files", &["enrol/src/peers.rs", "enrol/src/founding.rs"], || material().files.clone(), file),
+        Target::new(
+            "joining_files",
+            &["enrol/src/peers.rs", "enrol/src/founding.rs", "keeper/src/format.rs"],
+            || material().files.clone(),
+            file,
+        ),
     ];
 
 struct Material {
@@ -94,6 +99,9 @@ fn file(bytes: &[u8]) -> Seen {
     let path = Path::new("file");
     let read = if which % 2 == 0 {
         enrol::Peers::decode(path, bytes).map(|peers| format!("{} peers", peers.0.len()))
+    } else if bytes.starts_with(b"CBN-LCK") {
+        return keeper::LockedFile::decode(path, bytes)
+            .map_or_else(|error| Seen::Refused(error.to_string()), |_| Seen::Read("locked keys".into()));
     } else {
         enrol::Founding::decode(path, bytes).map(|_| "founding".to_owned())
     };

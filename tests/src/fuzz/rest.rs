@@ -273,7 +273,7 @@ impl Node {
         let recovery = RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
         std::fs::create_dir_all(at("data")).expect("a folder");
         let founding = Founding { cluster, operator_token: token.hash(), authority_certificate, authority_key, recovery };
-        founding.write(&at("data")).expect("a file");
+        write("data/founding", &founding.encode().expect("the founding"));
         let mut config = ControlConfig::default();
         (config.node.id, config.node.cluster, config.node.data_dir) = (Some(id), Some(cluster), at("data"));
         config.listen.grpc = "127.0.0.1:0".parse().expect("an address");

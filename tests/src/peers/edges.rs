@@ -103,6 +103,7 @@ impl Edges {
         let config = self.config(ours, number);
         let layout = Layout::edge(&config);
         RealDisk.create_dir_all(&config.node.data_dir).expect("a folder");
+        layout.make_folders(&RealDisk).expect("the folders");
         let file = config.node.data_dir.join("token");
         runtime::write_secret_file(&file, token.as_bytes()).expect("a file");
         let options = JoinOptions {
@@ -113,6 +114,8 @@ impl Edges {
             name: &config.node.name,
             names: &config.certificate_names(),
             address: None,
+            key: &enrol::NodeKey::read_or_create(&layout.tls.key).expect("a key"),
+            envelope_key: &enrol::envelope_key(&layout.envelope_key, &OsEntropy).expect("a key").public().clone(),
             signing_key: None,
             clock: &self.clock,
             entropy: &OsEntropy,

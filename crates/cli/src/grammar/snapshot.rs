@@ -37,6 +37,9 @@ pub struct SnapshotVerify {
     /// Open the archive with a control node's envelope key in this file; `-` is stdin
     #[arg(long, value_name = "FILE", conflicts_with = "recovery_key_file")]
     pub key_file: Option<PathBuf>,
+    /// Open the archive with the envelope key of the control node that has this configuration. Its keeper opens that key
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["recovery_key_file", "key_file"])]
+    pub config: Option<PathBuf>,
     /// Trust only the cluster with this hash of its first signer set, as `cluster init` and `snapshot save` show it
     #[arg(long, value_name = "HASH")]
     pub signers: Option<String>,

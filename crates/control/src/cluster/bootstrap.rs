@@ -12,12 +12,12 @@ use std::{
 };
 
 use ::enrol::Founding;
+use keeper::{KeeperError, KeyName};
 use runtime::{
-    SecretFileError,
     config::{ControlConfig, Registered, RegisteredRole},
     tls::PeerCertificate,
 };
-use seal::{KekName, NodeKeyPair, NodePublicKey, RootProvider, SealError, seal_authority};
+use seal::{KekName, NodePublicKey, RootProvider, SealError, seal_authority};
 use state::{
     CommandBody, FEATURE_LEVEL_MAX, InitCluster, NewNode, Principal,
     record::{AuthorityRecord, EnvelopeRecord, MemberKey, NodeRole, RecoveryRecord, SettingsRecord},
@@ -26,16 +26,18 @@ use types::{ClusterId, KekEpoch, NameError, NodeId, PrincipalName, TokenId};
 use wire::PublicError;
 
 /// Lists the nodes that this node's configuration vouches for: first itself, then those under `[[register]]`.
-pub(crate) fn list_configured_nodes(config: &ControlConfig, certificate: &PeerCertificate) -> Result<Vec<NewNode>, BootstrapError> {
+pub(crate) fn list_configured_nodes(
+    config: &ControlConfig,
+    certificate: &PeerCertificate,
+    envelope_key: &NodePublicKey,
+) -> Result<Vec<NewNode>, BootstrapError> {
     let unreadable = |path: &Path, source: std::io::Error| BootstrapError::File { path: path.to_owned(), source };
-    let key_pair = NodeKeyPair::from_file_bytes(&zeroize::Zeroizing::new(runtime::read_secret_file(&config.keys.node)?))
-        .map_err(|source| BootstrapError::NodeKey { path: config.keys.node.clone(), source })?;
     let own = NewNode {
         id: certificate.identity.node().unwrap_or_default(),
         name: config.node.name.clone(),
         role: NodeRole::Control,
         public_key: certificate.public_key.clone(),
-        envelope_key: key_pair.public().encode(),
+        envelope_key: envelope_key.encode(),
         labels: BTreeMap::new(),
         address: Some(config.advertise().to_string()),
         feature_level: FEATURE_LEVEL_MAX,
@@ -83,14 +85,8 @@ pub enum BootstrapError {
     },
     #[error("cannot generate the first keys")]
     Seal(#[from] SealError),
-    #[error("the node key in {} (keys.node) cannot be used: put it back as it was, or revoke the node and let it join again", path.display())]
-    NodeKey {
-        path: PathBuf,
-        #[source]
-        source: SealError,
-    },
-    #[error("cannot use a key file")]
-    Token(#[from] SecretFileError),
+    #[error("cannot update the file with this node's keys")]
+    Keeper(#[from] KeeperError),
     #[error("cannot read {}, which [[register]] names", path.display())]
     File {
         path: PathBuf,
@@ -140,10 +136,9 @@ pub(crate) struct FoundingOptions<'a> {
     pub(crate) data: &'a Path,
 }
 
-/// Refuses to begin a new log, unless `cluster init` has left its file here.
-pub(crate) fn require_log_or_founding(data: &Path) -> Result<(), BootstrapError> {
-    let begun = data.join(LOG_FOLDER).exists();
-    if begun || data.join(Founding::FILE).exists() { Ok(()) } else { Err(BootstrapError::NotFounded { path: data.to_owned() }) }
+/// Refuses to begin a new log. Only a node that founds or joins a cluster may do that.
+pub(crate) fn require_log(data: &Path) -> Result<(), BootstrapError> {
+    if data.join(LOG_FOLDER).exists() { Ok(()) } else { Err(BootstrapError::NotFounded { path: data.to_owned() }) }
 }
 
 /// Proposes the command that founds the cluster. It contains the settings, the signer set, the nodes, the certificate authority, key epoch
@@ -153,13 +148,11 @@ pub(crate) fn require_log_or_founding(data: &Path) -> Result<(), BootstrapError>
 /// Without that file, an empty log never becomes a new cluster. The disk may be lost or not mounted, or the node should join an existing
 /// cluster. Otherwise two clusters with the same name could both accept writes.
 pub(crate) async fn found_cluster(core: &Core, ground: FoundingOptions<'_>) -> Result<(), BootstrapError> {
-    let founding = Founding::read(ground.data)?.ok_or_else(|| BootstrapError::NotFounded { path: ground.data.to_owned() })?;
+    let bytes = core.node_keys.get(KeyName::Founding).map_err(|_| BootstrapError::NotFounded { path: ground.data.to_owned() })?;
+    let path = core.node_keys.path(KeyName::Founding);
+    let founding = Founding::decode(&path, bytes.expose())?;
     if founding.cluster != core.cluster {
-        return Err(BootstrapError::OtherFounding {
-            path: ground.data.join(Founding::FILE),
-            founding: founding.cluster,
-            own: core.cluster,
-        });
+        return Err(BootstrapError::OtherFounding { path, founding: founding.cluster, own: core.cluster });
     }
     let recovery_key = NodePublicKey::decode(&founding.recovery.envelope)?;
     let holders = ground.nodes.iter().filter(|node| node.role != NodeRole::Relay);
@@ -191,7 +184,7 @@ pub(crate) async fn found_cluster(core: &Core, ground: FoundingOptions<'_>) -> R
     core.propose(&own_call(core), Principal::System, CommandBody::InitCluster(Box::new(init)))
         .await
         .map_err(refused_to("found the cluster"))?;
-    Founding::remove(ground.data)?;
+    core.node_keys.forget_founding().await?;
     tracing::info!(cluster = %core.cluster, "founded a new cluster");
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::ReadError;
 use runtime::{config::ControlConfig, health::Check, listen::Entrance};
-use seal::{FileRoot, RootProvider};
+use seal::{FileRoot, NodePublicKey, RootProvider};
 use state::{NewNode, State, record::SettingsRecord};
 use types::NodeId;
 
@@ -74,7 +74,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
             let path = config.node.data_dir.clone();
             return Err(ControlError::OtherCluster { path, held: settings.cluster, certificate: core.cluster });
         }
-        Some(_) => enrol::Founding::remove(&config.node.data_dir).map_err(bootstrap::BootstrapError::from)?,
+        Some(_) => core.node_keys.forget_founding().await?,
         None => {
             let settings = SettingsRecord {
                 edge_offline_max_ms: config.cluster.edge_offline_max.duration().map(|duration| duration.as_millis() as u64),
@@ -88,6 +88,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
             bootstrap::found_cluster(core, FoundingOptions { signing_key, settings, root, nodes: &register, data }).await?;
         }
     }
+    add_recovery_slot(core).await;
     // A node that can open no epoch still serves metadata and the feed, and says that it is locked.
     let provider = root.as_ref().map(|root| root as &dyn RootProvider);
     match keys::unlock(core, provider) {
@@ -113,7 +114,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     let file = config.node.data_dir.join("marks");
     chain_points::restore(&core.publisher, &file);
     core.spawn("keep marks", chain_points::save_periodically(core.clone(), file));
-    core.spawn("save snapshots", snapshots::run(core.clone(), config.snapshots.clone(), config.keys.node.clone()));
+    core.spawn("save snapshots", snapshots::run(core.clone(), config.snapshots.clone()));
     core.spawn("keep key epochs", epochs::maintain_epochs(core.clone(), unlocked));
     core.spawn("rotate keys", keys::jobs::run(core.clone()));
     core.spawn("housekeeping", housekeeping::run(core.clone()));
@@ -121,6 +122,17 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     core.open();
     serving.ready();
     Ok(())
+}
+
+/// Lets the recovery key open this node's locked keys. A node that has joined, or has just got a keeper, finds that key only in the state.
+async fn add_recovery_slot(core: &Core) {
+    let add = async || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        let Some(recovery) = core.consensus.local_state().recovery()? else { return Ok(()) };
+        Ok(core.node_keys.add_recovery_slot(NodePublicKey::decode(&recovery.envelope_key)?).await?)
+    };
+    if let Err(error) = Box::pin(add()).await {
+        tracing::error!(error = types::with_causes(&*error), "the recovery key cannot open this node's locked keys yet");
+    }
 }
 
 /// Shows in `/readyz` whether this node is a member, and what to do if it is not.

@@ -20,7 +20,9 @@ pub enum ControlError {
     /// The environment limits the node to a feature level that does not exist.
     #[error("cannot limit the feature level")]
     Level(#[from] runtime::LevelMaxError),
-    /// A key file is missing or damaged.
+    #[error("cannot use this node's keys")]
+    Keeper(#[from] keeper::KeeperError),
+    /// A key file is damaged.
     #[error("cannot use the key file {}: put it back as it was; if it is lost, revoke the node and let it join again", path.display())]
     Key {
         path: PathBuf,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keeper::NodeKeys;
 use runtime::{config::ControlConfig, telemetry::Metrics};
 use seams::{Clock, Disk, Entropy};
 use types::{FeatureLevel, NodeId, Position};
@@ -20,6 +21,8 @@ pub trait ControlObserver: Send + Sync + 'static {
 pub struct ControlOptions {
     /// The configuration has been checked. If a port is 0, the system chooses one, and [`crate::Control::address`] returns it.
     pub config: ControlConfig,
+    /// The node's private keys. Without them, the start makes one attempt to open them.
+    pub keys: Option<NodeKeys>,
     pub clock: Arc<dyn Clock>,
     /// Ids, keys and nonces are made from this.
     pub entropy: Arc<dyn Entropy>,
@@ -39,6 +42,7 @@ impl ControlOptions {
     pub fn new(config: ControlConfig, metrics: Metrics) -> Self {
         Self {
             config,
+            keys: None,
             clock: Arc::new(runtime::RealClock::new()),
             entropy: Arc::new(runtime::OsEntropy),
             disk: Arc::new(runtime::RealDisk),

@@ -4,9 +4,10 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use consensus::{AuditLog, AuditOptions, Bootstrap, Consensus, Limits, Options, Timing};
-use enrol::{Founding, Peers};
+use enrol::Peers;
 use feed::SigningKey;
 use futures::future::BoxFuture;
+use keeper::{KeyName, KeyStore, NodeKeys};
 use runtime::{
     DataLock, TokioSpawn,
     config::{ControlConfig, IDENTITY_FOLDER},
@@ -79,7 +80,7 @@ impl Control {
     }
 
     async fn open(options: ControlOptions) -> Result<Self, ControlError> {
-        let ControlOptions { config, clock, entropy, disk, metrics, observer, level_max } = options;
+        let ControlOptions { config, keys, clock, entropy, disk, metrics, observer, level_max } = options;
         let level_max =
             level_max.map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
         let tasks = Arc::new(TokioSpawn::new(tokio::runtime::Handle::current(), CancellationToken::new()));
@@ -90,12 +91,21 @@ impl Control {
         let health_task = health::serve(health_listener, readiness.clone(), metrics, tasks.token().clone());
         tasks.spawn("health", Box::pin(async move { log_end("health", health_task.await) }));
 
-        let tls = ServerTls::load(&config.tls, ClientCertificates::Optional)?;
+        let data = &config.node.data_dir;
+        disk.create_dir_all(data).map_err(|source| ControlError::Io { operation: "create", what: data.display().to_string(), source })?;
+        let lock = DataLock::acquire(data)?;
+        let node_keys = match keys {
+            Some(keys) => keys,
+            None => Box::pin(KeyStore::control(&config).open()).await?,
+        };
+        let identity = node_keys.tls_identity(&config.tls)?;
+        let tls = ServerTls::load(&identity, ClientCertificates::Optional)?;
         let (cluster, node) = own_identity(&config, &tls)?;
-        let register = bootstrap::list_configured_nodes(&config, &tls.own_certificate())?;
+        let envelope_key = parse_key(&node_keys, KeyName::Envelope, NodeKeyPair::from_file_bytes)?;
+        let register = bootstrap::list_configured_nodes(&config, &tls.own_certificate(), envelope_key.public())?;
         let root = open_root(&*disk, &config.keys.root).map_err(key_error(&config.keys.root))?;
         let enrolment = Enrolment {
-            envelope_key: read_key(&config.keys.node, NodeKeyPair::from_file_bytes)?,
+            envelope_key,
             root_file: config.keys.root.clone(),
             root_id: root.as_ref().map(seal::RootProvider::root_key_id),
             disk: disk.clone(),
@@ -105,7 +115,7 @@ impl Control {
             visitors: Visitors::default(),
             renewals: Renewals::default(),
         };
-        let signing = read_key(&config.keys.signing, SigningKey::from_file_bytes)?;
+        let signing = parse_key(&node_keys, KeyName::Signing, SigningKey::from_file_bytes)?;
         let signing_public = signing.public();
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
 
@@ -115,16 +125,13 @@ impl Control {
             publisher.acks().on_acknowledged(move |node, position| observer.acknowledged(node, position));
         }
         let lookups = config.lookups.enabled().then(|| Arc::new(Lookups::new(node, clock.clone(), ring.clone())));
-        let data = &config.node.data_dir;
-        disk.create_dir_all(data).map_err(|source| ControlError::Io { operation: "create", what: data.display().to_string(), source })?;
-        let lock = DataLock::acquire(data)?;
         prepare_room(data);
         let kept = AuditOptions {
             folder: data.join("audit"),
             bytes_max: config.audit.bytes_max.bytes(),
             age_max: config.audit.age_max.duration(),
         };
-        let cuts = Arc::new(Cuts { cluster, node, key: read_key(&config.keys.signing, SigningKey::from_file_bytes)? });
+        let cuts = Arc::new(Cuts { cluster, node, key: parse_key(&node_keys, KeyName::Signing, SigningKey::from_file_bytes)? });
         let audit = Arc::new(AuditLog::open_signing(disk.clone(), kept, Some(cuts.clone())).map_err(ControlError::Audit)?);
         let script_files = ScriptFiles::new(disk.clone(), data.join("scripts"));
         let spool = Spool::open(disk.clone(), data).map_err(ControlError::Audit)?;
@@ -138,14 +145,14 @@ impl Control {
         let told = Peers::read(&data.join(IDENTITY_FOLDER).join("peers"))?;
         // A node that has joined a cluster was told of others, and waits to be added. Any other node needs a log, or must found the
         // cluster.
-        let founds = data.join(Founding::FILE).exists();
-        if told.0.is_empty() {
-            bootstrap::require_log_or_founding(data)?;
+        let founds = node_keys.get(KeyName::Founding).is_ok();
+        if told.0.is_empty() && !founds {
+            bootstrap::require_log(data)?;
         }
         // If the system chose the port, it is known only now.
         let advertised = config.listen.advertise.as_ref().map_or_else(|| address.to_string(), ToString::to_string);
         let registry = Arc::new(Registry::new(cluster, told.clone(), config.voters.moved.clone()));
-        let transport = Transport::new(cluster, config.tls.clone(), registry.clone(), clock.clone());
+        let transport = Transport::new(cluster, identity.clone(), registry.clone(), clock.clone());
         let heartbeat = config.voters.heartbeat;
         let consensus = Consensus::start(Options {
             node,
@@ -179,6 +186,7 @@ impl Control {
             transport,
             opened: CancellationToken::new(),
             ring,
+            node_keys,
             enrolment,
             publisher,
             recent,
@@ -220,7 +228,7 @@ impl Control {
             };
             stop.run_until_cancelled(asked).await;
         });
-        let renewal = crate::cluster::enrol::set_up_renewal(&core, &config, tls.clone(), told, readiness.clone());
+        let renewal = crate::cluster::enrol::set_up_renewal(&core, &config, identity, tls.clone(), told, readiness.clone());
         core.spawn("renew", renewal.run(core.tasks.token().child_token()));
         core.spawn("note calls", audit::write_notes(core.clone(), spool));
         let limits = AcceptLimits::from(&config.connections);
@@ -364,12 +372,12 @@ fn key_error<E: std::error::Error + Send + Sync + 'static>(path: &std::path::Pat
     move |error| ControlError::Key { path, source: Box::new(error) }
 }
 
-fn read_key<T, E: std::error::Error + Send + Sync + 'static>(
-    path: &std::path::Path,
+fn parse_key<T, E: std::error::Error + Send + Sync + 'static>(
+    keys: &NodeKeys,
+    name: KeyName,
     parse: impl FnOnce(&[u8]) -> Result<T, E>,
 ) -> Result<T, ControlError> {
-    let bytes = zeroize::Zeroizing::new(runtime::read_secret_file(path).map_err(key_error(path))?);
-    parse(&bytes).map_err(key_error(path))
+    parse(keys.get(name)?.expose()).map_err(key_error(&keys.path(name)))
 }
 
 fn log_end(what: &str, result: Result<(), impl Into<Box<dyn std::error::Error + Send + Sync>>>) {

@@ -58,19 +58,6 @@ fn chain(epochs: &[&KekEpochRecord]) -> Propagated {
 }
 
 #[test]
-fn node_key_is_made_only_where_there_is_none() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, entropy) = (folder.path().join("node.key"), SimEntropy::new(1));
-    let made = ensure_node_key(&path, &entropy).unwrap();
-    assert_eq!(ensure_node_key(&path, &entropy).unwrap().public(), made.public());
-    // This path leads to itself, so nobody can tell if there is a key behind it.
-    std::fs::remove_file(&path).unwrap();
-    std::os::unix::fs::symlink(&path, &path).unwrap();
-    assert!(matches!(ensure_node_key(&path, &entropy), Err(EdgeError::NodeKeyFile(_))));
-    assert!(path.is_symlink(), "nothing has taken its place");
-}
-
-#[test]
 fn envelope_is_used_only_when_the_chain_has_announced_its_key() {
     let node = Node::new();
     let (envelope, record) = node.epoch(1, KekState::Active);

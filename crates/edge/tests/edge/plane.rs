@@ -11,7 +11,7 @@ use std::{
     time::Duration,
 };
 
-use edge::{Edge, EdgeOptions, ensure_node_key};
+use edge::{Edge, EdgeOptions};
 use feed::{
     Acks, AcksOptions, Anchor, Handover, Inline, Publisher, PublisherOptions, PublisherParts, Session, SigningKey, serve_subscriber,
 };
@@ -110,7 +110,7 @@ impl Plane {
         let kek = Kek::generate(&OsEntropy);
         let announced = commitment(&KekName { cluster: CLUSTER, domain: &domain(), epoch: epoch() }, &kek).unwrap();
         ring.install_kek(&domain(), epoch(), &announced, kek).unwrap();
-        let node_key = ensure_node_key(&at("node.key"), &OsEntropy).unwrap();
+        let node_key = enrol::envelope_key(&at("node.key"), &OsEntropy).unwrap();
         let envelope = ring.seal_envelope(&OsEntropy, &domain(), epoch(), EDGE, node_key.public()).unwrap();
 
         let signing = SigningKey::generate(&OsEntropy);

@@ -13,8 +13,8 @@
 //! nodes. It keeps the cluster's id, because all wrapped data keys and all commitments are bound to it. The former edges can neither reach
 //! nor trust the new control plane.
 //!
-//! **Order**: First, everything is opened and verified. Then the root key's file is made, if it does not exist. Then follow the node's
-//! keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data folder and run
+//! **Order**: First, everything is opened and verified. Then the root key's file is made, unless it exists or the node has a keeper. Then
+//! follow the node's keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data folder and run
 //! the command again.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
@@ -23,14 +23,14 @@ use anyhow::{Context, Result, ensure};
 use archive::{OpenedArchive, Origin};
 use cli::{Failure, Global, Output, SnapshotRestore, failed, misused};
 use consensus::{AuditLog, AuditOptions, AuditSink};
-use enrol::{Issuer, Layout, NodeKey, Peers};
-use feed::SigningKey;
+use enrol::{Issuer, Layout, Peers};
+use keeper::KeyStore;
 use runtime::{
     OsEntropy, RealClock, RealDisk,
     config::{self, ControlConfig},
-    write_checked_file, write_secret_file,
+    write_checked_file,
 };
-use seal::{FileRoot, KekName, NodeKeyPair, NodePublicKey, RecoveryKey, RootProvider};
+use seal::{FileRoot, KekName, NodePublicKey, RecoveryKey, RootProvider};
 use seams::{Clock, Disk, Entropy as _};
 use serde::Serialize;
 use state::{
@@ -41,10 +41,10 @@ use state::{
 use types::{ClusterId, KekEpoch, NodeId, Revision, UnixMillis};
 
 use super::{
-    check_stdin_is_used_once, choose_origin, explain_refusal, open_archive, read_recovery_key,
+    check_stdin_is_used_once, choose_origin, explain_refusal, open_archive, read_recovery_key, wait_for,
     way_in::{self, WayIn},
 };
-use crate::identity::{Authority, open_or_create_root_key};
+use crate::identity::{Authority, OwnKeys, describe_keepers, open_or_create_root_key, require_working_keepers};
 
 /// Seal the new key epochs for at most this many edges here, because each takes a tenth of a millisecond.
 const EDGES_AT_ONCE: usize = 3000;
@@ -60,7 +60,8 @@ struct Restored {
     data: String,
     address: String,
     secrets: u64,
-    root_key: String,
+    /// A node with a keeper has none, unless the operator has brought one.
+    root_key: Option<String>,
     signers: String,
     new_cluster: bool,
     operator_token_file: String,
@@ -74,6 +75,8 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let layout = Layout::control(&config);
     check_nothing_is_overwritten(&config, &layout)?;
+    let store = KeyStore::control(&config);
+    wait_for(require_working_keepers(&store)).map_err(failed)?;
     let recovery = read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
     out.say("opening and verifying the archive");
@@ -83,7 +86,8 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
     let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, cluster, now };
     let made = make_node(&plan, &opened).map_err(failed)?;
-    write_node(&config, &layout, &made).map_err(|error| {
+    let store = store.with_new_keys(made.keys.encode_for_control()).with_recovery_slot(recovery.public().opening);
+    write_node(&config, &layout, &store, &made).map_err(|error| {
         Failure::failed(format!("{error:#}. The data in {} is incomplete: remove it and restore again", config.node.data_dir.display()))
     })?;
     let restored = Restored {
@@ -95,7 +99,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         data: config.node.data_dir.display().to_string(),
         address: config.advertise().to_string(),
         secrets: opened.contents.secrets,
-        root_key: config.keys.root.display().to_string(),
+        root_key: config.keys.root.exists().then(|| config.keys.root.display().to_string()),
         signers: made.begun.signed.statement.signer_set_hash.to_string(),
         new_cluster: arguments.new_cluster,
         operator_token_file: config.node.data_dir.join(way_in::FILE).display().to_string(),
@@ -108,7 +112,8 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
             ("restored", format!("{} with {} secrets", restored.restored, restored.secrets)),
             ("goes on at", restored.begins.clone()),
             ("data", restored.data.clone()),
-            ("root key", restored.root_key.clone()),
+            describe_keepers(&config)
+                .map_or_else(|| ("root key", restored.root_key.clone().unwrap_or_default()), |keepers| ("keeper", keepers)),
             ("signers", restored.signers.clone()),
             (
                 "operator",
@@ -159,9 +164,7 @@ struct Plan<'a> {
 struct RestoredNode {
     node: NodeId,
     begun: NewGeneration,
-    tls_key: NodeKey,
-    envelope_key: NodeKeyPair,
-    signing_key: SigningKey,
+    keys: OwnKeys,
     /// The certificates of the authority and of the node, as PEM.
     authority: String,
     certificate: String,
@@ -207,15 +210,16 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
     let state = &opened.state;
     let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the registry")?;
     let node = next_id(&registry)?;
-    let (tls_key, envelope_key, signing_key) = (NodeKey::generate()?, NodeKeyPair::generate(&OsEntropy)?, SigningKey::generate(&OsEntropy));
+    let keys = OwnKeys::generate()?;
+    let OwnKeys { identity: tls_key, envelope: envelope_key, signing: signing_key } = &keys;
     let authority = if plan.new_cluster { Authority::create(plan.cluster)? } else { open_authority(plan, state)? };
-    let certificate = authority.certify_control(plan.config, plan.cluster, node, &tls_key)?;
+    let certificate = authority.certify_control(plan.config, plan.cluster, node, tls_key)?;
     // Open the key epochs before the root key's file is made, because that file stays behind after an error.
     let mut epochs = open_epochs(plan, state).context("cannot open the key epochs with the recovery key")?;
     let mut writes = replace_active_epochs(plan, state, &registry, &mut epochs).context("cannot make new key epochs")?;
-    let root = open_or_create_root_key(&plan.config.keys.root).context("cannot use the root key")?;
+    let root = open_or_create_root_key(plan.config).context("cannot use the root key")?;
     let own = (node, envelope_key.public());
-    writes.extend(seal_epochs(plan, own, &root, &epochs).context("cannot seal the key epochs for the new node")?);
+    writes.extend(seal_epochs(plan, own, root.as_ref(), &epochs).context("cannot seal the key epochs for the new node")?);
     writes.push(seal_authority(plan, own, &authority).context("cannot seal the certificate authority")?);
     // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked after the archive was
     // saved must not work again.
@@ -252,7 +256,7 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
         writes,
     };
     let begun = state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes)).context("cannot begin a new generation")?;
-    Ok(RestoredNode { node, begun, tls_key, envelope_key, signing_key, authority: authority.certificate_pem(), certificate, way_in })
+    Ok(RestoredNode { node, begun, keys, authority: authority.certificate_pem(), certificate, way_in })
 }
 
 /// Returns a number for the new node. It is far above all numbers in the archive, because nodes may have joined after the archive was
@@ -392,15 +396,18 @@ fn replace_active_epochs(plan: &Plan<'_>, state: &State, registry: &[(NodeId, No
     Ok(writes)
 }
 
-fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: &FileRoot, epochs: &[Epoch]) -> Result<Vec<Write>> {
+fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: Option<&FileRoot>, epochs: &[Epoch]) -> Result<Vec<Write>> {
     let mut writes = Vec::new();
     for Epoch { record, kek } in epochs {
         let Some(kek) = kek else { continue };
         let (domain, number) = (&record.domain, record.n);
         let name = KekName { cluster: plan.cluster, domain, epoch: number };
         let for_node = seal::seal_envelope(&OsEntropy, &name, node, to, kek)?;
-        let for_root = root.wrap_kek(&OsEntropy, &name, kek)?.as_bytes().to_vec();
-        for (recipient, bytes) in [(EnvelopeHolder::Node(node), for_node), (EnvelopeHolder::Root(root.root_key_id()), for_root)] {
+        let mut envelopes = vec![(EnvelopeHolder::Node(node), for_node)];
+        if let Some(root) = root {
+            envelopes.push((EnvelopeHolder::Root(root.root_key_id()), root.wrap_kek(&OsEntropy, &name, kek)?.as_bytes().to_vec()));
+        }
+        for (recipient, bytes) in envelopes {
             let key = TypedKey::Envelope { domain: domain.clone(), epoch: number, recipient };
             writes.push(Write { key: key.encode(), value: Some(EnvelopeRecord { bytes }.encode()) });
         }
@@ -409,15 +416,13 @@ fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: &Fil
 }
 
 /// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an incomplete folder.
-fn write_node(config: &ControlConfig, layout: &Layout, made: &RestoredNode) -> Result<()> {
+fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, made: &RestoredNode) -> Result<()> {
     let data = &config.node.data_dir;
     RealDisk.create_dir_all(data).context("cannot write the data folder")?;
     let _lock = runtime::DataLock::acquire(data)?;
     layout.make_folders(&RealDisk)?;
-    write_secret_file(&layout.envelope_key, &made.envelope_key.to_file_bytes())?;
-    write_secret_file(&config.keys.signing, &made.signing_key.to_file_bytes())?;
+    wait_for(store.open())?;
     made.way_in.write(data)?;
-    made.tls_key.write(&layout.tls.key)?;
     write_checked_file(&layout.tls.ca, made.authority.as_bytes())?;
     write_checked_file(&layout.signers, format!("{}\n", made.begun.signed.statement.signer_set_hash).as_bytes())?;
     Peers::default().write(&layout.peers)?;

@@ -12,7 +12,7 @@ use types::{TokenId, UnixMillis};
 /// The new token works for a day.
 const LIFETIME: Duration = Duration::from_secs(86_400);
 /// The token is written to this file in the data folder.
-pub(super) const FILE: &str = "operator.token";
+pub const FILE: &str = "operator.token";
 
 /// A new token with the role Super Administrator for the whole cluster.
 pub(super) struct WayIn {

@@ -7,7 +7,11 @@ use std::{
 
 use ::enrol::{EnrolError, Layout, Peers, Reload, Remote, Renewal, Renewed, Source, Trust};
 use futures::future::BoxFuture;
-use runtime::{config::ControlConfig, health::Readiness, tls::ServerTls};
+use runtime::{
+    config::ControlConfig,
+    health::Readiness,
+    tls::{ServerTls, TlsIdentity},
+};
 use state::record::NodeRole;
 use wire::PublicError;
 
@@ -22,6 +26,7 @@ use crate::core::Core;
 pub(crate) fn set_up_renewal(
     core: &Arc<Core>,
     config: &ControlConfig,
+    identity: TlsIdentity,
     server_tls: ServerTls,
     peers_at_join: Peers,
     readiness: Readiness,
@@ -43,7 +48,7 @@ pub(crate) fn set_up_renewal(
     );
     let calling = core.transport.clone();
     let users: Vec<Reload> = vec![
-        Box::new(move |files| server_tls.reload(files)),
+        Box::new(move |identity| server_tls.reload(identity)),
         Box::new(move |_| {
             calling.reload();
             Ok(())
@@ -51,6 +56,7 @@ pub(crate) fn set_up_renewal(
     ];
     Renewal {
         layout: Layout::control(config),
+        identity,
         name: config.node.name.clone(),
         names: config.certificate_names(),
         readiness,

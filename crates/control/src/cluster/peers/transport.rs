@@ -11,8 +11,8 @@ use futures::{
 };
 use parking_lot::{Mutex, MutexGuard};
 use runtime::{
-    config::{HostPort, TlsFiles},
-    tls::{ClientTls, ConnectError, Expect, PeerCertificate, ServerCheck},
+    config::HostPort,
+    tls::{ClientTls, ConnectError, Expect, PeerCertificate, ServerCheck, TlsIdentity},
 };
 use seams::{Clock, timeout};
 use tonic::{Code, Status, transport::Channel};
@@ -64,7 +64,7 @@ pub(crate) struct Transport(Arc<Inner>);
 
 struct Inner {
     cluster: ClusterId,
-    files: TlsFiles,
+    identity: TlsIdentity,
     registry: Arc<Registry>,
     clock: Arc<dyn Clock>,
     peers: Mutex<HashMap<NodeId, Peer>>,
@@ -92,14 +92,14 @@ impl ServerCheck for ExpectedNode {
 }
 
 impl Transport {
-    pub(crate) fn new(cluster: ClusterId, files: TlsFiles, registry: Arc<Registry>, clock: Arc<dyn Clock>) -> Self {
-        Self(Arc::new(Inner { cluster, files, registry, clock, peers: Mutex::default() }))
+    pub(crate) fn new(cluster: ClusterId, identity: TlsIdentity, registry: Arc<Registry>, clock: Arc<dyn Clock>) -> Self {
+        Self(Arc::new(Inner { cluster, identity, registry, clock, peers: Mutex::default() }))
     }
 
     /// Loads the current certificate from its files. All later connections use it.
     pub(crate) fn reload(&self) {
         for (node, peer) in self.peers().iter() {
-            if let Err(error) = peer.tls.reload(&self.0.files) {
+            if let Err(error) = peer.tls.reload(&self.0.identity) {
                 tracing::error!(%node, error = &error as &dyn Error, "the certificate for calls to another control node was not reloaded");
             }
         }
@@ -128,7 +128,7 @@ impl Transport {
             std::collections::hash_map::Entry::Occupied(entry) => entry.into_mut(),
             std::collections::hash_map::Entry::Vacant(entry) => {
                 let judge = Arc::new(ExpectedNode { node: to, registry: self.0.registry.clone() });
-                let tls = ClientTls::load(&self.0.files, Expect::AcceptedBy(judge)).map_err(|error| unusable(&error))?;
+                let tls = ClientTls::load(&self.0.identity, Expect::AcceptedBy(judge)).map_err(|error| unusable(&error))?;
                 entry.insert(Peer { tls, links: HashMap::new() })
             }
         };

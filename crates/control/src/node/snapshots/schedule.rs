@@ -10,7 +10,6 @@ use std::{
 
 use archive::{ArchiveError, Origin};
 use runtime::{RealDisk, config::SnapshotsConfig};
-use seal::NodeKeyPair;
 use seams::{Disk, PendingFile};
 use state::State;
 use types::{Position, UnixMillis};
@@ -34,8 +33,6 @@ enum ScheduleError {
         #[source]
         source: io::Error,
     },
-    #[error("cannot read the node's envelope key, with which the snapshot would be verified")]
-    Key(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("the snapshot was saved at position {written}, but reading it back shows {read}")]
     Other { written: Position, read: Position },
     #[error("the thread that saves snapshots ended unexpectedly")]
@@ -43,8 +40,8 @@ enum ScheduleError {
 }
 
 /// Saves one archive at a time until the node stops. Returns at once if the schedule is off. Each archive is read back with the node's
-/// envelope key, which is in the file `node_key`.
-pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig, node_key: PathBuf) {
+/// envelope key.
+pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig) {
     let Some(every) = config.every.duration() else { return };
     // An alarm sees the first failure only if it knows the number from before.
     for outcome in ["ok", "failed"] {
@@ -72,8 +69,8 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig, node_key: Path
             continue;
         }
         // The node leads, so apart from changes in progress its own state is the newest.
-        let (saving, plan, key, state) = (core.clone(), config.clone(), node_key.clone(), core.consensus.local_state());
-        let saved = tokio::task::spawn_blocking(move || save_file(&saving, &plan, &key, state)).await;
+        let (saving, plan, state) = (core.clone(), config.clone(), core.consensus.local_state());
+        let saved = tokio::task::spawn_blocking(move || save_file(&saving, &plan, state)).await;
         match saved.unwrap_or(Err(ScheduleError::Ended)) {
             Ok((path, position)) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "ok").increment(1);
@@ -97,14 +94,12 @@ fn list_archives(folder: &Path) -> io::Result<Vec<(UnixMillis, Position, String)
 }
 
 /// Writes an archive, verifies it, and removes the oldest ones.
-fn save_file(core: &Core, config: &SnapshotsConfig, node_key: &Path, state: State) -> Result<(PathBuf, Position), ScheduleError> {
+fn save_file(core: &Core, config: &SnapshotsConfig, state: State) -> Result<(PathBuf, Position), ScheduleError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let failed = |operation, path: &Path| {
         let path = path.to_owned();
         move |source| ScheduleError::Io { operation, path, source }
     };
-    let key = runtime::read_secret_file(node_key).map_err(|error| ScheduleError::Key(Box::new(error)))?;
-    let key = NodeKeyPair::from_file_bytes(&zeroize::Zeroizing::new(key)).map_err(|error| ScheduleError::Key(Box::new(error)))?;
     let draft = draft_archive(core, state)?;
     let position = draft.header().position;
     disk.create_dir_all(&config.folder).map_err(failed("create", &config.folder))?;
@@ -116,7 +111,8 @@ fn save_file(core: &Core, config: &SnapshotsConfig, node_key: &Path, state: Stat
     draft.write(&mut |bytes| file.write(&bytes).map_err(ArchiveError::io("write")))?;
     file.finish().map_err(failed("finish", &path))?;
     let written = disk.open(&path, seams::OpenMode::Read).map_err(failed("read back", &path))?;
-    let opened = archive::open(FromStart { file: &*written, offset: 0 }, &key, Origin::Unproven).map_err(ScheduleError::from);
+    let opened = archive::open(FromStart { file: &*written, offset: 0 }, &core.enrolment.envelope_key, Origin::Unproven)
+        .map_err(ScheduleError::from);
     let checked = opened.and_then(|opened| match opened.checked.header.position {
         read if read == position => Ok(()),
         read => Err(ScheduleError::Other { written: position, read }),

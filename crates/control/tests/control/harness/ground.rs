@@ -80,7 +80,8 @@ impl Ground {
         let key = RecoveryKey::generate(&OsEntropy).unwrap();
         let recovery = key.public();
         let recovery = RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
-        Founding { cluster: CLUSTER, operator_token, authority_certificate, authority_key, recovery }.write(&self.data()).unwrap();
+        let founding = Founding { cluster: CLUSTER, operator_token, authority_certificate, authority_key, recovery };
+        runtime::write_secret_file(&self.data().join("founding"), &founding.encode().unwrap()).unwrap();
         key
     }
 

@@ -1,0 +1,125 @@
+//! Runs `keeper`, which works on the keys of one node without starting it.
+
+use std::{
+    io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use cli::{Failure, Global, KeeperCommand, KeeperPkcs11, Output, failed, misused};
+use keeper::{CallError, EXIT_REFUSED, KeyStore, Trial, pkcs11::HsmKey};
+use runtime::{
+    DataLock,
+    config::{self, ConfigError, ControlConfig, EdgeConfig},
+};
+use serde::Serialize;
+
+use crate::snapshot::read_recovery_key;
+
+pub async fn run(global: &Global, command: KeeperCommand) -> Result<(), Failure> {
+    match command {
+        KeeperCommand::Test { config } => test(global, &config).await,
+        KeeperCommand::Unlock { config, recovery_key_file } => unlock(global, &config, recovery_key_file.as_deref()).await,
+        KeeperCommand::Pkcs11(arguments) => call_hsm(global, &arguments),
+    }
+}
+
+/// `keeper test` prints this for each keeper.
+#[derive(Serialize)]
+struct Tested {
+    name: String,
+    kind: String,
+    /// This is none if there is no locked file.
+    opens_file: Option<bool>,
+    problem: Option<String>,
+}
+
+async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
+    let (store, _) = load_store(config)?;
+    if !store.has_keepers() {
+        return Err(Failure::failed(format!("{} has no [[keeper]], so there is nothing to test", config.display())));
+    }
+    let trials = store.try_keepers().await.map_err(failed)?.into_iter();
+    let rows: Vec<_> =
+        trials.map(|Trial { name, kind, opens_file, problem }| Tested { name, kind: kind.to_string(), opens_file, problem }).collect();
+    let (out, file) = (Output::new(global), store.files().locked().display());
+    out.rows(&["keeper", "kind", "works", "opens the file"], &rows, |row| {
+        let word = |yes: bool| if yes { "yes" } else { "no" };
+        [row.name.as_str(), &row.kind, word(row.problem.is_none()), row.opens_file.map_or("-", word)].map(str::to_owned).into()
+    })?;
+    let mut problems: Vec<_> = rows.iter().filter_map(|row| Some(format!("keeper {}: {}", row.name, row.problem.as_ref()?))).collect();
+    if rows.iter().all(|row| row.opens_file == Some(false)) {
+        problems.push(format!("no keeper opens {file}, so the node would wait at its next start"));
+    }
+    if !problems.is_empty() {
+        return Err(Failure::failed(problems.join("; ")));
+    }
+    if rows.iter().any(|row| row.opens_file.is_none()) {
+        out.say(&format!("{file} does not exist yet: the node locks its keys when it starts"));
+    } else if rows.iter().any(|row| row.opens_file == Some(false)) {
+        out.say("a new keeper gets its slot when the node starts, or with `cinnabar key rotate root`");
+    }
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct Unlocked {
+    /// This is false if the keys were not locked.
+    unlocked: bool,
+}
+
+async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>) -> Result<(), Failure> {
+    let (store, data) = load_store(config)?;
+    let store = store.with_recovery_key(recovery_key_file.map(|file| read_recovery_key(Some(file), global)).transpose()?);
+    let file = store.files().locked();
+    if file.metadata().is_ok_and(|found| found.uid() != rustix::process::geteuid().as_raw()) {
+        let file = file.display();
+        return Err(Failure::usage(format!("{file} belongs to another user, who could not read the keys: run this as the node's user")));
+    }
+    let _lock = DataLock::acquire(&data).map_err(failed)?;
+    let unlocked = store.unlock().await.map_err(failed)?;
+    let out = Output::new(global);
+    if out.is_json() {
+        return out.json(&Unlocked { unlocked });
+    }
+    out.line(&match unlocked {
+        true => format!("the keys lie in the clear again. Remove [[keeper]] from {}, or the next start locks them", config.display()),
+        false => format!("{} does not exist, so the keys are not locked", file.display()),
+    })
+}
+
+/// Returns the keys of a control node or an edge, and its data folder. A short file is valid for both roles. An edge's keys are then a part
+/// of a control node's, in the same places.
+fn load_store(path: &Path) -> Result<(KeyStore, PathBuf), Failure> {
+    if !path.is_file() {
+        return Err(Failure::usage(format!("{} is not a file: name the node's configuration with --config", path.display())));
+    }
+    let as_control = match config::load::<ControlConfig>(path) {
+        Ok(config) => return Ok((KeyStore::control(&config), config.node.data_dir)),
+        Err(error) => error,
+    };
+    match config::load::<EdgeConfig>(path) {
+        Ok(config) => Ok((KeyStore::edge(&config), config.node.data_dir)),
+        // The wrong role adds mistakes of its own.
+        Err(as_edge) => Err(misused(std::cmp::min_by_key(as_control, as_edge, count_unreadable_keys))),
+    }
+}
+
+const fn count_unreadable_keys(error: &ConfigError) -> usize {
+    match error {
+        ConfigError::Several { mistakes, .. } => mistakes.len(),
+        ConfigError::Parse { .. } => 1,
+        ConfigError::Read { .. } | ConfigError::Check { .. } => 0,
+    }
+}
+
+/// This is the child process of a `pkcs11` keeper.
+fn call_hsm(global: &Global, arguments: &KeeperPkcs11) -> Result<(), Failure> {
+    let KeeperPkcs11 { module, token, key, pin_file, operation, file_id } = arguments;
+    let (key, context) = (HsmKey { module, token, key, pin_file }, file_id.parse().map_err(Failure::usage)?);
+    match if operation == "wrap" { key.wrap(context, io::stdin()) } else { key.unwrap(context, io::stdin()) } {
+        Ok(bytes) => Output::new(global).bytes(&bytes, false),
+        Err(CallError::Refused(why)) => Err(Failure::with_code(EXIT_REFUSED, why)),
+        Err(CallError::Failed(why)) => Err(Failure::failed(why)),
+    }
+}
