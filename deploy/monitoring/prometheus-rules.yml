@@ -3,6 +3,7 @@
 # Prometheus must reach the address `listen.health` of every server. Adjust these rules before you use them:
 # - CinnabarBackupOld: set it to twice `snapshots.every`. If you make no regular backups, remove this rule and CinnabarNoBackup.
 # - CinnabarCertificateEnds: set it to a sixth of `certificates.lifetime`.
+# - CinnabarKeysInTheClear: remove it if you run without keepers on purpose.
 #
 # A server may start and count its first event before Prometheus reads it for the first time. An increase would miss that event. So rules
 # for counters have two parts: the counter has increased, or it did not exist before.
@@ -101,6 +102,13 @@ groups:
         annotations:
           summary: 'The certificate of this node is not renewed.'
           first_command: 'on the node: journalctl -u ''cinnabar-*'' -g certificate'
+      - alert: CinnabarKeeperFails
+        expr: cinnabar_keeper_problems > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A keeper of this node fails. The node goes on, but may not start again.'
+          first_command: 'cinnabar key status'
       - alert: CinnabarControlNodeSilent
         expr: cinnabar_control_peers_silent > 0
         for: 1m
@@ -179,6 +187,12 @@ groups:
           first_command: 'on the leader: journalctl -u cinnabar-control -g "no snapshot"'
   - name: cinnabar-this-week
     rules:
+      - alert: CinnabarKeysInTheClear
+        expr: cinnabar_keepers == 0
+        labels: {severity: info}
+        annotations:
+          summary: 'This node has no keeper, so its disk opens the secrets.'
+          first_command: 'cinnabar key status'
       - alert: CinnabarEdgeDataDamaged
         expr: |-
           increase(cinnabar_feed_damaged_total[1h]) > 0

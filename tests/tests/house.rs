@@ -33,7 +33,7 @@ const PLAN: &[(&str, &[&str])] = &[
     ("keeper", &["types", "seams", "seal", "runtime"]),
     // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
     // (`runtime`). It is a crate of its own, because both servers and `cluster init` make and keep identities in the same way.
-    ("enrol", &["types", "seams", "seal", "state", "wire", "runtime"]),
+    ("enrol", &["types", "seams", "seal", "state", "wire", "runtime", "keeper"]),
     ("feed", &["types", "seams", "state", "storage", "wire"]),
     ("lookup", &["types", "seams", "seal", "state", "storage", "wire"]),
     // The interfaces of every node that serves lookups: each edge, and any control node that is configured to.

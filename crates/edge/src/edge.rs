@@ -9,7 +9,7 @@ use std::{
 };
 
 use doors::{Doors, LookupLimits, Offer, bind_tcp};
-use enrol::{Layout, Peers, Remote, Renewal, Trust};
+use enrol::{KeyUpkeep, Layout, Peers, Remote, Renewal, Trust, UpkeepParts};
 use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use keeper::{KeyName, KeyStore};
@@ -27,7 +27,7 @@ use storage::scripts::ScriptFiles;
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 use types::{ClusterId, NodeId};
-use wire::v1::status_server::StatusServer;
+use wire::{internal::KeeperReport, v1::status_server::StatusServer};
 
 use crate::{
     EdgeError, EdgeOptions, EdgeStatus,
@@ -138,6 +138,19 @@ impl Edge {
         let shared = (Arc::clone(lookup.serving()), Arc::clone(&doubted), readiness.clone());
         let renewal = renewal(&config, identity, users, shared, Arc::clone(&clock), Arc::clone(&entropy));
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
+        let (reports, keepers) = watch::channel(KeeperReport::default());
+        let serving = Arc::clone(lookup.serving());
+        let upkeep = KeyUpkeep::new(UpkeepParts {
+            keys: node_keys,
+            name: config.node.name.clone(),
+            readiness: readiness.clone(),
+            clock: Arc::clone(&clock),
+            entropy: Arc::clone(&entropy),
+            root_key: None,
+            read_rotation: Box::new(move || serving.served_state()?.state.root_rotation().ok().flatten()),
+            publish: Box::new(move |report| drop(reports.send_replace(report))),
+        });
+        tasks.spawn("look after keepers", upkeep.run(tasks.token().child_token()));
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
         let following = FollowerTask {
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
@@ -149,6 +162,7 @@ impl Edge {
             glue: Arc::new(glue),
             data: data.clone(),
             table_cache_bytes: config.limits.table_cache_bytes.bytes(),
+            keepers,
             health: follower_health,
         };
         if let Some(every) = config.control.reads_every.duration() {

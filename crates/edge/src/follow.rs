@@ -11,7 +11,7 @@ use seams::{Clock, Dial, Disk, Entropy};
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 use types::Backoff;
-use wire::internal::{SubscribeDown, SubscribeUp};
+use wire::internal::{KeeperReport, SubscribeDown, SubscribeUp};
 
 use crate::{glue::Glue, table::SledTables};
 
@@ -32,6 +32,7 @@ pub(crate) struct FollowerTask {
     /// The folder that contains the table.
     pub(crate) data: std::path::PathBuf,
     pub(crate) table_cache_bytes: u64,
+    pub(crate) keepers: watch::Receiver<KeeperReport>,
     pub(crate) health: watch::Sender<FollowerHealth>,
 }
 
@@ -58,7 +59,7 @@ impl FollowerTask {
             offload: Arc::new(Handle::current()),
             keys: Arc::clone(&self.glue.keys) as _,
         };
-        let follower = Follower::new(core, self.options.clone(), parts);
+        let follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone());
         self.health.send_replace(FollowerHealth::Running(follower.status()));
         Ok(follower)
     }

@@ -4,6 +4,7 @@
 //! default. [`Layout`] says where the node's files are. [`join()`] trades a join token for a place in the registry and the first
 //! certificate. [`Renewal`] replaces each certificate at two thirds of its life, and has its users load the new one. [`Issuer`] makes
 //! certificates for everyone who has the CA's key: control nodes, and `cluster init`, which leaves a [`Founding`] for the first start.
+//! [`KeyUpkeep`] tests the keepers of a running node, and follows rotations of the root.
 //!
 //! **Invariants**
 //! 1. Private keys are made on this machine and stay here. The caller stores them with the crate `keeper` before it joins, so that an
@@ -23,6 +24,7 @@ mod layout;
 mod peers;
 mod renewal;
 mod trust;
+mod upkeep;
 
 pub use error::EnrolError;
 pub use founding::{Founding, RecoveryKeys};
@@ -33,6 +35,7 @@ pub use peers::{Peer, Peers};
 pub use renewal::{Believed, Reload, Remote, Renewal, Renewed, Source};
 pub use runtime::tls::{AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem};
 pub use trust::Trust;
+pub use upkeep::{KeyUpkeep, UpkeepParts};
 
 /// Returns the highest feature level that this process supports. If the environment names an invalid level, the server reports that when it
 /// starts.

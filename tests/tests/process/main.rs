@@ -16,5 +16,6 @@ mod packages;
 mod pipes;
 mod released;
 mod rendering;
+mod root_rotation;
 mod supervisor;
 mod times;

@@ -15,6 +15,7 @@ use std::{
 };
 
 use runtime::config::{self, ControlConfig, EdgeConfig, WorkersConfig};
+use serde_json::{Value, json};
 use tests::process::{Ports, until};
 
 use self::{answers::parse_answers, cluster::Cluster, workers::check_workers};
@@ -104,6 +105,51 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
         let _restored = cluster.start_control().await;
         wait_for_old_values(&release, &cluster).await;
     }
+}
+
+#[tokio::test]
+async fn data_of_every_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
+    for release in releases() {
+        let cluster = Cluster::unpack(&release);
+        cluster.set_keeper("old");
+        let (control, edge) = (cluster.start_control().await, cluster.start_edge().await);
+        let before = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"old": 2})).await;
+        assert!(before["root"]["root_key_epochs"] != 0, "the root key stays below level 8: {before}");
+
+        cluster.raise_to_highest_level().await;
+        wait_for_keys(&cluster, |status| status["root"]["root_key_epochs"] == 0).await;
+        assert!(cluster.cli.ok(&["key", "status"]).await.stdout.contains("destroy it on control-1"));
+        cluster.set_keeper("new");
+        cluster.cli.ok(&["key", "rotate", "root"]).await;
+        cluster.cli.ok(&["key", "rotate", "kek", "--reseal"]).await;
+        let after = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"new": 2})).await;
+        assert_eq!(after["root"]["root_key_epochs"], 0, "the new epoch is not sealed for the root key");
+
+        edge.kill();
+        control.kill();
+        for old_root in ["old", "control/identity/root.key"] {
+            fs::remove_file(cluster.path(old_root)).unwrap();
+        }
+        let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
+        compare_answers(&release, &cluster).await;
+        write_and_undelete(&cluster).await;
+
+        control.kill();
+        let _recovered = cluster.start_control_by_recovery_key().await;
+        until("the start by the recovery key to be in the audit log", async || {
+            let entries = cluster.cli.quiet(&["audit", "list", "--format", "json"]).await.stdout;
+            if entries.contains("node.start_by_recovery_key") { Ok(()) } else { Err(entries) }
+        })
+        .await;
+    }
+}
+
+async fn wait_for_keys(cluster: &Cluster, is_done: impl Fn(&Value) -> bool) -> Value {
+    until("the status of the keys", async || {
+        let status = cluster.cli.ok(&["key", "status", "--format", "json"]).await.json();
+        if is_done(&status) { Ok(status) } else { Err(status.to_string()) }
+    })
+    .await
 }
 
 async fn compare_answers(release: &Release, cluster: &Cluster) {

@@ -46,7 +46,7 @@ pub enum DomainCommand {
 pub enum RotateCommand {
     /// Make every node read its keepers again, and lock its keys anew.
     ///
-    /// First name the new root in each node's configuration, or rotate the key in your KMS. The command waits until no node lags, for as
+    /// First add the new keeper to each node's configuration, or rotate the key in your KMS. The command waits until no node lags, for as
     /// long as --timeout says. Only then may the old root go. The rotation goes on if the command ends earlier.
     Root(RotateRoot),
     /// Replace the key-encryption key (KEK), and wrap all data keys under the new one.

@@ -21,7 +21,8 @@ struct Count {
 struct Table {
     rows: BTreeMap<RowKey, Count>,
     left_out: u64,
-    refused: bool,
+    /// True if a row must not wait as long as reads do.
+    is_urgent: bool,
 }
 
 #[derive(Default)]
@@ -38,7 +39,7 @@ impl Notes {
     /// Counts a call in the row of those that are alike, or begins that row.
     pub(super) fn count(&self, alike: RowKey, now: UnixMillis, origin: &Origin) {
         let mut table = self.table.lock();
-        table.refused |= alike.4.is_some();
+        table.is_urgent |= alike.4.is_some();
         let full = table.rows.len() >= NOTE_ROWS_MAX;
         match table.rows.get_mut(&alike) {
             Some(row) => {
@@ -56,6 +57,11 @@ impl Notes {
         self.some.notify_one();
     }
 
+    /// Makes the rows due at once.
+    pub(super) fn hurry(&self) {
+        self.table.lock().is_urgent = true;
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.table.lock().rows.is_empty()
     }
@@ -63,7 +69,7 @@ impl Notes {
     /// Takes all rows out of the table if it is time for a note. That is at once after a refusal, and otherwise if `reads` is set.
     pub(super) fn take(&self, reads: bool) -> Option<(Vec<CallRow>, u64)> {
         let mut table = self.table.lock();
-        if table.rows.is_empty() || !(reads || table.refused) {
+        if table.rows.is_empty() || !(reads || table.is_urgent) {
             return None;
         }
         let Table { rows, left_out, .. } = std::mem::take(&mut *table);

@@ -1,18 +1,41 @@
-//! Shows how each node keeps its private keys, from the node's last report.
+//! Looks after this node's keepers, and shows how each node keeps its private keys, from the node's last report.
 //!
 //! An edge reports on its feed stream, and control nodes pass that on with its acknowledgements. A control node reports with its standing.
 //! Reports stay in memory. So a node that is down keeps its last report only until all control nodes have restarted.
 
+use std::{path::PathBuf, sync::Arc};
+
+use enrol::{KeyUpkeep, UpkeepParts};
 use feed::AckRow;
+use runtime::health::Readiness;
 use state::{State, record::NodeRole};
 use wire::{PublicError, v1};
 
-use crate::{core::Core, error::damaged};
+use crate::{audit, core::Core, error::damaged};
 
 /// An overview names this many edges for each kind of trouble.
 const TROUBLED_SHOWN_MAX: u32 = 10;
 /// A list of all nodes ends here, so that it fits into one reply.
 const NODES_SHOWN_MAX: usize = 10_000;
+
+/// Starts to test this node's keepers, to follow rotations of the root, and to report about both.
+pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: PathBuf) {
+    if core.node_keys.report().opened_by_recovery_key {
+        audit::note_start_by_recovery_key(core);
+    }
+    let (reading, standings, node) = (core.clone(), core.standings.clone(), core.node);
+    let upkeep = KeyUpkeep::new(UpkeepParts {
+        keys: core.node_keys.clone(),
+        name: core.name.clone(),
+        readiness,
+        clock: core.clock.clone(),
+        entropy: core.entropy.clone(),
+        root_key: Some(root_key),
+        read_rotation: Box::new(move || reading.consensus.local_state().root_rotation().ok().flatten()),
+        publish: Box::new(move |report| standings.record_keepers(node, Some(report))),
+    });
+    core.spawn("look after keepers", upkeep.run(core.tasks.token().child_token()));
+}
 
 /// Lists the control nodes and edges that are not revoked, by rising id.
 pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
@@ -63,6 +86,9 @@ pub(crate) fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOve
             *count += u32::from(applies);
             is_shown |= applies && *count <= TROUBLED_SHOWN_MAX;
         }
+        for keeper in &node.keepers {
+            *overview.in_use.entry(keeper.clone()).or_default() += 1;
+        }
         if is_shown && overview.nodes.len() < NODES_SHOWN_MAX {
             overview.nodes.push(node);
         }
@@ -88,6 +114,7 @@ mod tests {
         let nodes: Vec<_> = (0..1000).map(edge).chain([control]).collect();
         let overview = summarize(nodes.clone(), false);
         assert_eq!((overview.total, overview.clear, overview.failing, overview.unreported), (1001, 500, 1, 1));
+        assert_eq!(overview.in_use, [("tpm".to_owned(), 501)].into());
         let named: Vec<_> = overview.nodes.iter().map(|node| node.node_id).collect();
         assert_eq!(named, (0..10).chain([700, 999, 1000]).collect::<Vec<_>>());
         assert_eq!(summarize(nodes, true).nodes.len(), 1001);

@@ -42,6 +42,7 @@ use crate::{
         watermarks::{self, Exchange, PeersService, Standings},
     },
     core::Core,
+    keys::keepers,
     node::{
         bring_up::{Checks, Startup, bring_up},
         error::ControlError,
@@ -215,6 +216,7 @@ impl Control {
         }
         core.spawn("follow runners", runners::follow_reports(core.clone()));
         core.spawn("keep scripts", scripts::follow_state(core.clone()));
+        keepers::start_upkeep(&core, readiness.clone(), config.keys.root.clone());
         let exchange = Exchange::new(&core, tls.clone());
         let listening = watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
         core.spawn("listen to control nodes", listening);

@@ -305,3 +305,19 @@ fn acks_expected_nodes_count_as_those_who_were_there_remember_them() {
     assert_eq!((now.expected(), now.count_live(at(1), |_| true)), (vec![], Liveness { live: 1, of: 2 }), "nine minutes ago is lately");
     assert_eq!(now.rows().iter().map(|row| row.unseen_for.unwrap()).collect::<Vec<_>>(), [minutes(3000), minutes(9), minutes(0)]);
 }
+
+#[test]
+fn report_about_keepers_is_cut_short_and_ends_with_a_stream_that_sends_none() {
+    let clock = Arc::new(ManualClock::default());
+    let (here, there) = (Acks::new(AcksOptions::default(), clock.clone()), Acks::new(AcksOptions::default(), clock));
+    let (edge, reporter) = (NodeId::new(101), NodeId::new(1));
+    let (stream, _) = here.claim(edge, LEVEL);
+    stream.report_keepers(KeeperReport { keepers: vec!["k".repeat(999); 99], problem: "€".repeat(999), ..Default::default() });
+    drop(stream);
+    there.merge(reporter, &told(&here));
+    let report = there.keepers(edge).unwrap();
+    assert_eq!((report.keepers.concat().len(), report.problem.len()), (KEEPERS_MAX * KEEPER_NAME_BYTES_MAX, KEEPER_PROBLEM_BYTES_MAX));
+
+    let _older_program = there.claim(edge, LEVEL);
+    assert_eq!(there.keepers(edge), None);
+}

@@ -220,6 +220,10 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
     let root = open_or_create_root_key(plan.config).context("cannot use the root key")?;
     let own = (node, envelope_key.public());
     writes.extend(seal_epochs(plan, own, root.as_ref(), &epochs).context("cannot seal the key epochs for the new node")?);
+    if root.is_some() && state.root_key_retired()?.is_some() {
+        // The cluster uses a root key file again. If the node has a keeper, it retires that file by itself.
+        writes.push(Write { key: TypedKey::RootKeyRetired.encode(), value: None });
+    }
     writes.push(seal_authority(plan, own, &authority).context("cannot seal the certificate authority")?);
     // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked after the archive was
     // saved must not work again.

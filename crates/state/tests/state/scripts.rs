@@ -24,7 +24,7 @@ use state::{
 use types::{AccountId, Comment, ConsumerKind, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, ValueId, Version};
 
 use self::{
-    arguments::{Args, create_token_with, duration, enrol, grant, grants, member, role, rotate_authority, signer_set},
+    arguments::{Args, create_token_with, duration, enrol, grant, grants, holder, member, role, rotate_authority, signer_set},
     entries::shown_entry,
 };
 use super::world::{
@@ -61,6 +61,7 @@ scripts! {
     data_keys;
     key_domains;
     kek_epochs;
+    root;
     nodes_and_signers;
     levels;
     members;
@@ -248,7 +249,7 @@ impl Script {
             }
             "kek" => {
                 let (verb, number) = (args.next()?, args.parse::<u32>()?);
-                let envelopes = args.rest().iter().map(|node| Ok(envelope(node.parse()?))).collect::<Result<_, Failure>>()?;
+                let envelopes = args.rest().iter().map(|name| Ok((holder(name)?, envelope(1).1))).collect::<Result<_, Failure>>()?;
                 let step = match verb.as_str() {
                     "announce" => KekStep::Announce { commitment: [number as u8; 32], envelopes },
                     "add-envelopes" => KekStep::AddEnvelopes { envelopes },

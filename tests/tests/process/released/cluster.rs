@@ -81,17 +81,33 @@ impl Cluster {
         contexts.save(&file).unwrap();
     }
 
+    /// Makes a key file with this name the only keeper of both nodes.
+    pub(super) fn set_keeper(&self, name: &str) {
+        let key = self.path(name);
+        runtime::write_secret_file(&key, name.repeat(32).as_bytes()).unwrap();
+        for file in ["control.toml", "edge.toml"].map(|file| self.path(file)) {
+            let text = fs::read_to_string(&file).unwrap();
+            let rest = text.split("[[keeper]]").next().unwrap();
+            fs::write(file, format!("{rest}[[keeper]]\nname = {name:?}\nkind = 'file'\npath = {key:?}\n")).unwrap();
+        }
+    }
+
     pub(super) async fn start_control(&self) -> Server {
-        self.start("control", self.addresses.control_health).await
+        self.start("control", &[], self.addresses.control_health).await
+    }
+
+    pub(super) async fn start_control_by_recovery_key(&self) -> Server {
+        self.start("control", &["--recovery-key-file", &self.text("recovery.key")], self.addresses.control_health).await
     }
 
     pub(super) async fn start_edge(&self) -> Server {
-        self.start("edge", self.addresses.edge_health).await
+        self.start("edge", &[], self.addresses.edge_health).await
     }
 
-    async fn start(&self, role: &str, health: SocketAddr) -> Server {
+    async fn start(&self, role: &str, options: &[&str], health: SocketAddr) -> Server {
         let (config, log) = (self.text(&format!("{role}.toml")), self.path(&format!("{role}.log")));
-        let mut server = Server::start(role, &[role, "--config", &config], &borrow(&self.clock.environment()), &log, Some(health));
+        let arguments = [&[role, "--config", &config], options].concat();
+        let mut server = Server::start(role, &arguments, &borrow(&self.clock.environment()), &log, Some(health));
         until(&format!("the {role} node to be ready with the old data"), async || match (server.health("/readyz"), server.exited()) {
             (_, Some(ended)) => panic!("the {role} node does not open the old data: {ended}\n{}", server.log()),
             (Ok((200, _)), None) => Ok(()),
@@ -131,7 +147,7 @@ impl Cluster {
         self.path("edge.sock")
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 

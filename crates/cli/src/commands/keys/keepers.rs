@@ -1,7 +1,9 @@
 //! Shows how the nodes keep their private keys, for `key status`, `key rotate root` and `status`.
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
-use types::escape_invisible;
+use types::{escape_invisible, join_first};
 use wire::v1;
 
 use crate::{
@@ -19,6 +21,7 @@ pub(crate) struct KeepersReport {
     failing: u32,
     pub(super) lagging: u32,
     unreported: u32,
+    in_use: BTreeMap<String, u32>,
     nodes: Vec<NodeRow>,
 }
 
@@ -49,8 +52,16 @@ impl From<v1::KeeperOverview> for KeepersReport {
             lags: node.lags,
             has_root_key: node.has_root_key,
         };
-        let v1::KeeperOverview { total, clear, failing, lagging, unreported, nodes } = overview;
-        Self { total, clear, failing, lagging, unreported, nodes: nodes.into_iter().map(row).collect() }
+        let v1::KeeperOverview { total, clear, failing, lagging, unreported, nodes, in_use } = overview;
+        Self {
+            total,
+            clear,
+            failing,
+            lagging,
+            unreported,
+            in_use: in_use.into_iter().collect(),
+            nodes: nodes.into_iter().map(row).collect(),
+        }
     }
 }
 
@@ -120,6 +131,13 @@ impl KeepersReport {
             lines.push(format!("The root rotation waits for {names}. Keep the old root."));
         }
         lines
+    }
+
+    /// Names the keepers that nodes use. An old root may go only if it is not among them.
+    pub(super) fn describe_in_use(&self) -> String {
+        let describe = |(name, nodes): (&String, &u32)| format!("{} on {nodes} of {} nodes", escape_invisible(name), self.total);
+        let keepers: Vec<_> = self.in_use.iter().map(describe).collect();
+        if keepers.is_empty() { "none".to_owned() } else { join_first(&keepers, NAMED_MAX) }
     }
 
     /// Names the nodes on which a root key file lies.

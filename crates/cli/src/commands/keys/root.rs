@@ -36,7 +36,7 @@ impl RootReport {
     pub(super) fn list_fields(&self, keepers: &KeepersReport) -> Vec<(&'static str, String)> {
         let rotation = match (&self.rotation, keepers.lagging) {
             (None, _) => "none so far".to_owned(),
-            (Some(began), 0) => format!("began {began}, complete: the old root may go"),
+            (Some(began), 0) => format!("began {began}, complete: any root that is not in use may go"),
             (Some(began), lagging) => {
                 format!("began {began}, done on {} of {} nodes", keepers.total.saturating_sub(lagging), keepers.total)
             }
@@ -49,7 +49,7 @@ impl RootReport {
             (None, blockers) if blockers.is_empty() => "opens all values; the leader is about to retire it".to_owned(),
             (None, blockers) => format!("opens all values, and stays in use: {blockers}"),
         };
-        vec![("root rotation", rotation), ("root key file", root_key)]
+        vec![("keepers in use", keepers.describe_in_use()), ("root rotation", rotation), ("root key file", root_key)]
     }
 }
 
@@ -90,7 +90,7 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
     if out.is_json() {
         out.json(&RotationReport { rotation, complete: is_finished, keepers: Some(keepers) })?;
     } else if is_finished {
-        out.line("no node lags: the old root may go, unless a node's configuration still names it (see `cinnabar key status --all`)")?;
+        out.line(&format!("no node lags. Any other root, and older versions of these keys, may go: {}", keepers.describe_in_use()))?;
     }
     if !is_finished {
         return Err(Failure::deadline(format!(

@@ -143,16 +143,19 @@ pub(super) fn signer_set(spec: &str) -> Result<NewSignerSet, Failure> {
     })
 }
 
+/// Parses `root`, `recovery`, or the number of a node.
+pub(super) fn holder(name: &str) -> Result<EnvelopeHolder, Failure> {
+    Ok(match name {
+        "root" => EnvelopeHolder::Root(types::RootKeyId::from_bytes([4; 16])),
+        "recovery" => EnvelopeHolder::Recovery,
+        node => EnvelopeHolder::Node(NodeId::new(node.parse()?)),
+    })
+}
+
 /// Parses `rotate-authority NUMBER [for=1,3,recovery] [keep=1h] [within=10m]`.
 pub(super) fn rotate_authority(args: &mut Args<'_>) -> Result<CommandBody, Failure> {
     let number: u32 = args.parse()?;
-    let recipient = |name: &str| -> Result<_, Failure> {
-        let recipient = match name {
-            "recovery" => EnvelopeHolder::Recovery,
-            node => EnvelopeHolder::Node(NodeId::new(node.parse()?)),
-        };
-        Ok((recipient, EnvelopeRecord { bytes: vec![3; 40] }))
-    };
+    let recipient = |name: &str| -> Result<_, Failure> { Ok((holder(name)?, EnvelopeRecord { bytes: vec![3; 40] })) };
     let envelopes =
         args.key("for").unwrap_or_default().split(',').filter(|name| !name.is_empty()).map(recipient).collect::<Result<_, _>>()?;
     let keep_ms = args.time("keep", 0)?.map_or(0, UnixMillis::get);

@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use goldenscript::Command as Line;
-use state::{EnvelopeHolder, Grant, MemberRef, SealingDek};
+use state::{Grant, MemberRef, SealingDek};
 use types::{NodeId, SecretScopes, UnixMillis, Version};
 
-use super::{Args, Failure, Script};
+use super::{Args, Failure, Script, holder};
 use crate::world::{account, dek, hash, secret, store};
 
 impl Script {
@@ -208,7 +208,7 @@ impl Script {
                 format!("{:?}", authority.envelopes.iter().map(|(recipient, _)| recipient).collect::<Vec<_>>())
             }
             "envelopes" => {
-                let (node, mut held) = (EnvelopeHolder::Node(NodeId::new(args.parse()?)), Vec::new());
+                let (node, mut held) = (holder(&args.next()?)?, Vec::new());
                 for epoch in state.all_kek_epochs(None, 100)?.items {
                     if state.envelope(&epoch.domain, epoch.n, node)?.is_some() {
                         held.push(epoch.n.get());

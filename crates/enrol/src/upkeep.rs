@@ -1,0 +1,194 @@
+//! Looks after the keepers of a running node. The node needs them only at its next start, so without this, a dead keeper would be noticed
+//! at the worst moment.
+//!
+//! | when | what |
+//! |---|---|
+//! | each hour | every keeper opens its slot |
+//! | the state has a newer rotation of the root | the node reads its keepers again, and locks its keys anew |
+//! | the lock is 30 days old | the same, which picks up new versions of a key in a KMS |
+//!
+//! **Failure** stops nothing. It shows in `/readyz`, in the metrics and in the node's report, and the work is tried again soon.
+//! [`NodeKeys`] never sends a refused PIN again. The locked file says which rotation it has followed, so a restart loses no work.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use keeper::NodeKeys;
+use runtime::health::{Check, Readiness};
+use seams::{BoxFuture, Clock, Entropy, timeout};
+use state::record::RootRotationRecord;
+use tokio_util::sync::CancellationToken;
+use types::{Backoff, NodeName, jitter_between};
+use wire::internal::KeeperReport;
+
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+const TEST_EVERY: Duration = Duration::from_secs(3600);
+const RELOCK_EVERY: Duration = Duration::from_secs(30 * 86_400);
+/// The first and the longest pause after a failure.
+const RETRY_FIRST: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(120);
+
+/// Connects the upkeep with its node.
+pub struct UpkeepParts {
+    pub keys: NodeKeys,
+    pub name: NodeName,
+    pub readiness: Readiness,
+    pub clock: Arc<dyn Clock>,
+    pub entropy: Arc<dyn Entropy>,
+    /// A control node may have a root key file at this path.
+    pub root_key: Option<PathBuf>,
+    /// Reads the last rotation of the root from the node's state.
+    pub read_rotation: Box<dyn Fn() -> Option<RootRotationRecord> + Send + Sync>,
+    /// Gets the first report, and each one that differs from the one before.
+    pub publish: Box<dyn Fn(KeeperReport) + Send + Sync>,
+}
+
+pub struct KeyUpkeep {
+    parts: UpkeepParts,
+    /// A node without keepers has no such check.
+    check: Option<Check>,
+    published: Option<KeeperReport>,
+    test: Timer,
+    relock: Timer,
+    /// The newest rotation that this process knows.
+    rotation: u64,
+    /// This is true until the keys were locked for that rotation.
+    is_rotating: bool,
+    relock_problem: Option<String>,
+}
+
+/// Says when some work is due, on the monotonic clock.
+struct Timer {
+    due: Duration,
+    retries: Backoff,
+}
+
+impl Timer {
+    fn new(parts: &UpkeepParts, pause: Duration) -> Self {
+        let mut timer = Self { due: Duration::ZERO, retries: Backoff::new(RETRY_FIRST, RETRY_MAX) };
+        timer.wait(parts, pause);
+        timer
+    }
+
+    /// Shortens the pause by up to a tenth, so that nodes which started together drift apart.
+    fn wait(&mut self, parts: &UpkeepParts, pause: Duration) {
+        self.due = parts.clock.monotonic() + jitter_between(pause - pause / 10, pause, parts.entropy.number());
+    }
+
+    fn retry(&mut self, parts: &UpkeepParts) {
+        let pause = self.retries.next_pause();
+        self.wait(parts, pause);
+    }
+}
+
+impl KeyUpkeep {
+    /// Publishes the first report before it returns.
+    pub fn new(parts: UpkeepParts) -> Self {
+        let report = parts.keys.report();
+        // The start has asked the keepers only until one opened the file.
+        let are_proven = report.keepers.iter().all(|keeper| keeper.tested.is_some() && keeper.problem.is_none());
+        let age = report.locked.map(|locked| parts.clock.wall().since(locked.at)).unwrap_or_default();
+        let mut upkeep = Self {
+            test: Timer::new(&parts, if are_proven { TEST_EVERY } else { Duration::ZERO }),
+            relock: Timer::new(&parts, RELOCK_EVERY.saturating_sub(age)),
+            rotation: report.locked.map_or(0, |locked| locked.round),
+            is_rotating: false,
+            relock_problem: None,
+            check: None,
+            published: None,
+            parts,
+        };
+        upkeep.publish();
+        upkeep
+    }
+
+    /// Runs until `stop` is cancelled. The work may be cut off at any point.
+    pub fn run(mut self, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while stop.run_until_cancelled(self.do_due_work()).await.is_some() {
+                timeout(&*self.parts.clock, LOOK_EVERY, stop.cancelled()).await;
+            }
+        })
+    }
+
+    async fn do_due_work(&mut self) {
+        let rotation = (self.parts.read_rotation)().map_or(0, |rotation| rotation.began.get());
+        if rotation > self.rotation {
+            (self.rotation, self.is_rotating) = (rotation, true);
+            self.relock = Timer::new(&self.parts, Duration::ZERO);
+        }
+        let has_work = self.is_rotating || self.parts.keys.report().locked.is_some();
+        if has_work && self.relock.due <= self.parts.clock.monotonic() {
+            self.relock_keys().await;
+            self.publish();
+        }
+        if self.test.due <= self.parts.clock.monotonic() {
+            self.test_slots().await;
+        }
+        self.publish();
+    }
+
+    async fn relock_keys(&mut self) {
+        match self.parts.keys.relock(self.rotation).await {
+            Ok(()) => {
+                (self.is_rotating, self.relock_problem) = (false, None);
+                self.relock = Timer::new(&self.parts, RELOCK_EVERY);
+            }
+            Err(error) => {
+                let problem = types::with_causes(&error);
+                if self.relock_problem.as_ref() != Some(&problem) {
+                    tracing::error!(problem, "cannot lock this node's keys anew: it keeps its former keepers, and will try again");
+                }
+                self.relock_problem = Some(problem);
+                self.relock.retry(&self.parts);
+            }
+        }
+    }
+
+    async fn test_slots(&mut self) {
+        self.parts.keys.test_slots().await;
+        if self.parts.keys.report().keepers.iter().any(|keeper| keeper.problem.is_some()) {
+            self.test.retry(&self.parts);
+        } else {
+            self.test = Timer::new(&self.parts, TEST_EVERY);
+        }
+    }
+
+    /// Updates the metrics, `/readyz` and the report for the control nodes.
+    fn publish(&mut self) {
+        let keeper::Report { keepers, locked, .. } = self.parts.keys.report();
+        let failing = keepers.iter().filter_map(|keeper| Some(format!("keeper {}: {}", keeper.name, keeper.problem.as_ref()?)));
+        let mut problems: Vec<_> = self.relock_problem.iter().cloned().chain(failing).collect();
+        let mut names: Vec<_> = keepers.iter().map(name_keeper).collect();
+        if locked.is_some() && names.is_empty() {
+            names.push("recovery key".to_owned());
+            problems.push("the configuration names no keeper, so only the recovery key opens this node".to_owned());
+        }
+        let report = KeeperReport {
+            keepers: names,
+            rotation_ms: locked.map_or(0, |locked| locked.round),
+            locked_ms: locked.map_or(0, |locked| locked.at.get()),
+            problem: problems.join("; "),
+            has_root_key: self.parts.root_key.as_ref().is_some_and(|path| path.exists()),
+        };
+        if self.published.as_ref() == Some(&report) {
+            return;
+        }
+        let node = self.parts.name.to_string();
+        metrics::gauge!("cinnabar_keepers", "node" => node.clone()).set(report.keepers.len() as f64);
+        metrics::gauge!("cinnabar_keeper_problems", "node" => node).set(problems.len() as f64);
+        if locked.is_some() || !problems.is_empty() || self.check.is_some() {
+            let check = self.check.get_or_insert_with(|| self.parts.readiness.check("keepers"));
+            if problems.is_empty() { check.ready() } else { check.ready_with_limits(&report.problem) }
+        }
+        (self.parts.publish)(report.clone());
+        self.published = Some(report);
+    }
+}
+
+/// The label of a key in an HSM tells an old root from a new one, even if the keeper has kept its name.
+fn name_keeper(keeper: &keeper::KeeperReport) -> String {
+    keeper.key.as_ref().map_or_else(|| keeper.name.clone(), |label| format!("{} ({label})", keeper.name))
+}
+
+#[cfg(test)]
+mod tests;
