@@ -5,17 +5,20 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use seal::{DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContext, commitment};
+use seal::{DekName, DekWrap, Kek, KekName, KeyRing, MintedDek, ValueContext, commitment};
 use seams::sim::SimEntropy;
-use state::{NewDek, SealedInput, record::WrappedDek};
+use state::{
+    NewDek, Rewrap, SealedInput,
+    record::{DekRecord, WrappedDek},
+};
 use types::{AccountId, KekEpoch, KeyDomain, SecretId, SecretName, StoreId, ValueId};
 
 use super::{oracle::Oracle, runtime::lock, voter::CLUSTER};
 
 /// The only account.
 pub(super) const ACCOUNT: AccountId = AccountId::from_bytes([0xa1; 16]);
-/// The only epoch of the only key domain.
-const EPOCH: KekEpoch = KekEpoch::new(1);
+/// The operator's own store.
+pub(super) const STORE: StoreId = StoreId::from_bytes([0x0f; 16]);
 
 pub(super) fn domain() -> KeyDomain {
     KeyDomain::global()
@@ -24,6 +27,7 @@ pub(super) fn domain() -> KeyDomain {
 /// The key ring, and the account's data keys.
 pub(super) struct Keys {
     pub(super) ring: Arc<KeyRing>,
+    /// The commitment of the first epoch.
     pub(super) commitment: [u8; 32],
     entropy: SimEntropy,
     oracle: Oracle,
@@ -32,6 +36,8 @@ pub(super) struct Keys {
 
 #[derive(Default)]
 struct Inner {
+    /// The number of the newest epoch.
+    epoch: u32,
     /// The data keys. Values are sealed under the last one.
     deks: Vec<MintedDek>,
     /// The plaintext of each value, so that the value can be sealed again.
@@ -49,18 +55,38 @@ pub(super) struct Value {
 
 impl Keys {
     pub(super) fn new(seed: u64, oracle: Oracle) -> Self {
-        let entropy = SimEntropy::new(seed);
-        let ring = Arc::new(KeyRing::new(CLUSTER));
-        let kek = Kek::generate(&entropy);
-        let announced = commitment(&KekName { cluster: CLUSTER, domain: &domain(), epoch: EPOCH }, &kek).expect("a name");
-        ring.install_kek(&domain(), EPOCH, &announced, kek).expect("the key of its commitment");
-        Self { ring, commitment: *announced.as_bytes(), entropy, oracle, inner: Mutex::default() }
+        let (entropy, ring) = (SimEntropy::new(seed), Arc::new(KeyRing::new(CLUSTER)));
+        let keys = Self { ring, commitment: [0; 32], entropy, oracle, inner: Mutex::default() };
+        Self { commitment: keys.make_next_epoch().1, ..keys }
+    }
+
+    pub(super) fn epoch(&self) -> KekEpoch {
+        KekEpoch::new(lock(&self.inner).epoch)
+    }
+
+    /// Makes the KEK that wraps data keys from now on, and returns its epoch and commitment. Older KEKs stay in the ring, because edges
+    /// that are behind need them.
+    pub(super) fn make_next_epoch(&self) -> (KekEpoch, [u8; 32]) {
+        lock(&self.inner).epoch += 1;
+        let (epoch, kek) = (self.epoch(), Kek::generate(&self.entropy));
+        let announced = commitment(&KekName { cluster: CLUSTER, domain: &domain(), epoch }, &kek).expect("a name");
+        self.ring.install_kek(&domain(), epoch, &announced, kek).expect("the key of its commitment");
+        (epoch, *announced.as_bytes())
+    }
+
+    /// Wraps a data key under the newest epoch.
+    pub(super) fn rewrap(&self, dek: &DekRecord, from: KekEpoch) -> Rewrap {
+        let (domain, epoch) = (domain(), self.epoch());
+        let old = DekWrap { epoch: from, bytes: &dek.wrap(&domain).expect("a wrap").bytes };
+        let wrapped = self.ring.rewrap_dek(&self.entropy, DekName { account: ACCOUNT, dek: dek.id }, (&domain, old), (&domain, epoch));
+        let bytes = wrapped.expect("a data key that opens").as_bytes().to_vec();
+        Rewrap { account: ACCOUNT, dek: dek.id, from, wrap: WrappedDek { domain, epoch, bytes } }
     }
 
     /// Makes a data key to replace the one in use. Call [`Keys::adopt`] once the cluster has accepted it.
     pub(super) fn mint(&self) -> (MintedDek, NewDek) {
-        let minted = self.ring.mint_dek(&self.entropy, &domain(), EPOCH, ACCOUNT).expect("an epoch that is there");
-        let wraps = vec![WrappedDek { domain: domain(), epoch: EPOCH, bytes: minted.wrapped.as_bytes().to_vec() }];
+        let minted = self.ring.mint_dek(&self.entropy, &domain(), self.epoch(), ACCOUNT).expect("an epoch that is there");
+        let wraps = vec![WrappedDek { domain: domain(), epoch: minted.epoch, bytes: minted.wrapped.as_bytes().to_vec() }];
         let replaces = lock(&self.inner).deks.last().map(|dek| dek.id);
         let new = NewDek { id: minted.id, wraps, replaces };
         (minted, new)
@@ -83,9 +109,9 @@ impl Keys {
     }
 
     /// Seals the same value again, under the data key in use.
-    pub(super) fn reseal(&self, input: &SealedInput) -> SealedInput {
-        let value = lock(&self.inner).values.get(&input.value_id).cloned();
-        value.map_or_else(|| input.clone(), |value| self.seal(input.value_id, value))
+    pub(super) fn seal_again(&self, value_id: ValueId) -> Option<SealedInput> {
+        let value = lock(&self.inner).values.get(&value_id).cloned()?;
+        Some(self.seal(value_id, value))
     }
 
     fn seal_under(&self, dek: usize, value_id: ValueId, value: Value) -> SealedInput {
@@ -93,7 +119,7 @@ impl Keys {
         let dek = lock(&self.inner).deks.get(dek).cloned().expect("a data key before the first value");
         let Value { store, secret, name, plaintext } = &value;
         let context = ValueContext { account: ACCOUNT, store: *store, secret: *secret, name, value_id, dek: dek.id, domain: &domain };
-        let wrap = DekWrap { epoch: EPOCH, bytes: dek.wrapped.as_bytes() };
+        let wrap = DekWrap { epoch: dek.epoch, bytes: dek.wrapped.as_bytes() };
         let sealed = self.ring.seal_value(&self.entropy, &context, wrap, plaintext).expect("a value within its limit");
         self.oracle.sealed(value_id, sealed.clone(), plaintext);
         lock(&self.inner).values.insert(value_id, value);

@@ -30,6 +30,7 @@ mod operator;
 mod oracle;
 mod peers;
 mod readers;
+mod rotation;
 mod runtime;
 mod tamper;
 mod voter;

@@ -22,8 +22,8 @@ use state::{
     Command, CommandBody, NewSecret, Origin, Principal, RefusalKind, Reply, ReplyBody, RequestKey, SealedInput, Stage, record::BoundTo,
 };
 use types::{
-    BindingName, Comment, ConsumerRef, FeatureLevel, RequestId, Scope, SecretId, SecretName, StoreId, TokenId, UnixMillis, ValueId,
-    Version, to_hex,
+    BindingName, Comment, ConsumerRef, FeatureLevel, NodeId, Position, RequestId, Scope, SecretId, SecretName, StoreId, TokenId,
+    UnixMillis, ValueId, Version, to_hex,
 };
 use wire::parse::{AccountTarget, ConsumerTarget};
 
@@ -90,8 +90,7 @@ pub(super) struct Client {
     pub(super) shared: Arc<Clients>,
     pub(super) entropy: SimEntropy,
     number: u8,
-    /// The hash of the operator's token.
-    token: [u8; 32],
+    principal: Principal,
 }
 
 /// A secret that a writer believes to exist.
@@ -125,13 +124,22 @@ impl Clients {
 impl Client {
     /// Creates a client with randomness of its own.
     pub(super) fn new(shared: Arc<Clients>, seed: u64, number: u8) -> Self {
-        Self { shared, entropy: SimEntropy::new(seed), number, token: TOKEN }
+        Self { shared, entropy: SimEntropy::new(seed), number, principal: Principal::Operator { token: TOKEN } }
     }
 
     /// Returns the same client with another token.
     pub(super) fn with_token(&self, token: [u8; 32]) -> Self {
+        self.with_principal(Principal::Operator { token })
+    }
+
+    /// Returns a client that acts as a control node. The first one stays in the registry, even if it leaves the voters.
+    pub(super) fn as_node(&self) -> Self {
+        self.with_principal(Principal::Node { node: NodeId::new(1) })
+    }
+
+    fn with_principal(&self, principal: Principal) -> Self {
         let entropy = SimEntropy::new(self.entropy.number());
-        Self { shared: self.shared.clone(), entropy, number: self.number, token }
+        Self { shared: self.shared.clone(), entropy, number: self.number, principal }
     }
 
     /// Writes until it is told to stop.
@@ -352,11 +360,10 @@ impl Client {
     }
 
     fn reseal(&self, body: &mut CommandBody) {
+        let seal_again = |value: &mut SealedInput| *value = self.shared.keys.seal_again(value.value_id).expect("a value that was sealed");
         match body {
-            CommandBody::CreateSecrets { items, .. } => {
-                items.iter_mut().for_each(|item| item.value = self.shared.keys.reseal(&item.value));
-            }
-            CommandBody::SetValue { value, .. } => *value = self.shared.keys.reseal(value),
+            CommandBody::CreateSecrets { items, .. } => items.iter_mut().for_each(|item| seal_again(&mut item.value)),
+            CommandBody::SetValue { value, .. } => seal_again(value),
             _ => {}
         }
     }
@@ -385,15 +392,27 @@ impl Client {
     /// Sends a command until it is done.
     pub(super) async fn insist(&self, body: CommandBody) {
         let id = self.shared.oracle.sent(Wish::Other);
+        if let Some(position) = self.send_until_done(body).await {
+            self.shared.oracle.answered(id, Fate::Acknowledged(position, None));
+        }
+    }
+
+    /// Like [`Client::insist`], for a command that may or may not make a change set. The oracle keeps it as open.
+    pub(super) async fn insist_unnumbered(&self, body: CommandBody) {
+        self.shared.oracle.sent(Wish::Other);
+        self.send_until_done(body).await;
+    }
+
+    async fn send_until_done(&self, body: CommandBody) -> Option<Position> {
         let request = Some(RequestId::from_bytes(self.entropy.id()));
         loop {
             match self.send(&body, request).await {
-                Tried::Done(reply) => return self.shared.oracle.answered(id, Fate::Acknowledged(reply.position, None)),
+                Tried::Done(reply) => return Some(reply.position),
                 // The command that creates the cluster has no request id, so a second try finds the work of the first.
-                Tried::Refused(RefusalKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => return,
+                Tried::Refused(RefusalKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => return None,
                 Tried::Refused(kind, message) => {
                     self.shared.history.violated("P1", format_args!("{} was refused ({kind}: {message})", body.kind()));
-                    return;
+                    return None;
                 }
                 Tried::NotDone | Tried::Unknown => self.pause(Duration::from_millis(200)).await,
             }
@@ -431,7 +450,7 @@ impl Client {
         let begins = matches!(body, CommandBody::InitCluster(_));
         Command {
             level: FeatureLevel::new(1),
-            principal: if begins { Principal::System } else { Principal::Operator { token: self.token } },
+            principal: if begins { Principal::System } else { self.principal },
             stamp,
             request: request.filter(|_| !begins).map(|id| RequestKey { id, fingerprint: Sha256::digest(id.as_bytes()).into() }),
             origin: Origin { peer: format!("client-{}", self.number), request: String::new() },

@@ -1,4 +1,4 @@
-//! The operator of a run founds the cluster, changes its members one by one, rotates data keys, and revokes tokens and edges.
+//! The operator of a run founds the cluster, changes its members one by one, rotates keys, and revokes tokens and edges.
 //!
 //! The faults leave a list of steps that change the members. The operator tries each step until it is done, at whichever voter answers,
 //! like a person who reads the errors. So a change goes on after the voter that made it has died.
@@ -10,23 +10,21 @@ use feed::sign_signer_set;
 use openraft::AsyncRuntime;
 use seams::Entropy;
 use state::{
-    CommandBody, Grant, GrantScope, InitCluster, NewNode, NewSecret, NewSignerSet, RefusalKind, Role,
+    CommandBody, Grant, GrantScope, InitCluster, NewNode, NewSignerSet, RefusalKind, Role,
     limits::Quota,
     record::{AuthorityRecord, MemberKey, NodeRole, SettingsRecord, SignerSetRecord},
 };
-use types::{Comment, NodeId, SecretId, SecretName, StoreId, TokenId, ValueId};
+use types::{NodeId, StoreId, TokenId};
 
 use super::{
     World,
-    keys::{ACCOUNT, domain},
+    keys::{ACCOUNT, STORE, domain},
     load::{Client, Expect, TOKEN},
     oracle::{Fate, Wish},
+    rotation::{self, replace_data_key},
     runtime::{NodeRuntime, lock},
     voter::{CLUSTER, Change, Voter},
 };
-
-/// The operator's own store.
-const STORE: StoreId = StoreId::from_bytes([0x0f; 16]);
 
 /// One step of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +60,7 @@ fn new_node(id: NodeId, role: NodeRole) -> NewNode {
 pub(super) async fn found(world: &World, client: &Client, offline_max: Option<Duration>) {
     let voters = world.fleet.alive();
     let settings = SettingsRecord {
+        feature_level: state::FEATURE_LEVEL_MAX,
         quota: Quota { secrets: 100_000, stores: 100, ..Quota::default() },
         edge_offline_max_ms: offline_max.map(|most| most.as_millis() as u64),
         ..SettingsRecord::defaults(CLUSTER)
@@ -106,10 +105,11 @@ pub(super) async fn work(world: &World, client: Client) {
         } else if let Some(edge) = revoke {
             revoke_edge(&client, edge).await;
         } else if !client.shared.stopped() {
-            match client.draw(30) {
-                0 => rotate(&client, false).await,
-                1 => rotate(&client, true).await,
+            match client.draw(32) {
+                0 => replace_data_key(&client, false).await,
+                1 => replace_data_key(&client, true).await,
                 2 | 3 => try_revoked_token(&client).await,
+                4 => rotation::rotate_and_reseal(world, &client).await,
                 _ => {}
             }
         }
@@ -177,25 +177,7 @@ async fn revoke_edge(client: &Client, edge: NodeId) {
     client.insist(CommandBody::RevokeNode { node: edge, epochs: Vec::new(), signer_set: None }).await;
     client.shared.history.count("edges revoked");
     client.shared.oracle.edge_revoked(edge);
-    rotate(client, true).await;
-}
-
-/// Mints another data key. Without grace, the cluster must refuse a value that is sealed under the key before it.
-async fn rotate(client: &Client, grace: bool) {
-    let (minted, dek) = client.shared.keys.mint();
-    client.insist(CommandBody::MintDek { account: ACCOUNT, dek, grace }).await;
-    client.shared.keys.adopt(minted);
-    client.shared.history.count("data keys rotated");
-    if grace {
-        return;
-    }
-    let (secret, value) = (SecretId::from_bytes(client.entropy.id()), ValueId::from_bytes(client.entropy.id()));
-    let name: SecretName = "LATE".parse().expect("a name");
-    let Some(sealed) = client.shared.keys.seal_under_the_last(value, client.value(STORE, secret, &name)) else { return };
-    let scopes = std::iter::once("workers".parse().expect("a scope")).collect();
-    let item = NewSecret { id: secret, name, scopes, comment: Comment::new("").expect("a comment"), value: sealed };
-    let body = CommandBody::CreateSecrets { account: ACCOUNT, store: STORE, items: vec![item], new_dek: None };
-    client.submit(Wish::Control, body, Expect::Refused(RefusalKind::Reseal)).await;
+    replace_data_key(client, true).await;
 }
 
 /// Creates and revokes an operator's token. No voter may do anything that is sent with it afterwards.

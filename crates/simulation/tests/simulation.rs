@@ -70,6 +70,11 @@ fn simulation_of_the_same_seed_has_the_same_history() {
     assert_eq!((&first.hash, first.events), (&second.hash, second.events), "a seed has two histories: something in it is not simulated");
 }
 
+#[test]
+fn simulation_rotates_keys_and_seals_values_again_among_its_faults() {
+    assert!((1..=SEEDS).map(run_kept).any(|report| report.count("KEKs rotated") > 0 && report.count("reseals") > 0));
+}
+
 /// Breaks something around the product on purpose. One of the suite's seeds must then break a promise.
 fn caught(broken: Broken) {
     let found = (1..=SEEDS).find_map(|seed| Some((seed, run(seed, broken, false).violation?)));

@@ -1,0 +1,98 @@
+//! Rotates keys while the faults go on: replaces data keys and the KEK, and seals all values again, by the commands that a leader proposes.
+//!
+//! The oracle judges every lookup meanwhile. So a value that an edge cannot open, or a data key that is deleted too early, ends the run.
+
+use std::time::Duration;
+
+use seams::Entropy;
+use state::{CommandBody, KekStep, NewSecret, RefusalKind, ResealPlace, ResealStep, ResealedValue, State, limits::PAGE_MAX};
+use types::{Comment, SecretId, SecretName, ValueId};
+
+use super::{
+    World,
+    keys::{ACCOUNT, STORE, domain},
+    load::{Client, Expect},
+    oracle::Wish,
+};
+
+/// Mints another data key. Without grace, the cluster must refuse a value that is sealed under the key before it.
+pub(super) async fn replace_data_key(client: &Client, grace: bool) {
+    let (minted, dek) = client.shared.keys.mint();
+    client.insist(CommandBody::MintDek { account: ACCOUNT, dek, grace }).await;
+    client.shared.keys.adopt(minted);
+    client.shared.history.count("data keys rotated");
+    if grace {
+        return;
+    }
+    let (secret, value) = (SecretId::from_bytes(client.entropy.id()), ValueId::from_bytes(client.entropy.id()));
+    let name: SecretName = "LATE".parse().expect("a name");
+    let Some(sealed) = client.shared.keys.seal_under_the_last(value, client.value(STORE, secret, &name)) else { return };
+    let scopes = std::iter::once("workers".parse().expect("a scope")).collect();
+    let item = NewSecret { id: secret, name, scopes, comment: Comment::new("").expect("a comment"), value: sealed };
+    let body = CommandBody::CreateSecrets { account: ACCOUNT, store: STORE, items: vec![item], new_dek: None };
+    client.submit(Wish::Control, body, Expect::Refused(RefusalKind::Reseal)).await;
+}
+
+pub(super) async fn rotate_and_reseal(world: &World, operator: &Client) {
+    let (leader, keys) = (operator.as_node(), &operator.shared.keys);
+    operator.insist_unnumbered(CommandBody::RotateKek { domains: Vec::new(), reseal: true }).await;
+    let (old, (new, commitment)) = (keys.epoch(), keys.make_next_epoch());
+    let step = |epoch, step| CommandBody::KekEpoch { domain: domain(), epoch, step };
+    leader.insist(step(new, KekStep::Announce { commitment, envelopes: Vec::new() })).await;
+    leader.insist(step(new, KekStep::Activate)).await;
+    replace_data_key(operator, true).await;
+
+    let deks = read_newest(world, operator).await.deks_under(&domain(), old, PAGE_MAX).expect("data keys");
+    leader.insist(CommandBody::RewrapDeks { items: deks.iter().map(|dek| keys.rewrap(dek, old)).collect() }).await;
+    leader.insist(step(old, KekStep::Destroy)).await;
+    leader.insist(CommandBody::FinishKekRotation).await;
+    operator.shared.history.count("KEKs rotated");
+    replace_data_key(operator, true).await;
+
+    while let Some(body) = plan_step(operator, &read_newest(world, operator).await) {
+        leader.insist_unnumbered(body).await;
+    }
+    let left = read_newest(world, operator).await.deks_under(&domain(), new, PAGE_MAX).expect("data keys").len();
+    if left != 1 {
+        operator.shared.history.violated("P2", format_args!("{left} data keys are left after a reseal"));
+    }
+    operator.shared.history.count("reseals");
+}
+
+/// Plans the step for the next store. Returns none when the job has ended.
+fn plan_step(client: &Client, state: &State) -> Option<CommandBody> {
+    let (_, job) = state.reseals().expect("jobs").pop().filter(|(_, job)| job.ended.is_none())?;
+    let from = ResealPlace { job: None, id: job.id, cursor: job.cursor };
+    let Some(first) = state.next_kept_secret(None, job.cursor).expect("secrets") else { return Some(CommandBody::FinishReseal(from)) };
+    let store = first.record.store;
+    let next = |last: &state::KeptSecret| state.next_kept_secret(Some(store), Some((store, last.id))).expect("secrets");
+    let mut step = ResealStep {
+        from,
+        account: ACCOUNT,
+        store,
+        new_dek: None,
+        values: Vec::new(),
+        last_done: None,
+        secrets_done: 0,
+        values_unreadable: 0,
+    };
+    for secret in std::iter::successors(Some(first), next) {
+        for (id, old) in &secret.values {
+            let value = client.shared.keys.seal_again(*id).expect("a value that a writer has sealed");
+            step.values.push(ResealedValue { secret: secret.id, replaces: old.dek, value });
+        }
+        (step.last_done, step.secrets_done) = (Some(secret.id), step.secrets_done + 1);
+    }
+    Some(CommandBody::ResealValues(Box::new(step)))
+}
+
+async fn read_newest(world: &World, client: &Client) -> State {
+    loop {
+        if let Some(voter) = world.fleet.somebody(client.draw(u64::MAX))
+            && let Some(state) = voter.read().await
+        {
+            return state;
+        }
+        client.pause(Duration::from_millis(200)).await;
+    }
+}
