@@ -185,6 +185,18 @@ groups:
         annotations:
           summary: 'No control node shows a backup.'
           first_command: 'on the leader: journalctl -u cinnabar-control -g "no snapshot"'
+      - alert: CinnabarKeyJobStuck
+        expr: cinnabar_control_key_job_seconds > 6 * 3600
+        labels: {severity: warning}
+        annotations:
+          summary: 'A rotation of KEKs or a reseal does not end. The leader may lack a key.'
+          first_command: 'cinnabar key status'
+      - alert: CinnabarValueUnreadable
+        expr: cinnabar_control_values_unreadable > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'A reseal has met a damaged value.'
+          first_command: 'on the control nodes: journalctl -u cinnabar-control -g "cannot be opened"'
   - name: cinnabar-this-week
     rules:
       - alert: CinnabarKeysInTheClear
