@@ -16,3 +16,4 @@ mod replaced;
 mod restore;
 mod revocation;
 mod rolling;
+mod rotation;

@@ -20,6 +20,7 @@ mod rates;
 mod requests;
 mod rest;
 mod rest_bindings;
+mod rotation;
 mod search;
 mod snapshots;
 mod together;

@@ -9,6 +9,7 @@ mod arguments;
 mod domains;
 mod entries;
 mod looks;
+mod rotation;
 mod values;
 mod workers;
 
@@ -62,6 +63,7 @@ scripts! {
     key_domains;
     kek_epochs;
     root;
+    rotation;
     nodes_and_signers;
     levels;
     members;
@@ -317,6 +319,7 @@ impl Script {
                     reason => ChangePhase::Failed { reason: reason.repeat(100) },
                 },
             })),
+            "keys" => self.rotation_body(args)?,
             "rotate-root" => CommandBody::RotateRoot,
             "retire-root-key" => CommandBody::RetireRootKey,
             "note-reads" => {

@@ -146,6 +146,7 @@ impl Script {
                 };
                 page.items.iter().map(line).collect()
             }
+            "rotation" => self.show_rotation(args)?,
             "totals" => format!("{:?}", state.totals()?),
             "dek" => {
                 let (account, dek) = (args.account()?, dek(&args.next()?));
