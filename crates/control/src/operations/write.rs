@@ -15,7 +15,7 @@
 //!    once more in the newest state. The name may belong to something else by now.
 
 use futures::future::BoxFuture;
-use state::{Command, CommandBody, Principal, Reply, ReplyBody, RequestKey, State};
+use state::{Command, CommandBody, Principal, Reason, Reply, ReplyBody, RequestKey, State};
 use types::KeyDomain;
 use wire::{ErrorKind, PublicError};
 
@@ -105,7 +105,7 @@ impl Core {
         body: CommandBody,
     ) -> BoxFuture<'a, Result<Reply, PublicError>> {
         Box::pin(async move {
-            let state = self.consensus.local_state();
+            let state = self.state_at_level_for(&body).await?;
             let request = call.sent.as_ref().map(|sent| -> Result<RequestKey, PublicError> {
                 Ok(RequestKey { id: sent.id, fingerprint: self.fingerprint(&state, sent)? })
             });
@@ -128,6 +128,20 @@ impl Core {
             }
             Ok(reply)
         })
+    }
+
+    /// Refuses a command above the cluster's feature level. `apply` would refuse it too, but a node with an older program cannot read it,
+    /// and would stop.
+    async fn state_at_level_for(&self, body: &CommandBody) -> Result<State, PublicError> {
+        let (command, needed) = (body.kind().name(), body.kind().level());
+        let mut state = self.consensus.local_state();
+        if state.feature_level().map_err(error::damaged)? < needed {
+            state = self.newest_state().await?;
+        }
+        match state.feature_level().map_err(error::damaged)? {
+            level if level < needed => Err(error::from_refusal(Reason::CommandNeedsLevel { command, needed, level }.into())),
+            _ => Ok(state),
+        }
     }
 
     /// Proposes a command that this node makes on its own.

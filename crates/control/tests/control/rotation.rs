@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use client::Client;
 use state::{CommandBody, SealedInput, Stage};
-use types::{KeyDomain, SealedValue, ValueId};
-use wire::v1::{self, EpochState};
+use types::{FeatureLevel, KeyDomain, SealedValue, ValueId};
+use wire::{
+    ErrorKind,
+    v1::{self, EpochState},
+};
 
-use crate::harness::{Cluster, Ground, create, delete, item, secret, set, until, with_store};
+use crate::harness::{Cluster, Ground, create, delete, item, refused, secret, set, until, with_store};
 
 async fn read_status(client: &Client) -> v1::KeyStatusReply {
     client.key_status(v1::KeyStatusRequest::default()).await.unwrap()
@@ -140,5 +143,17 @@ async fn kek_rotates_by_itself_and_a_day_later_the_old_keys_are_gone() {
     client.destroy_secret(destroy).await.unwrap();
     let_pass(1, 3);
     until_epochs(&[(2, EpochState::Active, 1)]).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn command_above_the_feature_level_never_reaches_the_log_where_it_would_stop_an_older_node() {
+    let cluster = Cluster::at_level(1, FeatureLevel::new(7)).await;
+    let node = cluster.start(1).await;
+    node.ready().await;
+    let message = refused(node.operator().rotate_kek(v1::RotateKekRequest::default()).await, ErrorKind::Level);
+    assert!(message.contains("needs feature level 8"), "{message}");
+    refused(node.operator().reseal(v1::ResealRequest::default()).await, ErrorKind::Level);
+    with_store(&node.operator()).await;
     node.stop().await;
 }
