@@ -7,11 +7,13 @@
 //! - [`Gate`] stands between clients and a control node. It records their requests, and can lose an answer.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
 
+mod devices;
 mod gate;
 mod programs;
 mod recipes;
 mod rest;
 
+pub use devices::{SoftHsm, SoftTpm};
 pub use gate::{Gate, Seen};
 pub use programs::{Programs, Wrangler, redocly, workerd};
 pub use recipes::Pipeline;

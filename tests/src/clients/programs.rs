@@ -164,7 +164,7 @@ pub fn redocly() -> PathBuf {
 }
 
 /// Returns the folder `target/clients/NAME`, which `scripts/clients` fills. It panics if that has not happened.
-fn installed(name: &str) -> PathBuf {
+pub(super) fn installed(name: &str) -> PathBuf {
     let folder = clients().join(name);
     assert!(folder.join("installed").is_file(), "{} is missing: run scripts/clients, then run the test again", folder.display());
     folder

@@ -79,7 +79,7 @@ pub struct Fleet {
 /// Settings for a cluster that is to differ from the usual one.
 #[derive(Clone, Debug, Default)]
 pub struct Extra {
-    /// These lines are added to the configuration file of each control node.
+    /// These lines are added to the configuration file of each control node. `{node}` stands for its name, here and in `edge`.
     pub control: String,
     /// These lines are added to the configuration file of each edge.
     pub edge: String,
@@ -240,10 +240,11 @@ impl Fleet {
         if let Some(token) = token {
             text += &format!("\n[join]\ntoken_file = \"{}\"\nendpoints = [{endpoints}]\n", token.display());
         }
-        text += match node.role {
+        let extra = match node.role {
             Role::Control => &self.extra.control,
             Role::Edge => &self.extra.edge,
         };
+        text += &extra.replace("{node}", name);
         fs::write(self.config(name), text).expect("the configuration can be written");
     }
 

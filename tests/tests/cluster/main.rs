@@ -10,6 +10,7 @@ mod full_disk;
 pub(crate) mod ground;
 mod growth;
 mod histories;
+mod keepers;
 mod network;
 mod power;
 mod replaced;

@@ -1,0 +1,139 @@
+//! The process dies before each single operation of the disk. Whether or not the power fails too, the next start has all keys.
+
+use std::{
+    io,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+};
+
+use keeper::{KeeperError, KeyStore};
+use seams::{
+    Disk, DiskFile, OpenMode,
+    sim::{SimDisk, SimEntropy},
+};
+
+use crate::ground::{Ground, is_complete, recovery_key};
+
+/// Counts the operations that a process has left. After the last one nothing reaches the disk, not even its attempts to clean up.
+#[derive(Clone)]
+struct Life(Arc<AtomicI64>);
+
+impl Life {
+    fn step(&self) -> io::Result<()> {
+        if self.0.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(()) } else { Err(io::Error::other("killed")) }
+    }
+}
+
+struct Dying<T>(T, Life);
+
+impl Disk for Dying<SimDisk> {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        if mode != OpenMode::Read {
+            self.1.step()?;
+        }
+        Ok(Box::new(Dying(self.0.open(path, mode)?, self.1.clone())))
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
+        self.0.list(folder)
+    }
+
+    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
+        self.0.create_dir_all(folder)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.1.step().and_then(|()| self.0.rename(from, to))
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.1.step().and_then(|()| self.0.remove_file(path))
+    }
+
+    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
+        self.1.step().and_then(|()| self.0.sync_dir(folder))
+    }
+}
+
+impl DiskFile for Dying<Box<dyn DiskFile>> {
+    fn len(&self) -> io::Result<u64> {
+        self.0.len()
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        self.0.read_exact_at(buffer, offset)
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.1.step().and_then(|()| self.0.write_all_at(bytes, offset))
+    }
+
+    fn set_len(&self, bytes: u64) -> io::Result<()> {
+        self.1.step().and_then(|()| self.0.set_len(bytes))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.1.step().and_then(|()| self.0.sync_data())
+    }
+}
+
+/// Kills `work` at each of its steps, and returns their number. The work gets a store with the keeper `old`, whose file is already locked
+/// if `is_locked`. The next start has the keepers `old` and `new`, as an operator keeps them until a rotation is over.
+async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Ground, KeyStore) -> Result<(), KeeperError>) -> i64 {
+    let mut ground = Ground::new();
+    let (old, new) = (ground.file_keeper("old"), ground.file_keeper("new"));
+    for steps in 0.. {
+        let mut is_done = false;
+        // With seed 0 only the process dies. The others choose what a power loss leaves.
+        for seed in 0..6 {
+            ground.reset_disk();
+            if is_locked {
+                ground.store(&old).open().await.unwrap();
+            }
+            let dying = Dying(ground.disk.clone(), Life(Arc::new(steps.into())));
+            is_done = work(&ground, ground.store(&old).with_disk(Arc::new(dying))).await.is_ok();
+            if seed > 0 {
+                ground.disk.crash(&SimEntropy::new(seed));
+            }
+            // The second start follows a power loss, so the first one must have made its work durable.
+            for _ in 0..2 {
+                let opened = ground.store(&format!("{old}{new}")).open().await;
+                assert!(is_complete(&opened.unwrap_or_else(|error| panic!("step {steps}, seed {seed}: {error}"))));
+                assert_eq!(ground.clear_files(), Vec::<&Path>::new(), "step {steps}, seed {seed}");
+                ground.disk.crash(&SimEntropy::new(seed));
+            }
+        }
+        if is_done {
+            return steps;
+        }
+    }
+    unreachable!("the work ends")
+}
+
+#[tokio::test]
+async fn locking_killed_at_any_step_loses_no_key() {
+    let steps = kill_at_each_step(false, async |_, store| store.open().await.map(drop)).await;
+    assert!(steps >= 14, "one file is written and four are removed, but there were {steps} steps");
+}
+
+#[tokio::test]
+async fn relocking_killed_at_any_step_loses_no_key() {
+    let relock = async |ground: &Ground, store: KeyStore| {
+        let keys = store.open().await?;
+        keys.forget_founding().await?;
+        keys.add_recovery_slot(recovery_key(1).public().opening).await?;
+        ground.configure(&ground.file_keeper("new"));
+        keys.relock(1).await
+    };
+    let steps = kill_at_each_step(true, relock).await;
+    assert!(steps >= 18, "the file is written three times, but there were {steps} steps");
+}
+
+#[tokio::test]
+async fn unlocking_killed_at_any_step_loses_no_key() {
+    let steps = kill_at_each_step(true, async |_, store| store.unlock().await.map(drop)).await;
+    assert!(steps >= 26, "four files are written and one is removed, but there were {steps} steps");
+}

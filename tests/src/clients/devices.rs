@@ -1,0 +1,120 @@
+//! The devices that keep a node's keys in tests: tokens of SoftHSM2, and TPMs of swtpm. `scripts/clients` installs both.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::{Child, Command, Output, Stdio},
+};
+
+use super::programs::installed;
+use crate::process::until;
+
+const PIN: &str = "314159";
+
+fn program(name: &str) -> Command {
+    Command::new(installed("keepers").join("bin").join(name))
+}
+
+fn module() -> PathBuf {
+    installed("keepers").join("files/usr/lib/softhsm/libsofthsm2.so")
+}
+
+/// An HSM with one token. All its files are in one folder, and so is the file `pin`.
+pub struct SoftHsm {
+    folder: PathBuf,
+}
+
+impl SoftHsm {
+    /// Makes the token, and the key `root-1` in it.
+    pub fn new(folder: &Path) -> Self {
+        let hsm = Self { folder: folder.to_owned() };
+        fs::create_dir_all(folder.join("tokens")).expect("a folder");
+        fs::write(folder.join("conf"), format!("directories.tokendir = {}/tokens\n", folder.display())).expect("a file");
+        hsm.write_pin(None);
+        let made = hsm.run("softhsm2-util", &["--init-token", "--free", "--label", "cinnabar", "--pin", PIN, "--so-pin", "271828"]);
+        assert!(made.status.success(), "{made:?}");
+        hsm.make_key("root-1", "--sensitive");
+        hsm
+    }
+
+    /// Returns the `[[keeper]]` for a key of the HSM in `folder`.
+    pub fn section(folder: &Path, key: &str) -> String {
+        let (folder, module) = (folder.display(), module());
+        format!(
+            "\n[[keeper]]\nname = 'hsm'\nkind = 'pkcs11'\nmodule = '{}'\ntoken = 'cinnabar'\nkey = '{key}'\npin_file = '{folder}/pin'\nenv = {{ SOFTHSM2_CONF = '{folder}/conf' }}\n",
+            module.display()
+        )
+    }
+
+    /// Puts the right PIN into the file, or a wrong one.
+    pub fn write_pin(&self, wrong: Option<&str>) {
+        runtime::write_secret_file(&self.folder.join("pin"), format!("{}\n", wrong.unwrap_or(PIN)).as_bytes()).expect("a file");
+    }
+
+    /// `protection` is `--sensitive` or `--extractable`.
+    pub fn make_key(&self, label: &str, protection: &str) {
+        let made = self.tool(&["--keygen", "--key-type", "aes:32", "--label", label, "--private", protection]);
+        assert!(made.status.success(), "{made:?}");
+    }
+
+    pub fn delete_key(&self, label: &str) {
+        let deleted = self.tool(&["--delete-object", "--type", "secrkey", "--label", label]);
+        assert!(deleted.status.success(), "{deleted:?}");
+    }
+
+    /// Asks for a key's bytes, with the right PIN.
+    pub fn read_key(&self, label: &str) -> Option<Vec<u8>> {
+        let read = self.tool(&["--read-object", "--type", "secrkey", "--label", label]);
+        read.status.success().then_some(read.stdout)
+    }
+
+    fn tool(&self, arguments: &[&str]) -> Output {
+        self.run("pkcs11-tool", &[&["--token-label", "cinnabar", "--login", "--pin", PIN], arguments].concat())
+    }
+
+    fn run(&self, name: &str, arguments: &[&str]) -> Output {
+        program(name)
+            .env("SOFTHSM2_CONF", self.folder.join("conf"))
+            .arg("--module")
+            .arg(module())
+            .args(arguments)
+            .output()
+            .expect("it runs")
+    }
+}
+
+/// A TPM on a UNIX socket. Dropping it cuts its power. Its state stays in the folder.
+pub struct SoftTpm(Child);
+
+impl SoftTpm {
+    pub async fn start(folder: &Path) -> Self {
+        fs::create_dir_all(folder).expect("a folder");
+        let sockets = [folder.join("s"), folder.join("s.ctrl")];
+        sockets.iter().for_each(|socket| drop(fs::remove_file(socket)));
+        let mut command = program("swtpm");
+        command.args(["socket", "--tpm2", "--flags", "not-need-init,startup-clear", "--tpmstate", &format!("dir={}", folder.display())]);
+        for (option, socket) in ["--server", "--ctrl"].into_iter().zip(&sockets) {
+            command.args([option, &format!("type=unixio,path={}", socket.display())]);
+        }
+        let tpm = Self(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("swtpm starts"));
+        until("swtpm to listen", async || sockets.iter().all(|socket| socket.exists()).then_some(()).ok_or_else(String::new)).await;
+        tpm
+    }
+
+    /// Returns the `[[keeper]]` that uses the TPM in `folder`, through the recipe in `deploy/keepers`.
+    pub fn section(folder: &Path) -> String {
+        let (recipe, bin) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/keepers/tpm"), installed("keepers").join("bin"));
+        format!(
+            "\n[[keeper]]\nname = 'tpm'\nkind = 'command'\ncommand = ['{recipe}']\nenv = {{ TPM2TOOLS_TCTI = 'swtpm:path={}/s', PATH = '{}:/usr/bin:/bin' }}\n",
+            folder.display(),
+            bin.display()
+        )
+    }
+}
+
+impl Drop for SoftTpm {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
