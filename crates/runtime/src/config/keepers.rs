@@ -35,7 +35,7 @@ pub struct KeeperConfig {
     /// bytes on stdin, and prints up to 4 KiB. `unwrap` does the reverse. After exit code 77, which says that the credentials were
     /// refused, the program is not run again until the node restarts. The last line on stderr appears in the log and in `/readyz`.
     ///
-    /// Example: `["/usr/local/bin/my-keeper", "root-1"]`
+    /// Example: `["/usr/share/cinnabar/keepers/tpm"]`
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
     /// For `"pkcs11"`: the library of the HSM. A child process loads it.
