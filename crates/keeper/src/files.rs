@@ -126,7 +126,13 @@ impl KeyFiles {
     }
 
     pub(crate) fn remove_all_clear(&self) -> Result<(), KeeperError> {
-        self.clear.values().try_for_each(|path| self.remove(path))
+        for path in self.clear.values() {
+            if let Ok(target) = std::fs::read_link(path) {
+                tracing::warn!(link = %path.display(), target = %target.display(), "only a link to a key is removed: delete the key itself, which is still in the clear");
+            }
+            self.remove(path)?;
+        }
+        Ok(())
     }
 
     /// Removes a file durably, and also the copy that an interrupted write may have left beside it.

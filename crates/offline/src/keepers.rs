@@ -7,10 +7,11 @@ use std::{
 };
 
 use cli::{Failure, Global, KeeperCommand, KeeperPkcs11, Output, failed, misused};
-use keeper::{CallError, EXIT_REFUSED, KeyStore, Trial, pkcs11::HsmKey};
+use keeper::{CallError, EXIT_REFUSED, KeeperError, KeyStore, Trial, pkcs11::HsmKey};
 use runtime::{
     DataLock,
     config::{self, ConfigError, ControlConfig, EdgeConfig},
+    process::{self, Hangup},
 };
 use serde::Serialize;
 
@@ -39,7 +40,7 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
     if !store.has_keepers() {
         return Err(Failure::failed(format!("{} has no [[keeper]], so there is nothing to test", config.display())));
     }
-    let trials = store.try_keepers().await.map_err(failed)?.into_iter();
+    let trials = unless_interrupted(store.try_keepers()).await?.into_iter();
     let rows: Vec<_> =
         trials.map(|Trial { name, kind, opens_file, problem }| Tested { name, kind: kind.to_string(), opens_file, problem }).collect();
     let (out, file) = (Output::new(global), store.files().locked().display());
@@ -77,7 +78,7 @@ async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>
         return Err(Failure::usage(format!("{file} belongs to another user, who could not read the keys: run this as the node's user")));
     }
     let _lock = DataLock::acquire(&data).map_err(failed)?;
-    let unlocked = store.unlock().await.map_err(failed)?;
+    let unlocked = unless_interrupted(store.unlock()).await?;
     let out = Output::new(global);
     if out.is_json() {
         return out.json(&Unlocked { unlocked });
@@ -86,6 +87,12 @@ async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>
         true => format!("the keys lie in the clear again. Remove [[keeper]] from {}, or the next start locks them", config.display()),
         false => format!("{} does not exist, so the keys are not locked", file.display()),
     })
+}
+
+/// Ends the work at Ctrl-C. A keeper's program has a process group of its own, so the terminal's signal does not reach it.
+async fn unless_interrupted<T>(work: impl Future<Output = Result<T, KeeperError>>) -> Result<T, Failure> {
+    let signals = process::cancelled_by_signals(Hangup::Ends).map_err(failed)?;
+    signals.run_until_cancelled(Box::pin(work)).await.ok_or_else(|| Failure::failed("stopped by a signal"))?.map_err(failed)
 }
 
 /// Returns the keys of a control node or an edge, and its data folder. A short file is valid for both roles. An edge's keys are then a part
