@@ -122,7 +122,6 @@ async fn assert_all_is_new(operator: &Operator, count: usize) -> v1::ResealStatu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::print_stdout, reason = "a drill shows the rate")]
 async fn root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_notice_nothing() {
     let (count, outside) = (drill_number("CINNABAR_DRILL_VALUES", 600), tempfile::tempdir().unwrap());
     runtime::write_secret_file(&outside.path().join("root"), &[7; 32]).unwrap();
@@ -160,7 +159,6 @@ async fn root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_noti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[expect(clippy::print_stdout, reason = "a drill shows which steps were hit")]
 async fn rotation_and_reseal_end_although_the_leader_is_killed_after_each_step_that_shows() {
     let count = 600;
     let mut fleet = Fleet::start_with(3, 1, Extra { direct: true, ..Extra::default() }).await;
