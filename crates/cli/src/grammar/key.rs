@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 pub enum KeyCommand {
     /// Show the key epochs, and how each node keeps its private keys
     Status {
-        /// List every node. Otherwise the list has the control nodes, and the first edges with each kind of trouble
+        /// List every node of a large cluster, not only the control nodes and the first edges with trouble
         #[arg(long)]
         all: bool,
     },

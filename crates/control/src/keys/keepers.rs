@@ -15,6 +15,8 @@ use crate::{audit, core::Core, error::damaged};
 
 /// An overview names this many edges for each kind of trouble.
 const TROUBLED_SHOWN_MAX: u32 = 10;
+/// An overview lists all nodes of a cluster that has at most this many.
+const FEW_NODES: usize = 20;
 /// A list of all nodes ends here, so that it fits into one reply.
 const NODES_SHOWN_MAX: usize = 10_000;
 
@@ -72,8 +74,10 @@ pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
     node.reported && node.keepers.is_empty()
 }
 
-/// Counts the nodes by their trouble. The list keeps the control nodes and the first edges with each kind of trouble, unless `all` is set.
+/// Counts the nodes by their trouble. Of a large cluster, it lists the control nodes and the first edges with each kind of trouble, unless
+/// `all` is set.
 pub(crate) fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
+    let all = all || nodes.len() <= FEW_NODES;
     let mut overview = v1::KeeperOverview { total: nodes.len() as u32, ..Default::default() };
     for node in nodes {
         let mut is_shown = all || node.role() == v1::NodeRole::Control;

@@ -1,7 +1,7 @@
 //! Ends the use of root key files once keepers have taken their place.
 //!
 //! A root key file (`keys.root`) lies on a control node's disk and opens every epoch, so it defeats that node's keeper. But a cluster
-//! without keepers relies on it as a spare, which unlocks nodes and opens archives. So the leader retires the root key only when every
+//! without keepers relies on it as a spare, which unlocks a node that lacks an envelope. So the leader retires the root key only when every
 //! control node is running with keepers that work. `apply` then checks that no epoch needs the root key any more.
 
 use seal::FileRoot;

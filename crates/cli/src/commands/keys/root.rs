@@ -42,12 +42,12 @@ impl RootReport {
             }
         };
         let holders = keepers.list_root_key_holders().join(", ");
-        let root_key = match (&self.root_key_retired, self.root_key_blockers.join("; ")) {
+        let root_key = match (&self.root_key_retired, self.root_key_blockers.join(", and ")) {
             (Some(_), _) if holders.is_empty() => "not used".to_owned(),
-            (Some(_), _) => format!("no longer used: destroy it on {holders}, where it still opens older logs and archives"),
-            (None, _) if self.root_key_epochs == 0 => "opens nothing".to_owned(),
-            (None, blockers) if blockers.is_empty() => "opens all values; the leader is about to retire it".to_owned(),
-            (None, blockers) => format!("opens all values, and stays in use: {blockers}"),
+            (Some(_), _) => format!("no longer used: destroy it on {holders}, where it still opens the older part of the log"),
+            (None, _) if self.root_key_epochs == 0 => "not used".to_owned(),
+            (None, blockers) if blockers.is_empty() => "in use; the leader is about to retire it".to_owned(),
+            (None, blockers) => format!("in use, because {blockers}"),
         };
         vec![("keepers in use", keepers.describe_in_use()), ("root rotation", rotation), ("root key file", root_key)]
     }
@@ -90,7 +90,8 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
     if out.is_json() {
         out.json(&RotationReport { rotation, complete: is_finished, keepers: Some(keepers) })?;
     } else if is_finished {
-        out.line(&format!("no node lags. Any other root, and older versions of these keys, may go: {}", keepers.describe_in_use()))?;
+        out.line(&format!("no node lags. Keepers in use: {}", keepers.describe_in_use()))?;
+        out.line("any other root may go, and so may older versions of their keys")?;
     }
     if !is_finished {
         return Err(Failure::deadline(format!(

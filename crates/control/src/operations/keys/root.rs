@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, CommandKind, ReplyBody, State};
+use state::{CommandBody, CommandKind, GrantScope, ReplyBody, State};
 use types::UnixMillis;
 use wire::{ErrorKind, PublicError, v1};
 
@@ -33,8 +33,7 @@ pub(crate) static ROTATE_ROOT: Operation<v1::RotateRootRequest, v1::RotateRootRe
 
 async fn rotate_root(core: Arc<Core>, call: Call, _: v1::RotateRootRequest) -> Result<v1::RotateRootReply, PublicError> {
     let plan = |state: &State, caller: &Caller| {
-        // Keep the command out of the log below its level, because older nodes would stop at it.
-        write::rehearse_command(&core, state, caller, &CommandBody::RotateRoot)?;
+        caller.require(GrantScope::Cluster)?;
         // The rotation would be complete at once, and the operator would believe that a root was replaced.
         if keepers::list_nodes(&core, state)?.iter().all(keepers::is_clear) {
             let message = "no node has a keeper, so there is no root to rotate: add a [[keeper]] to each node, and restart it";
