@@ -12,6 +12,7 @@ use std::{
 };
 
 use clap::Parser;
+use runtime::config::{LogConfig, LogFormat};
 use seams::mutation::{self, Mutation};
 use simulation::{Broken, Report, mutants, run};
 
@@ -68,6 +69,8 @@ fn one(seed: u64, mutation: Option<Mutation>, trace: bool) -> Report {
 }
 
 fn replay(seed: u64, mutation: Option<Mutation>) -> bool {
+    // The nodes' own warnings often say why a promise broke. They go to stderr while the run goes on.
+    runtime::telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter: "warn,openraft=off".into() }).expect("a logger");
     let running = move || one(seed, mutation, true);
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(running).expect("a thread");
     let report = thread.join().expect("a panic is caught");
