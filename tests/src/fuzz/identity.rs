@@ -75,7 +75,10 @@ fn material() -> &'static Material {
         Material {
             certificate: CertificateDer::from_pem_file(&files.cert).expect("a certificate").to_vec(),
             request: key.request(&["edge-1.example".to_owned(), "10.0.0.7".to_owned()]).expect("a request"),
-            files: vec![[&[0][..], &peers].concat()],
+            files: vec![
+                [&[0][..], &peers].concat(),
+                [&[1][..], include_bytes!("../../../crates/keeper/tests/fixtures/keys_1.locked")].concat(),
+            ],
         }
     })
 }

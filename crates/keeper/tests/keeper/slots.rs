@@ -146,3 +146,15 @@ async fn founding_is_gone_from_the_file_once_it_is_forgotten() {
         assert!(running.get(KeyName::Founding).is_err() && store.read().await.unwrap().get(KeyName::Founding).is_none());
     }
 }
+
+/// `cluster init` wrote the fixture for a cluster that never ran. It never changes, because nodes have files of this format.
+#[tokio::test]
+async fn file_of_format_1_opens_with_its_keeper_and_with_the_recovery_key() {
+    let ground = Ground::new();
+    ground.disk.replace(Path::new(LOCKED), include_bytes!("../fixtures/keys_1.locked")).unwrap();
+    let recovery = seal::RecoveryKey::parse(include_str!("../fixtures/keys_1.recovery").trim()).unwrap();
+    let by_keeper = ground.store(&ground.file_keeper("a")).read().await.unwrap();
+    assert!(by_keeper == ground.store("").with_recovery_key(Some(recovery)).read().await.unwrap());
+    assert!(by_keeper.get(KeyName::Identity).unwrap().expose().starts_with(b"-----BEGIN PRIVATE KEY"));
+    assert!(by_keeper.get(KeyName::Founding).unwrap().expose().starts_with(b"CBN-FND"));
+}
