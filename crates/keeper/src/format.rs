@@ -21,7 +21,7 @@ use sha2::{Digest, Sha256};
 use types::UnixMillis;
 use zeroize::Zeroizing;
 
-use crate::{KeeperError, KeyName, Locked, PrivateKeys};
+use crate::{KeeperError, KeyName, PrivateKeys};
 
 const MAGIC: &[u8; 8] = b"CBN-LCK\0";
 const FORMAT: u8 = 1;
@@ -60,6 +60,14 @@ pub struct LockedFile {
 pub(crate) struct Slot {
     pub(crate) keeper: String,
     pub(crate) wrapped: Vec<u8>,
+}
+
+/// Says when the file got its lock key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Locked {
+    /// The number that [`crate::NodeKeys::relock`] got. It is 0 for the first file.
+    pub round: u64,
+    pub at: UnixMillis,
 }
 
 /// The sealed part of the file.

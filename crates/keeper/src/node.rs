@@ -15,7 +15,7 @@ use seams::Clock;
 use types::UnixMillis;
 
 use crate::{
-    KeeperError, KeyFiles, KeyName, LockedFile, PrivateKeys,
+    KeeperError, KeyFiles, KeyName, Locked, LockedFile, PrivateKeys,
     format::Content,
     keepers::{Keepers, NO_SLOT, OpenFile},
 };
@@ -41,14 +41,6 @@ pub struct KeeperReport {
     pub tested: Option<UnixMillis>,
     /// This is none unless the last test failed.
     pub problem: Option<String>,
-}
-
-/// Says when the file got its lock key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Locked {
-    /// The number that [`NodeKeys::relock`] got. It is 0 for the first file.
-    pub round: u64,
-    pub at: UnixMillis,
 }
 
 pub(crate) struct ConfigFile {
