@@ -92,12 +92,17 @@ impl CommandKeeper {
             return Ok(output);
         }
         let said = last_line(&stderr).unwrap_or_else(|| "it gave no reason".to_owned());
+        // Our own binary explains each failure itself, and begins the line with its name.
+        let own = said.strip_prefix("cinnabar: ").filter(|_| self.login.is_some());
         Err(match status.code() {
             Some(code) if code == i32::from(EXIT_REFUSED) => {
                 let until = if self.login.is_some() { "the PIN file changes" } else { "the node restarts" };
-                CallError::Refused(format!("its credentials were refused, so it is not asked again until {until}: {said}"))
+                CallError::Refused(format!(
+                    "its credentials were refused, so it is not asked again until {until}: {}",
+                    own.unwrap_or(&said)
+                ))
             }
-            _ => CallError::Failed(format!("{verb} failed ({status}): {said}")),
+            _ => CallError::Failed(own.map_or_else(|| format!("{verb} failed ({status}): {said}"), str::to_owned)),
         })
     }
 }
