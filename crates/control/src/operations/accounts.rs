@@ -19,7 +19,7 @@ use crate::{
     },
     core::Core,
     error::damaged,
-    operations::{keys::domains, resolve, show, write},
+    operations::{resolve, show, write},
 };
 
 fn show_account(state: &State, id: AccountId) -> Result<v1::Account, PublicError> {
@@ -86,7 +86,6 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditAccountRequest) -> R
     let domain: KeyDomain = parse::name("default_domain", parse::required("default_domain", message.default_domain)?)?;
     let plan = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target.as_ref())?;
-        domains::check_level(state)?;
         Ok(CommandBody::ChangeAccount { account, edits: vec![AccountEdit::DefaultDomain(domain.clone())] })
     };
     let account = match write::commit_command(&core, &call, plan).await? {

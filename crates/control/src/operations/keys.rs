@@ -1,6 +1,6 @@
 //! The status of the cluster's keys. The operations that change keys are in the modules below, and each adds its part to the status.
 
-pub(super) mod domains;
+mod domains;
 mod root;
 mod rotation;
 

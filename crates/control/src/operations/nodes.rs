@@ -34,7 +34,7 @@ use crate::{
     core::Core,
     error::{damaged, unexpected},
     keys::{self, exposure},
-    operations::{keys::domains, show, write},
+    operations::{show, write},
 };
 
 /// A join token is valid for this long by default.
@@ -163,12 +163,11 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
     let token = generate_token(&core, &state)?;
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
-    let plan = |state: &State, caller: &Caller| {
+    let plan = |_: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;
         if is_default {
             return Ok(CommandBody::CreateJoinToken { token: new.clone(), hash: token.hash() });
         }
-        domains::check_level(state)?;
         Ok(CommandBody::CreateJoinTokenForDomains { token: new.clone(), hash: token.hash(), domains: domains.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;

@@ -11,7 +11,7 @@ use wire::{
 };
 
 pub(crate) use super::usage::PREVIEW_EDIT;
-use super::{keys::domains, lists, page_token, parse_page, secrets, usage};
+use super::{lists, page_token, parse_page, secrets, usage};
 use crate::{
     api::{
         call::Call,
@@ -39,7 +39,6 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) ->
         match domain.clone() {
             // A cluster with only `global` takes its name at every feature level.
             Some(domain) if !domain.is_global() || state.domains().len() > 1 => {
-                domains::check_level(state)?;
                 Ok(CommandBody::CreateStoreInDomain { account, store, name: name.clone(), domain })
             }
             _ => Ok(CommandBody::CreateStore { account, store, name: name.clone() }),
@@ -90,7 +89,6 @@ async fn move_store(core: Arc<Core>, call: Call, message: v1::MoveStoreRequest) 
     let domain: KeyDomain = parse::name("domain", message.domain)?;
     let plan = |state: &State, caller: &Caller| {
         let store = resolve::store(state, caller, &target)?;
-        domains::check_level(state)?;
         Ok(CommandBody::MoveStore { account: store.account, store: store.id, domain: domain.clone() })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;

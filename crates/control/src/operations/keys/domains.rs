@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use state::{CommandBody, CommandKind, RecordError, Right, State, record::NodeRole};
 use types::{KekEpoch, KeyDomain};
-use wire::{ErrorKind, PublicError, parse, v1};
+use wire::{PublicError, parse, v1};
 
 use crate::{
     api::{
@@ -12,19 +12,10 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, level_needed},
+    error::damaged,
     keys,
     operations::{lists, write},
 };
-
-/// Keeps commands about domains out of the log while older nodes may be running. They would stop at a command that they do not know.
-pub(crate) fn check_level(state: &State) -> Result<(), PublicError> {
-    let needed = CommandKind::CreateDomain.level();
-    if state.feature_level().map_err(damaged)? < needed {
-        return Err(level_needed(ErrorKind::Level, "a key domain", needed));
-    }
-    Ok(())
-}
 
 pub(crate) static CREATE_DOMAIN: Operation<v1::CreateDomainRequest, v1::CreateDomainReply> =
     Operation::change("keys.create_domain", Need::Everywhere(CommandKind::CreateDomain.right()), &create);
@@ -32,7 +23,6 @@ pub(crate) static CREATE_DOMAIN: Operation<v1::CreateDomainRequest, v1::CreateDo
 async fn create(core: Arc<Core>, call: Call, message: v1::CreateDomainRequest) -> Result<v1::CreateDomainReply, PublicError> {
     let domain: KeyDomain = parse::name("name", message.name)?;
     let (_, state) = core.require_everywhere(&call).await?;
-    check_level(&state)?;
     // No edge holds a new domain. If the name is taken, `apply` refuses the command or repeats its first answer, so it needs no envelopes.
     let recipients = if state.has_domain(&domain) { Vec::new() } else { keys::recipients(&state, &domain)? };
     let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients, 1).await?;
