@@ -51,8 +51,8 @@ pub struct KeyUpkeep {
     relock: Timer,
     /// The newest rotation that this process knows.
     rotation: u64,
-    /// This is true until the keys were locked for that rotation.
-    is_rotating: bool,
+    /// The newest rotation for which the keepers were read again. For keys in the clear, only this process remembers it.
+    followed: u64,
     relock_problem: Option<String>,
 }
 
@@ -87,11 +87,12 @@ impl KeyUpkeep {
         // The start has asked the keepers only until one opened the file.
         let are_proven = report.keepers.iter().all(|keeper| keeper.tested.is_some() && keeper.problem.is_none());
         let age = report.locked.map(|locked| parts.clock.wall().since(locked.at)).unwrap_or_default();
+        let followed = report.locked.map_or(0, |locked| locked.round);
         let mut upkeep = Self {
             test: Timer::new(&parts, if are_proven { TEST_EVERY } else { Duration::ZERO }),
             relock: Timer::new(&parts, RELOCK_EVERY.saturating_sub(age)),
-            rotation: report.locked.map_or(0, |locked| locked.round),
-            is_rotating: false,
+            rotation: followed,
+            followed,
             relock_problem: None,
             check: None,
             published: None,
@@ -113,10 +114,10 @@ impl KeyUpkeep {
     async fn do_due_work(&mut self) {
         let rotation = (self.parts.read_rotation)().map_or(0, |rotation| rotation.began.get());
         if rotation > self.rotation {
-            (self.rotation, self.is_rotating) = (rotation, true);
+            self.rotation = rotation;
             self.relock = Timer::new(&self.parts, Duration::ZERO);
         }
-        let has_work = self.is_rotating || self.parts.keys.report().locked.is_some();
+        let has_work = self.followed < self.rotation || self.parts.keys.report().locked.is_some();
         if has_work && self.relock.due <= self.parts.clock.monotonic() {
             self.relock_keys().await;
             self.publish();
@@ -130,7 +131,7 @@ impl KeyUpkeep {
     async fn relock_keys(&mut self) {
         match self.parts.keys.relock(self.rotation).await {
             Ok(()) => {
-                (self.is_rotating, self.relock_problem) = (false, None);
+                (self.followed, self.relock_problem) = (self.rotation, None);
                 self.relock = Timer::new(&self.parts, RELOCK_EVERY);
             }
             Err(error) => {
@@ -165,7 +166,7 @@ impl KeyUpkeep {
         }
         let report = KeeperReport {
             keepers: names,
-            rotation_ms: locked.map_or(0, |locked| locked.round),
+            rotation_ms: self.followed,
             locked_ms: locked.map_or(0, |locked| locked.at.get()),
             problem: problems.join("; "),
             has_root_key: self.parts.root_key.as_ref().is_some_and(|path| path.exists()),

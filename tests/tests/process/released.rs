@@ -111,18 +111,22 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
 async fn data_of_every_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
-        cluster.set_keeper("old");
+        // The edge starts without a keeper, and takes its first one in the rotation.
         let (control, edge) = (cluster.start_control().await, cluster.start_edge().await);
-        let before = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"old": 2})).await;
+        control.kill();
+        cluster.set_keeper("old");
+        let control = cluster.start_control().await;
+        let before = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"old": 1})).await;
         assert!(before["root"]["root_key_epochs"] != 0, "the root key stays below level 8: {before}");
 
         cluster.raise_to_highest_level().await;
         wait_for_keys(&cluster, |status| status["root"]["root_key_epochs"] == 0).await;
         assert!(cluster.cli.ok(&["key", "status"]).await.stdout.contains("destroy it on control-1"));
         cluster.set_keeper("new");
-        cluster.cli.ok(&["key", "rotate", "root"]).await;
+        let rotated = cluster.cli.ok(&["key", "rotate", "root", "--format", "json"]).await.json();
+        assert_eq!(rotated["keepers"]["in_use"], json!({"new": 2}));
         cluster.cli.ok(&["key", "rotate", "kek", "--reseal"]).await;
-        let after = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"new": 2})).await;
+        let after = cluster.cli.ok(&["key", "status", "--format", "json"]).await.json();
         assert_eq!(after["root"]["root_key_epochs"], 0, "the new epoch is not sealed for the root key");
 
         edge.kill();
@@ -138,7 +142,7 @@ async fn data_of_every_release_takes_a_keeper_and_rotates_and_clients_see_the_sa
         let _recovered = cluster.start_control_by_recovery_key().await;
         until("the start by the recovery key to be in the audit log", async || {
             let entries = cluster.cli.quiet(&["audit", "list", "--format", "json"]).await.stdout;
-            if entries.contains("node.start_by_recovery_key") { Ok(()) } else { Err(entries) }
+            if entries.contains("nodes.start_by_recovery_key") { Ok(()) } else { Err(entries) }
         })
         .await;
     }

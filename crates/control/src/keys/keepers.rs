@@ -59,7 +59,8 @@ pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepe
                 reported: true,
                 keepers: report.keepers.clone(),
                 problem: report.problem.clone(),
-                lags: !report.keepers.is_empty() && report.rotation_ms < rotation,
+                // A node without keepers needs no root, but a running one may be about to take its first keeper.
+                lags: (connected || !report.keepers.is_empty()) && report.rotation_ms < rotation,
                 locked_ms: report.locked_ms,
                 has_root_key: report.has_root_key,
                 ..named

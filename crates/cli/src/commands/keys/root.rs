@@ -90,8 +90,8 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
     if out.is_json() {
         out.json(&RotationReport { rotation, complete: is_finished, keepers: Some(keepers) })?;
     } else if is_finished {
-        out.line(&format!("no node lags. Keepers in use: {}", keepers.describe_in_use()))?;
-        out.line("any other root may go, and so may older versions of their keys")?;
+        out.line(&format!("no node lags. These keepers are in use, and must stay: {}", keepers.describe_in_use()))?;
+        out.line("any other root may go, and so may older versions of these keepers' keys")?;
     }
     if !is_finished {
         return Err(Failure::deadline(format!(
