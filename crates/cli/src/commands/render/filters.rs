@@ -16,6 +16,7 @@ pub(super) const REFUSED: ErrorKind = ErrorKind::BadSerialization;
 pub(super) fn add_all(environment: &mut Environment<'_>) {
     environment.add_filter("urlencode", encode_for_url);
     environment.add_filter("tojson", quote_for_json);
+    environment.add_filter("fromjson", parse_json);
     environment.add_filter("quote", quote_for_shell);
     environment.add_filter("dotenv", quote_for_dotenv);
     environment.add_filter("b64encode", |text: String| STANDARD.encode(text));
@@ -24,11 +25,13 @@ pub(super) fn add_all(environment: &mut Environment<'_>) {
 
 /// Jinja's filter is made for paths, and keeps `/`. In a password, that ends the host of the address.
 fn encode_for_url(value: &Value) -> Result<String, Error> {
+    refuse_undefined(value)?;
     Ok(filters::urlencode(value)?.replace('/', "%2F"))
 }
 
 /// Also escapes the characters that JSON allows in a string, but that TOML or YAML refuse or take for a line break.
 fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Result<String, Error> {
+    refuse_undefined(value)?;
     let mut quoted = String::new();
     for character in filters::tojson(value, indent, options)?.to_string().chars() {
         match character {
@@ -39,6 +42,17 @@ fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Resu
         }
     }
     Ok(quoted)
+}
+
+/// Jinja's filters turn a missing field into `null` or nothing, and a service would take that for its password.
+fn refuse_undefined(value: &Value) -> Result<(), Error> {
+    if value.is_undefined() { Err(ErrorKind::UndefinedError.into()) } else { Ok(()) }
+}
+
+fn parse_json(text: &str) -> Result<Value, Error> {
+    // The parser's own message could quote the value.
+    let parsed: serde_json::Value = serde_json::from_str(text).map_err(|_| Error::new(REFUSED, "the value is not JSON"))?;
+    Ok(Value::from_serialize(parsed))
 }
 
 fn quote_for_shell(text: String) -> Result<String, Error> {

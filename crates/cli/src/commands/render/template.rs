@@ -131,6 +131,20 @@ mod tests {
     }
 
     #[test]
+    fn template_takes_fields_of_a_json_secret_and_refuses_one_that_is_missing() {
+        let source =
+            "{% set db = secret('DB') | fromjson %}{{ db.user }}:{{ db.password | urlencode }}@{{ db.hosts[0] }}:{{ db['the-port'] }}";
+        assert_eq!(fill_with(source, &Values::new()).1, ["DB"]);
+        let json = br#"{"user": "shop", "password": "a/\u00e4", "hosts": ["db"], "the-port": 5432}"#;
+        let values = Values::from([(secret("DB", false), Ok(json.to_vec().into()))]);
+        assert_eq!(fill_with(source, &values).0, "shop:a%2F%C3%A4@db:5432");
+        for filter in ["", "| tojson", "| urlencode", "| quote", "| dotenv", "| b64encode"] {
+            let source = format!("{{{{ (secret('DB') | fromjson).pasword {filter} }}}}");
+            assert_eq!(fill_with(&source, &values).0, "value: app.conf:1: undefined value", "{filter}");
+        }
+    }
+
+    #[test]
     fn errors_name_the_line_and_never_a_value() {
         let values = |value: &[u8]| Values::from([(secret("DB", false), Ok(value.to_vec().into()))]);
         for (source, value, expected) in [
@@ -140,6 +154,7 @@ mod tests {
             ("{% if %}", b"hunter2", "mistake: app.conf:1: syntax error"),
             ("{{ secret() }}", b"hunter2", "mistake: app.conf:1: missing argument"),
             ("{{ secret('DB') }}", b"hunter2\xff", "value: app.conf:1: the value is not text"),
+            ("{{ secret('DB') | fromjson }}", b"{hunter2", "value: app.conf:1: the value is not JSON"),
             ("{{ secret('DB') | quote }}", b"hunter2\0", "value: app.conf:1: a shell cannot hold"),
             ("{{ secret('DB') | dotenv }}", b"hunter2${X}", "value: app.conf:1: readers of .env files"),
             ("{{ secret('DB') | b64decode }}", b"hunter2!", "value: app.conf:1: the value is not base64"),
