@@ -47,6 +47,9 @@ pub enum SecretFileError {
     /// Others than the owner can read or write the file.
     #[error("{path} has mode {mode:04o}: others can read it; run: chmod 600 {path}")]
     Mode { path: PathBuf, mode: u32 },
+    /// The same as [`Self::Mode`], for several of a node's keys.
+    #[error("others can read these keys of the node; run: chmod 600{}", paths.iter().map(|path| format!(" {}", path.display())).collect::<String>())]
+    Modes { paths: Vec<PathBuf> },
     /// The same as [`Self::Mode`], but this user cannot change the mode. Another program has put the file there.
     #[error(
         "{path} has mode {mode:04o}: everybody can read it. This user cannot change that, so mount or install it with mode 0440 or 0400"
@@ -86,13 +89,25 @@ fn check_mode(path: &Path, mode: u32, can_change: impl FnOnce() -> bool) -> Resu
         return Ok(());
     }
     if can_change() {
-        return Err(SecretFileError::Mode { path: path.to_owned(), mode });
+        let paths = list_open_keys(path);
+        return Err(if paths.len() > 1 { SecretFileError::Modes { paths } } else { SecretFileError::Mode { path: path.to_owned(), mode } });
     }
     if mode & 0o037 != 0 {
         return Err(SecretFileError::Mounted { path: path.to_owned(), mode });
     }
     tracing::warn!(path = %path.display(), "a group can read this file with a secret, and this user cannot change that: check who is in the group");
     Ok(())
+}
+
+/// Lists `path`, and the other keys in a node's folder that others can read. One `chmod -R` opens them all, so one command should mend all.
+fn list_open_keys(path: &Path) -> Vec<PathBuf> {
+    let folder = path.parent().filter(|folder| folder.ends_with(crate::config::IDENTITY_FOLDER));
+    let files = folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten().map(|entry| entry.path());
+    let is_key = |file: &Path| file.extension().is_some_and(|extension| extension == "key" || extension == "locked");
+    let mut open: Vec<_> =
+        files.filter(|file| file == path || is_key(file) && file.metadata().is_ok_and(|found| found.mode() & 0o077 != 0)).collect();
+    open.sort();
+    open
 }
 
 /// Returns true if this user could run `chmod` on the file: it is root or the owner, and the file system can be written.
@@ -149,6 +164,19 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
+
+    #[test]
+    fn keys_of_a_node_that_others_can_read_are_named_together() {
+        let data = tempfile::tempdir().unwrap();
+        let at = |name: &str| data.path().join("identity").join(name);
+        fs::create_dir(at("")).unwrap();
+        for (name, mode) in [("node.key", 0o660), ("envelope.key", 0o660), ("root.key", 0o600), ("ca.pem", 0o660)] {
+            fs::write(at(name), "x").unwrap();
+            fs::set_permissions(at(name), fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let error = read_secret_file(&at("node.key")).unwrap_err().to_string();
+        assert!(error.ends_with(&format!("chmod 600 {} {}", at("envelope.key").display(), at("node.key").display())), "{error}");
+    }
 
     #[test]
     fn folder_of_a_new_volume_is_empty() {
