@@ -71,7 +71,7 @@ pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Resu
                 // A control node that is still a voter cannot be revoked.
                 let first = if role == NodeRole::Control { format!("`cinnabar cluster remove {name}` and ") } else { String::new() };
                 let message = format!(
-                    "a node named {name} is already registered. If this node replaces it, run {first}`cinnabar node revoke {name}`, then start this node again. Otherwise give this node another name (`node.name`)"
+                    "a node named {name} is already registered. If this node replaces it, run {first}`cinnabar node revoke {name}`. That can end this join token too, so make a new one afterwards, and start this node again with it. Otherwise give this node another name (`node.name`)"
                 );
                 return Err(PublicError::new(ErrorKind::AlreadyExists, message));
             }
