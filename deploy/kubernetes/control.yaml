@@ -7,6 +7,13 @@ metadata:
     # Edges keep their socket and their data on the machine. Only privileged pods may do that.
     pod-security.kubernetes.io/enforce: privileged
 ---
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: cinnabar-control
+value: 1000000
+description: Control nodes get room before ordinary pods, and are evicted after them.
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -20,7 +27,7 @@ data:
     [listen]
     grpc = "0.0.0.0:7400"
     advertise = "@POD@.cinnabar-control.cinnabar.svc:7400"
-    # The probes ask here. It needs no credentials, so keep other namespaces away from this port.
+    # The probes ask here. It needs no credentials, so network-policy.yaml keeps other namespaces away from this port.
     health = "0.0.0.0:7401"
     [join]
     token_file = "/var/lib/cinnabar/join.token"
@@ -29,6 +36,14 @@ data:
       "cinnabar-control-1.cinnabar-control.cinnabar.svc:7400",
       "cinnabar-control-2.cinnabar-control.cinnabar.svc:7400",
     ]
+    [snapshots]
+    folder = "/var/backups/cinnabar"
+    every = "1h"
+    keep = 48
+    [[keeper]]
+    name = "secret"
+    kind = "file"
+    path = "/keeper/key"
 ---
 apiVersion: v1
 kind: Service
@@ -62,6 +77,8 @@ kind: StatefulSet
 metadata:
   name: cinnabar-control
   namespace: cinnabar
+  labels:
+    app: cinnabar-control
 spec:
   serviceName: cinnabar-control
   replicas: 3
@@ -76,6 +93,7 @@ spec:
     spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
+      priorityClassName: cinnabar-control
       securityContext:
         runAsNonRoot: true
         runAsUser: 7400
@@ -95,30 +113,46 @@ spec:
         # Writes the configuration, and waits for the operator, who either creates a cluster with this node or gives it a token to join one.
         - name: wait
           image: cinnabar
+          imagePullPolicy: IfNotPresent
           command:
             - sh
             - -c
             - |
               sed "s/@POD@/$HOSTNAME/" /config/control.toml >/var/lib/cinnabar/control.toml
+              # For fsGroup, the kubelet opens all files to the group when a volume was restored or moved. The node refuses such keys.
+              find /var/lib/cinnabar/ -mindepth 1 -name lost+found -prune -o ! -type l -perm /077 -exec chmod go= {} +
               until [ -e /var/lib/cinnabar/start ]; do sleep 2; done
           env: &environment
+            # The operator's token stays in memory, so that a stolen volume does not have it.
             - name: CINNABAR_CONFIG
-              value: /var/lib/cinnabar/contexts.toml
+              value: /operator/contexts.toml
+          resources: &requests
+            requests:
+              cpu: 250m
+              memory: 512Mi
           securityContext: &locked
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-          volumeMounts:
+          volumeMounts: &mounts
             - name: data
               mountPath: /var/lib/cinnabar
+            - name: archives
+              mountPath: /var/backups/cinnabar
+            - name: operator
+              mountPath: /operator
+            - name: keeper
+              mountPath: /keeper
             - name: config
               mountPath: /config
       containers:
         - name: control
           image: cinnabar
+          imagePullPolicy: IfNotPresent
           args: [control, --config, /var/lib/cinnabar/control.toml]
           env: *environment
+          resources: *requests
           securityContext: *locked
           ports:
             - name: grpc
@@ -135,16 +169,30 @@ spec:
             httpGet:
               path: /readyz
               port: health
-          volumeMounts:
-            - name: data
-              mountPath: /var/lib/cinnabar
+          volumeMounts: *mounts
       volumes:
+        - name: operator
+          emptyDir:
+            medium: Memory
+            sizeLimit: 1Mi
+        - name: keeper
+          secret:
+            secretName: cinnabar-control-keeper
+            defaultMode: 0440
         - name: config
           configMap:
             name: cinnabar-control
   volumeClaimTemplates:
     - metadata:
         name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests:
+            storage: 20Gi
+    # The leader saves archives here. Name a storageClassName that does not fail together with that of `data`.
+    - metadata:
+        name: archives
       spec:
         accessModes: [ReadWriteOnce]
         resources:

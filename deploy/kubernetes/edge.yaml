@@ -17,12 +17,18 @@ data:
     ]
     [listen]
     grpc = "0.0.0.0:7500"
-    # The probes ask here. It needs no credentials, so keep other namespaces away from this port.
+    # The probes ask here. It needs no credentials, so network-policy.yaml keeps other namespaces away from this port.
     health = "0.0.0.0:7501"
+    [listen.unix]
+    path = "/run/cinnabar/edge.sock"
     [join]
-    token_file = "/var/lib/cinnabar/join.token"
+    token_file = "/join/token"
     [certificates]
     names = ["cinnabar-edge.cinnabar.svc"]
+    [[keeper]]
+    name = "secret"
+    kind = "file"
+    path = "/keeper/key"
 ---
 # For readers that cannot use the socket, such as the External Secrets Operator.
 apiVersion: v1
@@ -57,20 +63,30 @@ spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
       priorityClassName: system-node-critical
+      securityContext:
+        # This group can read the Secrets. It does not change the machine's folders.
+        fsGroup: 7400
+        seccompProfile:
+          type: RuntimeDefault
       tolerations:
         - operator: Exists
       initContainers:
         # Gives the machine's folders to the edge's user. If the edge has not joined yet, this also waits for a token.
         - name: prepare
           image: cinnabar
+          imagePullPolicy: IfNotPresent
           command:
             - sh
             - -c
             - |
               name=$(printf %s "$NODE" | tr -c a-z0-9 -)
+              # A node name has at most 63 bytes. The hash keeps long names apart.
+              [ ${#name} -le 63 ] || name=$(printf %.54s "$name")-$(printf %s "$NODE" | sha256sum | cut -c 1-8)
+              echo "this edge is $name"
               sed "s/@NODE@/$name/" /config/edge.toml >/var/lib/cinnabar/edge.toml
               until [ -e /var/lib/cinnabar/edge/identity/node.pem ] || [ -s /join/token ]; do sleep 2; done
-              [ ! -s /join/token ] || install -m 0600 /join/token /var/lib/cinnabar/join.token
+              # No join token may stay on the disk, because a thief could join with it.
+              rm -f /var/lib/cinnabar/join.token
               chown -R 7400:7400 /var/lib/cinnabar /run/cinnabar
               chmod 0750 /run/cinnabar
           env:
@@ -78,6 +94,10 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
+          resources: &requests
+            requests:
+              cpu: 50m
+              memory: 256Mi
           securityContext:
             runAsUser: 0
             allowPrivilegeEscalation: false
@@ -94,10 +114,14 @@ spec:
               mountPath: /config
             - name: join
               mountPath: /join
+            - name: keeper
+              mountPath: /keeper
       containers:
         - name: edge
           image: cinnabar
+          imagePullPolicy: IfNotPresent
           args: [edge, --config, /var/lib/cinnabar/edge.toml]
+          resources: *requests
           securityContext:
             runAsNonRoot: true
             runAsUser: 7400
@@ -138,3 +162,8 @@ spec:
             secretName: cinnabar-edge-join
             # The edge waits until this secret exists.
             optional: true
+            defaultMode: 0440
+        - name: keeper
+          secret:
+            secretName: cinnabar-edge-keeper
+            defaultMode: 0440

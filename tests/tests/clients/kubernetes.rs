@@ -16,8 +16,8 @@ import json, os, pathlib, yaml, kubernetes_validate
 files = {}
 for file in sorted(pathlib.Path(os.environ["MANIFESTS"]).glob("*.yaml")):
     for document in yaml.safe_load_all(file.read_text()):
-        # The operator's own kinds are in no schema of Kubernetes.
-        if not document["apiVersion"].startswith("external-secrets.io/"):
+        # The kinds of the operator and of kustomize are in no schema of Kubernetes.
+        if not document["apiVersion"].startswith(("external-secrets.io/", "kustomize.")):
             kubernetes_validate.validate(document, "1.34", strict=True)
         if document["kind"] == "ConfigMap":
             files.update(document["data"])
@@ -35,6 +35,9 @@ async fn manifests_for_kubernetes_are_valid_and_so_are_the_configurations_in_the
     let control: ControlConfig = parse(Path::new("control.toml"), &text("control.toml")).unwrap();
     let edge: EdgeConfig = parse(Path::new("edge.toml"), &text("edge.toml")).unwrap();
     assert_eq!(edge.control.endpoints, control.join.endpoints, "edges follow the control nodes");
+    assert!(control.snapshots.every.duration().is_some(), "the cluster saves archives");
+    let kustomization = std::fs::read_to_string(Path::new(manifests).join("kustomization.yaml")).unwrap();
+    assert!(kustomization.contains(concat!("newTag: ", env!("CARGO_PKG_VERSION"), "\n")), "the image has the tag of this version");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,49 @@
+# Says who may connect to the pods. The kubelet's probes are always allowed. This needs a network plugin that enforces policies.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: cinnabar-control
+  namespace: cinnabar
+spec:
+  podSelector:
+    matchLabels:
+      app: cinnabar-control
+  policyTypes: [Ingress]
+  ingress:
+    - ports:
+        - port: 7400
+      # For edges and operators outside of Kubernetes, add an ipBlock.
+      from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels:
+              cinnabar-operator: "true"
+    - ports:
+        - port: 7401
+      from:
+        - namespaceSelector:
+            matchLabels:
+              cinnabar-monitoring: "true"
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: cinnabar-edge
+  namespace: cinnabar
+spec:
+  podSelector:
+    matchLabels:
+      app: cinnabar-edge
+  policyTypes: [Ingress]
+  ingress:
+    # Readers prove who they are with a token, so every pod may ask.
+    - ports:
+        - port: 7500
+      from:
+        - namespaceSelector: {}
+    - ports:
+        - port: 7501
+      from:
+        - namespaceSelector:
+            matchLabels:
+              cinnabar-monitoring: "true"
