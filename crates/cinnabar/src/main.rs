@@ -16,6 +16,7 @@ use std::{io::Write, process::ExitCode};
 use clap::CommandFactory;
 use cli::{Cli, ClusterCommand, Command, Failure, Output, TokenCommand, WorkerCommand};
 use offline::{audit, init, keepers, recover, snapshot};
+use runtime::listen::PassedSockets;
 
 #[global_allocator]
 static ZEROING: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
@@ -29,6 +30,11 @@ fn main() -> ExitCode {
     if let Err(error) = runtime::process::harden() {
         return report(&Failure::failed(format!("cannot harden the process: {error}")));
     }
+    // This must come before the first thread. Other commands leave the sockets alone, because `exec` hands them on to its program.
+    let passed = match matches!(command, Command::Edge(_)).then(PassedSockets::from_environment).transpose() {
+        Ok(passed) => passed.unwrap_or_default(),
+        Err(error) => return report(&Failure::usage(error.to_string())),
+    };
     runtime::tls::install_provider();
     runtime::process::install_panic_hook(runtime::process::TABLE_THREADS);
     let tokio = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
@@ -39,7 +45,7 @@ fn main() -> ExitCode {
         match command {
             Command::Dev(arguments) => dev::run(&global, arguments).await,
             Command::Control(arguments) => servers::control(&global, &arguments).await,
-            Command::Edge(arguments) => servers::edge(&arguments).await,
+            Command::Edge(arguments) => servers::edge(&arguments, passed).await,
             Command::Cluster(ClusterCommand::Init(arguments)) => Box::pin(init::run(&global, &arguments)).await,
             Command::Keeper(command) => Box::pin(keepers::run(&global, command)).await,
             Command::Config(command) => servers::config(&global, command),

@@ -1,6 +1,7 @@
 //! Runs `control`, `edge` and `config`. A server loads its configuration, opens its keys, joins its cluster if necessary, runs, and drains.
+//! SIGHUP makes it load its rules anew.
 
-use std::path::Path;
+use std::{convert::Infallible, path::Path, time::Duration};
 
 use cli::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, failed, misused};
 use control::{Control, ControlOptions};
@@ -9,19 +10,23 @@ use keeper::KeyStore;
 use launch::joining;
 use offline::snapshot::read_recovery_key;
 use runtime::{
+    RealClock,
     config::{self, Checks, ControlConfig, EdgeConfig, LogConfig, WorkersConfig},
-    process::{self, Hangup},
+    listen::PassedSockets,
+    process::{self, Hangup, Hangups},
     telemetry::{self, Metrics},
 };
+use seams::Clock;
 
 /// Runs a control node until a signal comes or its voter stops.
 pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<(), Failure> {
+    let mut hangups = Hangups::listen().map_err(failed)?;
     let config: ControlConfig = config::load(&arguments.server.config).map_err(misused)?;
     let recovery_key = arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
     let store = KeyStore::control(&config).with_config_file(&arguments.server.config).with_recovery_key(recovery_key);
     let deadline = config.shutdown.deadline;
     let metrics = start_telemetry(&config.log)?;
-    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
+    let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
     let keys = tokio::select! {
         biased;
         keys = Box::pin(joining::control(&config, store, &metrics)) => keys?,
@@ -33,13 +38,16 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     } else if arguments.recovery_key_file.is_some() {
         tracing::warn!("the recovery key was not needed, because this node's keys were not locked: take it offline again");
     }
-    let control =
-        Box::pin(Control::start(ControlOptions { keys: Some(keys), ..ControlOptions::new(config, metrics) })).await.map_err(failed)?;
+    let options = ControlOptions { keys: Some(keys), ..ControlOptions::new(config.clone(), metrics) };
+    let control = Box::pin(Control::start(options)).await.map_err(failed)?;
     process::notify_ready(&format!("serving at {}", control.address()));
-    let stopped = tokio::select! {
-        biased;
-        () = signals.cancelled() => None,
-        reason = control.stopped() => Some(reason),
+    let stopped = loop {
+        tokio::select! {
+            biased;
+            () = signals.cancelled() => break None,
+            reason = control.stopped() => break Some(reason),
+            () = hangups.wait() => config::reload(&arguments.server.config, &config, |new| control.rules().replace(&new.peer, &[])),
+        }
     };
     process::notify_stopping();
     let drained = control.shutdown(deadline).await;
@@ -54,26 +62,54 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
 }
 
 /// Runs an edge until a signal comes.
-pub(crate) async fn edge(arguments: &ServerArgs) -> Result<(), Failure> {
-    let config: EdgeConfig = config::load(&arguments.config).map_err(misused)?;
-    let deadline = config.shutdown.deadline;
-    let metrics = start_telemetry(&config.log)?;
-    let signals = process::cancelled_by_signals(Hangup::Ignored).map_err(failed)?;
-    let store = KeyStore::edge(&config).with_config_file(&arguments.config);
-    let keys = tokio::select! {
-        biased;
-        keys = Box::pin(joining::edge(&config, store, &metrics)) => keys?,
-        () = signals.cancelled() => return Ok(()),
+pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Result<(), Failure> {
+    let mut hangups = Hangups::listen().map_err(failed)?;
+    let config: EdgeConfig = turn_away_on_failure(config::load(&arguments.config).map_err(misused), &passed).await?;
+    let metrics = turn_away_on_failure(start_telemetry(&config.log), &passed).await?;
+    let signals = process::cancelled_by_signals(Hangup::Reloads).map_err(failed)?;
+    let starting = async {
+        let store = KeyStore::edge(&config).with_config_file(&arguments.config);
+        let keys = tokio::select! {
+            biased;
+            keys = Box::pin(joining::edge(&config, store, &metrics)) => turn_away_on_failure(keys, &passed).await?,
+            () = signals.cancelled() => return Ok(None),
+        };
+        let options = EdgeOptions { keys: Some(keys), passed: passed.clone(), ..EdgeOptions::new(config.clone(), metrics) };
+        tokio::select! {
+            biased;
+            edge = Edge::start(options) => turn_away_on_failure(edge.map_err(failed), &passed).await.map(Some),
+            // Callers go on waiting, because this may be a restart.
+            () = signals.cancelled() => Err(Failure::failed("stopped by a signal before it began serving")),
+        }
     };
-    let edge = tokio::select! {
+    let started = tokio::select! {
         biased;
-        edge = Edge::start(EdgeOptions { keys: Some(keys), ..EdgeOptions::new(config, metrics) }) => edge.map_err(failed)?,
-        () = signals.cancelled() => return Err(Failure::failed("stopped by a signal before it began serving")),
+        started = Box::pin(starting) => started?,
+        never = turn_away_after(config.connections.request_timeout, &passed), if !passed.is_empty() => match never {},
     };
+    let Some(edge) = started else { return Ok(()) };
     process::notify_ready(&format!("serving at {}", edge.addresses().grpc));
-    signals.cancelled().await;
+    while signals.run_until_cancelled(hangups.wait()).await.is_some() {
+        config::reload(&arguments.config, &config, |new| edge.rules().replace(&new.peer, &new.unit));
+    }
     process::notify_stopping();
-    edge.shutdown(deadline).await.map_err(failed)
+    edge.shutdown(config.shutdown.deadline).await.map_err(failed)
+}
+
+/// An edge that fails at every start must not leave callers waiting at the sockets that systemd holds.
+async fn turn_away_on_failure<T>(step: Result<T, Failure>, passed: &PassedSockets) -> Result<T, Failure> {
+    if step.is_err() {
+        doors::turn_away_waiting(passed).await;
+    }
+    step
+}
+
+/// A start may wait for ever, for a keeper or a join token. Callers wait no longer than a request may take.
+async fn turn_away_after(patience: Duration, passed: &PassedSockets) -> Infallible {
+    let clock = RealClock::new();
+    clock.sleep(patience).await;
+    tracing::warn!("the start takes longer than connections.request_timeout, so callers are turned away until the edge serves");
+    doors::turn_away(passed, &clock).await
 }
 
 /// Checks or shows a configuration. This changes nothing.

@@ -1,7 +1,11 @@
 //! This client sends lookups over the UNIX socket in frames ([`wire::frames`]) instead of gRPC. That is several times cheaper, which helps
 //! a service that looks up a secret at each request.
 
-use std::{io, path::Path, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use bytes::{Buf, BytesMut};
 use tokio::{
@@ -23,11 +27,16 @@ const READ_BYTES: usize = 32 << 10;
 /// The client sends this many bytes of requests before it reads the replies. A socket buffer holds them. Otherwise both sides could wait
 /// for the other to read.
 const WRITE_AT: usize = 8 << 10;
+/// The same requests are sent on at most this many new connections.
+const RECONNECTS_MAX: u32 = 3;
 
-/// One connection for lookups, for one caller at a time. A service opens as many as it needs lookups at once. After [`Frames::get_each`]
-/// has failed, open another connection.
+/// One connection for lookups, for one caller at a time. A service opens as many as it needs lookups at once. When the edge ends the
+/// connection, as it does at a restart, this connects again and repeats the requests. After [`Frames::get_each`] has failed, open another
+/// connection.
 pub struct Frames {
     stream: UnixStream,
+    socket: PathBuf,
+    token: Option<Token>,
     server: String,
     timeout: Duration,
     out: Vec<u8>,
@@ -43,21 +52,18 @@ impl Frames {
     /// Returns [`ClientError`] if nobody answers at the socket. A caller without permission gets its error at the first lookup.
     pub async fn open(socket: &Path, token: Option<&Token>, timeout_each: Duration) -> Result<Self, ClientError> {
         let server = socket.display().to_string();
-        let mut out = frames::PREFACE.to_vec();
-        match token {
-            Some(token) => frames::append_bytes(token.bearer().as_bytes(), &mut out),
-            None => frames::append_bytes(b"", &mut out),
-        }
-        let connected = timeout(timeout_each, async {
-            let mut stream = connect_unix(socket).await?;
-            stream.write_all(&out).await?;
-            Ok::<_, io::Error>(stream)
-        });
-        let unconnected = |error| PublicError::new(ErrorKind::Unavailable, format!("cannot connect to the edge: {error}"));
-        let stream = connected.await.map_err(|_| deadline_exceeded(timeout_each)).and_then(|stream| stream.map_err(unconnected));
-        let stream = stream.map_err(|error| ClientError::new(CALL, &server, error))?;
-        // The buffer that held the token is dropped here, and the allocator wipes it where it is set up to do so.
-        Ok(Self { stream, server, timeout: timeout_each, out: Vec::new(), received: BytesMut::new(), tag: frames::TAG_OF_CONNECTION })
+        let connected = timeout(timeout_each, connect(socket, token)).await.unwrap_or_else(|_| Err(deadline_exceeded(timeout_each)));
+        let stream = connected.map_err(|error| ClientError::new(CALL, &server, error))?;
+        Ok(Self {
+            stream,
+            socket: socket.to_owned(),
+            token: token.cloned(),
+            server,
+            timeout: timeout_each,
+            out: Vec::new(),
+            received: BytesMut::new(),
+            tag: frames::TAG_OF_CONNECTION,
+        })
     }
 
     /// Reads one value.
@@ -73,7 +79,7 @@ impl Frames {
     /// Reads several values. The requests go out together, in parts of about 8 KiB. The outcomes are in the order of the requests.
     ///
     /// # Errors
-    /// Returns [`ClientError`] if the connection broke. Lookups change nothing, so all of them may be sent again on another connection.
+    /// Returns [`ClientError`] if the connection broke and no new one worked. Lookups change nothing, so they may be sent again.
     pub async fn get_each(&mut self, requests: Vec<v1::GetRequest>) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
         let limit = self.timeout;
         let outcomes = timeout(limit, self.exchange(requests)).await.unwrap_or_else(|_| Err(deadline_exceeded(limit)));
@@ -94,14 +100,22 @@ impl Frames {
             if self.out.is_empty() {
                 return Ok(outcomes);
             }
-            self.stream.write_all(&self.out).await.map_err(connection_lost)?;
+            let mut reconnects = 0;
+            while let Err(error) = self.send_and_read(first, &mut outcomes).await {
+                if error.kind != ErrorKind::Unavailable || reconnects == RECONNECTS_MAX {
+                    return Err(error);
+                }
+                reconnects += 1;
+                self.stream = connect(&self.socket, self.token.as_ref()).await?;
+                self.received.clear();
+            }
             self.out.clear();
-            self.read_replies(first, &mut outcomes).await?;
         }
     }
 
-    /// Reads the replies to all requests whose tag is `first` or higher.
-    async fn read_replies(&mut self, first: u64, outcomes: &mut Vec<Result<v1::Found, PublicError>>) -> Result<(), PublicError> {
+    /// Sends the requests in `out`, whose tags begin at `first`, and reads their replies. It adds all outcomes, or none.
+    async fn send_and_read(&mut self, first: u64, outcomes: &mut Vec<Result<v1::Found, PublicError>>) -> Result<(), PublicError> {
+        self.stream.write_all(&self.out).await.map_err(connection_lost)?;
         let count = usize::try_from(self.tag - first + 1).unwrap_or(usize::MAX);
         let mut places: Vec<Option<Result<v1::Found, PublicError>>> = Vec::new();
         places.resize_with(count, || None);
@@ -140,6 +154,20 @@ impl Frames {
         self.received.advance(used);
         Ok(Some(reply))
     }
+}
+
+/// Connects, and says who calls.
+async fn connect(socket: &Path, token: Option<&Token>) -> Result<UnixStream, PublicError> {
+    // This buffer holds the token. The allocator wipes it where it is set up to do so.
+    let mut hello = frames::PREFACE.to_vec();
+    match token {
+        Some(token) => frames::append_bytes(token.bearer().as_bytes(), &mut hello),
+        None => frames::append_bytes(b"", &mut hello),
+    }
+    let unconnected = |error| PublicError::new(ErrorKind::Unavailable, format!("cannot connect to the edge: {error}"));
+    let mut stream = connect_unix(socket).await.map_err(unconnected)?;
+    stream.write_all(&hello).await.map_err(unconnected)?;
+    Ok(stream)
 }
 
 fn connection_lost(error: io::Error) -> PublicError {

@@ -1,17 +1,19 @@
-//! The doors reserve their addresses first and serve them later. So a node fails early if an address is taken.
+//! The doors reserve their addresses first and serve them later. So a node fails early if an address is taken. If systemd has passed a
+//! socket for an address, the door serves that one.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
+use futures::FutureExt;
 use runtime::{
     TokioSpawn,
-    config::{ConnectionLimits, UnitRule, UnixListen},
-    listen::{AcceptLimits, Entrance, UnixSocket, accept_tls, accept_unix, bind_unix},
+    config::{ConnectionLimits, UnixListen},
+    listen::{AcceptLimits, Entrance, PassedSockets, UnixSocket, accept_tls, accept_unix, adopt_unix, bind_unix},
     tls::ServerTls,
 };
-use seams::Clock;
+use seams::{Clock, Spawn};
 use tokio::net::TcpListener;
 
-use crate::{Offer, credentials, grpc, socket};
+use crate::{Offer, Rules, credentials, grpc, socket, turn_away};
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address} ({key})")]
@@ -23,35 +25,68 @@ pub struct BindError {
     pub source: io::Error,
 }
 
+/// The configured addresses of the doors. Each comes with its key in the configuration.
+#[derive(Clone, Copy, Debug)]
+pub struct DoorAddresses<'a> {
+    pub unix: Option<(&'static str, &'a UnixListen)>,
+    /// systemd loads credentials here.
+    pub credentials: Option<(&'static str, &'a UnixListen)>,
+    pub tls: Option<(&'static str, SocketAddr)>,
+}
+
 /// Sockets that are bound but not served yet.
 pub struct Doors {
     unix: Option<UnixSocket>,
-    /// The socket for systemd, and the units that may load credentials from it.
-    credentials: Option<(UnixSocket, Vec<UnitRule>)>,
+    credentials: Option<CredentialSocket>,
     tls: Option<(TcpListener, SocketAddr)>,
+    /// These sockets were passed, but the configuration does not name them.
+    strays: PassedSockets,
+    rules: Rules,
     entrance: Entrance,
 }
 
-impl Doors {
-    /// Binds the configured addresses. Each comes with its key in the configuration.
-    pub async fn bind(unix: Option<(&'static str, &UnixListen)>, tls: Option<(&'static str, SocketAddr)>) -> Result<Self, BindError> {
-        let unix = unix.map(|(key, listen)| bind_socket(key, listen)).transpose()?;
-        let tls = match tls {
-            Some((key, address)) => Some(bind_tcp(key, address).await?),
-            None => None,
-        };
-        Ok(Self { unix, credentials: None, tls, entrance: Entrance::default() })
-    }
+enum CredentialSocket {
+    Bound(UnixSocket),
+    /// The socket is bound when there is a `[[unit]]` rule.
+    Unneeded(UnixListen),
+}
 
-    /// Binds the socket for systemd if the configuration has units that load credentials.
-    pub fn with_credentials(self, key: &'static str, listen: &UnixListen, units: &[UnitRule]) -> Result<Self, BindError> {
-        let socket = (!units.is_empty()).then(|| bind_socket(key, listen)).transpose()?;
-        Ok(Self { credentials: socket.map(|socket| (socket, units.to_vec())), ..self })
+impl Doors {
+    /// Binds the addresses for which no socket was passed.
+    pub async fn bind(addresses: DoorAddresses<'_>, mut passed: PassedSockets, rules: Rules) -> Result<Self, BindError> {
+        let mut adopt = |door: Option<_>| door.map_or(Ok(None), |(key, listen)| take_unix(&mut passed, key, listen));
+        let (unix, credentials) = (adopt(addresses.unix)?, adopt(addresses.credentials)?);
+        let tls = addresses.tls.map_or(Ok(None), |(key, address)| take_tcp(&mut passed, key, address))?;
+        // Say this before binding, because such a socket may hold the port.
+        for address in passed.list_addresses() {
+            tracing::warn!(
+                address,
+                "systemd has passed a socket that the configuration does not name, so its callers are turned away: write the same address in the socket unit and under [listen]"
+            );
+        }
+        let unix = match (unix, addresses.unix) {
+            (None, Some((key, listen))) => Some(bind_unix(listen).map_err(BindError::at_path(key, listen))?),
+            (adopted, _) => adopted,
+        };
+        let credentials = match (credentials, addresses.credentials) {
+            (None, Some((_, listen))) if rules.watch_units().borrow().is_empty() => Some(CredentialSocket::Unneeded(listen.clone())),
+            (None, Some((key, listen))) => Some(CredentialSocket::Bound(bind_unix(listen).map_err(BindError::at_path(key, listen))?)),
+            (adopted, _) => adopted.map(CredentialSocket::Bound),
+        };
+        let tls = match (tls, addresses.tls) {
+            (None, Some((key, address))) => Some(bind_tcp(key, address).await?),
+            (adopted, _) => adopted,
+        };
+        Ok(Self { unix, credentials, tls, strays: passed, rules, entrance: Entrance::default() })
     }
 
     /// Returns the address of the TLS door. If the configured port is 0, it has the port that the system chose.
     pub fn address(&self) -> Option<SocketAddr> {
         self.tls.as_ref().map(|(_, address)| *address)
+    }
+
+    pub fn rules(&self) -> &Rules {
+        &self.rules
     }
 
     /// Returns a handle that tells if callers were turned away.
@@ -63,8 +98,19 @@ impl Doors {
     pub fn open(self, offer: Offer, limits: &ConnectionLimits, tls: ServerTls, tasks: &TokioSpawn, clock: &Arc<dyn Clock>) {
         let accept = AcceptLimits { entrance: self.entrance, ..AcceptLimits::from(limits) };
         let (service, routes) = (offer.service, offer.routes.prepare());
-        if let Some((socket, units)) = self.credentials {
-            credentials::serve(accept_unix(socket, &accept, tasks), service.clone(), units, tasks);
+        if let Some(socket) = self.credentials {
+            let (accept, service, rules, spawn) = (accept.clone(), service.clone(), self.rules, tasks.clone());
+            let opening = async move {
+                if let Some(socket) = spawn.token().run_until_cancelled(socket.bind_when_needed(&rules)).await.flatten() {
+                    credentials::serve(accept_unix(socket, &accept, &spawn), service, rules, &spawn);
+                }
+            };
+            tasks.spawn("open credentials", Box::pin(opening));
+        }
+        if !self.strays.is_empty() {
+            let (strays, clock) = (self.strays, Arc::clone(clock));
+            let turning = async move { turn_away(&strays, &*clock).await };
+            tasks.spawn("turn away", Box::pin(tasks.token().child_token().run_until_cancelled_owned(turning).map(drop)));
         }
         if let Some(unix) = self.unix {
             let connections = socket::split_protocols(accept_unix(unix, &accept, tasks), service, limits, tasks, clock);
@@ -76,8 +122,39 @@ impl Doors {
     }
 }
 
-fn bind_socket(key: &'static str, listen: &UnixListen) -> Result<UnixSocket, BindError> {
-    bind_unix(listen).map_err(|source| BindError { key, address: listen.path.display().to_string(), source })
+impl CredentialSocket {
+    /// Waits for a `[[unit]]` rule. If the socket cannot be bound then, the next reload tries again.
+    async fn bind_when_needed(self, rules: &Rules) -> Option<UnixSocket> {
+        let listen = match self {
+            Self::Bound(socket) => return Some(socket),
+            Self::Unneeded(listen) => listen,
+        };
+        let mut units = rules.watch_units();
+        loop {
+            units.wait_for(|units| !units.is_empty()).await.ok()?;
+            match bind_unix(&listen) {
+                Ok(socket) => return Some(socket),
+                Err(error) => tracing::error!(%error, "units cannot load credentials: mend this, and reload again"),
+            }
+            units.changed().await.ok()?;
+        }
+    }
+}
+
+impl BindError {
+    fn at_path(key: &'static str, listen: &UnixListen) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self { key, address: listen.path.display().to_string(), source }
+    }
+}
+
+fn take_unix(passed: &mut PassedSockets, key: &'static str, listen: &UnixListen) -> Result<Option<UnixSocket>, BindError> {
+    let adopted = passed.take_unix(&listen.path).and_then(|taken| taken.map(|listener| adopt_unix(listener, listen)).transpose());
+    adopted.map_err(BindError::at_path(key, listen))
+}
+
+fn take_tcp(passed: &mut PassedSockets, key: &'static str, address: SocketAddr) -> Result<Option<(TcpListener, SocketAddr)>, BindError> {
+    let adopted = passed.take_tcp(address).and_then(|taken| taken.map(TcpListener::from_std).transpose());
+    Ok(adopted.map_err(|source| BindError { key, address: address.to_string(), source })?.map(|listener| (listener, address)))
 }
 
 /// Binds the TCP address of a key in the configuration. Returns the listener and its actual address.

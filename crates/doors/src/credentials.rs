@@ -9,20 +9,16 @@
 //!    unit with an empty credential. A refusal is longer than a credential may be, so systemd does not start the unit.
 //! 3. No connection keeps its slot, because a listener whose slots are all kept closes new connections without a word.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
 use futures::{Stream, StreamExt};
-use runtime::{
-    TokioSpawn,
-    config::{ConsumerPattern, UnitRule},
-    listen::UnixConnection,
-};
+use runtime::{TokioSpawn, config::ConsumerPattern, listen::UnixConnection};
 use seams::Spawn;
-use tokio::io::AsyncWriteExt;
+use tokio::{io::AsyncWriteExt, net::UnixStream};
 use types::ConsumerRef;
 use wire::parse::{self, LookupTarget, VersionChoice};
 
-use crate::service::Service;
+use crate::{Rules, service::Service};
 
 /// systemd accepts credentials of up to 1 MiB. A refusal is one byte longer.
 const REFUSAL_BYTES: usize = (1 << 20) + 1;
@@ -40,22 +36,22 @@ struct CredentialRequest<'a> {
 pub(crate) fn serve(
     incoming: impl Stream<Item = io::Result<UnixConnection>> + Send + 'static,
     service: Service,
-    rules: Vec<UnitRule>,
+    rules: Rules,
     tasks: &TokioSpawn,
 ) {
-    let (rules, spawn) = (Arc::new(rules), tasks.clone());
+    let spawn = tasks.clone();
     let accepting = async move {
         let mut incoming = std::pin::pin!(incoming);
         while let Some(accepted) = incoming.next().await {
             let Ok(connection) = accepted else { continue };
-            let (service, rules) = (service.clone(), Arc::clone(&rules));
+            let (service, rules) = (service.clone(), rules.clone());
             spawn.spawn("credential", Box::pin(async move { answer_connection(connection, &service, &rules).await }));
         }
     };
     tasks.spawn("credentials", Box::pin(accepting));
 }
 
-async fn answer_connection(mut connection: UnixConnection, service: &Service, rules: &[UnitRule]) {
+async fn answer_connection(mut connection: UnixConnection, service: &Service, rules: &Rules) {
     let address = connection.abstract_name().unwrap_or_default();
     let request = parse_address(&address).filter(|_| connection.peer().uid() == Some(0));
     let sent = match fetch_credential(request.as_ref(), service, rules).await {
@@ -74,19 +70,30 @@ async fn answer_connection(mut connection: UnixConnection, service: &Service, ru
 async fn fetch_credential(
     request: Option<&CredentialRequest<'_>>,
     service: &Service,
-    rules: &[UnitRule],
+    rules: &Rules,
 ) -> Result<lookup::OpenedValue, String> {
     let request = request.ok_or("this socket only answers systemd")?;
-    let rule = rules
-        .iter()
-        .find(|rule| rule.is_for(request.unit))
-        .ok_or("this unit has no [[unit]] rule: add one to the configuration, and restart the edge")?;
+    let rule = rules.find_unit(request.unit).ok_or("this unit has no [[unit]] rule: add one to the configuration, and reload the edge")?;
     let ConsumerPattern::One(kind, name) = &rule.consumer else {
         return Err("the [[unit]] rule must name one consumer, such as worker/shop".to_owned());
     };
     let consumer = ConsumerRef { account: rule.account, kind: *kind, name: name.clone() };
     let wanted = parse_credential(request.credential).map_err(|error| error.to_string())?;
-    service.fetch_patiently(consumer, &wanted, PATIENCE).await.map_err(|error| error.to_string())
+    let found = service.fetch_patiently(consumer, &wanted, PATIENCE).await.map_err(|error| error.to_string())?;
+    if rules.find_unit(request.unit).as_ref() != Some(&rule) {
+        return Err("the [[unit]] rule changed while the unit waited".to_owned());
+    }
+    Ok(found)
+}
+
+/// Sends a refusal if the caller is systemd, and closes the connection.
+pub(crate) async fn refuse_systemd(stream: std::os::unix::net::UnixStream) -> io::Result<()> {
+    stream.set_nonblocking(true)?;
+    let mut stream = UnixStream::from_std(stream)?;
+    if stream.peer_cred()?.uid() == 0 && stream.peer_addr()?.as_abstract_name().and_then(parse_address).is_some() {
+        stream.write_all(&vec![0; REFUSAL_BYTES]).await?;
+    }
+    Ok(())
 }
 
 /// Parses an address such as `9f86d081884c7d65/unit/shop.service/DB`.

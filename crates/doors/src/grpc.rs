@@ -4,7 +4,8 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures::{
     FutureExt, Stream, StreamExt,
-    future::{BoxFuture, select},
+    future::{BoxFuture, pending, ready, select},
+    stream,
 };
 use runtime::{
     TokioSpawn,
@@ -14,7 +15,7 @@ use runtime::{
 };
 use seams::{Clock, Spawn};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_util::sync::CancellationToken;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{
     body::Body,
     service::Routes,
@@ -28,6 +29,9 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// When the node stops, open connections have this long to end. After that they are cut.
 const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(3);
+/// A node that stops serves its open connections as usual for this long. So it reads the requests that are on their way, and its answers
+/// tell busy clients of HTTP/1 to connect again. New callers wait meanwhile, so this must be short.
+const LINGER: Duration = Duration::from_millis(250);
 /// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their permits.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The connection is closed if a probe has no answer after this time.
@@ -45,7 +49,7 @@ impl<S> Cut for Connection<S> {
     }
 }
 
-/// Serves until the token of `tasks` is cancelled, and then lets open calls end.
+/// Serves every connection of `incoming`, which must end after the token of `tasks` is cancelled. Then it lets open calls end.
 pub(crate) fn serve<S>(
     name: &'static str,
     routes: Routes,
@@ -62,11 +66,12 @@ pub(crate) fn serve<S>(
     // The client learns of the end when the connection has reached its maximum age, and calls under way finish. tonic's own grace would
     // cut the connection without a word. A watch can last for ever, so it is cut after the time that a call may take.
     let (age_max, timer) = (limits.connection_age_max + limits.request_timeout, clock.clone());
+    let open = TaskTracker::new();
+    let lingering = stream::once(linger(open.clone())).filter_map(|()| ready(None));
     let incoming = incoming.map(move |connection| {
         let (old, stopped) = (timer.sleep(age_max), cutting.clone().cancelled_owned());
-        connection.map(|connection| connection.cut_after(Box::pin(select(old, Box::pin(stopped)).map(drop))))
+        connection.map(|connection| connection.cut_after(Box::pin(open.track_future(select(old, Box::pin(stopped)).map(drop)))))
     });
-    let ending = cancel.clone();
     let server = Server::builder()
         .accept_http1(true)
         .max_concurrent_streams(limits.streams_max)
@@ -76,15 +81,16 @@ pub(crate) fn serve<S>(
         .http2_keepalive_timeout(Some(KEEP_ALIVE_TIMEOUT))
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .layer(KeepCallers { connection_age_max: limits.connection_age_max })
+        .layer(KeepCallers { connection_age_max: limits.connection_age_max, stop: cancel.clone() })
         .layer(MapRequestLayer::new(with_connection))
         .add_routes(routes)
-        .serve_with_incoming_shutdown(incoming, cancel.cancelled_owned());
+        // The end of the stream begins the shutdown. A signal would drop connections that were accepted, but not served yet.
+        .serve_with_incoming_shutdown(incoming.chain(lingering), pending());
     let serving = async move {
         let mut server = std::pin::pin!(server);
         let ended = tokio::select! {
             ended = &mut server => ended,
-            () = wait_for_cutoff(&ending, &*clock) => {
+            () = wait_for_cutoff(&cancel, &*clock) => {
                 cut.cancel();
                 server.await
             }
@@ -94,6 +100,12 @@ pub(crate) fn serve<S>(
         }
     };
     tasks.spawn(name, Box::pin(serving));
+}
+
+/// Waits until no connection is open, for at most [`LINGER`].
+async fn linger(open: TaskTracker) {
+    open.close();
+    let _ = tokio::time::timeout(LINGER, open.wait()).await;
 }
 
 /// Completes when the node stops and open connections have had their time to end.

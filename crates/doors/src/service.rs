@@ -89,7 +89,7 @@ impl Default for ServiceOptions {
 #[derive(Clone)]
 pub(crate) struct Service {
     lookup: Arc<Lookup>,
-    authenticator: Arc<Authenticator>,
+    authenticator: Authenticator,
     node: NodeName,
     options: ServiceOptions,
     watches: Arc<Permits>,
@@ -111,7 +111,7 @@ impl Service {
     ) -> Self {
         Self {
             lookup,
-            authenticator: Arc::new(authenticator),
+            authenticator,
             node,
             watches: Permits::new("watches", options.watches_max),
             streams: Permits::new("lookup streams", options.streams_max),
@@ -130,6 +130,20 @@ impl Service {
     /// Verifies who calls, and counts a refusal.
     fn verify_caller(&self, credential: &Credential, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
         credential.verify_caller(&self.authenticator, consumer).map_err(|error| self.lookup.count_refusal(error))
+    }
+
+    /// Fails, and counts a refusal, if new rules no longer admit the caller.
+    fn confirm_caller(&self, caller: &Caller) -> Result<(), LookupError> {
+        self.authenticator.confirm_caller(caller).map_err(|error| self.lookup.count_refusal(error))
+    }
+
+    /// Waits for the position that `freshness` demands, if any. The rules may change meanwhile.
+    async fn wait_for_position(&self, caller: &Caller, freshness: FreshnessTarget, patience: Duration) -> Result<(), LookupError> {
+        if freshness.min_position.is_none() {
+            return Ok(());
+        }
+        self.lookup.wait_for_position(freshness, patience).await;
+        self.confirm_caller(caller)
     }
 
     /// Creates the error of a call. It has the id that the caller sent, or a new one, which finds the call in the log.
@@ -170,7 +184,7 @@ impl Service {
     async fn answer_get(&self, credential: Credential, request: v1::GetRequest) -> Result<Response<v1::Found>, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
-        self.lookup.wait_for_position(get.freshness, credential.patience(&self.options)).await;
+        self.wait_for_position(&caller, get.freshness, credential.patience(&self.options)).await?;
         let allowed = self.lookup.allow(&Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness }).await?;
         let permit = self.reply_bytes.take(|| Holder::Consumer(allowed.reader().clone()), REPLY_WEIGHT + allowed.value_bytes())?;
         Ok(reply_with_permit(permit, self.encode_found(&self.lookup.open(&allowed)?)))
@@ -183,7 +197,7 @@ impl Service {
     ) -> Result<Response<v1::GetManyReply>, LookupError> {
         let many = GetManyTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
         let caller = self.verify_caller(&credential, many.consumer)?;
-        self.lookup.wait_for_position(many.freshness, credential.patience(&self.options)).await;
+        self.wait_for_position(&caller, many.freshness, credential.patience(&self.options)).await?;
         let good: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
         let found = self.lookup.fetch_many(&caller, &good, many.freshness).await;
         if found.iter().all(Result::is_err) {
@@ -215,7 +229,7 @@ impl Service {
         let consumer = request.consumer.map(ConsumerTarget::try_from).transpose().map_err(|error| self.lookup.count_refusal(error))?;
         let freshness = FreshnessTarget::from(request.freshness);
         let caller = self.verify_caller(&credential, consumer)?;
-        self.lookup.wait_for_position(freshness, credential.patience(&self.options)).await;
+        self.wait_for_position(&caller, freshness, credential.patience(&self.options)).await?;
         let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.count_refusal(error))?;
         let bytes = listed.bytes();
         let bound = listed.bound.into_iter().map(|bound| v1::Bound {
@@ -240,7 +254,7 @@ impl Service {
     async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<Watching, LookupError> {
         let get = GetTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
-        self.lookup.wait_for_position(get.freshness, credential.patience(&self.options)).await;
+        self.wait_for_position(&caller, get.freshness, credential.patience(&self.options)).await?;
         let known = self.lookup.identify_reader(&caller, get.freshness).map_err(|error| self.lookup.count_refusal(error))?;
         let permit = self.watches.take(|| Holder::Consumer(known), 1)?;
         let watch = Watch::new(Arc::clone(&self.lookup), caller, get.wanted, get.freshness);
@@ -282,14 +296,23 @@ impl Watching {
         if self.ended {
             return None;
         }
-        let answer = tokio::select! {
-            biased;
-            () = self.service.stop.cancelled() => Err(LookupError::Stopping),
-            answer = self.watch.next() => answer,
-        };
+        let answer = self.wait_for_answer().await;
         self.ended = answer.as_ref().is_err_and(LookupError::is_final);
         let reply = v1::WatchReply { outcome: Some(self.service.encode_outcome(answer)) };
         Some((Ok(reply), self))
+    }
+
+    async fn wait_for_answer(&mut self) -> Result<OpenedValue, LookupError> {
+        let mut rules = self.service.authenticator.watch_rules();
+        loop {
+            self.service.confirm_caller(self.watch.caller())?;
+            tokio::select! {
+                biased;
+                () = self.service.stop.cancelled() => return Err(LookupError::Stopping),
+                Ok(()) = rules.changed() => {}
+                answer = self.watch.next() => return answer,
+            }
+        }
     }
 }
 

@@ -4,7 +4,11 @@
 use std::{io, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt};
-use runtime::{TokioSpawn, config::ConnectionLimits, listen::UnixConnection};
+use runtime::{
+    TokioSpawn,
+    config::ConnectionLimits,
+    listen::{STOP_GRACE, UnixConnection, wait_for_stop_grace},
+};
 use seams::{Clock, Spawn, timeout};
 use tokio::{io::AsyncReadExt, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -30,17 +34,29 @@ pub(crate) fn split_protocols(
 ) -> ReceiverStream<io::Result<AnyAuthority<UnixConnection>>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     let within = limits.handshake_timeout;
-    let limits = FrameLimits { hello_timeout: within, write_timeout: limits.request_timeout, age_max: limits.connection_age_max };
+    let limits = FrameLimits {
+        hello_timeout: within,
+        write_timeout: limits.request_timeout,
+        age_min: STOP_GRACE,
+        age_max: limits.connection_age_max,
+    };
     let (spawn, clock, cancel) = (tasks.clone(), Arc::clone(clock), tasks.token().child_token());
     let accepting = async move {
         let mut incoming = std::pin::pin!(incoming);
-        while let Some(Some(accepted)) = cancel.run_until_cancelled(incoming.next()).await {
+        while let Some(accepted) = incoming.next().await {
             let Ok(mut accepted) = accepted else { continue };
             let (ready, service, clock) = (ready.clone(), service.clone(), Arc::clone(&clock));
             let cancel = cancel.clone();
             let serving = async move {
-                let Some(Some(preface)) = cancel.run_until_cancelled(read_preface(&mut accepted, within, &*clock)).await else { return };
+                let preface = tokio::select! {
+                    biased;
+                    preface = read_preface(&mut accepted, within, &*clock) => preface,
+                    () = wait_for_stop_grace(&cancel) => None,
+                };
+                let Some(preface) = preface else { return };
                 if preface == frames::PREFACE {
+                    // The stream of the other connections must not wait for this one to end.
+                    drop(ready);
                     let peer = accepted.peer().clone();
                     let proved = convert_peer(&peer);
                     // It ends by itself when the node stops, unless its caller does not read.

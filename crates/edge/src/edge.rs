@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use doors::{Doors, LookupLimits, Offer, bind_tcp};
+use doors::{DoorAddresses, Doors, LookupLimits, Offer, Rules, bind_tcp};
 use enrol::{KeyUpkeep, Layout, Peers, Remote, Renewal, Trust, UpkeepParts};
 use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
@@ -63,6 +63,7 @@ pub struct Edge {
     lookup: Arc<Lookup>,
     checks: Arc<Checks>,
     source: Arc<StatusSource>,
+    rules: Rules,
     tasks: TokioSpawn,
     _lock: runtime::DataLock,
 }
@@ -79,7 +80,7 @@ impl Edge {
     }
 
     async fn open(options: EdgeOptions) -> Result<Self, EdgeError> {
-        let EdgeOptions { config, keys, clock, entropy, disk, metrics, observer, level_max } = options;
+        let EdgeOptions { config, keys, clock, entropy, disk, metrics, observer, level_max, passed } = options;
         let level_max =
             level_max.map_or_else(|| runtime::feature_level_max(FEATURE_LEVEL_MAX), |level| Ok(level.min(FEATURE_LEVEL_MAX)))?;
         let data = &config.node.data_dir;
@@ -99,8 +100,8 @@ impl Edge {
             .map_err(|source| EdgeError::NodeKey { path: node_keys.path(KeyName::Envelope), source })?;
         runtime::prepare_room(data);
         let listen = &config.listen;
-        let doors = Doors::bind(Some(("listen.unix.path", &listen.unix)), Some(("listen.grpc", listen.grpc))).await?;
-        let doors = doors.with_credentials("listen.credentials.path", &listen.credentials, &config.unit)?;
+        let (rules, callers_wait) = (Rules::new(&config.peer, &config.unit), !passed.is_empty());
+        let doors = Doors::bind(list_doors(&config), passed, rules.clone()).await?;
         let (health_listener, health) = bind_tcp("listen.health", listen.health).await?;
         let addresses = Addresses { unix: listen.unix.path.clone(), grpc: doors.address().unwrap_or(listen.grpc), health };
 
@@ -179,19 +180,22 @@ impl Edge {
         let workers = Workers {
             reports,
             serving: Arc::clone(lookup.serving()),
-            authenticator: doors::authenticator(&config.peer),
+            authenticator: rules.authenticator(),
             files: script_files,
             endpoints: config.control.endpoints.clone(),
             tls: client_tls,
             stop: tasks.token().child_token(),
         };
-        let offer = make_offer(&config, &lookup, &source, &tasks).await.with_http(Arc::new(workers).router());
-        doors.open(offer, &config.connections, server_tls, &tasks, &clock);
+        let offer = make_offer(&config, &rules, &lookup, &source, &tasks).await.with_http(Arc::new(workers).router());
         let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
         tasks.spawn("health", Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health endpoint has stopped"))));
         tasks.spawn("wipe keys", Box::pin(Arc::clone(lookup.serving()).wipe_useless_keys(tasks.token().child_token())));
         tasks.spawn("status", Box::pin(status::watch(Arc::clone(&source), Arc::clone(&checks), tasks.token().child_token())));
-        let edge = Self { addresses, lookup, checks, source, tasks, _lock: lock };
+        if callers_wait {
+            status::wait_until_answering(&source).await;
+        }
+        doors.open(offer, &config.connections, server_tls, &tasks, &clock);
+        let edge = Self { addresses, lookup, checks, source, rules, tasks, _lock: lock };
         let status = edge.status();
         tracing::info!(node = %config.node.name, id = %node, position = ?status.position, age_ms = status.age_ms, grpc = %edge.addresses.grpc, health = %edge.addresses.health, "edge started");
         Ok(edge)
@@ -210,6 +214,11 @@ impl Edge {
     /// Returns the lookup path, to measure it inside the process.
     pub fn lookup(&self) -> &Arc<Lookup> {
         &self.lookup
+    }
+
+    /// Returns the rules for local users and units, which can be replaced.
+    pub fn rules(&self) -> &Rules {
+        &self.rules
     }
 
     pub fn status(&self) -> EdgeStatus {
@@ -259,9 +268,17 @@ fn renewal(
     }
 }
 
+fn list_doors(config: &EdgeConfig) -> DoorAddresses<'_> {
+    DoorAddresses {
+        unix: Some(("listen.unix.path", &config.listen.unix)),
+        credentials: Some(("listen.credentials.path", &config.listen.credentials)),
+        tls: Some(("listen.grpc", config.listen.grpc)),
+    }
+}
+
 /// Makes the services for lookups, and adds the status service.
-async fn make_offer(config: &EdgeConfig, lookup: &Arc<Lookup>, source: &Arc<StatusSource>, tasks: &TokioSpawn) -> Offer {
-    let authenticator = doors::authenticator(&config.peer);
+async fn make_offer(config: &EdgeConfig, rules: &Rules, lookup: &Arc<Lookup>, source: &Arc<StatusSource>, tasks: &TokioSpawn) -> Offer {
+    let authenticator = rules.authenticator();
     let limits = LookupLimits {
         watches_max: config.limits.watches_max,
         pipelined_max: config.limits.lookups_pipelined_max,

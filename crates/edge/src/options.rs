@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keeper::NodeKeys;
-use runtime::{config::EdgeConfig, telemetry::Metrics};
+use runtime::{config::EdgeConfig, listen::PassedSockets, telemetry::Metrics};
 use seams::{Clock, Disk, Entropy};
 use types::{FeatureLevel, Position};
 
@@ -35,6 +35,8 @@ pub struct EdgeOptions {
     /// The highest feature level that this node accepts, at most that of the build. If there is none, the environment decides
     /// ([`runtime::feature_level_max`]).
     pub level_max: Option<FeatureLevel>,
+    /// The sockets that systemd holds for this edge. The edge binds the other addresses itself.
+    pub passed: PassedSockets,
 }
 
 impl EdgeOptions {
@@ -49,6 +51,7 @@ impl EdgeOptions {
             metrics,
             observer: None,
             level_max: None,
+            passed: PassedSockets::default(),
         }
     }
 }

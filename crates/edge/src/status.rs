@@ -25,6 +25,10 @@ use crate::{follow::FollowerHealth, keys::EdgeKeys, revoked::RevocationFlag};
 /// Readiness and gauges are updated this often, which is as often as checkpoints come.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A starting edge that lacks a good copy lets callers wait this long for one. After that they get errors that say what is missing.
+const ANSWERING_WITHIN: Duration = Duration::from_secs(5);
+const ANSWERING_LOOK_EVERY: Duration = Duration::from_millis(20);
+
 /// If this node's clock is further behind, it is wrong.
 const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(2);
 
@@ -188,6 +192,19 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
             // The first state makes the edge ready at once, without waiting for the interval.
             Ok(()) = positions.changed(), if status.position.is_none() => {}
         }
+    }
+}
+
+/// Waits until the edge has a copy that it may serve, and its keys. It waits for at most [`ANSWERING_WITHIN`], and not if it is revoked.
+pub(crate) async fn wait_until_answering(source: &StatusSource) {
+    let (serving, clock) = (source.lookup.serving(), source.lookup.serving().clock());
+    let end = clock.monotonic().saturating_add(ANSWERING_WITHIN);
+    loop {
+        let status = source.read_status();
+        if status.serving && status.unlocked || serving.is_revoked() || clock.monotonic() >= end {
+            return;
+        }
+        clock.sleep(ANSWERING_LOOK_EVERY).await;
     }
 }
 

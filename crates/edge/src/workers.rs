@@ -66,8 +66,8 @@ impl Workers {
     }
 
     /// The accounts whose workers the caller may run: those for which a `[[peer]]` lets it read as every worker.
-    fn allowed_accounts(&self, request: &Request) -> Result<BTreeSet<AccountId>, PublicError> {
-        let uid = request.extensions().get::<Peer>().and_then(Peer::uid);
+    fn allowed_accounts(&self, peer: Option<&Peer>) -> Result<BTreeSet<AccountId>, PublicError> {
+        let uid = peer.and_then(Peer::uid);
         let uid =
             uid.ok_or_else(|| PublicError::new(ErrorKind::Unauthenticated, "workers are run on the edge's machine: use its UNIX socket"))?;
         let accounts = self.authenticator.accounts_of_workers(uid);
@@ -159,7 +159,7 @@ impl IntoResponse for Refused {
 
 /// Answers with the plan. A caller who has it already, and says how long to wait, gets the next one as soon as there is one.
 async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<Response, Refused> {
-    let accounts = workers.allowed_accounts(&request)?;
+    let (peer, mut rules) = (request.extensions().get::<Peer>().cloned(), workers.authenticator.watch_rules());
     let known = request.headers().get(header::IF_NONE_MATCH).cloned();
     let wait = parse_wait(request.uri().query().unwrap_or_default())?;
     let clock = workers.serving.clock();
@@ -167,6 +167,7 @@ async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<R
     let mut positions = workers.serving.watch_position();
     loop {
         positions.borrow_and_update();
+        let accounts = workers.allowed_accounts(peer.as_ref())?;
         let json = serde_json::to_vec(&workers.current_plan(&accounts)?).unwrap_or_default();
         let tag = format!("\"{}\"", hash_of_script(&json));
         let is_known = known.as_ref().is_some_and(|known| known.as_bytes() == tag.as_bytes());
@@ -184,6 +185,7 @@ async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<R
                 Ok(()) => clock.sleep(DEBOUNCE).await,
                 Err(_) => return Err(PublicError::new(ErrorKind::Unavailable, "this edge is shutting down").into()),
             },
+            Ok(()) = rules.changed() => {}
             () = clock.sleep(left) => {}
         }
     }
@@ -203,7 +205,7 @@ fn reply_with_etag(tag: &str, status: StatusCode, body: Vec<u8>) -> Response {
 
 /// Answers with the bytes of a module.
 async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, request: Request) -> Result<Response, Refused> {
-    let accounts = workers.allowed_accounts(&request)?;
+    let accounts = workers.allowed_accounts(request.extensions().get())?;
     let plan = workers.current_plan(&accounts)?;
     let unknown = || PublicError::new(ErrorKind::NotFound, "no worker that you may run has this module");
     let mut modules =
@@ -217,7 +219,7 @@ async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, r
 
 /// Takes a runner's report. It counts only for the accounts whose workers the caller may run.
 async fn report(State(workers): State<Arc<Workers>>, request: Request) -> Result<StatusCode, Refused> {
-    let accounts: Vec<String> = workers.allowed_accounts(&request)?.iter().map(AccountId::to_string).collect();
+    let accounts: Vec<String> = workers.allowed_accounts(request.extensions().get())?.iter().map(AccountId::to_string).collect();
     let user = request.extensions().get::<Peer>().and_then(Peer::uid).unwrap_or_default();
     let body = axum::body::to_bytes(request.into_body(), REPORT_BYTES_MAX).await.ok();
     let report = body.and_then(|body| serde_json::from_slice::<Report>(&body).ok());

@@ -8,12 +8,22 @@
 //! **Invariants**
 //! 1. The identity in a certificate and the uid come from the transport ([`ProvenPeer`]), and never from the data of the peer.
 //! 2. Only the hash of a token is kept. Its text is dropped after parsing.
+//! 3. The rules for uids can be replaced. Whoever keeps a [`Caller`] across a wait must call [`Authenticator::confirm_caller`] afterwards.
 
-use std::{collections::BTreeSet, fmt};
+use std::{
+    collections::BTreeSet,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
+use arc_swap::ArcSwap;
 use seal::ConsumerToken;
 use seams::mutation::{self, Mutation};
 use state::Propagated;
+use tokio::sync::watch;
 use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, UnixMillis};
 use wire::parse::ConsumerTarget;
 
@@ -59,11 +69,17 @@ pub struct LocalUserRule {
     pub pattern: PeerPattern,
 }
 
-/// Verifies callers.
+/// Verifies callers. Clones share the rules.
 #[derive(Clone, Debug, Default)]
-pub struct Authenticator {
+pub struct Authenticator(Arc<SharedRules>);
+
+#[derive(Debug, Default)]
+struct SharedRules {
     /// The rules for callers on the UNIX socket, in the order of the configuration. Without rules, a uid proves nothing.
-    peers: Vec<LocalUserRule>,
+    peers: ArcSwap<Vec<LocalUserRule>>,
+    /// Counts the replacements. A stream reads it at each lookup, which is cheaper than reading the rules.
+    edition: AtomicU64,
+    replaced: watch::Sender<()>,
 }
 
 /// A verified caller. Only [`Authenticator::verify_caller`] creates it.
@@ -79,8 +95,8 @@ pub struct Caller {
 enum Proof {
     /// The SHA-256 hash of the caller's token.
     Token([u8; 32]),
-    /// The consumer that the transport has proved, by a certificate that may expire, or by uid and configuration.
-    Consumer { consumer: ConsumerRef, not_after: Option<UnixMillis> },
+    /// The consumer that the transport has proved, by a certificate that may expire, or by `uid` and a rule.
+    Consumer { consumer: ConsumerRef, not_after: Option<UnixMillis>, uid: Option<u32> },
 }
 
 /// The output leaves out the proof. The hash of a token has no use in a log.
@@ -95,7 +111,35 @@ impl fmt::Debug for Caller {
 
 impl Authenticator {
     pub fn new(peers: Vec<LocalUserRule>) -> Self {
-        Self { peers }
+        Self(Arc::new(SharedRules { peers: ArcSwap::from_pointee(peers), ..SharedRules::default() }))
+    }
+
+    /// Puts other rules in force, here and in all clones.
+    pub fn replace_rules(&self, peers: Vec<LocalUserRule>) {
+        self.0.peers.store(Arc::new(peers));
+        self.0.edition.fetch_add(1, Ordering::Release);
+        self.0.replaced.send_replace(());
+    }
+
+    /// Returns a number that changes with the rules. Read it before verifying a caller, and verify again when it has changed.
+    pub fn edition(&self) -> u64 {
+        self.0.edition.load(Ordering::Acquire)
+    }
+
+    /// Returns a receiver that wakes whenever the rules are replaced.
+    pub fn watch_rules(&self) -> watch::Receiver<()> {
+        self.0.replaced.subscribe()
+    }
+
+    /// Fails if a rule admitted this caller, and no rule does so any more.
+    pub fn confirm_caller(&self, caller: &Caller) -> Result<(), LookupError> {
+        match &caller.proof {
+            Proof::Consumer { consumer, uid: Some(uid), .. } if !self.may_act_as(*uid, consumer) => {
+                let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
+                Err(LookupError::PeerNotMapped { uid: *uid, wanted: Some(Box::new(wanted)) })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Verifies who calls, by the strongest proof that there is: a token, a certificate, or a uid. `bearer` is the text after `Bearer `. If
@@ -109,26 +153,25 @@ impl Authenticator {
     ) -> Result<Caller, LookupError> {
         let proof = match (bearer, &connection.identity, connection.uid) {
             (Some(text), _, _) => Proof::Token(hash_token(text)?),
-            (None, Some(identity), _) => Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after },
-            (None, None, Some(uid)) => Proof::Consumer { consumer: self.consumer_for_uid(uid, wanted.as_ref())?, not_after: None },
+            (None, Some(identity), _) => Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after, uid: None },
+            (None, None, Some(uid)) => {
+                Proof::Consumer { consumer: self.consumer_for_uid(uid, wanted.as_ref())?, not_after: None, uid: Some(uid) }
+            }
             (None, None, None) => return Err(LookupError::Unauthenticated),
         };
         let hash = hash_key((&proof, &wanted));
         Ok(Caller { hash, proof, wanted })
     }
 
-    fn rules_for_uid(&self, uid: u32) -> impl Iterator<Item = &LocalUserRule> {
-        self.peers.iter().filter(move |rule| rule.uid == uid)
-    }
-
     /// Finds the consumer that `uid` acts as.
     fn consumer_for_uid(&self, uid: u32, wanted: Option<&ConsumerTarget>) -> Result<ConsumerRef, LookupError> {
+        let peers = self.0.peers.load();
         let not_mapped = || LookupError::PeerNotMapped { uid, wanted: wanted.cloned().map(Box::new) };
         if let Some(wanted) = wanted {
             // The name of an account is compared later, when there is a state that knows it.
             let account = wanted.account.as_ref().and_then(|account| account.id);
             let allows = |rule: &&LocalUserRule| account.is_none_or(|account| account == rule.account) && rule.pattern.matches(wanted);
-            let mut accounts: Vec<_> = self.rules_for_uid(uid).filter(allows).map(|rule| rule.account).collect();
+            let mut accounts: Vec<_> = rules_for_uid(&peers, uid).filter(allows).map(|rule| rule.account).collect();
             accounts.sort();
             accounts.dedup();
             return match accounts[..] {
@@ -137,7 +180,7 @@ impl Authenticator {
                 _ => Err(LookupError::PeerAmbiguous { uid }),
             };
         }
-        let mut rules = self.rules_for_uid(uid);
+        let mut rules = rules_for_uid(&peers, uid);
         match (rules.next(), rules.next()) {
             (None, _) => Err(not_mapped()),
             (Some(LocalUserRule { account, pattern: PeerPattern::One(kind, name), .. }), None) => {
@@ -149,20 +192,24 @@ impl Authenticator {
 
     /// Returns the accounts in which processes of `uid` may act as consumers.
     pub fn list_accounts(&self, uid: u32) -> BTreeSet<AccountId> {
-        self.rules_for_uid(uid).map(|rule| rule.account).collect()
+        rules_for_uid(&self.0.peers.load(), uid).map(|rule| rule.account).collect()
     }
 
     /// Returns the accounts in which processes of `uid` may act as every worker, and so run all of them.
     pub fn accounts_of_workers(&self, uid: u32) -> BTreeSet<AccountId> {
         let every = |pattern: &PeerPattern| matches!(pattern, PeerPattern::Any | PeerPattern::Kind(ConsumerKind::Worker));
-        self.rules_for_uid(uid).filter(|rule| every(&rule.pattern)).map(|rule| rule.account).collect()
+        rules_for_uid(&self.0.peers.load(), uid).filter(|rule| every(&rule.pattern)).map(|rule| rule.account).collect()
     }
 
     /// Tells if a rule lets processes of `uid` act as `consumer`.
     pub fn may_act_as(&self, uid: u32, consumer: &ConsumerRef) -> bool {
         let wanted = ConsumerTarget { account: None, kind: consumer.kind, name: consumer.name.clone() };
-        self.rules_for_uid(uid).any(|rule| rule.account == consumer.account && rule.pattern.matches(&wanted))
+        rules_for_uid(&self.0.peers.load(), uid).any(|rule| rule.account == consumer.account && rule.pattern.matches(&wanted))
     }
+}
+
+fn rules_for_uid(peers: &[LocalUserRule], uid: u32) -> impl Iterator<Item = &LocalUserRule> {
+    peers.iter().filter(move |rule| rule.uid == uid)
 }
 
 impl Caller {
@@ -175,7 +222,7 @@ impl Caller {
     pub(crate) fn consumer(&self, state: &Propagated, now: UnixMillis) -> Result<ConsumerRef, LookupError> {
         let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
         let consumer = match &self.proof {
-            Proof::Consumer { consumer, not_after } => {
+            Proof::Consumer { consumer, not_after, .. } => {
                 if not_after.is_some_and(|end| end <= now) {
                     return Err(revoked("the certificate of this connection has expired".to_owned()));
                 }

@@ -40,6 +40,10 @@ impl Watch {
         Self { lookup, caller, wanted, freshness, positions, last: None }
     }
 
+    pub fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
     /// Returns the current answer at the first call. Each later call waits until the answer has changed.
     ///
     /// # Errors

@@ -116,7 +116,7 @@ const fn count_unreadable_keys(error: &ConfigError) -> usize {
     match error {
         ConfigError::Several { mistakes, .. } => mistakes.len(),
         ConfigError::Parse { .. } => 1,
-        ConfigError::Read { .. } | ConfigError::Check { .. } => 0,
+        ConfigError::Read { .. } | ConfigError::ReadOnce { .. } | ConfigError::Check { .. } => 0,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Configuration: each server reads one TOML file once, and turns it into checked values.
+//! Configuration: each server reads one TOML file, and turns it into checked values.
 //!
 //! Each section is a struct. Its fields have types that refuse impossible values ([`types::NodeName`], [`ByteSize`], [`HostPort`] and
 //! others), so that a mistake is reported with its line and column. Then [`Checks::check`] compares fields with each other. Missing keys
@@ -18,6 +18,7 @@ mod edge;
 mod keepers;
 mod peers;
 mod rates;
+mod reload;
 mod sections;
 mod snapshots;
 mod units;
@@ -38,6 +39,7 @@ pub use edge::{ControlPlane, EdgeCertificates, EdgeConfig, EdgeKeys, EdgeLimits,
 pub use keepers::{KeeperConfig, KeeperKind};
 pub use peers::{ConsumerPattern, PeerRule, UnitRule};
 pub use rates::Rates;
+pub use reload::reload;
 pub use sections::{ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen};
 pub use snapshots::SnapshotsConfig;
 pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError};
@@ -47,6 +49,8 @@ pub use workers::{AccountHosts, WorkerRoute, Workerd, WorkersConfig, WorkersEdge
 pub enum ConfigError {
     #[error("cannot read the configuration {path}; name another with --config")]
     Read { path: PathBuf, source: io::Error },
+    #[error("{path} is not a file that can be read again")]
+    ReadOnce { path: PathBuf },
     /// A key is unknown, or its value has the wrong type.
     #[error("{path}:{line}:{column}: {message}")]
     Parse {

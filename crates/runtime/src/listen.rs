@@ -12,7 +12,8 @@
 //!    finished connections that nobody has taken yet.
 //! 2. A TLS connection is handed out only after its handshake. Its certificate, if it has one, names exactly one identity.
 //!
-//! **Concurrency**: the loop ends when the token is cancelled or the stream is dropped. Open connections continue.
+//! **Concurrency**: the loop ends when the token is cancelled or the stream is dropped. Open connections continue, and a handshake that has
+//! begun gets [`STOP_GRACE`].
 //!
 //! **Failure**: if callers hold all slots, a new connection is closed at once, so that its client tries another node. If `accept` fails,
 //! for example because too many files are open, the oldest stranger loses its slot, and the loop retries after 100 ms. An overload must
@@ -20,6 +21,7 @@
 
 mod callers;
 mod connection;
+mod passed;
 mod slots;
 mod unix;
 
@@ -35,7 +37,8 @@ use tokio_util::sync::CancellationToken;
 
 pub use callers::{KeepCallers, KeepingCallers};
 pub use connection::{Connection, Peer, TlsConnection, UnixConnection};
-pub use unix::{UnixSocket, accept_unix, bind_unix};
+pub use passed::PassedSockets;
+pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix};
 
 pub use self::slots::{Entrance, network};
 use self::{
@@ -75,6 +78,16 @@ const READY_MAX: usize = 64;
 /// The wait after `accept` failed. Meanwhile, a connection may end and free its file descriptor.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// When a server stops, a client that was just accepted has this long to say what it wants.
+pub const STOP_GRACE: Duration = Duration::from_secs(1);
+
+/// Completes [`STOP_GRACE`] after `stop` was cancelled.
+#[expect(clippy::disallowed_methods, reason = "a listener exists only in the real world")]
+pub async fn wait_for_stop_grace(stop: &CancellationToken) {
+    stop.cancelled().await;
+    tokio::time::sleep(STOP_GRACE).await;
+}
+
 /// Accepts TLS connections until the token of `tasks` is cancelled.
 pub fn accept_tls(
     listener: TcpListener,
@@ -91,10 +104,17 @@ pub fn accept_tls(
             let greeting = async move {
                 let displaced = slot.cut().clone();
                 let finished = displaced.run_until_cancelled(tokio::time::timeout(timeout, handshake(stream, &tls, address, slot)));
-                // A server that is stopping does not wait for the handshakes of strangers.
-                match ending.run_until_cancelled(finished).await.flatten() {
+                let finished = tokio::select! {
+                    finished = finished => finished,
+                    () = ready.closed() => None,
+                    () = wait_for_stop_grace(&ending) => None,
+                };
+                match finished {
                     // When the server has stopped, the receiver is gone, and nobody is left to serve the connection.
-                    Some(Ok(Ok(connection))) => drop(ending.run_until_cancelled(ready.send(Ok(connection))).await),
+                    Some(Ok(Ok(connection))) => tokio::select! {
+                        _ = ready.send(Ok(connection)) => {}
+                        () = wait_for_stop_grace(&ending) => {}
+                    },
                     Some(Ok(Err(error))) => count_refusal("handshake", &address, &error),
                     Some(Err(_)) => count_refusal("handshake", &address, &io::Error::from(io::ErrorKind::TimedOut)),
                     None => {}
@@ -129,7 +149,8 @@ fn count_refusal(at: &'static str, address: &dyn std::fmt::Display, error: &io::
 async fn next_tcp(listener: &TcpListener, slots: &Slots, cancel: &CancellationToken) -> Option<(TcpStream, std::net::SocketAddr, Slot)> {
     loop {
         let (stream, address) = accept_with_retries(cancel, slots, || listener.accept()).await?;
-        match cancel.run_until_cancelled(slots.admit(Holder::from_address(address))).await? {
+        // This waits only for the grace of one stranger, so it does not hold up a stop.
+        match slots.admit(Holder::from_address(address)).await {
             Some(slot) => return Some((stream, address, slot)),
             None => count_refusal("full", &address, &io::Error::other("all connections are in use")),
         }

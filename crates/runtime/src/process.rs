@@ -54,6 +54,26 @@ pub enum Hangup {
     Ends,
     /// The process is a server, and continues.
     Ignored,
+    /// The process is a server that takes the signal from [`Hangups`].
+    Reloads,
+}
+
+/// Receives SIGHUP. A signal that comes before [`Hangups::wait`] is called is kept for it.
+#[derive(Debug)]
+pub struct Hangups(tokio::signal::unix::Signal);
+
+impl Hangups {
+    /// Call this on a tokio runtime.
+    pub fn listen() -> io::Result<Self> {
+        signal(SignalKind::hangup()).map(Self)
+    }
+
+    /// Waits for the next signal. It is safe to cancel.
+    pub async fn wait(&mut self) {
+        if self.0.recv().await.is_none() {
+            std::future::pending::<()>().await;
+        }
+    }
 }
 
 /// These signals end the process in an orderly way.
@@ -75,7 +95,7 @@ const FOREIGN: [SignalKind; 7] = [
 pub fn cancelled_by_signals(hangup: Hangup) -> io::Result<CancellationToken> {
     let token = CancellationToken::new();
     let ends = |kind| matches!(hangup, Hangup::Ends) || kind != SignalKind::hangup();
-    for kind in ENDING.into_iter().chain(FOREIGN).chain([SignalKind::hangup()]) {
+    for kind in ENDING.into_iter().chain(FOREIGN).chain((hangup != Hangup::Reloads).then_some(SignalKind::hangup())) {
         let (mut signals, cancel) = (signal(kind)?, token.clone());
         let ends = ends(kind) && !FOREIGN.contains(&kind);
         tokio::spawn(async move {
@@ -113,6 +133,11 @@ pub fn notify_ready(status: &str) {
 pub fn notify_waiting(status: &str, more: std::time::Duration) {
     let microseconds = more.as_micros().try_into().unwrap_or(u32::MAX);
     notify(&[NotifyState::Status(status.lines().next().unwrap_or_default()), NotifyState::ExtendTimeoutUsec(microseconds)]);
+}
+
+/// Sets the line that `systemctl status` shows.
+pub fn notify_status(status: &str) {
+    notify(&[NotifyState::Status(status)]);
 }
 
 /// Tells systemd that the server is stopping.

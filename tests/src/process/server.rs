@@ -4,6 +4,7 @@ use std::{
     fs::{self, OpenOptions},
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
+    os::fd::OwnedFd,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     time::Duration,
@@ -50,6 +51,16 @@ impl Server {
             .spawn()
             .expect("the binary starts");
         Self { name: name.to_owned(), child, log: log.to_owned(), health }
+    }
+
+    /// Starts an edge as systemd does behind two sockets, which the caller holds on to.
+    pub fn start_edge_with_sockets(name: &str, config: &Path, [first, second]: [OwnedFd; 2], log: &Path) -> Self {
+        // Without `unsafe`, a child gets only the three standard files. The shell moves them to where systemd puts sockets.
+        let script = r#"exec 3<&0 4<&1 </dev/null >&2; export LISTEN_PID=$$ LISTEN_FDS=2; exec "$0" edge --config "$1""#;
+        let output = OpenOptions::new().create(true).append(true).open(log).expect("the log can be written");
+        let mut command = bare(&["/bin/sh", "-c", script], &[]);
+        let child = command.arg(binary()).arg(config).stdin(first).stdout(second).stderr(output).spawn().expect("the shell starts");
+        Self { name: name.to_owned(), child, log: log.to_owned(), health: None }
     }
 
     /// Waits until `/readyz` answers with 200. The test fails if the process ends before that.
@@ -112,8 +123,17 @@ impl Server {
 
     /// Sends SIGTERM, and returns at once.
     pub fn terminate(&self) {
+        self.send(Signal::TERM);
+    }
+
+    /// Sends SIGHUP, and returns at once.
+    pub fn reload(&self) {
+        self.send(Signal::HUP);
+    }
+
+    fn send(&self, signal: Signal) {
         let pid = Pid::from_raw(i32::try_from(self.child.id()).expect("a pid")).expect("a pid is not 0");
-        kill_process(pid, Signal::TERM).expect("the process can be signalled");
+        kill_process(pid, signal).expect("the process can be signalled");
     }
 
     /// Waits until the process ends by itself.

@@ -22,7 +22,8 @@ This page lists every key of every configuration file. A test generates it from 
 | [`contexts.toml`](#contextstoml) | `~/.config/cinnabar` | the [command line](cli.md#connect-to-a-cluster), which also has [environment variables](cli.md#environment-variables) |
 
 A key that you leave out has its default. An unknown key is an error. A server reads its file only when it starts, so
-[restart it](operating.md#restart-nodes) after a change. `deploy/` and `/usr/share/cinnabar` have samples to copy.
+[restart it](operating.md#restart-nodes) after a change, or [reload it](operating.md#reload-rules) for `[[peer]]` and `[[unit]]` rules.
+`deploy/` and `/usr/share/cinnabar` have samples to copy.
 
     $ cinnabar config check --role edge /etc/cinnabar/edge.toml     # names mistakes, such as a value out of range
     $ cinnabar config show --role edge /etc/cinnabar/edge.toml      # prints the values in force

@@ -170,11 +170,12 @@ async fn unit_of_systemd_gets_its_credentials_and_never_an_empty_one() {
         consumer: format!("worker/{CONSUMER}").parse().unwrap(),
     };
     cluster.take_edge(1).kill();
-    cluster.configure_edge(1, |config| {
-        config.listen.credentials.path.clone_from(&socket);
-        config.unit.push(unit);
-    });
+    cluster.configure_edge(1, |config| config.listen.credentials.path.clone_from(&socket));
     cluster.start_edge(1).await;
+    assert!(!socket.exists(), "there is no rule yet");
+    cluster.configure_edge(1, |config| config.unit.push(unit));
+    cluster.edge(1).reload();
+    until("the first rule to bring the socket", async || fs::metadata(&socket).map_err(|error| error.to_string())).await;
     let load = |unit: &str, credential: &str| {
         let output = Command::new("python3").args(["-c", LOAD_CREDENTIAL]).arg(&socket).args([unit, credential]).output().unwrap();
         assert!(output.status.success(), "{output:?}");

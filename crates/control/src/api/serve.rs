@@ -136,7 +136,7 @@ pub(crate) async fn serve(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_concurrent_streams(limits.streams_max)
         .max_connection_age(limits.connection_age_max)
-        .layer(KeepCallers { connection_age_max: limits.connection_age_max })
+        .layer(KeepCallers { connection_age_max: limits.connection_age_max, stop: cancelled.clone() })
         .add_routes(routes.into())
         .serve_with_incoming_shutdown(connections, cancelled.clone().cancelled_owned());
     let mut server = std::pin::pin!(server);

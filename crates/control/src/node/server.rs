@@ -66,6 +66,7 @@ pub struct Control {
     readiness: Readiness,
     /// This says why the node was not brought up, if that happened after [`Control::start`].
     failed: watch::Receiver<Option<String>>,
+    rules: ::doors::Rules,
     _lock: DataLock,
 }
 
@@ -141,7 +142,8 @@ impl Control {
             what: format!("{address} ({key})"),
             source,
         };
-        let doors = lookups::bind(&config).await.map_err(unbound)?;
+        let rules = ::doors::Rules::new(&config.peer, &[]);
+        let doors = lookups::bind(&config, rules.clone()).await.map_err(unbound)?;
         let (address, listener) = listen(config.listen.grpc, "gRPC").await?;
         let told = Peers::read(&data.join(IDENTITY_FOLDER).join("peers"))?;
         // A node that has joined a cluster was told of others, and waits to be added. Any other node needs a log, or must found the
@@ -277,7 +279,7 @@ impl Control {
             });
         }
         failing.disarm();
-        Ok(Self { core, address, health, readiness, failed, _lock: lock })
+        Ok(Self { core, address, health, readiness, failed, rules, _lock: lock })
     }
 
     /// Returns the address at which gRPC listens.
@@ -294,6 +296,11 @@ impl Control {
     /// Returns the address at which lookups are served over TLS, if they are.
     pub fn lookups(&self) -> Option<SocketAddr> {
         self.core.lookups.as_ref()?.address.get().copied()
+    }
+
+    /// Returns the rules for lookups, which can be replaced.
+    pub fn rules(&self) -> &::doors::Rules {
+        &self.rules
     }
 
     /// Returns the address at which health and metrics are read.

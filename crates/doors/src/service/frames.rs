@@ -8,7 +8,7 @@
 use std::{io, time::Duration};
 
 use bytes::{Buf, BytesMut};
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use lookup::{LookupError, ProvenPeer};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use wire::{
@@ -35,6 +35,8 @@ pub(crate) struct FrameLimits {
     pub(crate) hello_timeout: Duration,
     /// The time that a caller may leave replies unread.
     pub(crate) write_timeout: Duration,
+    /// A node that stops serves a connection up to this age, so that a caller who has just connected gets its answer.
+    pub(crate) age_min: Duration,
     /// The maximum age of a connection. After that, the caller has to connect again.
     pub(crate) age_max: Duration,
 }
@@ -92,8 +94,8 @@ impl Service {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let clock = self.lookup.serving().clock().clone();
-        let (mut old, stop) = (clock.sleep(limits.age_max), self.stop.clone());
-        let mut stop = std::pin::pin!(stop.cancelled());
+        let (mut old, young, stop) = (clock.sleep(limits.age_max), clock.sleep(limits.age_min), self.stop.clone());
+        let mut stop = std::pin::pin!(stop.cancelled().then(|()| young));
         let mut received = BytesMut::new();
         let credential = tokio::select! {
             biased;
@@ -105,7 +107,7 @@ impl Service {
         known();
         let mut lookups = StreamLookups::new(self.clone(), credential);
         let mut found = v1::Found { edge: self.node.to_string(), ..Default::default() };
-        let mut ended = false;
+        let (mut ended, mut stopping) = (false, false);
         loop {
             let answered = answer_frames(&mut lookups, &mut received, &mut found, out);
             self.flush(io, out, limits.write_timeout).await?;
@@ -115,11 +117,14 @@ impl Service {
             if ended && lookups.waiting.is_empty() {
                 return Ok(());
             }
-            let reading = !ended && lookups.has_room();
+            if stopping && lookups.waiting.is_empty() {
+                return Err(End::WithError(LookupError::Stopping));
+            }
+            let reading = !ended && !stopping && lookups.has_room();
             received.reserve(if reading { READ_BYTES } else { 0 });
             tokio::select! {
                 biased;
-                () = &mut stop => return Err(End::WithError(LookupError::Stopping)),
+                () = &mut stop, if !stopping => stopping = true,
                 () = &mut old => return Err(End::WithError(LookupError::ConnectionOld)),
                 Some(decided) = lookups.waiting.next() => write_reply(&self, decided, &mut found, out),
                 read = io.read_buf(&mut received), if reading => ended = read? == 0,

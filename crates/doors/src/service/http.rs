@@ -122,7 +122,11 @@ impl Service {
             proven();
             let _permit = self.watches.take(|| Holder::Consumer(reader), 1)?;
             let query = Query { caller: &caller, wanted: &wanted, freshness: target.freshness };
-            self.wait_while(wait, LOOK_EVERY, || self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag))).await?;
+            let is_unchanged = || {
+                self.confirm_caller(&caller)?;
+                self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag))
+            };
+            self.wait_while(wait, LOOK_EVERY, is_unchanged).await?;
         }
         let found = self.lookup.fetch(&caller, &wanted, target.freshness).await?;
         if matches_etag(headers, found.tag) {
@@ -154,7 +158,7 @@ impl Service {
         };
         self.lookup.wait_for_position(freshness, credential.patience(&self.options)).await;
         let uid = match proven {
-            Ok(caller) => return Ok(caller),
+            Ok(caller) => return Ok(self.confirm_caller(&caller).map(|()| caller)?),
             Err(uid) => uid,
         };
         let may = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);

@@ -27,7 +27,8 @@ impl Service {
         self.lookup.fetch(&caller, wanted, query.freshness).await
     }
 
-    /// Waits while `condition` holds, for at most `patience`. It checks with each new state, and after `interval` without one.
+    /// Waits while `condition` holds, for at most `patience`, and no longer when the node stops. It checks with each new state and with
+    /// new rules, and after `interval` without either.
     pub(super) async fn wait_while(
         &self,
         patience: Duration,
@@ -35,17 +36,18 @@ impl Service {
         condition: impl Fn() -> Result<bool, LookupError>,
     ) -> Result<(), LookupError> {
         let (serving, clock) = (self.lookup.serving(), self.lookup.serving().clock());
-        let mut positions = serving.watch_position();
+        let (mut positions, mut rules) = (serving.watch_position(), self.authenticator.watch_rules());
         let end = clock.monotonic().saturating_add(patience);
         loop {
             positions.borrow_and_update();
             let left = end.saturating_sub(clock.monotonic());
-            if !condition()? || left.is_zero() {
+            if !condition()? || left.is_zero() || self.stop.is_cancelled() {
                 return Ok(());
             }
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return Err(LookupError::Stopping),
+                () = self.stop.cancelled() => {}
+                Ok(()) = rules.changed() => {}
                 changed = positions.changed() => changed.map_err(|_| LookupError::Stopping)?,
                 () = clock.sleep(left.min(interval)) => {}
             }

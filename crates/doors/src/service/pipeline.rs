@@ -93,18 +93,20 @@ impl StreamLookups {
         if let Some(outcome) = lookup.allow_at_once(&Query { caller, wanted: &wanted, freshness }) {
             return Some((tag, outcome));
         }
-        let (lookup, caller, patience) = (lookup.clone(), caller.clone(), service.options.patience);
+        let (service, caller) = (service.clone(), caller.clone());
         let wait = async move {
-            lookup.wait_for_position(freshness, patience).await;
-            (tag, lookup.allow(&Query { caller: &caller, wanted: &wanted, freshness }).await)
+            service.wait_for_position(&caller, freshness, service.options.patience).await?;
+            service.lookup.allow(&Query { caller: &caller, wanted: &wanted, freshness }).await
         };
-        waiting.push(wait.boxed());
+        waiting.push(wait.map(move |outcome| (tag, outcome)).boxed());
         None
     }
 
     /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to look at it.
     pub(super) fn repeat(&self, request: BorrowedRequest<'_>) -> Option<Decided> {
-        let known = self.callers.last.as_ref().filter(|known| known.encoded.as_deref() == Some(request.consumer))?;
+        let edition = self.service.authenticator.edition();
+        let known =
+            self.callers.last.as_ref().filter(|known| known.edition == edition && known.encoded.as_deref() == Some(request.consumer))?;
         let target = RawTarget { binding: request.binding, secret: request.secret, which: VersionChoice::Current };
         Some((request.tag, Ok(self.service.lookup.allow_again(&known.caller, target)?)))
     }
@@ -122,15 +124,18 @@ struct LastCaller {
     /// The same, as it was sent.
     encoded: Option<Box<[u8]>>,
     caller: Caller,
+    /// The caller was verified under this edition of the rules.
+    edition: u64,
 }
 
 impl CallerCache {
     fn caller(&mut self, service: &Service, named: Option<ConsumerTarget>, encoded: Option<&[u8]>) -> Result<&Caller, LookupError> {
-        let mut last = match self.last.take().filter(|last| last.named == named) {
+        let edition = service.authenticator.edition();
+        let mut last = match self.last.take().filter(|last| last.edition == edition && last.named == named) {
             Some(last) => last,
             None => {
                 let caller = self.credential.verify_caller(&service.authenticator, named.clone())?;
-                LastCaller { named, encoded: None, caller }
+                LastCaller { named, encoded: None, caller, edition }
             }
         };
         if last.encoded.as_deref() != encoded {

@@ -66,9 +66,9 @@ pub struct ControlPlane {
 pub struct EdgeListen {
     /// The UNIX socket for services on this machine.
     pub unix: UnixListen,
-    /// From this socket, systemd loads credentials. It exists only if there are `[[unit]]` rules, and only root gets answers. Root in a
-    /// container counts as root here, so never mount its folder into a container. If you write this section, set `mode` too:
-    /// it would be 0660.
+    /// From this socket, systemd loads credentials. Without its socket unit, it exists only once there is a `[[unit]]` rule. Only root
+    /// gets answers. Root in a container counts as root here, so never mount its folder into a container. If you write this section, set
+    /// `mode` too: it would be 0660.
     pub credentials: UnixListen,
     /// HTTP and gRPC over TLS, for services on other machines.
     pub grpc: SocketAddr,

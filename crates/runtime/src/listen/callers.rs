@@ -4,11 +4,13 @@
 //! so. Without that, a client may send its next request just when the server closes the connection, and get no answer.
 
 use std::{
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use futures::future::{BoxFuture, Either};
+use tokio_util::sync::CancellationToken;
 use tonic::codegen::http::{self, HeaderValue, Version, header};
 use tower::{Layer, Service};
 
@@ -23,10 +25,12 @@ const TOKEN: http::HeaderName = http::header::AUTHORIZATION;
 const STATUS: &str = "grpc-status";
 
 /// A layer around the services of a listener. It must be outside all layers that check calls.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct KeepCallers {
     /// The server ends connections at this age.
     pub connection_age_max: Duration,
+    /// The server ends all connections soon after this is cancelled.
+    pub stop: CancellationToken,
 }
 
 impl<S> Layer<S> for KeepCallers {
@@ -34,7 +38,7 @@ impl<S> Layer<S> for KeepCallers {
 
     fn layer(&self, inner: S) -> KeepingCallers<S> {
         // Then clients that call at least this often learn in time that their connection ends.
-        KeepingCallers { inner, http1_age_max: self.connection_age_max / 2 }
+        KeepingCallers { inner, http1_age_max: self.connection_age_max / 2, stop: Arc::new(self.stop.clone()) }
     }
 }
 
@@ -44,6 +48,8 @@ pub struct KeepingCallers<S> {
     inner: S,
     /// From this age on, the next answer ends a connection of HTTP/1.
     http1_age_max: Duration,
+    /// The service is cloned for each request, and cloning a token would take a lock.
+    stop: Arc<CancellationToken>,
 }
 
 impl<S, A, B> Service<http::Request<A>> for KeepingCallers<S>
@@ -63,7 +69,8 @@ where
 
     fn call(&mut self, request: http::Request<A>) -> Self::Future {
         let peer = request.extensions().get::<Peer>();
-        let ends = request.version() < Version::HTTP_2 && peer.is_some_and(|peer| peer.age() >= self.http1_age_max);
+        let is_old = || peer.is_some_and(|peer| peer.age() >= self.http1_age_max);
+        let ends = request.version() < Version::HTTP_2 && (is_old() || self.stop.is_cancelled());
         let is_own = || OWN_CALLS.iter().any(|start| request.uri().path().starts_with(start));
         let stranger = peer.filter(|peer| !peer.keeps_slot() && is_own()).cloned();
         if stranger.is_none() && !ends {

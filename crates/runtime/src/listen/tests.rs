@@ -137,6 +137,23 @@ async fn unix_socket_whose_file_was_removed_is_made_anew() {
 }
 
 #[tokio::test]
+async fn passed_socket_gets_its_mode_and_outlives_the_server_unless_its_file_is_dead() {
+    let temporary = tempfile::tempdir().unwrap();
+    let listen = unix_listen(&temporary);
+    let held = std::os::unix::net::UnixListener::bind(&listen.path).unwrap();
+    held.set_nonblocking(true).unwrap();
+    drop(adopt_unix(held.try_clone().unwrap(), &listen).unwrap());
+    assert_eq!(fs::metadata(&listen.path).unwrap().permissions().mode() & 0o777, 0o660);
+    assert_eq!(held.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock, "the check of the file left no connection behind");
+
+    // A server has made the file anew, and was killed.
+    fs::remove_file(&listen.path).unwrap();
+    drop(std::os::unix::net::UnixListener::bind(&listen.path).unwrap());
+    let _socket = adopt_unix(held, &listen).unwrap();
+    UnixStream::connect(&listen.path).await.unwrap();
+}
+
+#[tokio::test]
 async fn tls_connection_comes_out_only_after_its_handshake() {
     let temporary = tempfile::tempdir().unwrap();
     let cluster = ClusterId::from_bytes([1; 16]);
@@ -164,7 +181,7 @@ async fn tls_connection_comes_out_only_after_its_handshake() {
     let mut bytes = [0; 4];
     connection.read_exact(&mut bytes).await.unwrap();
     assert_eq!(&bytes, b"ping");
-    // The silent client does not delay the shutdown either.
+    // The silent client does not hold up the shutdown either.
     tasks.drain(Duration::from_secs(30)).await.unwrap();
     assert!(stream.next().await.is_none());
 }

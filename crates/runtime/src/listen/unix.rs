@@ -1,5 +1,5 @@
 //! UNIX sockets. The file appears with its final mode, so that nobody else can connect even for a moment. It is removed when the server
-//! stops.
+//! stops, unless systemd holds the socket.
 
 use std::{
     fs, io,
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{TokioSpawn, config::UnixListen};
 
-/// A bound socket. Dropping it removes its file.
+/// A bound socket. Dropping it removes its file, unless the socket was passed to this process.
 #[derive(Debug)]
 pub struct UnixSocket {
     // This must be dropped first. While the listener still answers, no new server can have taken the name.
@@ -38,6 +38,8 @@ struct SocketFile {
     path: PathBuf,
     /// Device and inode number of the file.
     identity: (u64, u64),
+    /// Another process holds the socket for the next server, so the file must stay.
+    is_passed: bool,
 }
 
 impl SocketFile {
@@ -53,7 +55,7 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 
 impl Drop for SocketFile {
     fn drop(&mut self) {
-        if self.is_there() {
+        if !self.is_passed && self.is_there() {
             // If this fails, the next start replaces the old file.
             let _ = fs::remove_file(&self.path);
         }
@@ -114,8 +116,37 @@ pub fn bind_unix(listen: &UnixListen) -> io::Result<UnixSocket> {
     let listener = UnixListener::bind(&beside).map_err(named)?;
     fs::set_permissions(&beside, fs::Permissions::from_mode(listen.mode.bits())).map_err(named)?;
     fs::rename(&beside, path).map_err(named)?;
-    let file = SocketFile { path: path.clone(), identity: identity(path).map_err(named)? };
+    let file = SocketFile { path: path.clone(), identity: identity(path).map_err(named)?, is_passed: false };
     Ok(UnixSocket { file, listener, listen: listen.clone(), is_lost: false })
+}
+
+/// Serves a socket that systemd has passed, and gives its file the configured mode. If the file no longer leads to the socket, this binds
+/// a new one.
+///
+/// # Errors
+/// Those of [`bind_unix`].
+pub fn adopt_unix(listener: std::os::unix::net::UnixListener, listen: &UnixListen) -> io::Result<UnixSocket> {
+    let (path, mode) = (&listen.path, listen.mode);
+    if !is_bound(path)? {
+        tracing::warn!(path = %path.display(), "the file of the socket that systemd holds is gone, so lookups fail during restarts: restart the socket unit");
+        return bind_unix(listen);
+    }
+    if fs::metadata(path)?.mode() & 0o777 != mode.bits() {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode.bits())).map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("cannot give the socket the mode {mode}: {error}; set SocketMode={mode} in its socket unit"),
+            )
+        })?;
+    }
+    let file = SocketFile { path: path.clone(), identity: identity(path)?, is_passed: true };
+    Ok(UnixSocket { file, listener: UnixListener::from_std(listener)?, listen: listen.clone(), is_lost: false })
+}
+
+/// Tells if a live socket is behind the path, without putting a connection into its queue. The kernel reports a wrong type only then.
+fn is_bound(path: &Path) -> io::Result<bool> {
+    let probe = rustix::net::socket_with(AddressFamily::UNIX, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+    Ok(!matches!(rustix::net::connect(&probe, &SocketAddrUnix::new(path)?), Err(Errno::NOENT | Errno::CONNREFUSED)))
 }
 
 /// Checks that a server answers on a socket. This also succeeds if the server's queue is full. An ordinary `connect` would then wait until
@@ -143,7 +174,8 @@ fn refuse_other_files(path: &Path) -> io::Result<()> {
 /// Accepts connections on a UNIX socket until the token of `tasks` is cancelled.
 ///
 /// A connection that was accepted is handed out even if the server stops meanwhile. Otherwise its client would see an orderly end, which
-/// systemd takes for an empty credential. Clients that still wait in the kernel's queue see a reset.
+/// systemd takes for an empty credential. Clients that still wait in the kernel's queue see a reset, or wait for the next server if
+/// systemd holds the socket.
 pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn) -> ReceiverStream<io::Result<UnixConnection>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     let (slots, entrance) = (Slots::new(limits), limits.entrance.clone());

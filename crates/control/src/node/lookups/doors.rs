@@ -2,12 +2,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use doors::{BindError, LookupLimits, Offer};
+use doors::{BindError, DoorAddresses, LookupLimits, Offer, Rules};
 use lookup::{Lookup, ReaderTable, SecretReader};
 use runtime::{
     config::{ControlConfig, DurationOrNever},
     health::{Check, Readiness},
-    listen::Entrance,
+    listen::{Entrance, PassedSockets},
     tls::ServerTls,
 };
 use state::ReportedRead;
@@ -24,9 +24,10 @@ const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 const SERVED_ROWS_MAX: usize = 10_000;
 
 /// Binds the sockets in the configuration.
-pub(crate) async fn bind(config: &ControlConfig) -> Result<::doors::Doors, BindError> {
+pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<::doors::Doors, BindError> {
     let unix = config.lookups.unix.as_ref().map(|listen| ("lookups.unix", listen));
-    ::doors::Doors::bind(unix, config.lookups.grpc.map(|address| ("lookups.grpc", address))).await
+    let tls = config.lookups.grpc.map(|address| ("lookups.grpc", address));
+    ::doors::Doors::bind(DoorAddresses { unix, credentials: None, tls }, PassedSockets::default(), rules).await
 }
 
 /// Opens the doors. They answer "not synced" until the state may be shown.
@@ -47,7 +48,7 @@ pub(crate) async fn open(
         pipelined_max: config.lookups.pipelined_max,
         request_timeout: config.connections.request_timeout,
     };
-    let (authenticator, stop) = (::doors::authenticator(&config.peer), core.tasks.token().child_token());
+    let (authenticator, stop) = (doors.rules().authenticator(), core.tasks.token().child_token());
     let served = Arc::clone(lookup.served());
     core.spawn("report reads", report_reads(core.clone(), served, config.lookups.reads_every));
     core.spawn("wipe keys", lookups.serving().clone().wipe_useless_keys(stop.clone()));

@@ -13,8 +13,12 @@ use wire::{ErrorKind, frames, v1};
 use super::grpc::get;
 use crate::service::{FrameLimits, Service, ServiceOptions};
 
-const LIMITS: FrameLimits =
-    FrameLimits { hello_timeout: Duration::from_secs(5), write_timeout: Duration::from_secs(30), age_max: Duration::from_secs(3600) };
+const LIMITS: FrameLimits = FrameLimits {
+    hello_timeout: Duration::from_secs(5),
+    write_timeout: Duration::from_secs(30),
+    age_min: Duration::ZERO,
+    age_max: Duration::from_secs(3600),
+};
 
 struct Framed {
     world: World,
@@ -126,6 +130,25 @@ async fn frames_of_a_user_with_several_consumers_are_answered_for_the_one_that_e
     for (tag, (request, outcome)) in (1..).zip(asked) {
         caller.send(&ask(tag, request)).await;
         assert_eq!(caller.reply().await, Some((tag, outcome)));
+    }
+}
+
+#[tokio::test]
+async fn open_connection_in_frames_obeys_new_rules() {
+    let mut framed = Framed::new();
+    let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
+    framed.service.authenticator.replace_rules(rule());
+    framed.connection.uid = Some(7);
+    let mut caller = framed.connect();
+    caller.send(&[0; 4]).await;
+    let request = ask(1, v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") });
+    for (rules, outcome) in [(rule(), Ok(b"first".to_vec())), (vec![], Err(ErrorKind::Denied)), (rule(), Ok(b"first".to_vec()))] {
+        framed.service.authenticator.replace_rules(rules);
+        // The second request takes the short way of one that was answered before.
+        for _ in 0..2 {
+            caller.send(&request).await;
+            assert_eq!(caller.reply().await, Some((1, outcome.clone())));
+        }
     }
 }
 

@@ -121,3 +121,23 @@ async fn stranger_gets_no_value_and_no_word_of_what_there_is() {
         assert_eq!(http.ask(path, &[("authorization", "Bearer cbc_nonsense")]).await.0, StatusCode::UNAUTHORIZED, "{path}");
     }
 }
+
+#[tokio::test]
+async fn waiting_caller_is_refused_when_its_rule_goes_and_answered_when_the_node_stops() {
+    let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
+    let http = Http::new(rule()).await;
+    let begin_wait = || {
+        let headers = vec![("if-none-match".to_owned(), "*".to_owned())];
+        let mut waits = Box::pin(ask(http.service.clone(), "/v1/secrets/API_KEY?wait=25s".to_owned(), headers));
+        assert!(futures::FutureExt::now_or_never(&mut waits).is_none());
+        waits
+    };
+    let waits = begin_wait();
+    http.service.authenticator.replace_rules(vec![]);
+    assert_eq!(waits.await.0, StatusCode::FORBIDDEN);
+
+    http.service.authenticator.replace_rules(rule());
+    let waits = begin_wait();
+    http.service.stop.cancel();
+    assert_eq!(waits.await.0, StatusCode::NOT_MODIFIED);
+}

@@ -1,0 +1,60 @@
+//! A running server reads its configuration again after SIGHUP. Only the `[[peer]]` and `[[unit]]` rules take effect. The log, a metric and
+//! `systemctl status` say how it went.
+
+use std::{collections::BTreeSet, path::Path};
+
+use toml::{Table, Value};
+
+use super::{Checks, ConfigError, load};
+use crate::process::notify_status;
+
+/// These sections take effect without a restart.
+const RELOADED: [&str; 2] = ["peer", "unit"];
+
+/// Reads the file again, and calls `apply` if it is valid as a whole. `started` is the configuration with which the server started.
+pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
+    let loaded = load_again::<C>(path);
+    metrics::gauge!("cinnabar_reload_failed").set(f64::from(u8::from(loaded.is_err())));
+    let config = match loaded {
+        Ok(config) => config,
+        Err(error) => {
+            tracing::error!(error = types::with_causes(&error), "cannot reload the configuration; the old rules stay in force");
+            return notify_status("serving with the old rules, because the reload failed: the log says why");
+        }
+    };
+    apply(&config);
+    let keys = list_changed_keys(started, &config).join(", ");
+    if keys.is_empty() {
+        tracing::info!(file = %path.display(), "reloaded the rules");
+        notify_status("serving with reloaded rules");
+    } else {
+        tracing::warn!(file = %path.display(), keys, "reloaded the rules; these other keys have changed, and need a restart");
+        notify_status(&format!("serving with reloaded rules; a restart is needed for {keys}"));
+    }
+}
+
+fn load_again<C: Checks>(path: &Path) -> Result<C, ConfigError> {
+    // Reading a terminal or a pipe could block the server's main task for ever.
+    if path == Path::new("-") || path.metadata().is_ok_and(|found| !found.is_file()) {
+        return Err(ConfigError::ReadOnce { path: path.to_owned() });
+    }
+    load(path)
+}
+
+/// Lists the keys that differ and need a restart.
+fn list_changed_keys<C: Checks>(old: &C, new: &C) -> Vec<String> {
+    let mut changed = compare_tables(&Table::try_from(old).unwrap_or_default(), &Table::try_from(new).unwrap_or_default());
+    changed.retain(|key| !RELOADED.contains(&key.as_str()));
+    changed
+}
+
+fn compare_tables(old: &Table, new: &Table) -> Vec<String> {
+    let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
+    let compare = |key: &String| match (old.get(key), new.get(key)) {
+        (Some(Value::Table(old)), Some(Value::Table(new))) => {
+            compare_tables(old, new).iter().map(|inner| format!("{key}.{inner}")).collect()
+        }
+        (old, new) => Vec::from_iter((old != new).then(|| key.clone())),
+    };
+    keys.into_iter().flat_map(compare).collect()
+}

@@ -1,0 +1,66 @@
+//! SIGHUP makes a server load its rules anew.
+
+use std::fs;
+
+use client::{Client, Config, Retries};
+use runtime::config::UnixListen;
+use tests::process::{Cluster, Reader, Server, until};
+use wire::ErrorKind;
+
+/// Sends SIGHUP, and returns the next line of the log that has `words`.
+async fn reload(server: &Server, words: &str) -> String {
+    let before = server.log().len();
+    server.reload();
+    until(words, async || {
+        let log = server.log();
+        log[before..].lines().find(|line| line.contains(words)).map(str::to_owned).ok_or(log)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_nothing() {
+    let mut cluster = Cluster::prepare(1);
+    let socket = cluster.data().join("control.sock");
+    let listen = UnixListen { path: socket.clone(), ..cluster.edge_config(1).listen.unix };
+    cluster.configure_control(|config| (config.lookups.unix, config.log.filter) = (Some(listen), "info".to_owned()));
+    cluster.configure_edge(1, |config| config.log.filter = "info".to_owned());
+    cluster.start_control().await;
+    cluster.start_edge(1).await;
+    let operator = cluster.operator();
+    operator.found().await;
+    operator.live(operator.create_bound("DB", b"one").await).await;
+    let (reader, file, rules) = (cluster.reader(1), cluster.edge_file(1), cluster.edge_config(1).peer);
+    let mut watch = Client::new(cluster.socket_client(1, None)).unwrap().watch(reader.request("DB"));
+    assert_eq!(watch.next().await.unwrap().unwrap().value, b"one");
+    let has_failed = || {
+        let (_, metrics) = cluster.edge(1).health("/metrics").unwrap();
+        metrics.contains("\ncinnabar_reload_failed 1")
+    };
+
+    let good = fs::read_to_string(&file).unwrap();
+    fs::write(&file, good.replace("uid = ", "user = ")).unwrap();
+    let said = reload(cluster.edge(1), "the old rules stay in force").await;
+    assert!(said.contains("edge-1.toml") && said.contains("user") && has_failed(), "{said}");
+    assert_eq!(reader.get("DB").await.unwrap().value, b"one");
+
+    fs::write(&file, &good).unwrap();
+    cluster.configure_edge(1, |config| {
+        config.peer.clear();
+        config.limits.watches_max += 1;
+    });
+    let said = reload(cluster.edge(1), "need a restart").await;
+    assert!(said.contains("\"limits.watches_max\"") && !has_failed(), "{said}");
+    assert_eq!(watch.next().await.unwrap().unwrap_err().kind, ErrorKind::Denied);
+    assert_eq!(reader.get("DB").await.unwrap_err().kind(), ErrorKind::Denied);
+
+    fs::write(&file, &good).unwrap();
+    assert!(!reload(cluster.edge(1), "reloaded the rules").await.contains("restart"));
+    assert_eq!(reader.get("DB").await.unwrap().value, b"one");
+
+    let at_control = Reader::new(Client::new(Config::unix(socket).retries(Retries::NONE)).unwrap(), cluster.account());
+    assert_eq!(at_control.get("DB").await.unwrap_err().kind(), ErrorKind::Denied);
+    cluster.configure_control(|config| config.peer = rules);
+    reload(cluster.control(), "reloaded the rules").await;
+    until("the control node to answer", async || at_control.get("DB").await.map_err(|error| format!("{error:?}"))).await;
+}
