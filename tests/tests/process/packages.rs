@@ -118,12 +118,13 @@ dpkg-deb -Znone --build later later.deb
 dpkg --install later.deb";
 
 #[tokio::test]
-async fn packages_of_the_same_binary_and_checkout_have_the_same_bytes() {
+async fn packages_of_the_same_binary_and_checkout_have_the_same_bytes_and_the_files_that_their_docs_name() {
     let folder = tempfile::tempdir().unwrap();
     pack(folder.path(), "022").await;
     let packages = read_packages(folder.path());
     let names: Vec<_> = packages.iter().map(|(name, _)| name).collect();
     assert!(names.len() == 2 && names.iter().all(|name| name.contains(env!("CARGO_PKG_VERSION"))), "{names:?}");
+    has_what_its_docs_name(folder.path()).await;
     assert!(packs_the_same_again(packages).await, "the same binary and checkout give the same bytes");
 }
 
@@ -137,6 +138,27 @@ async fn packages_run_without_a_checkout_and_leave_configuration_services_and_da
     machine.as_root("dpkg --install /mnt/*.deb").await;
     run_clusters(&machine).await;
     upgrade_and_purge(&machine).await;
+}
+
+/// Prints each file of `deploy` that is named in the docs and missing in a package. The container's recipe needs the sources.
+const LIST_MISSING: &str = r"mkdir tar deb
+tar xzf $0/*.tar.gz --strip-components 1 -C tar
+dpkg-deb --extract $0/*.deb deb
+ls tar/README.md tar/CHANGELOG.md deb/usr/share/doc/cinnabar/README.md deb/usr/share/doc/cinnabar/CHANGELOG.md >/dev/null
+ls tar/deploy/cinnabar-edge.socket deb/usr/lib/systemd/system/cinnabar-edge.socket >/dev/null
+grep -ohE '[ `]deploy/[a-z][a-z./-]*[a-z]' tar/docs/*.md | cut -c 9- | grep -vE '^(container|debian)' | sort -u >named
+grep -q monitoring named
+while read -r name; do
+    test -e tar/deploy/$name || echo tar $name
+    test -e deb/usr/share/cinnabar/$name || test -e deb/usr/lib/systemd/system/$name || echo deb $name
+done <named";
+
+async fn has_what_its_docs_name(packages: &Path) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut command = Command::new("sh");
+    command.args(["-ec", LIST_MISSING]).arg(packages).current_dir(folder.path());
+    let missing = run(&mut command, "unpacking", b"", folder.path()).await;
+    assert!(missing.code == 0 && missing.stdout.is_empty(), "{missing:?}");
 }
 
 /// Compares several times, because somebody may be editing the docs in the packages at the same time.
