@@ -23,6 +23,7 @@ mod cascade;
 mod consumers;
 mod deks;
 mod deleted;
+mod domain_commands;
 mod domains;
 mod enrolment;
 mod entry;
@@ -327,12 +328,14 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             worker_deployments::retire(view, WorkerRef { account: *account, worker }, retired, standing_in)
         }
         CommandBody::ChangeAccount { account, edits } => limits::change_account(view, *account, edits),
-        CommandBody::CreateDomain { epoch } => domains::create(view, epoch),
-        CommandBody::CreateStoreInDomain { account, store, name, domain } => domains::create_store(view, (*account, *store), name, domain),
-        CommandBody::CreateJoinTokenForDomains { token, hash, domains } => {
-            domains::create_join_token(view, identity, (token, *hash), domains)
+        CommandBody::CreateDomain { epoch } => domain_commands::create(view, epoch),
+        CommandBody::CreateStoreInDomain { account, store, name, domain } => {
+            domain_commands::create_store(view, (*account, *store), name, domain)
         }
-        CommandBody::MoveStore { account, store, domain } => domains::move_store(view, *account, *store, domain),
+        CommandBody::CreateJoinTokenForDomains { token, hash, domains } => {
+            domain_commands::create_join_token(view, identity, (token, *hash), domains)
+        }
+        CommandBody::MoveStore { account, store, domain } => domain_commands::move_store(view, *account, *store, domain),
         CommandBody::RecoverAccess { token, hash, expires } => {
             operators::recover(view, &operators::NewToken { token: *token, hash: *hash, expires: Some(*expires) })
         }

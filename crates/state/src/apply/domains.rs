@@ -3,35 +3,21 @@
 //! A domain exists as soon as it has an epoch. `global` is the default for stores, accounts and edges, and needs no record.
 //!
 //! **Invariants**
-//! 1. A node gets envelopes only of the domains that it holds ([`keks`]).
+//! 1. A node gets envelopes only of the domains that it holds ([`keks`](super::keks)).
 //! 2. A data key is wrapped in one domain, and seals only values of stores in that domain ([`deks`](super::deks)).
 //!
 //! So an edge can open a value only if the value's store has belonged to one of the edge's domains.
 
-use types::{AccountId, FeatureLevel, KeyDomain, StoreId, StoreName};
+use types::{FeatureLevel, KeyDomain, StoreId};
 
-use super::{Halt, Identity, Verdict, View, enrolment, keks, refuse, reseal, stores};
+use super::{Halt, Verdict, View, refuse};
 use crate::{
-    CommandKind, NewEpoch, NewJoinToken, Reason, ReplyBody,
+    CommandKind, Reason,
     key::{self, RecordKey},
-    limits::DOMAINS_MAX,
-    record::{DomainSet, KekState, NodeRole, StoreRecord},
 };
 
 /// The level since which there are domains besides `global`.
 pub(super) const LEVEL: FeatureLevel = CommandKind::CreateDomain.level();
-
-pub(super) fn create(view: &mut View<'_>, first: &NewEpoch) -> Verdict<ReplyBody> {
-    let domains = view.state.domains();
-    if domains.contains(&first.domain) {
-        return refuse(Reason::DomainExists { domain: first.domain.clone() });
-    }
-    if domains.len() >= DOMAINS_MAX {
-        return refuse(Reason::TooManyDomains { max: DOMAINS_MAX });
-    }
-    keks::announce(view, first, KekState::Active)?;
-    Ok(ReplyBody::DomainCreated)
-}
 
 pub(super) fn check_exists(view: &View<'_>, domain: &KeyDomain) -> Verdict<()> {
     if view.state.has_domain(domain) { Ok(()) } else { refuse(Reason::NoDomain { domain: domain.clone() }) }
@@ -51,43 +37,4 @@ pub(super) fn assign(view: &mut View<'_>, key: impl RecordKey<Record = KeyDomain
         view.put(key, domain);
     }
     Ok(())
-}
-
-pub(super) fn create_store(
-    view: &mut View<'_>,
-    (account, store): (AccountId, StoreId),
-    name: &StoreName,
-    domain: &KeyDomain,
-) -> Verdict<ReplyBody> {
-    let reply = stores::create_store(view, account, store, name)?;
-    assign(view, key::StoreDomain { store }, domain)?;
-    Ok(reply)
-}
-
-pub(super) fn move_store(view: &mut View<'_>, account: AccountId, store: StoreId, domain: &KeyDomain) -> Verdict<ReplyBody> {
-    let record = view.store(account, store)?;
-    if read_store_domain(view, store)? != *domain {
-        assign(view, key::StoreDomain { store }, domain)?;
-        view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
-        reseal::start_for_store(view, store);
-    }
-    Ok(ReplyBody::StoreEdited)
-}
-
-pub(super) fn create_join_token(
-    view: &mut View<'_>,
-    identity: &Identity,
-    (token, hash): (&NewJoinToken, [u8; 32]),
-    domains: &DomainSet,
-) -> Verdict<ReplyBody> {
-    if token.role != NodeRole::Edge {
-        return refuse(Reason::DomainsNeedEdge);
-    }
-    if domains.is_empty() {
-        return refuse(Reason::NoDomainNamed);
-    }
-    domains.iter().try_for_each(|domain| check_exists(view, domain))?;
-    let reply = enrolment::create_token(view, identity, token, hash)?;
-    view.put(key::JoinTokenDomains { token: token.id }, domains);
-    Ok(reply)
 }
