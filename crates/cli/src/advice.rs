@@ -54,6 +54,10 @@ fn choose_advice(error: &ClientError) -> &'static str {
     let is_lookup = error.call.starts_with("lookup.");
     match public.kind {
         ErrorKind::DeadlineExceeded if !error.is_change => "Try again, or give more time with `--timeout`. This command changes nothing.",
+        // The client has already repeated the call under its request id. A new run of the command would be a new request.
+        ErrorKind::DeadlineExceeded => {
+            "Check whether the change was made before you run the command again: `cinnabar audit list` shows it. `--timeout` gives more time."
+        }
         ErrorKind::Denied if public.reason == reason::CONSUMER_NOT_ALLOWED && public.argument("account").is_some() => {
             "The account comes from `-a`, CINNABAR_ACCOUNT or the context. Does this edge belong to another cluster? `-a ID` names its account."
         }

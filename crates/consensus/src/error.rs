@@ -18,7 +18,7 @@ pub enum ProposeError {
     #[error("nothing was changed: {reason}. Try again")]
     Unavailable { reason: String },
     /// The command was proposed, and may or may not be applied. Send it again with the same request id to get the first reply.
-    #[error("it is not known whether the change was made: {reason}. Send the same request again, with the same request id")]
+    #[error("it is not known whether the change was made: {reason}")]
     Unknown { reason: String },
     /// The command is larger than a log entry may be. Nothing was proposed.
     #[error("a command of {bytes} bytes is over the limit of {max}; split it")]

@@ -67,7 +67,7 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
             Ok(reply)
         }
         Err(HandOverError::Refused(error)) => Err(error),
-        Err(HandOverError::Lost(node, reason)) => Err(explain_lost_answer(&call, node, &reason)),
+        Err(HandOverError::Lost(node, reason)) => Err(explain_lost_answer(node, &reason)),
         Err(HandOverError::NotTaken) => Err(PublicError::new(
             ErrorKind::Locked,
             "this node is locked, and it cannot reach a control node that has the keys. If none is unlocked, give one the root key, restart it, and try again",
@@ -90,14 +90,13 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     let nodes = rank_members(core).into_iter().filter(|(node, _)| *node == leader).collect();
     ask_in_turn(core, call, token, nodes, operation, message, false).await.map_err(|undone| match undone {
         HandOverError::Refused(error) => error,
-        HandOverError::Lost(node, reason) => explain_lost_answer(call, node, &reason),
+        HandOverError::Lost(node, reason) => explain_lost_answer(node, &reason),
         HandOverError::NotTaken => PublicError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was done"),
     })
 }
 
-fn explain_lost_answer(call: &Call, node: NodeId, reason: &str) -> PublicError {
-    let then = if call.sent.is_some() { "retry with the same request id" } else { "it may have been done" };
-    let message = format!("the request was passed on to node {node}, but no answer came back ({reason}): {then}");
+fn explain_lost_answer(node: NodeId, reason: &str) -> PublicError {
+    let message = format!("the request was passed on to node {node}, but no answer came back ({reason}): it may have been done");
     PublicError::new(ErrorKind::DeadlineExceeded, message)
 }
 
