@@ -246,6 +246,14 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
     let client = session.control()?;
     let secrets = fetch::all_pages(|page| async {
         let reply = client.node_exposure(v1::ExposureRequest { node: node.clone(), page: Some(page) }).await?;
+        if reply.next_page.is_empty() {
+            for other in &reply.revoked_namesakes {
+                let shown = reply.node_id;
+                session
+                    .out
+                    .warn(&format!("this is node {shown}. The revoked node {other} had the same name: `cinnabar node exposure {other}`"));
+            }
+        }
         Ok((reply.secrets, reply.next_page))
     });
     let secrets = secrets.await?;

@@ -232,5 +232,8 @@ async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> 
     let (_, state) = &core.require_everywhere(&call).await?;
     let (node, record) = revoke::find_node(state, &target)?;
     let (secrets, last) = exposure::list_exposed(state, (node, &record), after.as_ref(), size)?;
-    Ok(v1::ExposureReply { secrets, next_page: page_token(last) })
+    let nodes: Vec<_> = state.each_node().collect::<Result<_, _>>().map_err(damaged)?;
+    let namesakes = nodes.iter().filter(|(other, named)| *other != node && named.name == record.name && named.revoked.is_some());
+    let revoked_namesakes = namesakes.map(|(other, _)| other.get()).collect();
+    Ok(v1::ExposureReply { secrets, next_page: page_token(last), node_id: node.get(), revoked_namesakes })
 }

@@ -220,11 +220,15 @@ pub(crate) fn versions(record: &SecretRecord) -> Vec<v1::SecretVersion> {
 /// Shows a consumer that read a secret lately.
 pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretReader, PublicError> {
     let name = |node: &NodeId| Ok(state.node(*node).map_err(damaged)?.map_or_else(|| node.to_string(), |record| record.name.to_string()));
+    // An edge that has joined again has a new number, but may have the same name.
+    let mut nodes: Vec<String> = reader.nodes.iter().map(name).collect::<Result<_, PublicError>>()?;
+    let mut named = std::collections::BTreeSet::new();
+    nodes.retain(|name| named.insert(name.clone()));
     Ok(v1::SecretReader {
         consumer_kind: v1::ConsumerKind::from(reader.kind).into(),
         consumer_name: reader.name.to_string(),
         last_read_ms: reader.last_read().get(),
-        nodes: reader.nodes.iter().map(name).collect::<Result<_, PublicError>>()?,
+        nodes,
     })
 }
 
