@@ -243,6 +243,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             snapshot: index(metrics.snapshot),
             purged: index(metrics.purged),
             snapshot_trouble: self.core.file_trouble.lock().clone(),
+            went_back: self.server.went_back.load(Ordering::Relaxed) && !self.leads(),
             in_flight: self.limits.proposals_max.saturating_sub(self.slots.available_permits()),
         }
     }

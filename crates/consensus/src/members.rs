@@ -60,6 +60,8 @@ pub struct Status {
     pub snapshot_trouble: Option<String>,
     /// The last entry purged from the log.
     pub purged: Option<LogIndex>,
+    /// True while the log here lacks entries that this node has acknowledged to the leader. That leader never sends them again.
+    pub went_back: bool,
     /// How many proposals were made here and have no answer yet.
     pub in_flight: usize,
 }

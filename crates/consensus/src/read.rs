@@ -32,7 +32,9 @@ impl<R: Runtime> Voter<R> {
         loop {
             self.check_running().map_err(ReadError::Stopped)?;
             let left = deadline - R::Instant::now();
-            let reason = match self.read_index(left.min(ATTEMPT)).await {
+            let answer = self.read_index(left.min(ATTEMPT)).await;
+            let is_led = matches!(answer, LeaderAnswer::Done(_));
+            let reason = match answer {
                 LeaderAnswer::Done(index) if self.await_applied(index, deadline - R::Instant::now()).await => {
                     return Ok(self.core.shown_state());
                 }
@@ -43,7 +45,8 @@ impl<R: Runtime> Voter<R> {
                 return Err(ReadError::Unavailable { reason });
             }
             if R::Instant::now() + RETRY_MAX >= deadline || self.gives_up() {
-                let reason = format!("no majority has confirmed a leader within {:?} ({reason})", self.timing.deadline);
+                let what = if is_led { "this node has not caught up with the leader" } else { "no majority has confirmed a leader" };
+                let reason = format!("{what} within {:?} ({reason})", self.timing.deadline);
                 return Err(ReadError::Unavailable { reason });
             }
             back_off::<R>(&mut backoff).await;

@@ -39,6 +39,7 @@ fn show_counters() {
     for outcome in ["applied", "refused", "unknown", "not_proposed"] {
         metrics::counter!("cinnabar_consensus_proposals_total", "outcome" => outcome).increment(0);
     }
+    metrics::counter!("cinnabar_consensus_snapshots_failed_total").increment(0);
     for bound in ["age", "size"] {
         metrics::counter!("cinnabar_audit_parts_cut_total", "bound" => bound).increment(0);
     }
@@ -101,7 +102,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         pumping.store(false, Ordering::Relaxed);
         StartError::Stopped(core.stopped.get().cloned().unwrap_or_else(|| StopReason(types::with_causes(&fatal))))
     })?;
-    let server = Server { raft: raft.clone(), snapshots, offload, incoming: None.into() };
+    let server = Server { raft: raft.clone(), snapshots, offload, incoming: None.into(), went_back: AtomicBool::new(false) };
     let voter = Arc::new(Voter {
         node,
         raft,

@@ -1,9 +1,13 @@
 //! Answers the calls of other voters.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
+use openraft::raft::AppendEntriesResponse;
 use parking_lot::Mutex;
 
 use super::calls::{self, SnapshotAnswer, SnapshotChunk};
@@ -21,6 +25,8 @@ pub(crate) struct Server<R: Runtime> {
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) offload: Offload<R>,
     pub(crate) incoming: Mutex<Option<Transfer>>,
+    /// See [`Status::went_back`](crate::Status::went_back).
+    pub(crate) went_back: AtomicBool,
 }
 
 /// A snapshot file that is arriving. There is one leader, so there is one transfer at a time, and a new one replaces it.
@@ -39,8 +45,14 @@ impl<R: Runtime> Server<R> {
         let malformed = |error: FormatError| PeerError::Malformed { rpc, detail: error.to_string() };
         match rpc {
             PeerRpc::Append | PeerRpc::Heartbeat => {
-                let answer = self.raft.append_entries(calls::decode_append(request).map_err(malformed)?).await;
-                answer.map(|answer| calls::encode_append_answer(&answer)).map_err(|_| PeerError::Stopped)
+                let request = calls::decode_append(request).map_err(malformed)?;
+                // A heartbeat names the last entry that this node has acknowledged to that leader, so it can conflict only after a loss.
+                let names_acknowledged = rpc == PeerRpc::Heartbeat && request.prev_log_id.is_some();
+                let answer = self.raft.append_entries(request).await.map_err(|_| PeerError::Stopped)?;
+                if names_acknowledged && !matches!(answer, AppendEntriesResponse::HigherVote(_)) {
+                    self.went_back.store(matches!(answer, AppendEntriesResponse::Conflict), Ordering::Relaxed);
+                }
+                Ok(calls::encode_append_answer(&answer))
             }
             PeerRpc::Vote => {
                 let answer = self.raft.vote(calls::decode_vote_request(request).map_err(malformed)?).await;
