@@ -1,15 +1,34 @@
 # Alarms for Prometheus. docs/metrics.md explains each of them, and docs/troubleshooting.md says what to do.
 #
 # Prometheus must reach the address `listen.health` of every server. Adjust these rules before you use them:
+# - CinnabarServerDown: give the servers jobs of their own, whose names begin with `cinnabar`. A job with another name is covered only
+#   for a day after its last server has answered.
 # - CinnabarBackupOld: set it to twice `snapshots.every`. If you make no regular backups, remove this rule and CinnabarNoBackup.
 # - CinnabarCertificateEnds: set it to a sixth of `certificates.lifetime`.
 # - CinnabarKeysInTheClear: remove it if you run without keepers on purpose.
+# - CinnabarWarning: leave out the kinds that you have accepted, as it does with keys_in_the_clear.
 #
 # A server may start and count its first event before Prometheus reads it for the first time. An increase would miss that event. So rules
 # for counters have two parts: the counter has increased, or it did not exist before.
 groups:
   - name: cinnabar-now
     rules:
+      - alert: CinnabarServerDown
+        expr: |-
+          up{job=~"cinnabar.*"} == 0
+          or (up == 0 and on (job) last_over_time(cinnabar_build_info[1d]))
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: 'This server does not answer, so its other alarms are blind.'
+          first_command: 'cinnabar doctor'
+      - alert: CinnabarNoMajority
+        expr: max without (instance, grade) (cinnabar_control_findings{kind="no_majority"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: 'Too few voters follow the log, so nothing can be written.'
+          first_command: 'cinnabar doctor'
       - alert: CinnabarEdgeRefusesLookups
         expr: cinnabar_edge_serving == 0
         for: 1m
@@ -51,6 +70,20 @@ groups:
           first_command: 'on the control node: journalctl -u cinnabar-control -g generation'
   - name: cinnabar-today
     rules:
+      - alert: CinnabarCannotLoseVoter
+        expr: max without (instance, grade) (cinnabar_control_findings{kind="no_spare_voter"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The loss of one more voter stops all writes.'
+          first_command: 'cinnabar doctor'
+      - alert: CinnabarFault
+        expr: max without (instance, grade) (cinnabar_control_findings{grade="fault", kind!~"no_majority|no_spare_voter"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The cluster has the fault {{ $labels.kind }}. Cases: {{ $value }}.'
+          first_command: 'cinnabar doctor'
       - alert: CinnabarEdgeHearsNothing
         expr: cinnabar_edge_age_seconds > 10
         for: 1m
@@ -199,6 +232,13 @@ groups:
           first_command: 'on the control nodes: journalctl -u cinnabar-control -g "cannot be opened"'
   - name: cinnabar-this-week
     rules:
+      - alert: CinnabarWarning
+        expr: max without (instance, grade) (cinnabar_control_findings{grade="warning", kind!~"keys_in_the_clear"}) > 0
+        for: 15m
+        labels: {severity: info}
+        annotations:
+          summary: 'The cluster has the warning {{ $labels.kind }}. Cases: {{ $value }}.'
+          first_command: 'cinnabar doctor --all'
       - alert: CinnabarKeysInTheClear
         expr: cinnabar_keepers == 0
         labels: {severity: info}

@@ -8,6 +8,7 @@ mod cluster;
 mod consumers;
 mod contexts;
 mod deletion;
+mod doctor;
 mod domains;
 mod edge_reader;
 mod environment;
@@ -71,6 +72,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Login { token_stdin } => login::run(session, token_stdin).await,
         Command::Whoami => status::whoami(session).await,
         Command::Status => status::status(session).await,
+        Command::Doctor { all } => doctor::run(session, all).await,
         Command::Fleet => fleet::run(session).await,
         Command::Account(command) => accounts::run(session, command).await,
         Command::Quota(command) => accounts::run_quota(session, command).await,

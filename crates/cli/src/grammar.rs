@@ -190,6 +190,14 @@ pub enum Command {
     ///
     /// The node that you ask answers from its own view. This still works for 60 s (the lease) after the node has lost its majority.
     Fleet,
+    /// Say whether the cluster is safe right now, and how to mend what is not.
+    ///
+    /// It exits with 1 if it finds a fault, and with 0 if it finds only warnings. It also works without a majority.
+    Doctor {
+        /// Show all nodes of each finding, and not only the first three
+        #[arg(long)]
+        all: bool,
+    },
     /// Create a cluster, and manage its control nodes, CA and feature level
     #[command(subcommand)]
     Cluster(ClusterCommand),

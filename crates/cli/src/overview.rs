@@ -9,7 +9,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Secrets and who may read them", &["secret", "store", "bind", "unbind", "binding", "consumer", "secrets-store"]),
     ("Reading, as a service does", &["exec", "render", "get", "watch", "worker"]),
     ("People, pipelines and their access", &["context", "login", "whoami", "account", "quota", "role", "token", "audit"]),
-    ("The cluster", &["status", "fleet", "cluster", "node", "key", "snapshot"]),
+    ("The cluster", &["doctor", "status", "fleet", "cluster", "node", "key", "snapshot"]),
     ("This machine", &["dev", "control", "edge", "config", "bench", "completion", "help"]),
 ];
 

@@ -2,10 +2,12 @@
 //! scripts of workers at several nodes, and collects the positions of edges.
 
 pub(crate) mod bootstrap;
+pub(crate) mod doctor;
 pub(crate) mod enrol;
 pub(crate) mod hand_over;
 pub(crate) mod live;
 pub(crate) mod majority;
+pub(crate) mod membership;
 pub(crate) mod peers;
 pub(crate) mod runners;
 pub(crate) mod scripts;

@@ -20,7 +20,9 @@ use types::{ClusterId, FeatureLevel, NodeId, NodeName, UnixMillis, to_millis};
 use crate::{
     api::limits::RateLimits,
     audit::log::Audit,
-    cluster::{enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts, watermarks::Standings},
+    cluster::{
+        doctor::memory::Memory, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts, watermarks::Standings,
+    },
     node::{lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
 };
@@ -46,6 +48,7 @@ pub(crate) struct Core {
     pub(crate) leader_confirmed_ms: AtomicU64,
     /// The last reports of other control nodes about themselves.
     pub(crate) standings: Arc<Standings>,
+    pub(crate) doctor: Memory,
     /// This is set if the configuration makes the node serve lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
     pub(crate) scripts: Scripts,

@@ -10,6 +10,7 @@ pub(crate) mod bindings;
 pub(crate) mod cluster;
 pub(crate) mod consumers;
 pub(crate) mod deleted;
+pub(crate) mod doctor;
 pub(crate) mod fleet;
 pub(crate) mod identity;
 pub(crate) mod keys;

@@ -32,6 +32,7 @@ use wire::{internal::KeeperReport, v1::status_server::StatusServer};
 use crate::{
     EdgeError, EdgeOptions, EdgeStatus,
     anchor::load_anchor,
+    condition::ConditionWatch,
     dial::ControlDial,
     follow::FollowerTask,
     glue::Glue,
@@ -152,6 +153,9 @@ impl Edge {
             publish: Box::new(move |report| drop(reports.send_replace(report))),
         });
         tasks.spawn("look after keepers", upkeep.run(tasks.token().child_token()));
+        let machine = ConditionWatch { source: Arc::clone(&source), data: data.clone(), tls: server_tls.clone() };
+        let (conditions, condition) = watch::channel(machine.measure());
+        tasks.spawn("watch the machine", Box::pin(machine.run(conditions, tasks.token().child_token())));
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
         let following = FollowerTask {
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
@@ -164,6 +168,7 @@ impl Edge {
             data: data.clone(),
             table_cache_bytes: config.limits.table_cache_bytes.bytes(),
             keepers,
+            condition,
             health: follower_health,
         };
         if let Some(every) = config.control.reads_every.duration() {

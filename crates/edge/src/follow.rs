@@ -11,7 +11,7 @@ use seams::{Clock, Dial, Disk, Entropy};
 use tokio::{runtime::Handle, sync::watch};
 use tokio_util::sync::CancellationToken;
 use types::Backoff;
-use wire::internal::{KeeperReport, SubscribeDown, SubscribeUp};
+use wire::internal::{KeeperReport, NodeCondition, SubscribeDown, SubscribeUp};
 
 use crate::{glue::Glue, table::SledTables};
 
@@ -33,6 +33,7 @@ pub(crate) struct FollowerTask {
     pub(crate) data: std::path::PathBuf,
     pub(crate) table_cache_bytes: u64,
     pub(crate) keepers: watch::Receiver<KeeperReport>,
+    pub(crate) condition: watch::Receiver<NodeCondition>,
     pub(crate) health: watch::Sender<FollowerHealth>,
 }
 
@@ -59,7 +60,7 @@ impl FollowerTask {
             offload: Arc::new(Handle::current()),
             keys: Arc::clone(&self.glue.keys) as _,
         };
-        let follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone());
+        let follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone(), self.condition.clone());
         self.health.send_replace(FollowerHealth::Running(follower.status()));
         Ok(follower)
     }

@@ -19,6 +19,7 @@
 //! **Not built**: relaying the chain to other edges. gRPC reflection exists only on control nodes.
 
 mod anchor;
+mod condition;
 mod dial;
 mod edge;
 mod error;

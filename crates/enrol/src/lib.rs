@@ -16,6 +16,7 @@
 //! **Left out**: `apply` decides who may join and what is registered, and the crate `control` answers the requests.
 
 mod attempt;
+mod condition;
 mod error;
 mod founding;
 mod join;
@@ -26,6 +27,7 @@ mod renewal;
 mod trust;
 mod upkeep;
 
+pub use condition::measure_condition;
 pub use error::EnrolError;
 pub use founding::{Founding, RecoveryKeys};
 pub use join::{JoinOptions, Joined, envelope_key, join, read_token};

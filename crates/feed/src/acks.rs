@@ -29,7 +29,7 @@ use parking_lot::{Mutex, MutexGuard};
 use seams::Clock;
 use tokio::sync::Notify;
 use types::{FeatureLevel, NodeId, Position};
-use wire::internal::KeeperReport;
+use wire::internal::{KeeperReport, NodeCondition};
 
 use self::row::{LocalStream, Moment, NodeReports, StreamReport, ago, since, to_moment};
 use crate::changes::{Changes, Changing};
@@ -38,6 +38,7 @@ use crate::changes::{Changes, Changing};
 const KEEPERS_MAX: usize = 8;
 const KEEPER_NAME_BYTES_MAX: usize = 64;
 const KEEPER_PROBLEM_BYTES_MAX: usize = 300;
+const VERSION_BYTES_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcksOptions {
@@ -114,6 +115,7 @@ pub struct Report {
     pub level: FeatureLevel,
     /// The subscriber's last report about its keepers on that stream.
     pub keepers: Option<Arc<KeeperReport>>,
+    pub condition: Option<NodeCondition>,
 }
 
 /// The time since a node was last seen, as one process knows it.
@@ -309,6 +311,12 @@ impl Acks {
         self.lock().rows.get(&node)?.newest()?.1.keepers.clone()
     }
 
+    /// Returns what a node last said about its machine, on the stream that counts.
+    pub fn condition(&self, node: NodeId) -> Option<NodeCondition> {
+        let now = self.now();
+        self.lock().rows.get(&node)?.newest()?.1.condition_at(now)
+    }
+
     fn describe_row(&self, node: NodeId, row: &NodeReports, now: Moment) -> AckRow {
         let via = row.via();
         AckRow {
@@ -348,6 +356,7 @@ impl Acks {
                 claimed_ago: since(now, own.last.claimed),
                 level: own.last.level,
                 keepers: own.last.keepers.clone(),
+                condition: own.last.condition_at(now),
             });
         }
         (reports, version)
@@ -396,7 +405,7 @@ impl Acks {
         inner.streams += 1;
         let stream = inner.streams;
         let superseded = Arc::new(Notify::new());
-        let last = StreamReport { durable: None, connected: true, heard: now, claimed: now, level, keepers: None };
+        let last = StreamReport { durable: None, connected: true, heard: now, claimed: now, level, keepers: None, condition: None };
         let row = inner.row(node, self.options.nodes_max);
         row.supersede();
         let before = row.own.take();
@@ -473,9 +482,20 @@ impl StreamClaim {
         report.keepers.truncate(KEEPERS_MAX);
         report.keepers.shrink_to_fit();
         report.keepers.iter_mut().for_each(|name| shorten(name, KEEPER_NAME_BYTES_MAX));
+        self.change_report(|last| last.keepers = Some(Arc::new(report)));
+    }
+
+    /// Records the condition of the node's machine.
+    pub fn report_condition(&self, mut condition: NodeCondition) {
+        condition.version = condition.version[..condition.version.floor_char_boundary(VERSION_BYTES_MAX)].to_owned();
+        let now = self.acks.now();
+        self.change_report(|last| last.condition = Some((condition, now)));
+    }
+
+    fn change_report(&self, change: impl FnOnce(&mut StreamReport)) {
         let mut inner = self.acks.lock();
         let Some(NodeReports { own: Some(own), .. }) = inner.claimed_row(self) else { return };
-        own.last.keepers = Some(Arc::new(report));
+        change(&mut own.last);
         inner.touch(self.node);
         drop(inner);
         self.acks.wake_reporters();

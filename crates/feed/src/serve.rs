@@ -100,6 +100,7 @@ struct Greeting {
     resume: Option<PartialSnapshot>,
     level: FeatureLevel,
     keepers: Option<proto::KeeperReport>,
+    condition: proto::NodeCondition,
 }
 
 async fn serve(
@@ -126,6 +127,7 @@ async fn serve(
     if let Some(keepers) = greeting.keepers.take() {
         claim.report_keepers(keepers);
     }
+    claim.report_condition(std::mem::take(&mut greeting.condition));
     if duplicate {
         metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
         tracing::error!(node = %session.node, "one node id opened a second stream, so this node closed the first one. If this repeats, two machines use the same identity");
@@ -181,7 +183,9 @@ async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Pub
         return Err(refuse(RefusedKind::Protocol, message));
     }
     let chain_points = chain_points_from_proto(&hello.marks, Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX)));
-    Ok(Greeting { held, chain_points, shown: !hello.held_back, resume, level, keepers: hello.keepers })
+    // An older edge tells only its version.
+    let condition = hello.condition.unwrap_or(proto::NodeCondition { version: hello.software, ..Default::default() });
+    Ok(Greeting { held, chain_points, shown: !hello.held_back, resume, level, keepers: hello.keepers, condition })
 }
 
 /// Refuses a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also refuses
@@ -265,6 +269,9 @@ async fn receive_acks(
         }
         if let Some(keepers) = ack.keepers {
             claim.report_keepers(keepers);
+        }
+        if let Some(condition) = ack.condition {
+            claim.report_condition(condition);
         }
         metrics::counter!("cinnabar_feed_acks_total").increment(1);
         if !claim.acknowledge(position, FeatureLevel::new(ack.feature_level)) {

@@ -40,5 +40,5 @@ pub use environment::{text_variable, variable};
 pub use files::{SecretFileError, first_entry, read_checked_file, read_secret_file, write_checked_file, write_secret_file};
 pub use level::{LEVEL_MAX_VARIABLE, LevelMaxError, feature_level_max};
 pub use lock::{DataLock, DataLockError};
-pub use reserve::prepare_room;
+pub use reserve::{Room, measure_room, prepare_room};
 pub use tasks::{TokioSpawn, Undrained};

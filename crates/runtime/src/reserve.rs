@@ -5,19 +5,38 @@
 
 use std::{fs, io, path::Path};
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{FallocateFlags, StatVfsMountFlags, fallocate, statvfs};
 
 /// The size of the file. An index of a million records takes less.
 const BYTES: u64 = 16 << 20;
 /// The name of the file, in the data folder.
 const NAME: &str = "reserve";
 
+/// The space of a file system.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Room {
+    /// An ordinary user can still write this much.
+    pub free_bytes: u64,
+    pub bytes: u64,
+    pub is_read_only: bool,
+}
+
+/// Measures the file system that holds `folder`.
+pub fn measure_room(folder: &Path) -> io::Result<Room> {
+    let found = statvfs(folder)?;
+    Ok(Room {
+        free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
+        bytes: found.f_blocks.saturating_mul(found.f_frsize),
+        is_read_only: found.f_flag.contains(StatVfsMountFlags::RDONLY),
+    })
+}
+
 /// Gives up the reserved room if the disk is full, and reserves it again when there is plenty. Failures are only logged, because the node
 /// may be able to start all the same.
 pub fn prepare_room(folder: &Path) {
     let file = folder.join(NAME);
-    let free = match statvfs(folder) {
-        Ok(found) => found.f_bavail.saturating_mul(found.f_frsize),
+    let free = match measure_room(folder) {
+        Ok(room) => room.free_bytes,
         Err(error) => return tracing::debug!(%error, "cannot tell how much free space the disk has"),
     };
     if free < BYTES {

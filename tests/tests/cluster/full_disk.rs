@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tests::process::{Extra, Fleet, Operator, Readers, until};
 
-use super::ground::{clients, go_on, judge, log, metric, others, text};
+use super::ground::{clients, go_on, judge, log, metric, others, text, until_diagnosed};
 
 /// The data of a node fits several times, as long as the segments of its logs are small.
 const DISK_BYTES: u64 = 96 << 20;
@@ -57,6 +57,7 @@ async fn until_it_keeps_nothing(fleet: &mut Fleet, edge: &str, operator: &Operat
     .await;
     // The edge must not show changes that it cannot store, and receipts must not count them.
     says(fleet, edge, "[!] following ready, but new changes cannot be stored").await;
+    until_diagnosed(fleet, &[("disk_failing", edge)]).await;
 }
 
 async fn says(fleet: &mut Fleet, edge: &str, line: &str) {
@@ -88,6 +89,7 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     for part in ["the disk is full; free space", "restart the node"] {
         assert!(last.contains(part), "{part} is not said: {last}");
     }
+    until_diagnosed(&fleet, &[("control_silent", &follower)]).await;
     go_on(&mut writers, &format!("no room at {follower}")).await;
     fleet.clear_disk(&follower);
     fleet.launch(&follower);

@@ -6,7 +6,7 @@ use std::{
 };
 
 use client::{Client, Config, Retries, Tls, Token};
-use tests::process::{Fleet, Readers, Role, Writers, agree, http};
+use tests::process::{Fleet, Readers, Role, Writers, agree, http, until};
 
 /// Number of clients that write at the same time.
 const WRITERS: usize = 3;
@@ -67,6 +67,21 @@ pub(crate) async fn followed_by(fleet: &Fleet, edge: &str) -> Option<String> {
     let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
     let row = nodes.as_array().unwrap().iter().find(|row| row["node"] == edge).cloned();
     row.and_then(|row| row["connected_to"].as_str().map(str::to_owned))
+}
+
+/// Waits until `doctor` has a fault of each kind that names the node, and returns its report. An empty name stands for the whole cluster.
+pub(crate) async fn until_diagnosed(fleet: &Fleet, faults: &[(&str, &str)]) -> serde_json::Value {
+    until(&format!("doctor to find {faults:?}"), async || {
+        let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
+        let report = run.json();
+        let has_fault = |(kind, node): &(&str, &str)| {
+            let finding = report["findings"].as_array().unwrap().iter().find(|finding| finding["kind"] == *kind);
+            finding
+                .is_some_and(|finding| finding["cases"].as_array().unwrap().iter().any(|case| case["node"].as_str().unwrap_or("") == *node))
+        };
+        if run.code == 1 && faults.iter().all(has_fault) { Ok(report) } else { Err(run.stdout) }
+    })
+    .await
 }
 
 /// Starts writers, and readers at every edge that notice each refusal. The writers' secrets are live everywhere when it returns.

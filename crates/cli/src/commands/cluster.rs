@@ -6,7 +6,7 @@ use client::{Client, ClientError};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
 
-use super::{Session, authority, levels};
+use super::{Session, authority, doctor::FindingRow, levels};
 use crate::{
     ClusterCommand, Failure,
     words::{or_dash, some_or_dash},
@@ -69,6 +69,7 @@ struct StatusReport {
     last_index: u64,
     members: Vec<StatusRow>,
     change_unfinished: bool,
+    findings: Vec<FindingRow>,
 }
 
 const UNFINISHED: &str = "a change of voters is under way, or was interrupted; the next change finishes it";
@@ -130,6 +131,7 @@ async fn print_status(session: &Session) -> Result<(), Failure> {
         last_index: reply.last_index,
         members,
         change_unfinished: reply.joint,
+        findings: reply.findings.into_iter().map(FindingRow::from).collect(),
     };
     if session.out.is_json() {
         return session.out.json(&report);
@@ -158,7 +160,11 @@ async fn print_status(session: &Session) -> Result<(), Failure> {
         });
         cells.push(some_or_dash(row.clock_ahead_ms.map(format_clock_offset)));
         cells
-    })
+    })?;
+    for case in report.findings.iter().flat_map(|finding| &finding.cases) {
+        session.out.say(&format!("warning: {case}. `cinnabar doctor` says what to do"));
+    }
+    Ok(())
 }
 
 /// Formats how far a clock is ahead, to a tenth of a second.

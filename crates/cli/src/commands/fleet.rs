@@ -6,7 +6,7 @@ use wire::v1;
 use super::{Session, domains, fetch, status::NEVER};
 use crate::{
     Failure,
-    words::{format_position, role_name, some_or_dash, time_or_none},
+    words::{format_position, non_empty, role_name, some_or_dash, time_or_none},
 };
 
 #[derive(Serialize)]
@@ -22,6 +22,7 @@ struct FleetRow {
     feature_level: Option<u32>,
     certificate_ends: Option<String>,
     domains: Vec<String>,
+    version: Option<String>,
 }
 
 impl From<v1::FleetNode> for FleetRow {
@@ -39,6 +40,7 @@ impl From<v1::FleetNode> for FleetRow {
             feature_level: (node.feature_level != 0).then_some(node.feature_level),
             certificate_ends: time_or_none(node.certificate_ends_ms),
             domains: node.domains,
+            version: non_empty(node.version),
         }
     }
 }
@@ -50,7 +52,7 @@ pub(super) async fn run(session: &Session) -> Result<(), Failure> {
         async { client.list_fleet(request).await.map(|reply| (reply.nodes, reply.next_page)) }
     });
     let rows: Vec<FleetRow> = nodes.await?.into_iter().map(FleetRow::from).collect();
-    let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "level", "certificate ends"];
+    let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "version", "level", "certificate ends"];
     domains::print_rows(session, ("domains", |row: &FleetRow| &row.domains), &headers, &rows, |row| {
         vec![
             row.node.clone(),
@@ -60,6 +62,7 @@ pub(super) async fn run(session: &Session) -> Result<(), Failure> {
             row.durable.clone(),
             some_or_dash(row.lag_revisions),
             row.seen.clone().unwrap_or_else(|| NEVER.to_owned()),
+            some_or_dash(row.version.as_ref()),
             some_or_dash(row.feature_level),
             some_or_dash(row.certificate_ends.as_ref()),
         ]

@@ -6,7 +6,7 @@ use wire::v1;
 use super::Session;
 use crate::{
     Failure, LevelArgs, LevelCommand,
-    words::{role_name, yes_or_no},
+    words::{non_empty, role_name, some_or_dash, yes_or_no},
 };
 
 #[derive(Serialize)]
@@ -16,6 +16,7 @@ struct LevelRow {
     role: &'static str,
     feature_level: u32,
     counts: bool,
+    version: Option<String>,
 }
 
 /// `cluster level` prints this as JSON.
@@ -41,6 +42,7 @@ async fn show(session: &Session) -> Result<(), Failure> {
         id: node.node_id,
         feature_level: node.feature_level,
         counts: node.counts,
+        version: non_empty(node.version),
     };
     let report = LevelReport { in_force: reply.in_force, nodes: reply.nodes.into_iter().map(row).collect(), blockers: reply.blockers };
     if session.out.is_json() {
@@ -55,9 +57,17 @@ async fn show(session: &Session) -> Result<(), Failure> {
             format!("feature level {} is in force. It cannot be raised to the next level yet: {}", report.in_force, blockers.join("; "))
         }
     })?;
-    let cells =
-        |row: &LevelRow| vec![row.node.clone(), row.id.to_string(), row.role.into(), row.feature_level.to_string(), yes_or_no(row.counts)];
-    session.out.rows(&["node", "id", "role", "knows", "counts"], &report.nodes, cells)
+    let cells = |row: &LevelRow| {
+        vec![
+            row.node.clone(),
+            row.id.to_string(),
+            row.role.into(),
+            row.feature_level.to_string(),
+            yes_or_no(row.counts),
+            some_or_dash(row.version.as_ref()),
+        ]
+    };
+    session.out.rows(&["node", "id", "role", "knows", "counts", "version"], &report.nodes, cells)
 }
 
 async fn raise(session: &Session, to: Option<u32>, yes: bool) -> Result<(), Failure> {

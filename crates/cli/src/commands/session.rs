@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Client, Config, ConfigError, Tls, Token};
+use client::{Client, Config, ConfigError, Retries, Tls, Token};
 use types::{Position, join_first};
 use wire::{ErrorKind, reason, v1};
 
@@ -99,6 +99,19 @@ impl Session {
         let config = Config::tls(context.addresses(), tls).token(token).trust_seen(self.trust.clone()).control_only();
         let config = self.add_patience(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
         Client::new(config).map_err(explain_bad_context)
+    }
+
+    /// Makes a client for each control node of the context, by address. It makes one attempt, of at most `within`.
+    pub(super) fn each_control(&self, within: Duration) -> Result<Vec<(String, Client)>, Failure> {
+        let context = self.context()?;
+        let connect = |address: String| {
+            let token = Token::new(context.token.clone()).map_err(explain_bad_context)?;
+            let config = Config::tls([address.clone()], Tls { ca_pem: context.ca.clone(), ..Tls::default() }).token(token);
+            let config =
+                config.trust_seen(self.trust.clone()).control_only().retries(Retries::NONE).timeout(within.min(self.global.timeout));
+            Ok((address, Client::new(config).map_err(explain_bad_context)?))
+        };
+        context.addresses().into_iter().map(connect).collect()
     }
 
     /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes about a second, the

@@ -79,6 +79,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health
         .add_service(v1::keys_server::KeysServer::new(services()))
         .add_service(v1::receipts_server::ReceiptsServer::new(services()))
         .add_service(v1::snapshots_server::SnapshotsServer::new(services()))
+        .add_service(v1::doctor_server::DoctorServer::new(services()))
         .add_service(v1::fleet_server::FleetServer::new(services()))
         .add_service(v1::cluster_server::ClusterServer::new(services()))
         .add_service(v1::nodes_server::NodesServer::new(services()))

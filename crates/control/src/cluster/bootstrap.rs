@@ -72,7 +72,7 @@ pub(crate) fn list_configured_nodes(
 
 /// The log is in this folder of the data folder.
 pub(crate) const LOG_FOLDER: &str = "raft";
-const FIRST_OPERATOR: &str = "first-operator";
+pub(crate) const FIRST_OPERATOR: &str = "first-operator";
 
 /// The reason why a cluster was not founded, or a node was not registered.
 #[derive(Debug, thiserror::Error)]

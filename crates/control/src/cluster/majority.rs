@@ -20,6 +20,8 @@ const HEARD_WITHIN: Duration = Duration::from_secs(3);
 /// Look for a leader this often.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
+const NO_MEMBER: &str = "not a member of the cluster, so there is no leader here";
+
 impl Core {
     /// Returns true if this node hears a leader that has a majority. Heartbeats alone do not prove that, because the leader and this node
     /// may be cut off together. So this asks the leader which members it hears. A leader that does not answer is assumed to have a
@@ -71,6 +73,10 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
         if core.leader().await.is_some() {
             metrics::gauge!("cinnabar_control_has_leader").set(1.0);
             check.ready();
+        } else if core.is_removed() {
+            // The cluster may well have a leader, so this must raise no alarm.
+            metrics::gauge!("cinnabar_control_has_leader").set(f64::NAN);
+            check.not_ready(NO_MEMBER);
         } else if core.time_without_leader() >= TOLD_AFTER {
             metrics::gauge!("cinnabar_control_has_leader").set(0.0);
             check.not_ready(explain_no_leader(&core));
@@ -83,7 +89,7 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
 
 fn explain_no_leader(core: &Core) -> String {
     if !core.consensus.membership().is_member(core.node) {
-        return "not a member of the cluster, so there is no leader here".to_owned();
+        return NO_MEMBER.to_owned();
     }
     let unheard = core.name_unheard_voters();
     let unheard = if unheard.is_empty() { String::new() } else { format!("; this node has not heard from: {}", unheard.join(", ")) };

@@ -112,6 +112,7 @@ impl Exchange {
             feature_level: report.level.get(),
             certificate_ends_ms: self.standings.certificate_ends(report.node).map_or(0, UnixMillis::get),
             keepers: report.keepers.as_deref().cloned(),
+            condition: report.condition.clone(),
         });
         let standing = internal::ControlStanding {
             applied: Some(own.applied.into()),
@@ -120,6 +121,7 @@ impl Exchange {
             certificate_ends_ms: own.certificate_ends.map_or(0, UnixMillis::get),
             hears: self.standings.hears().into_iter().map(NodeId::get).collect(),
             keepers: self.standings.keepers(self.node).as_deref().cloned(),
+            condition: self.standings.condition(self.node),
         };
         (internal::WatermarksReply { rows: rows.collect(), standing: Some(standing) }, version)
     }
@@ -137,6 +139,7 @@ impl Exchange {
                 certificate_ends: parse_expiry(told.certificate_ends_ms),
             };
             self.standings.record_keepers(from, told.keepers);
+            self.standings.record_condition(from, told.condition);
             self.standings.record_report(from, standing, told.hears.into_iter().map(NodeId::new), self.clock.monotonic());
         }
         self.acks.merge(from, &reports);
@@ -157,6 +160,7 @@ fn parse_report(row: &internal::Watermark) -> Report {
         claimed_ago: Duration::from_millis(row.claimed_ms_ago),
         level: FeatureLevel::new(row.feature_level),
         keepers: row.keepers.clone().map(Arc::new),
+        condition: row.condition.clone(),
     }
 }
 

@@ -7,9 +7,12 @@
 //! Deleted secrets that can be brought back are listed last, because they would return with these values. The node could also open values
 //! that are gone by now, but nothing is left of them to list.
 
+use std::collections::BTreeMap;
+
 use state::{
     Key, State, TypedKey,
-    record::{DomainSet, NodeRecord, SecretRecord, ValueRecord},
+    limits::PAGE_MAX,
+    record::{DomainSet, NodeRecord, NodeRole, SecretRecord, ValueRecord},
 };
 use types::{NodeId, SecretId, UnixMillis, ValueId};
 use wire::{PublicError, v1};
@@ -100,4 +103,33 @@ fn list_exposed_versions(
         }
     }
     Ok(versions)
+}
+
+/// Counts the secrets whose current value a revoked node could open, up to `most`. The counts are by the last revoked node that could.
+pub(crate) fn count_exposed(state: &State, most: usize) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
+    // The node that lost a domain last could open all that the ones before it could.
+    let mut last_holders = BTreeMap::new();
+    for node in state.each_node() {
+        let (node, record) = node?;
+        let Some(revoked) = record.revoked.filter(|_| record.role != NodeRole::Relay) else { continue };
+        for domain in state.domains_of_node(node)? {
+            let last = last_holders.entry(domain).or_insert((revoked, node));
+            *last = (revoked, node).max(*last);
+        }
+    }
+    let mut counts = BTreeMap::new();
+    if last_holders.is_empty() {
+        return Ok(counts);
+    }
+    let find_holder = |secret: SecretId, record: &SecretRecord| {
+        let Some(entry) = record.versions.iter().find(|entry| entry.version == record.current) else { return Ok(None) };
+        let Some(value) = state.value(secret, entry.value_id)? else { return Ok(None) };
+        let origin = state.origin(secret, entry, &value.domain)?;
+        let holders = origin.domains.iter().filter_map(|(domain, since)| last_holders.get(domain).filter(|(until, _)| since <= until));
+        Ok(holders.max().map(|(_, node)| *node))
+    };
+    for exposed in state::read_all_pages(|after| state.all_secrets(after, PAGE_MAX, find_holder)).take(most) {
+        *counts.entry(exposed?.2).or_default() += 1;
+    }
+    Ok(counts)
 }

@@ -16,7 +16,7 @@ use crate::{
     cluster::{
         bootstrap::{self, FoundingOptions},
         live::counts_for_receipts,
-        majority,
+        majority, membership,
     },
     core::Core,
     keys::{self, epochs},
@@ -52,7 +52,7 @@ pub(crate) struct Checks {
 pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), ControlError> {
     let Startup { config, root, signing_key, register, checks } = parts;
     let Checks { member, majority, clock, accepting, snapshot_file, replayed, unlocked, serving } = checks;
-    core.spawn("watch the membership", watch_membership(core.clone(), member.clone()));
+    core.spawn("watch the membership", membership::watch(core.clone(), member.clone()));
     core.spawn("watch the leader", majority::watch(core.clone(), majority.clone()));
     core.spawn("watch the clock", clock::watch(core.clone(), clock));
     core.spawn("watch connections and the snapshot file", watch_trouble(core.clone(), accepting, snapshot_file));
@@ -135,31 +135,6 @@ async fn add_recovery_slot(core: &Core) {
     }
 }
 
-/// Shows in `/readyz` whether this node is a member, and what to do if it is not.
-async fn watch_membership(core: Arc<Core>, check: Check) {
-    let mut was_member = false;
-    loop {
-        let (name, address) = (&core.name, &core.advertised);
-        let members = core.consensus.membership();
-        if let Some(known) = members.address(core.node) {
-            check.ready();
-            was_member = true;
-            if known != address {
-                tell_address(&core, known).await;
-            }
-        } else if was_member {
-            check.not_ready("removed from the cluster: stop it, and delete its data before it joins again under a new identity");
-        } else {
-            check.not_ready(format!(
-                "waiting to be added: run `cinnabar cluster add {name} --address {address}`, then `cinnabar cluster promote {name}`"
-            ));
-        }
-        if !core.pause(LOOK_EVERY).await {
-            return;
-        }
-    }
-}
-
 /// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both cases.
 async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
     loop {
@@ -173,16 +148,6 @@ async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance)
         }
         if !core.pause(LOOK_EVERY).await {
             return;
-        }
-    }
-}
-
-/// Tells the members this node's address, because they know another one. The leader records it.
-async fn tell_address(core: &Core, known: &str) {
-    match core.consensus.add_learner(core.node, core.advertised.clone()).await {
-        Ok(()) => tracing::info!(known, address = core.advertised, "told the members this node's new address"),
-        Err(error) => {
-            tracing::warn!(known, address = core.advertised, %error, "the other control nodes have an old address of this node, and could not be told the new one; trying again")
         }
     }
 }

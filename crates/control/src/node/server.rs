@@ -31,7 +31,7 @@ use crate::{
     api::{limits, rest, serve::serve},
     audit::{self, Spool, cuts::Cuts, log::Audit},
     cluster::{
-        bootstrap,
+        bootstrap, doctor,
         enrol::{
             Renewals, Visitors,
             enrolment::{Enrolment, open_root},
@@ -195,6 +195,7 @@ impl Control {
             recent,
             leader_confirmed_ms: to_millis(clock.monotonic()).into(),
             standings: Arc::new(Standings::default()),
+            doctor: doctor::memory::Memory::default(),
             lookups,
             scripts: Scripts::new(script_files),
             runners: runners::Runners::default(),
@@ -237,6 +238,7 @@ impl Control {
         core.spawn("note calls", audit::write_notes(core.clone(), spool));
         let limits = AcceptLimits::from(&config.connections);
         let entrance = limits.entrance.clone();
+        doctor::start(&core, data.clone(), tls.clone(), entrance.clone());
         let connections = accept_tls(listener, tls.with_http1(), limits, &core.tasks);
         let server = serve(core.clone(), raft, PeersService { core: core.clone(), exchange }, connections, config.connections.clone());
         core.spawn("grpc", async move { log_end("gRPC", server.await) });

@@ -21,7 +21,7 @@ use crate::{
         call::Call,
         operation::{Need, Operation},
     },
-    cluster::{enrol::signers, hand_over},
+    cluster::{doctor, enrol::signers, hand_over},
     core::Core,
     error::{damaged, not_read},
 };
@@ -151,6 +151,7 @@ async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Res
         term,
         last_index: last_log.map_or(0, LogIndex::get),
         leaderless_ms: leader.is_none().then(|| to_millis(core.time_without_leader())),
+        findings: doctor::diagnose_voters(&core, &state, leader)?,
     })
 }
 

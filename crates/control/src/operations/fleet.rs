@@ -39,11 +39,13 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Res
 }
 
 fn show_node(core: &Core, state: &State, leader: Option<NodeId>, node: NodeId, record: &NodeRecord) -> Result<v1::FleetNode, PublicError> {
+    let condition = core.find_condition(node, record.role).unwrap_or_default();
     let mut shown = v1::FleetNode {
         node_id: node.get(),
         node_name: record.name.to_string(),
         role: show_role(record.role).into(),
-        certificate_ends_ms: core.standings.certificate_ends(node).map_or(0, UnixMillis::get),
+        certificate_ends_ms: core.standings.certificate_ends(node).map_or(0, UnixMillis::get).max(condition.certificate_ends_ms),
+        version: condition.version,
         domains: show::domains(state.domains_of_node(node).map_err(damaged)?),
         ..Default::default()
     };

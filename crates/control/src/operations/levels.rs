@@ -42,6 +42,7 @@ fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLev
             node_name: record.name.to_string(),
             role: show_role(record.role).into(),
             feature_level: said.unwrap_or(record.feature_level).get(),
+            version: core.find_condition(node, record.role).unwrap_or_default().version,
             counts: record.role == NodeRole::Control || row.is_some_and(|row| row.active),
         });
     }

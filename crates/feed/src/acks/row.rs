@@ -7,8 +7,8 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Notify;
-use types::{FeatureLevel, NodeId, Position};
-use wire::internal::KeeperReport;
+use types::{FeatureLevel, NodeId, Position, to_millis};
+use wire::internal::{KeeperReport, NodeCondition};
 
 use super::{Report, Via};
 
@@ -40,6 +40,19 @@ pub(super) struct StreamReport {
     pub(super) claimed: Moment,
     pub(super) level: FeatureLevel,
     pub(super) keepers: Option<Arc<KeeperReport>>,
+    /// The condition of the node's machine, and the time at which it arrived.
+    pub(super) condition: Option<(NodeCondition, Moment)>,
+}
+
+impl StreamReport {
+    /// Returns the condition, with the time that the node's wall clock shows by now.
+    pub(super) fn condition_at(&self, now: Moment) -> Option<NodeCondition> {
+        let (mut condition, arrived) = self.condition.clone()?;
+        if condition.wall_ms != 0 {
+            condition.wall_ms = condition.wall_ms.saturating_add(to_millis(since(now, arrived)));
+        }
+        Some(condition)
+    }
 }
 
 /// The newest stream of the node at this process.
@@ -131,6 +144,7 @@ impl NodeReports {
             claimed: ago(now, report.claimed_ago),
             level: report.level,
             keepers: report.keepers.clone(),
+            condition: report.condition.clone().map(|condition| (condition, now)),
         };
         self.highest = self.highest.max(report.durable);
         match self.remote.iter_mut().find(|(node, _)| *node == reporter) {

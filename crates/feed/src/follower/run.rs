@@ -121,6 +121,8 @@ pub struct Follower {
     peer: Option<String>,
     /// The node's report about its keepers, if it makes one. It counts as seen once it was sent.
     keepers: Option<watch::Receiver<proto::KeeperReport>>,
+    /// The same for the condition of its machine.
+    condition: Option<watch::Receiver<proto::NodeCondition>>,
 }
 
 enum Event {
@@ -133,16 +135,24 @@ enum Event {
 impl Follower {
     /// Makes a follower around a core that has recovered.
     pub fn new(core: FollowerCore, options: FollowerOptions, parts: FollowerParts) -> Self {
-        let follower =
-            Self { options, parts, core: Some(core), status: watch::Sender::default(), snapshot: None, peer: None, keepers: None };
+        let follower = Self {
+            options,
+            parts,
+            core: Some(core),
+            status: watch::Sender::default(),
+            snapshot: None,
+            peer: None,
+            keepers: None,
+            condition: None,
+        };
         follower.update_status(|_| {});
         follower
     }
 
-    /// Makes the follower tell each control node about the node's keepers, and about every change of that report.
+    /// Makes the follower tell each control node about the node's keepers and condition, and about every change of them.
     #[must_use]
-    pub fn reporting(self, keepers: watch::Receiver<proto::KeeperReport>) -> Self {
-        Self { keepers: Some(keepers), ..self }
+    pub fn reporting(self, keepers: watch::Receiver<proto::KeeperReport>, condition: watch::Receiver<proto::NodeCondition>) -> Self {
+        Self { keepers: Some(keepers), condition: Some(condition), ..self }
     }
 
     pub fn status(&self) -> watch::Receiver<FollowerStatus> {
@@ -253,7 +263,7 @@ impl Follower {
                         *fresh = true;
                         last_fresh = self.parts.clock.monotonic();
                     }
-                    unacknowledged = handled.acknowledge.or(unacknowledged).or_else(|| self.repeat_for_keepers().filter(|_| handled.fresh));
+                    unacknowledged = handled.acknowledge.or(unacknowledged).or_else(|| self.repeat_for_reports().filter(|_| handled.fresh));
                     if let Some(synced) = unacknowledged.take_if(|_| !self.parts.keys.lacks_epochs()) {
                         let ack = self.make_ack(synced);
                         self.send(&mut link, Up::Ack(ack)).await?;
@@ -342,13 +352,17 @@ impl Follower {
             held_back: lacks_epochs || synced.is_some() && core.published().is_none(),
             marks: chain_points_to_proto(core.chain_points()),
             keepers: self.keepers.as_mut().map(|keepers| keepers.borrow_and_update().clone()),
+            condition: self.condition.as_mut().map(|condition| stamp_condition(condition, &*self.parts.clock)),
         })
     }
 
-    /// Returns the position to acknowledge once more, if a new report about the keepers waits. Readers must see that position, because an
+    /// Returns the position to acknowledge once more, if a new report waits. Readers must see that position, because an
     /// acknowledgement counts for receipts.
-    fn repeat_for_keepers(&self) -> Option<DurablePosition> {
-        let core = self.core.as_ref().filter(|_| self.keepers.as_ref().is_some_and(has_changed))?;
+    fn repeat_for_reports(&self) -> Option<DurablePosition> {
+        let core = self
+            .core
+            .as_ref()
+            .filter(|_| self.keepers.as_ref().is_some_and(has_changed) || self.condition.as_ref().is_some_and(has_changed))?;
         core.synced().filter(|synced| core.published() == Some(synced.position))
     }
 
@@ -359,6 +373,11 @@ impl Follower {
             signature: Bytes::new(),
             keepers: self.keepers.as_mut().filter(|keepers| has_changed(keepers)).map(|keepers| keepers.borrow_and_update().clone()),
             feature_level: self.options.level.get(),
+            condition: self
+                .condition
+                .as_mut()
+                .filter(|condition| has_changed(condition))
+                .map(|condition| stamp_condition(condition, &*self.parts.clock)),
         }
     }
 
@@ -441,8 +460,12 @@ impl Follower {
     }
 }
 
-fn has_changed(keepers: &watch::Receiver<proto::KeeperReport>) -> bool {
-    keepers.has_changed().unwrap_or(false)
+fn has_changed<T>(report: &watch::Receiver<T>) -> bool {
+    report.has_changed().unwrap_or(false)
+}
+
+fn stamp_condition(condition: &mut watch::Receiver<proto::NodeCondition>, clock: &dyn Clock) -> proto::NodeCondition {
+    proto::NodeCondition { wall_ms: clock.wall().get(), ..condition.borrow_and_update().clone() }
 }
 
 /// Opens a stream to the next peer that has not asked the follower to stay away. If all have asked, it takes the next one anyway.

@@ -283,6 +283,7 @@ fn cluster() -> Vec<Call> {
             v1::RotateAuthorityRequest { keep_ms: Some(u64::MAX), ..Default::default() }.encode_to_vec()
         }),
         call("Cluster.FinishAuthority", |_, _| v1::FinishAuthorityRequest::default().encode_to_vec()),
+        call("Doctor.Diagnose", |_, _| v1::DiagnoseRequest::default().encode_to_vec()),
         call("Fleet.List", |_, _| v1::ListFleetRequest::default().encode_to_vec()),
         call("Keys.Status", |_, _| v1::KeyStatusRequest::default().encode_to_vec()),
         // Refused, because the domain exists.

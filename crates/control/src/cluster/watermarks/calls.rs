@@ -7,7 +7,10 @@ use futures::future::BoxFuture;
 use seams::{DialError, LinkClosed, RecvHalf};
 use tonic::{Streaming, transport::Channel};
 use types::NodeId;
-use wire::internal::{SeenRequest, WatermarksReply, WatermarksRequest, peers_client::PeersClient};
+use wire::{
+    ErrorKind, PublicError,
+    internal::{SeenRequest, WatermarksReply, WatermarksRequest, peers_client::PeersClient},
+};
 
 use super::PeerCalls;
 use crate::core::Core;
@@ -23,7 +26,12 @@ impl PeerCalls for Core {
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<WatermarksReply>>, DialError>> {
         Box::pin(async move {
             let request = WatermarksRequest { cluster: self.cluster.as_bytes().to_vec().into(), from: self.node.get(), to: node.get() };
-            let stream = self.peers_client(node)?.watermarks(request).await.map_err(|status| failed(node, status.message()))?;
+            let stream = self.peers_client(node)?.watermarks(request).await.map_err(|status| {
+                if PublicError::from_status(&status).kind == ErrorKind::Revoked {
+                    self.standings.record_own_revocation();
+                }
+                failed(node, status.message())
+            })?;
             Ok(Box::new(ReportStream(stream.into_inner())) as Box<dyn RecvHalf<_>>)
         })
     }

@@ -12,7 +12,7 @@ use std::{
 use feed::{Changes, Changing};
 use parking_lot::{Mutex, MutexGuard};
 use types::{FeatureLevel, NodeId, Position, UnixMillis};
-use wire::internal::KeeperReport;
+use wire::internal::{ControlCondition, KeeperReport};
 
 /// A control node's report about itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,6 +46,10 @@ struct Inner {
     certificates: BTreeMap<NodeId, UnixMillis>,
     /// The reports of control nodes about their keepers, including this node's own.
     keepers: BTreeMap<NodeId, Arc<KeeperReport>>,
+    /// The same for their conditions.
+    conditions: BTreeMap<NodeId, ControlCondition>,
+    /// True once another control node has answered that this one is revoked.
+    is_revoked: bool,
 }
 
 /// The last report of another control node.
@@ -150,6 +154,36 @@ impl Standings {
 
     pub(crate) fn keepers(&self, node: NodeId) -> Option<Arc<KeeperReport>> {
         self.lock().keepers.get(&node).cloned()
+    }
+
+    /// Records a control node's condition. An older program sends none.
+    pub(crate) fn record_condition(&self, node: NodeId, condition: Option<ControlCondition>) {
+        let mut inner = self.lock();
+        inner.conditions.remove(&node);
+        if let Some(condition) = condition.filter(|_| inner.conditions.len() < CONTROLS_MAX) {
+            inner.conditions.insert(node, condition);
+        }
+    }
+
+    pub(crate) fn condition(&self, node: NodeId) -> Option<ControlCondition> {
+        self.lock().conditions.get(&node).cloned()
+    }
+
+    /// Returns the nodes that another control node hears, or none if that node is silent here.
+    pub(crate) fn heard_by(&self, node: NodeId) -> Option<BTreeSet<NodeId>> {
+        self.lock().hears.get(&node).cloned()
+    }
+
+    pub(crate) fn record_own_revocation(&self) {
+        self.lock().is_revoked = true;
+    }
+
+    /// Returns true if others have said that the node `own` is no member. Only the word of a node that is past `last_log`, the end of
+    /// the log here, counts: any other may not have heard yet that `own` was added.
+    pub(crate) fn is_dropped(&self, own: NodeId, last_log: u64) -> bool {
+        let inner = self.lock();
+        let newest = inner.conditions.values().max_by_key(|condition| condition.applied_index);
+        inner.is_revoked || newest.is_some_and(|newest| newest.applied_index > last_log && !newest.members.contains(&own.get()))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

@@ -1,0 +1,269 @@
+//! Runs `doctor`. A control node makes the findings, and this adds the commands that mend them.
+//!
+//! All control nodes of the context are asked at once, because the first one may be the one that is cut off. If none gives a diagnosis,
+//! their refusals and their silence are the findings. That happens after the lease, when a node without a majority accepts no token.
+
+mod remedies;
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use client::ClientError;
+use futures::{StreamExt, stream::FuturesUnordered};
+use serde::Serialize;
+use types::{escape_invisible, join_first, roughly};
+use wire::{ErrorKind, reason, v1};
+
+use self::remedies::find_remedy;
+use super::{Session, fetch};
+use crate::{Failure, words::non_empty};
+
+/// A node without a majority needs up to 3 s to be sure of that.
+const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+/// A finding shows this many cases, unless `--all` is given.
+const CASES_SHOWN: usize = 3;
+const COLUMNS: usize = 100;
+
+#[derive(Serialize)]
+struct Diagnosis {
+    safe: bool,
+    /// The control node that made the diagnosis. If none did, there is no summary either.
+    node: Option<String>,
+    summary: Option<Summary>,
+    findings: Vec<FindingRow>,
+}
+
+#[derive(Serialize)]
+struct Summary {
+    leader: Option<String>,
+    voters: u32,
+    voters_up_to_date: u32,
+    voters_to_spare: u32,
+    edges: u32,
+    edges_up_to_date: u32,
+    versions: BTreeMap<String, u32>,
+    feature_level: u32,
+    clock_error_ms: Option<u64>,
+    least_disk_free_bytes: Option<u64>,
+    first_certificate_ends_in_ms: Option<u64>,
+    nodes_with_keeper: u32,
+    archive_age_ms: Option<u64>,
+}
+
+#[derive(Serialize)]
+pub(super) struct FindingRow {
+    kind: String,
+    fault: bool,
+    count: u32,
+    pub(super) cases: Vec<CaseRow>,
+    causes: String,
+    remedy: String,
+}
+
+#[derive(Serialize)]
+pub(super) struct CaseRow {
+    node: Option<String>,
+    seen: String,
+}
+
+impl From<v1::Finding> for FindingRow {
+    fn from(finding: v1::Finding) -> Self {
+        let only_node = if let [case] = &finding.cases[..] { case.node.as_str() } else { "NODE" };
+        let remedy = find_remedy(finding.kind()).replace("NODE", only_node);
+        let cases = finding.cases.into_iter().map(|case| CaseRow { node: non_empty(case.node), seen: case.seen }).collect();
+        Self { kind: finding.name, fault: finding.fault, count: finding.count, cases, causes: finding.causes, remedy }
+    }
+}
+
+impl fmt::Display for CaseRow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = self.node.as_ref().map_or_else(|| self.seen.clone(), |node| format!("{node} {}", self.seen));
+        write!(f, "{}", escape_invisible(&text))
+    }
+}
+
+impl From<v1::DiagnoseReply> for Diagnosis {
+    fn from(reply: v1::DiagnoseReply) -> Self {
+        let summary = reply.summary.map(|summary| Summary {
+            leader: non_empty(summary.leader),
+            voters: summary.voters,
+            voters_up_to_date: summary.voters_up_to_date,
+            voters_to_spare: summary.voters_to_spare,
+            edges: summary.edges,
+            edges_up_to_date: summary.edges_up_to_date,
+            versions: summary.versions.into_iter().collect(),
+            feature_level: summary.feature_level,
+            clock_error_ms: summary.clock_error_ms,
+            least_disk_free_bytes: summary.least_disk_free_bytes,
+            first_certificate_ends_in_ms: summary.first_certificate_ends_in_ms,
+            nodes_with_keeper: summary.nodes_with_keeper,
+            archive_age_ms: summary.archive_age_ms,
+        });
+        let findings: Vec<_> = reply.findings.into_iter().map(FindingRow::from).collect();
+        Self { safe: findings.iter().all(|finding| !finding.fault), node: Some(reply.node), summary, findings }
+    }
+}
+
+pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
+    let diagnosis = fetch_diagnosis(session).await?;
+    if session.out.is_json() {
+        session.out.json(&diagnosis)?;
+    } else {
+        session.out.line(&describe(&diagnosis, all).join("\n"))?;
+    }
+    // The output has said what is wrong, so the failure needs no message.
+    if diagnosis.safe { Ok(()) } else { Err(Failure::failed("")) }
+}
+
+/// Prefers the diagnosis of a node that has a leader, and then that of a node that is still a member.
+async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
+    let ask = async |(address, client): (String, client::Client)| (address, client.diagnose(v1::DiagnoseRequest {}).await);
+    let mut answers: FuturesUnordered<_> = session.each_control(ANSWER_WITHIN)?.into_iter().map(ask).collect();
+    let (mut leaderless, mut errors) = (Vec::new(), BTreeMap::new());
+    let is_removed = |reply: &v1::DiagnoseReply| reply.findings.iter().any(|finding| finding.kind() == v1::FindingKind::Removed);
+    while let Some((address, answer)) = answers.next().await {
+        match answer {
+            Ok(reply) => match reply.summary.as_ref().filter(|summary| !summary.leader.is_empty() && !is_removed(&reply)) {
+                Some(summary) => {
+                    session.remember_members(summary.member_addresses.iter().cloned());
+                    return Ok(reply.into());
+                }
+                None => leaderless.push(reply),
+            },
+            Err(error) => drop(errors.insert(address, error)),
+        }
+    }
+    match leaderless.into_iter().min_by_key(is_removed) {
+        Some(reply) => Ok(reply.into()),
+        None => diagnose_from_here(errors),
+    }
+}
+
+/// Makes findings of the failed calls. An error that is about the caller, such as a wrong token, says nothing about the cluster.
+fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis, Failure> {
+    let (mut refusing, mut unreachable) = (Vec::new(), Vec::new());
+    for (address, error) in errors {
+        let public = &error.error;
+        let case = |seen: String| CaseRow { node: Some(address), seen };
+        match public.kind {
+            ErrorKind::Unavailable if [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN].contains(&public.reason.as_str()) => {
+                return Err(error.into());
+            }
+            ErrorKind::Unavailable if [reason::CONNECTION_FAILED, reason::CONNECTION_FORBIDDEN].contains(&public.reason.as_str()) => {
+                unreachable.push(case(format!("cannot be reached: {}", public.argument("cause").unwrap_or(&public.message))));
+            }
+            ErrorKind::DeadlineExceeded => unreachable.push(case("does not answer in time".to_owned())),
+            ErrorKind::Unavailable => refusing.push(case(format!("runs, and says: {}", public.message))),
+            _ => return Err(fetch::explain_old_node(error, "make a diagnosis")),
+        }
+    }
+    let make_finding = |cases: Vec<CaseRow>, (kind, causes, remedy): (&str, &str, &str)| {
+        let count = cases.len() as u32;
+        (count > 0).then(|| FindingRow {
+            kind: kind.to_owned(),
+            fault: true,
+            count,
+            cases,
+            causes: causes.to_owned(),
+            remedy: remedy.to_owned(),
+        })
+    };
+    let findings = [make_finding(refusing, remedies::NOT_SERVING), make_finding(unreachable, remedies::UNREACHABLE)];
+    Ok(Diagnosis { safe: false, node: None, summary: None, findings: findings.into_iter().flatten().collect() })
+}
+
+/// Returns the lines for people. While there is a fault, warnings share one line, so that the faults stay on the screen.
+fn describe(diagnosis: &Diagnosis, all: bool) -> Vec<String> {
+    let (faults, warnings): (Vec<_>, Vec<_>) = diagnosis.findings.iter().partition(|finding| finding.fault);
+    let mut lines = diagnosis.summary.as_ref().map(describe_summary).unwrap_or_default();
+    let are_warnings_shown = all || faults.is_empty();
+    for finding in faults.iter().chain(warnings.iter().filter(|_| are_warnings_shown)) {
+        lines.extend((!lines.is_empty()).then(String::new));
+        describe_finding(finding, all, &mut lines);
+    }
+    lines.push(String::new());
+    if !are_warnings_shown && !warnings.is_empty() {
+        let kinds: Vec<_> = warnings.iter().map(|finding| finding.kind.as_str()).collect();
+        wrap("warnings ", &format!("{}. --all shows them.", kinds.join(", ")), &mut lines);
+    }
+    let verdict = if diagnosis.safe { "The cluster has no fault" } else { "The cluster is NOT SAFE" };
+    lines.push(match &diagnosis.node {
+        Some(node) => format!("{verdict}, as {node} sees it."),
+        None => format!("{verdict}, as seen from this machine: no control node gives a diagnosis."),
+    });
+    lines
+}
+
+fn describe_summary(summary: &Summary) -> Vec<String> {
+    let Summary { voters, voters_up_to_date, voters_to_spare, edges, edges_up_to_date, feature_level, nodes_with_keeper, .. } = summary;
+    let time = |ms: Option<u64>| ms.map(|ms| roughly(Duration::from_millis(ms)));
+    let leader = summary.leader.as_ref().map_or_else(|| "no leader".to_owned(), |leader| format!("{leader} leads"));
+    let versions: Vec<_> = summary.versions.iter().map(|(version, nodes)| format!("{} on {nodes}", escape_invisible(version))).collect();
+    let machines = [
+        time(summary.clock_error_ms).map(|error| format!("clocks within {error}")),
+        summary.least_disk_free_bytes.map(|bytes| format!("at least {:.1} GiB free", bytes as f64 / f64::from(1 << 30))),
+        time(summary.first_certificate_ends_in_ms).map(|left| format!("certificates last {left}")),
+        Some(format!("keepers on {nodes_with_keeper}")),
+    ];
+    vec![
+        format!("voters   {voters_up_to_date} of {voters} up to date; {leader}; the cluster can lose {voters_to_spare}"),
+        format!("edges    {edges_up_to_date} of {edges} up to date"),
+        format!("versions {}; feature level {feature_level}", join_first(&versions, CASES_SHOWN)),
+        format!("nodes    {}", machines.into_iter().flatten().collect::<Vec<_>>().join("; ")),
+        format!("archive  {}", time(summary.archive_age_ms).map_or_else(|| "none is known".to_owned(), |age| format!("saved {age} ago"))),
+    ]
+}
+
+fn describe_finding(finding: &FindingRow, all: bool, lines: &mut Vec<String>) {
+    let shown = &finding.cases[..if all { finding.cases.len() } else { finding.cases.len().min(CASES_SHOWN) }];
+    let mut cases: Vec<String> = shown.iter().map(CaseRow::to_string).collect();
+    let rest = (finding.count as usize).saturating_sub(shown.len());
+    cases.extend((rest > 0).then(|| format!("and {rest} more")));
+    let label = if finding.fault { "FAULT    " } else { "warning  " };
+    wrap(label, &format!("{}: {}", finding.kind, cases.join("; ")), lines);
+    // The causes of a warning are mostly plain from its case.
+    if finding.fault || all {
+        wrap("  why    ", &finding.causes, lines);
+    }
+    wrap("  mend   ", &finding.remedy, lines);
+}
+
+/// Adds `text` after `label`, in lines that fit the screen. A command between backticks is never split, so that it can be copied.
+fn wrap(label: &str, text: &str, lines: &mut Vec<String>) {
+    let mut is_in_command = false;
+    let words = text.split(|letter| {
+        is_in_command ^= letter == '`';
+        letter == ' ' && !is_in_command
+    });
+    let mut line = label.to_owned();
+    for word in words {
+        if line.len() > label.len() && line.len() + word.len() > COLUMNS {
+            lines.push(std::mem::replace(&mut line, " ".repeat(label.len())).trim_end().to_owned());
+        }
+        line.push_str(word);
+        line.push(' ');
+    }
+    lines.push(line.trim_end().to_owned());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousand_silent_edges_fit_one_screen_and_all_names_each() {
+        let make_finding = |kind: v1::FindingKind, fault| v1::Finding {
+            kind: kind.into(),
+            name: "some_kind".into(),
+            fault,
+            count: 1000,
+            cases: (0..1000).map(|n| v1::FindingCase { node: format!("edge-{n}"), seen: "has been silent for 5 min".into() }).collect(),
+            causes: "It may have one of several causes. ".repeat(4),
+        };
+        let findings = vec![make_finding(v1::FindingKind::EdgeSilent, true), make_finding(v1::FindingKind::KeysInTheClear, false)];
+        let diagnosis = Diagnosis::from(v1::DiagnoseReply { node: "control-1".into(), summary: Some(Default::default()), findings });
+        let lines = describe(&diagnosis, false);
+        assert!(lines.len() <= 24 && lines.iter().all(|line| line.len() <= COLUMNS), "{lines:#?}");
+        assert!(!diagnosis.safe && lines.concat().contains("997") && lines.concat().contains("`cinnabar node revoke NODE`"), "{lines:#?}");
+        assert!(describe(&diagnosis, true).concat().contains("edge-999"));
+    }
+}

@@ -1,0 +1,47 @@
+//! The commands that mend each kind of finding.
+
+use wire::v1::FindingKind;
+
+/// The command line makes these two findings itself if no control node gives a diagnosis. Each has a kind, causes and a remedy.
+pub(super) const NOT_SERVING: (&str, &str, &str) = (
+    "control_not_serving",
+    "It has been without a majority for longer than the lease, or since its start. Or it is behind, or is no member. Edges serve what they have.",
+    "On it, `curl -s 127.0.0.1:7401/readyz` names the missing voters. Start them with their disks. If these are lost, restore: `cinnabar snapshot restore --help`",
+);
+pub(super) const UNREACHABLE: (&str, &str, &str) = (
+    "control_unreachable",
+    "Its process is stopped or frozen, its machine is down, or the network from here to it fails.",
+    "On it, read `journalctl -u cinnabar-control -n 20` and start it. `cinnabar context list` shows the addresses that were asked.",
+);
+
+/// Returns the remedy. NODE stands for the node of a case.
+#[rustfmt::skip]
+pub(super) const fn find_remedy(kind: FindingKind) -> &'static str {
+    match kind {
+        FindingKind::Unspecified => "This program does not know this kind of finding: update it.",
+        FindingKind::NoMajority => "Start the missing voters with their disks, or repair the network. If their disks are lost, restore: `cinnabar snapshot restore --help`",
+        FindingKind::NoSpareVoter => "Restart no control node now. Bring the missing voter back, or add one: `cinnabar node token create control`",
+        FindingKind::Removed => "Stop it: `systemctl disable --now cinnabar-control`. `cinnabar context list` shows whom this context asks.",
+        FindingKind::ControlSilent => "On it, read `journalctl -u cinnabar-control -n 20` and start it. If its disk is lost: `cinnabar cluster remove NODE`, and add a new node.",
+        FindingKind::ControlWentBack => "Replace it: `cinnabar cluster remove NODE`, `cinnabar node revoke NODE`, and let it join again with an empty data folder.",
+        FindingKind::ControlBehind => "On it, read `curl -s 127.0.0.1:7401/readyz`. If it stays behind: `cinnabar cluster remove NODE`, and add a new node.",
+        FindingKind::ControlLocked => "On it, read `journalctl -u cinnabar-control -g locked`. `cinnabar key status` shows the keys.",
+        FindingKind::EdgeSilent => "On it, read `journalctl -u cinnabar-edge -n 20` and start it. If it is gone for good: `cinnabar node revoke NODE`",
+        FindingKind::EdgeBehind => "On it, `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -g problem` name the cause.",
+        FindingKind::DiskFailing | FindingKind::DiskLow => "On it, look at `df -h /var/lib/cinnabar` and free space, but never below that folder.",
+        FindingKind::ClockWrong => "On it: `chronyc makestep`. It needs no restart.",
+        FindingKind::CertificateEnds => "On it, `journalctl -u 'cinnabar-*' -g certificate` names the cause. The node tries again by itself.",
+        FindingKind::KeeperFails => "Do not restart it. Mend the keeper, and try it there: `cinnabar keeper test --config FILE`",
+        FindingKind::CallersRefused => "On it, `journalctl -u 'cinnabar-*' -g connection` names the callers. Restart them, or raise the limit.",
+        FindingKind::LinkCut => "Open the way between these nodes, in both directions. `cinnabar cluster members` shows their addresses.",
+        FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
+        FindingKind::NotVoting => "`cinnabar cluster add NODE` and `cinnabar cluster promote NODE`, or, once it is no member, `cinnabar node revoke NODE`",
+        FindingKind::VersionsDiffer => "Install the new version there, and restart the node. `cinnabar fleet` shows all versions.",
+        FindingKind::LevelNotRaised => "After some days on the new version: `cinnabar cluster level raise`",
+        FindingKind::KeysInTheClear => "Add a [[keeper]] to its configuration, then run `cinnabar key rotate root`",
+        FindingKind::AuthorityExposed => "`cinnabar cluster ca rotate`",
+        FindingKind::FirstTokenValid => "Make your own with `cinnabar token create NAME --grant super-administrator`, use it with `cinnabar login`, then run `cinnabar token revoke first-operator`",
+        FindingKind::SecretsExposed => "`cinnabar node exposure NODE` lists them. Give each a new value: `cinnabar secret set STORE/NAME`",
+        FindingKind::SecretsOverdue => "`cinnabar secret list STORE` marks them. Give each a new value: `cinnabar secret set STORE/NAME`",
+    }
+}

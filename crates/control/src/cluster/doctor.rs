@@ -1,0 +1,152 @@
+//! Finds out whether the cluster is safe right now. `cinnabar doctor`, `cinnabar cluster status` and the metrics show the same findings.
+//!
+//! A finding has a kind, such as `edge_silent`, and a case for each node that it applies to. [`survey`] gathers what this node knows, and
+//! [`rules`] turns that into findings.
+//!
+//! **Invariants**
+//! 1. A diagnosis asks no other node. It uses the reports that nodes send anyway, so it works without a majority and never waits.
+//! 2. Nothing in the cluster acts on a finding.
+
+mod kinds;
+pub(crate) mod memory;
+mod rules;
+mod survey;
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use runtime::{listen::Entrance, tls::ServerTls};
+use state::{State, limits::PAGE_MAX};
+use types::{LogIndex, NodeId};
+use wire::{
+    PublicError,
+    internal::ControlCondition,
+    v1::{self, FindingKind},
+};
+
+use self::memory::{Progress, Stock};
+use crate::{cluster::bootstrap::FIRST_OPERATOR, core::Core, error::damaged, keys::exposure};
+
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+const PUBLISH_EVERY: Duration = Duration::from_secs(3);
+/// Taking stock reads all secrets. The pause after it is this many times as long as the work, and at least [`STOCK_EVERY`].
+const STOCK_PAUSE_FACTOR: u32 = 100;
+const STOCK_EVERY: Duration = Duration::from_secs(10);
+/// A caller gets a fresh stock if the last one took no longer than this.
+const STOCK_QUICK: Duration = Duration::from_millis(250);
+/// Secrets are counted up to this number. A larger one would say no more.
+const COUNTED_MAX: usize = 10_000;
+
+/// These findings say that a member does not follow the log. Raft itself logs nothing about that.
+const LAGGING: [FindingKind; 2] = [FindingKind::ControlWentBack, FindingKind::ControlBehind];
+
+pub(crate) fn diagnose(core: &Core, state: &State, leader: Option<NodeId>) -> Result<v1::DiagnoseReply, PublicError> {
+    let survey = survey::take(core, state, leader).map_err(damaged)?;
+    Ok(v1::DiagnoseReply { node: core.name.to_string(), summary: Some(rules::summarize(&survey)), findings: rules::judge(&survey) })
+}
+
+/// Returns the findings about members that do not follow the log, and about too few voters.
+pub(crate) fn diagnose_voters(core: &Core, state: &State, leader: Option<NodeId>) -> Result<Vec<v1::Finding>, PublicError> {
+    let mut findings = diagnose(core, state, leader)?.findings;
+    findings
+        .retain(|finding| LAGGING.contains(&finding.kind()) || matches!(finding.kind(), FindingKind::NoSpareVoter | FindingKind::Removed));
+    Ok(findings)
+}
+
+/// Takes stock again if that is cheap, so that an operator sees the effect of a repair at once.
+pub(crate) fn refresh_stock_if_quick(core: &Core, state: &State) -> Result<(), PublicError> {
+    if core.doctor.stock().took <= STOCK_QUICK { take_stock(core, state).map_err(damaged) } else { Ok(()) }
+}
+
+fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
+    let (started, now) = (core.clock.monotonic(), core.now());
+    let is_first = |operator: &state::Operator| {
+        operator.token.name.as_str() == FIRST_OPERATOR && operator.token.expires.is_none_or(|expires| expires > now)
+    };
+    let is_first_token_valid = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_first)).next().transpose()?.is_some();
+    let exposed = exposure::count_exposed(state, COUNTED_MAX)?;
+    let overdue = state.overdue(now, COUNTED_MAX).iter().map(|(_, count)| count).sum();
+    core.doctor.record_stock(Stock { is_first_token_valid, exposed, overdue, took: core.clock.monotonic().saturating_sub(started) });
+    Ok(())
+}
+
+/// Starts to report this node's condition to the others, and to show the findings as metrics.
+pub(crate) fn start(core: &Arc<Core>, data_dir: PathBuf, tls: ServerTls, entrance: Entrance) {
+    core.spawn("report this node's condition", report_condition(core.clone(), data_dir, tls, entrance));
+    core.spawn("take stock", keep_stock(core.clone()));
+    core.spawn("publish findings", publish_findings(core.clone()));
+}
+
+/// Runs even before the node serves, because a node that went back never gets that far.
+async fn report_condition(core: Arc<Core>, data_dir: PathBuf, tls: ServerTls, entrance: Entrance) {
+    loop {
+        let status = core.consensus.status();
+        let members: Vec<NodeId> = status.voters.iter().chain(&status.learners).map(|(node, _)| *node).collect();
+        let condition = ControlCondition {
+            machine: Some(enrol::measure_condition(&data_dir, &tls, &entrance, status.snapshot_trouble.is_some())),
+            applied_index: status.applied.map_or(0, LogIndex::get),
+            went_back: status.went_back,
+            members: members.iter().map(|node| node.get()).collect(),
+        };
+        core.standings.record_condition(core.node, Some(condition));
+        let index = members.iter().filter_map(|node| core.standings.condition(*node)).map(|condition| condition.applied_index).max();
+        let progress = Progress { index: index.unwrap_or(0), position: core.consensus.local_state().position() };
+        core.doctor.record_progress(core.clock.monotonic(), progress);
+        if !core.pause(REPORT_EVERY).await {
+            return;
+        }
+    }
+}
+
+async fn keep_stock(core: Arc<Core>) {
+    while core.pause(STOCK_EVERY.max(core.doctor.stock().took * STOCK_PAUSE_FACTOR)).await {
+        let counting = core.clone();
+        // `damaged` logs the error. The last stock stays until the next round.
+        drop(tokio::task::spawn_blocking(move || take_stock(&counting, &counting.consensus.local_state()).map_err(damaged)).await);
+    }
+}
+
+async fn publish_findings(core: Arc<Core>) {
+    let mut lagging = Vec::new();
+    while core.pause(PUBLISH_EVERY).await {
+        // A node that does not serve yet knows too little.
+        if !core.is_open() {
+            continue;
+        }
+        let leader = core.leader().await;
+        // `damaged` has logged the error.
+        let Ok(diagnosis) = diagnose(&core, &core.consensus.local_state(), leader) else { continue };
+        let leads = leader == Some(core.node);
+        set_gauges(&diagnosis, leads);
+        lagging = if leads { log_lagging(&diagnosis.findings, &lagging) } else { Vec::new() };
+    }
+}
+
+fn set_gauges(diagnosis: &v1::DiagnoseReply, leads: bool) {
+    for kind in kinds::KINDS {
+        let count = diagnosis.findings.iter().find(|finding| finding.kind() == kind.kind).map_or(0, |finding| finding.count);
+        let grade = if kind.is_fault { "fault" } else { "warning" };
+        metrics::gauge!("cinnabar_control_findings", "kind" => kind.name(), "grade" => grade).set(count);
+    }
+    metrics::gauge!("cinnabar_control_leads").set(u8::from(leads));
+    if let Some(summary) = &diagnosis.summary {
+        metrics::gauge!("cinnabar_control_voters").set(summary.voters);
+        metrics::gauge!("cinnabar_control_voters_up_to_date").set(summary.voters_up_to_date);
+    }
+}
+
+/// Logs the members that have begun or ceased to lag, and returns those that lag now.
+fn log_lagging(findings: &[v1::Finding], before: &[String]) -> Vec<String> {
+    let mut lagging = Vec::new();
+    for finding in findings.iter().filter(|finding| LAGGING.contains(&finding.kind())) {
+        for case in &finding.cases {
+            if !before.contains(&case.node) {
+                tracing::warn!(node = case.node, seen = case.seen, causes = finding.causes, "a member does not follow the log");
+            }
+            lagging.push(case.node.clone());
+        }
+    }
+    for node in before.iter().filter(|node| !lagging.contains(node)) {
+        tracing::info!(node, "a member that did not follow the log has caught up, or is gone");
+    }
+    lagging
+}

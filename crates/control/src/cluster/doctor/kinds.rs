@@ -1,0 +1,69 @@
+//! The kinds of findings, the gravest first. The command line adds the command that mends each.
+
+use wire::v1::FindingKind;
+
+pub(super) struct Kind {
+    pub(super) kind: FindingKind,
+    pub(super) is_fault: bool,
+    pub(super) causes: &'static str,
+}
+
+impl Kind {
+    /// Returns the name for metrics and JSON, such as `edge_silent`.
+    pub(super) fn name(&self) -> String {
+        self.kind.as_str_name().trim_start_matches("FINDING_KIND_").to_ascii_lowercase()
+    }
+}
+
+const fn fault(kind: FindingKind, causes: &'static str) -> Kind {
+    Kind { kind, is_fault: true, causes }
+}
+
+const fn warning(kind: FindingKind, causes: &'static str) -> Kind {
+    Kind { kind, is_fault: false, causes }
+}
+
+#[rustfmt::skip]
+pub(super) const KINDS: &[Kind] = &[
+    fault(FindingKind::NoMajority, "Too many voters are down or behind, this node is cut off from them, or an election runs. Edges serve what they have."),
+    fault(FindingKind::NoSpareVoter, "A voter is down, is behind or was removed, or the cluster has stopped growing at two."),
+    fault(FindingKind::Removed, "An operator has removed or revoked this node, and it still runs."),
+    fault(FindingKind::ControlSilent, "Its process is stopped or frozen, its disk is full, read-only or damaged, its machine is down, or the network to it fails."),
+    fault(FindingKind::ControlWentBack, "It was started from an older copy of its disk or machine, or its disk has lost writes. Do not let it vote again."),
+    fault(FindingKind::ControlBehind, "Its disk or its link to the leader is slow or fails, it still receives its first copy, or it was started from an older disk."),
+    fault(FindingKind::ControlLocked, "It has no envelope that it can open, or its root key is missing. It hands writes to other nodes."),
+    fault(FindingKind::EdgeSilent, "Its process is stopped or frozen, its disk fails or is lost, its machine is down or gone, or it reaches no control node."),
+    fault(FindingKind::EdgeBehind, "Its disk or link is slow or fails, it lacks a key, it refuses data that does not verify, or it still fetches its first copy."),
+    fault(FindingKind::DiskFailing, "The disk is full, or has turned read-only after an error. A control node then exits, and an edge serves old values."),
+    fault(FindingKind::ClockWrong, "Its time service does not run, or follows a bad server. Or the machine was paused."),
+    fault(FindingKind::CertificateEnds, "Renewal fails: the node reaches no unlocked control node, cannot write to its disk, or has a wrong clock."),
+    fault(FindingKind::KeeperFails, "The device or service is down, or refuses the credentials. The node goes on, but may not start again."),
+    fault(FindingKind::CallersRefused, "A client leaks connections, or the limit of connections or of open files is too low."),
+    warning(FindingKind::LinkCut, "A firewall or a route fails between two running nodes, or one of them has only just started."),
+    warning(FindingKind::SingleVoter, "No further control nodes were added. That is enough only for trying things out."),
+    warning(FindingKind::NotVoting, "Adding the node was not finished, or it was removed and not revoked. It still holds the cluster's keys."),
+    warning(FindingKind::DiskLow, "Archives, logs or other programs fill the file system of the data folder."),
+    warning(FindingKind::VersionsDiffer, "An upgrade is in progress, or has missed these nodes."),
+    warning(FindingKind::LevelNotRaised, "All nodes were upgraded. Until the level is raised, new features are off, and the older program can be put back."),
+    warning(FindingKind::KeysInTheClear, "Its configuration names no keeper, so a copy of its disk opens the secrets."),
+    warning(FindingKind::AuthorityExposed, "A control node was revoked. The leader replaces the authority by itself, unless it is locked."),
+    warning(FindingKind::FirstTokenValid, "It was made with the cluster, may do everything, and often still lies on the first control node."),
+    warning(FindingKind::SecretsExposed, "These values were not replaced after the revocation. Anyone who has that node's disk and keys may know them."),
+    warning(FindingKind::SecretsOverdue, "A value has expired, or was not replaced in time."),
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_has_one_row_here_and_one_in_the_manual() {
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/troubleshooting.md")).unwrap();
+        for kind in (1..).map_while(|number| FindingKind::try_from(number).ok()) {
+            let rows: Vec<_> = KINDS.iter().filter(|row| row.kind == kind).collect();
+            assert_eq!(rows.len(), 1, "{kind:?}");
+            let start = format!("| `{}` | {} |", rows[0].name(), if rows[0].is_fault { "fault" } else { "warning" });
+            assert!(page.contains(&start), "the manual lacks: {start}");
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Turns a survey into findings. This is pure, and all thresholds are here, except the one for being behind.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use types::{roughly, to_millis};
+use wire::v1::{self, FindingKind};
+
+use super::{
+    COUNTED_MAX,
+    kinds::KINDS,
+    memory::BEHIND_AFTER,
+    survey::{Contact, Node, Place, Survey},
+};
+
+/// A finding lists this many cases, and counts the rest.
+const CASES_MAX: usize = 1000;
+/// An edge that moves to another control node is away for less than this.
+const EDGE_SILENT_AFTER: Duration = Duration::from_secs(5);
+/// Without a leader, edges get no checkpoints. They then try one control node after the other, and pause in between.
+const EDGE_SILENT_WITHOUT_LEADER_AFTER: Duration = Duration::from_secs(30);
+/// A control node whose clock is off by more gives up leadership.
+const CONTROL_CLOCK_ERROR_MS_MAX: u64 = 1000;
+/// The reading of an edge's clock includes the time on the way.
+const EDGE_CLOCK_ERROR_MS_MAX: u64 = 10_000;
+/// A disk with less is full.
+const DISK_FULL_BYTES: u64 = 1 << 20;
+/// A disk is low if less than a tenth is free, and also less than this.
+const DISK_LOW_BYTES: u64 = 5 << 30;
+
+#[derive(Default)]
+struct Cases(BTreeMap<FindingKind, Vec<v1::FindingCase>>);
+
+impl Cases {
+    fn add(&mut self, kind: FindingKind, node: &str, seen: impl Into<String>) {
+        self.0.entry(kind).or_default().push(v1::FindingCase { node: node.to_owned(), seen: seen.into() });
+    }
+}
+
+/// Returns the findings, the gravest first.
+pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
+    let mut cases = Cases::default();
+    if survey.is_removed {
+        // Everything else that this node knows is out of date.
+        cases.add(FindingKind::Removed, &survey.own, "is no member of the cluster");
+    } else {
+        judge_majority(survey, &mut cases);
+        for node in &survey.nodes {
+            judge_contact(survey, node, &mut cases);
+            judge_machine(survey, node, &mut cases);
+        }
+        judge_versions(survey, &mut cases);
+        judge_secrets(survey, &mut cases);
+    }
+    let found = KINDS.iter().filter_map(|kind| {
+        let mut cases = cases.0.remove(&kind.kind)?;
+        let count = cases.len() as u32;
+        cases.truncate(CASES_MAX);
+        Some(v1::Finding { kind: kind.kind.into(), name: kind.name(), fault: kind.is_fault, count, cases, causes: kind.causes.to_owned() })
+    });
+    found.collect()
+}
+
+pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
+    let ((voters, voters_up_to_date), (edges, edges_up_to_date)) = (count_nodes(survey, Place::Voter), count_nodes(survey, Place::Edge));
+    let heard = || survey.nodes.iter().filter(|node| node.contact == Contact::Heard);
+    let mut versions = BTreeMap::<String, u32>::new();
+    for node in heard().filter(|node| !node.machine.version.is_empty()) {
+        *versions.entry(node.machine.version.clone()).or_default() += 1;
+    }
+    let with_keeper = survey.nodes.iter().filter(|node| node.keepers.as_ref().is_some_and(|report| !report.keepers.is_empty()));
+    v1::ClusterSummary {
+        leader: survey.leader.clone().unwrap_or_default(),
+        voters,
+        voters_up_to_date,
+        voters_to_spare: count_spare_voters(survey).unwrap_or(0),
+        edges,
+        edges_up_to_date,
+        versions: versions.into_iter().collect(),
+        feature_level: survey.level.get(),
+        clock_error_ms: heard().filter_map(|node| node.clock_ahead_ms).map(i64::unsigned_abs).max(),
+        least_disk_free_bytes: heard().filter(|node| node.machine.disk_bytes > 0).map(|node| node.machine.disk_free_bytes).min(),
+        first_certificate_ends_in_ms: heard().filter_map(|node| node.certificate_ends_in).min().map(to_millis),
+        nodes_with_keeper: with_keeper.count() as u32,
+        archive_age_ms: None,
+        member_addresses: survey.member_addresses.clone(),
+    }
+}
+
+/// Counts the nodes in a place, and those of them that are up to date.
+fn count_nodes(survey: &Survey, place: Place) -> (u32, u32) {
+    let nodes = || survey.nodes.iter().filter(move |node| node.place == place);
+    let follows = |node: &&Node| matches!(node.contact, Contact::Heard | Contact::HeardElsewhere) && node.lag.is_none() && !node.went_back;
+    (nodes().count() as u32, nodes().filter(follows).count() as u32)
+}
+
+/// Returns none if there is no working majority.
+fn count_spare_voters(survey: &Survey) -> Option<u32> {
+    let (voters, up_to_date) = count_nodes(survey, Place::Voter);
+    up_to_date.checked_sub(voters / 2 + 1).filter(|_| survey.leader.is_some())
+}
+
+fn judge_majority(survey: &Survey, cases: &mut Cases) {
+    let (voters, up_to_date) = count_nodes(survey, Place::Voter);
+    let counted = format!("{up_to_date} of {voters} voters are up to date");
+    match count_spare_voters(survey) {
+        None if survey.leader.is_none() => {
+            cases.add(FindingKind::NoMajority, &survey.own, format!("has had no leader for {}; {counted}", roughly(survey.without_leader)));
+        }
+        None => cases.add(FindingKind::NoMajority, "", format!("{counted}, so nothing can be written")),
+        Some(0) if voters == 1 => cases.add(FindingKind::SingleVoter, "", "one disk holds the only copy of the log"),
+        Some(0) => cases.add(FindingKind::NoSpareVoter, "", format!("{counted}: the loss of one more stops all writes")),
+        Some(_) => {}
+    }
+}
+
+fn judge_contact(survey: &Survey, node: &Node, cases: &mut Cases) {
+    let (name, is_edge) = (&node.name, node.place == Place::Edge);
+    match node.place {
+        Place::Outside => return cases.add(FindingKind::NotVoting, name, "is registered, but is no member"),
+        Place::Learner => cases.add(FindingKind::NotVoting, name, "is a learner"),
+        Place::Voter | Place::Edge => {}
+    }
+    if let Contact::Silent(time) = node.contact {
+        let grace = if survey.leader.is_some() { EDGE_SILENT_AFTER } else { EDGE_SILENT_WITHOUT_LEADER_AFTER };
+        let seen = match time {
+            Some(time) if is_edge && time < grace => return,
+            Some(time) => format!("has been silent for {}", roughly(time)),
+            None => format!("has not been heard since {} started", survey.own),
+        };
+        cases.add(if is_edge { FindingKind::EdgeSilent } else { FindingKind::ControlSilent }, name, seen);
+    }
+    if node.went_back {
+        cases.add(FindingKind::ControlWentBack, name, "holds less of the log than it has acknowledged");
+    } else if let Some(lag) = &node.lag {
+        let kind = if is_edge { FindingKind::EdgeBehind } else { FindingKind::ControlBehind };
+        cases.add(kind, name, format!("{lag}, and is more than {} behind", roughly(BEHIND_AFTER)));
+    } else if node.is_locked {
+        // A node that lags may just not have got its keys yet.
+        cases.add(FindingKind::ControlLocked, name, "cannot open or seal values");
+    }
+    if !node.deaf_to.is_empty() {
+        cases.add(FindingKind::LinkCut, name, format!("does not hear {}", node.deaf_to.join(", ")));
+    }
+}
+
+/// The last report of a silent node counts for its disk and its keepers, because these may be the reason for its silence.
+fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
+    if node.place == Place::Outside {
+        return;
+    }
+    let (name, machine) = (&node.name, &node.machine);
+    let room = || format!("{} of {} MiB free", machine.disk_free_bytes >> 20, machine.disk_bytes >> 20);
+    if machine.cannot_store || machine.disk_bytes > 0 && machine.disk_free_bytes < DISK_FULL_BYTES {
+        cases.add(FindingKind::DiskFailing, name, format!("cannot write to its disk, with {}", room()));
+    } else if machine.disk_free_bytes < DISK_LOW_BYTES.min(machine.disk_bytes / 10) {
+        cases.add(FindingKind::DiskLow, name, format!("has {}", room()));
+    }
+    match &node.keepers {
+        Some(report) if !report.problem.is_empty() => cases.add(FindingKind::KeeperFails, name, format!("reports: {}", report.problem)),
+        Some(report) if report.keepers.is_empty() => cases.add(FindingKind::KeysInTheClear, name, "has no keeper"),
+        _ => {}
+    }
+    if node.contact != Contact::Heard {
+        return;
+    }
+    let error_ms_max = if node.place == Place::Edge { EDGE_CLOCK_ERROR_MS_MAX } else { CONTROL_CLOCK_ERROR_MS_MAX };
+    if let Some(ahead_ms) = node.clock_ahead_ms.filter(|ahead_ms| ahead_ms.unsigned_abs() > error_ms_max) {
+        let (error, way) = (roughly(Duration::from_millis(ahead_ms.unsigned_abs())), if ahead_ms < 0 { "behind" } else { "ahead" });
+        cases.add(FindingKind::ClockWrong, name, format!("has a clock that is {error} {way}"));
+    }
+    // A node renews its certificate when a third of the lifetime is left.
+    if let Some(left) = node.certificate_ends_in.filter(|left| *left < survey.certificate_lifetime / 6) {
+        let end = if left.is_zero() { "has expired".to_owned() } else { format!("expires in {}", roughly(left)) };
+        cases.add(FindingKind::CertificateEnds, name, format!("has a certificate that {end}"));
+    }
+    if machine.refuses_callers {
+        cases.add(FindingKind::CallersRefused, name, "has run out of connections or file descriptors");
+    }
+}
+
+fn judge_versions(survey: &Survey, cases: &mut Cases) {
+    let rank = |node: &Node| (node.level, node.machine.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u32>>());
+    let describe = |node: &Node| match node.machine.version.as_str() {
+        "" => format!("an older program (level {})", node.level),
+        version => format!("{version} (level {})", node.level),
+    };
+    let heard = || survey.nodes.iter().filter(|node| node.contact == Contact::Heard);
+    let Some(newest) = heard().max_by_key(|node| rank(node)) else { return };
+    let highest = rank(newest);
+    for node in heard().filter(|node| rank(node) < highest) {
+        cases.add(
+            FindingKind::VersionsDiffer,
+            &node.name,
+            format!("runs {}, and {} runs {}", describe(node), newest.name, describe(newest)),
+        );
+    }
+    let counted = survey.nodes.iter().filter(|node| node.contact == Contact::Heard || node.place != Place::Edge);
+    if let Some(known) = counted.map(|node| node.level).min().filter(|known| *known > survey.level) {
+        cases.add(FindingKind::LevelNotRaised, "", format!("feature level {} is in force, and all nodes know level {known}", survey.level));
+    }
+}
+
+fn judge_secrets(survey: &Survey, cases: &mut Cases) {
+    let count = |count: usize| if count >= COUNTED_MAX { format!("at least {count}") } else { count.to_string() };
+    if survey.is_authority_exposed {
+        cases.add(FindingKind::AuthorityExposed, "", "a revoked node could open the key of the certificate authority");
+    }
+    if survey.stock.is_first_token_valid {
+        cases.add(FindingKind::FirstTokenValid, "", "the token first-operator still works");
+    }
+    for (node, name, secrets) in &survey.exposed {
+        // The name may belong to a new node by now, so the case names the number.
+        let seen = format!("({name}) is revoked, and could open the current value of {} of the secrets", count(*secrets));
+        cases.add(FindingKind::SecretsExposed, &node.to_string(), seen);
+    }
+    if survey.stock.overdue > 0 {
+        cases.add(FindingKind::SecretsOverdue, "", format!("reminders that are due: {}", count(survey.stock.overdue)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use types::FeatureLevel;
+    use wire::internal::{KeeperReport, NodeCondition};
+
+    use super::*;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    fn make_node(name: String, place: Place) -> Node {
+        let machine = NodeCondition { version: "0.10.0".into(), disk_bytes: 1 << 40, disk_free_bytes: 6 << 30, ..Default::default() };
+        Node { name, place, machine, clock_ahead_ms: Some(900), certificate_ends_in: Some(8 * HOUR), ..Node::default() }
+    }
+
+    /// Makes a healthy cluster. The voters are n0 to n2, and the edges follow.
+    fn make_survey(edges: usize) -> Survey {
+        let nodes = (0..3 + edges).map(|n| make_node(format!("n{n}"), if n < 3 { Place::Voter } else { Place::Edge })).collect();
+        Survey { own: "n0".into(), leader: Some("n0".into()), nodes, certificate_lifetime: 24 * HOUR, ..Survey::default() }
+    }
+
+    #[test]
+    fn each_trouble_gives_its_findings_and_no_others() {
+        type Trouble = fn(&mut Survey);
+        let troubles: &[(Trouble, &str)] = &[
+            (|_| (), ""),
+            (|survey| survey.leader = None, "no_majority:n0"),
+            (|survey| survey.nodes[1].contact = Contact::Silent(None), "no_spare_voter: control_silent:n1"),
+            (|survey| survey.nodes[1].lag = Some("lags".into()), "no_spare_voter: control_behind:n1"),
+            (
+                |survey| (survey.nodes[1].went_back, survey.nodes[2].contact) = (true, Contact::Silent(None)),
+                "no_majority: control_silent:n2 control_went_back:n1",
+            ),
+            (|survey| survey.nodes[2].place = Place::Learner, "no_spare_voter: not_voting:n2"),
+            (|survey| drop(survey.nodes.drain(1..3)), "single_voter:"),
+            (|survey| (survey.is_removed, survey.leader) = (true, None), "removed:n0"),
+            (|survey| (survey.nodes[0].deaf_to, survey.nodes[1].contact) = (vec!["n1".into()], Contact::HeardElsewhere), "link_cut:n0"),
+            (|survey| survey.nodes[1].is_locked = true, "control_locked:n1"),
+            (|survey| survey.nodes[3].contact = Contact::Silent(Some(Duration::from_secs(3))), ""),
+            (|survey| survey.nodes[3].contact = Contact::Silent(Some(HOUR)), "edge_silent:n3"),
+            (|survey| survey.nodes[3].lag = Some("lags".into()), "edge_behind:n3"),
+            (|survey| survey.nodes[3].machine.cannot_store = true, "disk_failing:n3"),
+            (|survey| survey.nodes[1].machine.disk_free_bytes = 0, "disk_failing:n1"),
+            (|survey| survey.nodes[1].machine.disk_free_bytes = 1 << 30, "disk_low:n1"),
+            (|survey| survey.nodes.iter_mut().for_each(|node| node.clock_ahead_ms = Some(-2000)), "clock_wrong:n0,n1,n2"),
+            (|survey| survey.nodes[3].clock_ahead_ms = Some(i64::MIN), "clock_wrong:n3"),
+            (|survey| survey.nodes[3].certificate_ends_in = Some(HOUR), "certificate_ends:n3"),
+            (|survey| survey.nodes[3].machine.refuses_callers = true, "callers_refused:n3"),
+            (|survey| survey.nodes[3].keepers = Some(Arc::default()), "keys_in_the_clear:n3"),
+            (
+                |survey| survey.nodes[3].keepers = Some(Arc::new(KeeperReport { problem: "gone".into(), ..Default::default() })),
+                "keeper_fails:n3",
+            ),
+            (|survey| survey.nodes[3].machine.version = "0.9.1".into(), "versions_differ:n3"),
+            (|survey| survey.nodes.iter_mut().for_each(|node| node.level = FeatureLevel::new(99)), "level_not_raised:"),
+            (|survey| (survey.is_authority_exposed, survey.stock.overdue) = (true, 1), "authority_exposed: secrets_overdue:"),
+        ];
+        for (cause_trouble, expected) in troubles {
+            let mut survey = make_survey(1);
+            cause_trouble(&mut survey);
+            let name_nodes = |finding: &v1::Finding| finding.cases.iter().map(|case| case.node.as_str()).collect::<Vec<_>>().join(",");
+            let found: Vec<_> = judge(&survey).iter().map(|finding| format!("{}:{}", finding.name, name_nodes(finding))).collect();
+            assert_eq!(found.join(" "), *expected);
+        }
+    }
+
+    #[test]
+    fn many_silent_edges_make_one_finding_that_counts_them_all() {
+        let mut survey = make_survey(1500);
+        survey.nodes[3..].iter_mut().for_each(|node| node.contact = Contact::Silent(None));
+        let (findings, summary) = (judge(&survey), summarize(&survey));
+        assert_eq!(findings.iter().map(|finding| (finding.count, finding.cases.len())).collect::<Vec<_>>(), [(1500, CASES_MAX)]);
+        assert_eq!((summary.edges, summary.edges_up_to_date, summary.voters_to_spare), (1500, 0, 1));
+    }
+}

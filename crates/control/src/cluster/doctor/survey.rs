@@ -1,0 +1,202 @@
+//! Gathers what this control node knows about the cluster: from its state, from Raft, and from the last report of each node.
+
+use std::{sync::Arc, time::Duration};
+
+use consensus::{Clocks, Membership};
+use state::{RecordError, State, record::NodeRole};
+use types::{FeatureLevel, NodeId, Position, UnixMillis};
+use wire::internal::{KeeperReport, NodeCondition};
+
+use super::memory::{Progress, Stock};
+use crate::core::Core;
+
+#[derive(Default)]
+pub(super) struct Survey {
+    /// The name of this node.
+    pub(super) own: String,
+    pub(super) is_removed: bool,
+    pub(super) leader: Option<String>,
+    pub(super) without_leader: Duration,
+    /// Revoked nodes are left out.
+    pub(super) nodes: Vec<Node>,
+    pub(super) member_addresses: Vec<String>,
+    pub(super) level: FeatureLevel,
+    pub(super) certificate_lifetime: Duration,
+    pub(super) is_authority_exposed: bool,
+    pub(super) stock: Stock,
+    /// The number, the name and the count of each node in [`Stock::exposed`].
+    pub(super) exposed: Vec<(NodeId, String, usize)>,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Place {
+    Voter,
+    Learner,
+    /// A registered control node that is no member.
+    Outside,
+    #[default]
+    Edge,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Contact {
+    #[default]
+    Heard,
+    /// Only other control nodes hear it, so its last report here may be old.
+    HeardElsewhere,
+    /// The time since it was last heard, if it ever was.
+    Silent(Option<Duration>),
+    /// It has not connected yet, but it has only just joined, or this process has only just started.
+    Awaited,
+}
+
+#[derive(Default)]
+pub(super) struct Node {
+    pub(super) name: String,
+    pub(super) place: Place,
+    pub(super) contact: Contact,
+    /// If the node is behind, this says what it holds and what it should.
+    pub(super) lag: Option<String>,
+    pub(super) went_back: bool,
+    pub(super) is_locked: bool,
+    /// The running members that it does not hear.
+    pub(super) deaf_to: Vec<String>,
+    pub(super) level: FeatureLevel,
+    pub(super) clock_ahead_ms: Option<i64>,
+    pub(super) certificate_ends_in: Option<Duration>,
+    pub(super) machine: NodeCondition,
+    pub(super) keepers: Option<Arc<KeeperReport>>,
+}
+
+/// A new edge has this long to connect.
+const JOINS_WITHIN: Duration = Duration::from_secs(10);
+
+impl Core {
+    /// Returns a node's last report about its program and machine.
+    pub(crate) fn find_condition(&self, node: NodeId, role: NodeRole) -> Option<NodeCondition> {
+        match role {
+            NodeRole::Control => self.standings.condition(node)?.machine,
+            NodeRole::Edge | NodeRole::Relay => self.publisher.acks().condition(node),
+        }
+    }
+}
+
+pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result<Survey, RecordError> {
+    let surveyor = Surveyor {
+        core,
+        now: core.now(),
+        members: core.consensus.membership(),
+        clocks: core.consensus.clocks(),
+        heard_elsewhere: core.heard_elsewhere(),
+        due: core.doctor.due_progress(core.clock.monotonic()),
+    };
+    let mut nodes = Vec::new();
+    for node in state.each_node() {
+        let (id, record) = node?;
+        if record.revoked.is_some() {
+            continue;
+        }
+        let machine = core.find_condition(id, record.role).unwrap_or_default();
+        let mut node = Node { name: record.name.to_string(), level: record.feature_level, machine, ..Node::default() };
+        node.certificate_ends_in = surveyor.measure_time_until(node.machine.certificate_ends_ms);
+        match record.role {
+            NodeRole::Control => surveyor.describe_control(id, &mut node),
+            NodeRole::Edge | NodeRole::Relay => surveyor.describe_edge(id, record.created, &mut node),
+        }
+        nodes.push(node);
+    }
+    let (stock, name) = (core.doctor.stock(), |node: NodeId| core.name_nodes([node]).concat());
+    Ok(Survey {
+        own: core.name.to_string(),
+        is_removed: core.is_removed() || !surveyor.members.is_member(core.node),
+        leader: leader.map(name),
+        without_leader: core.time_without_leader(),
+        nodes,
+        member_addresses: surveyor.members.voters.iter().chain(&surveyor.members.learners).map(|(_, address)| address.clone()).collect(),
+        level: state.feature_level()?,
+        certificate_lifetime: core.enrolment.lifetime,
+        is_authority_exposed: state.trust()?.is_some_and(|trust| trust.exposed.is_some()),
+        exposed: stock.exposed.iter().map(|(node, count)| (*node, name(*node), *count)).collect(),
+        stock,
+    })
+}
+
+struct Surveyor<'a> {
+    core: &'a Core,
+    now: UnixMillis,
+    members: Membership,
+    clocks: Clocks,
+    heard_elsewhere: Vec<NodeId>,
+    due: Option<Progress>,
+}
+
+impl Surveyor<'_> {
+    fn describe_control(&self, id: NodeId, node: &mut Node) {
+        let (core, standings) = (self.core, &self.core.standings);
+        let (report, condition) = (standings.last_report(id), standings.condition(id));
+        node.place = match (self.members.votes(id), self.members.is_member(id)) {
+            (true, _) => Place::Voter,
+            (false, true) => Place::Learner,
+            (false, false) => Place::Outside,
+        };
+        node.contact = match report {
+            _ if id == core.node || standings.is_heard(id) => Contact::Heard,
+            _ if self.heard_elsewhere.contains(&id) => Contact::HeardElsewhere,
+            report => Contact::Silent(report.map(|report| core.clock.monotonic().saturating_sub(report.at))),
+        };
+        node.keepers = standings.keepers(id);
+        node.clock_ahead_ms = self.clocks.ahead_ms(id);
+        if node.contact != Contact::Heard {
+            return;
+        }
+        node.is_locked = if id == core.node { core.ring.is_locked() } else { report.is_some_and(|report| !report.standing.unlocked) };
+        node.went_back = condition.as_ref().is_some_and(|condition| condition.went_back);
+        node.lag = match (condition, self.due) {
+            (Some(condition), Some(due)) if condition.applied_index < due.index => {
+                Some(format!("has applied entry {} of at least {}", condition.applied_index, due.index))
+            }
+            (Some(_), _) => None,
+            // An older program tells only its position.
+            (None, _) => report.and_then(|report| self.describe_lag(Some(report.standing.applied))),
+        };
+        let hears = if id == core.node { Some(standings.hears().into_iter().collect()) } else { standings.heard_by(id) };
+        if let Some(hears) = hears {
+            let members = self.members.voters.iter().chain(&self.members.learners).map(|(other, _)| *other);
+            let runs = |other: &NodeId| *other == core.node || standings.is_heard(*other) || self.heard_elsewhere.contains(other);
+            node.deaf_to = core.name_nodes(members.filter(|other| *other != id && runs(other) && !hears.contains(other)));
+        }
+    }
+
+    fn describe_edge(&self, id: NodeId, joined: UnixMillis, node: &mut Node) {
+        let acks = self.core.publisher.acks();
+        let row = acks.row(id);
+        node.keepers = acks.keepers(id);
+        let is_new = self.now.since(joined) < JOINS_WITHIN;
+        match row {
+            Some(row) if row.connected => {
+                node.level = row.level;
+                node.lag = self.describe_lag(row.durable).filter(|_| !is_new);
+                let wall_ms = Some(node.machine.wall_ms).filter(|wall_ms| *wall_ms != 0);
+                node.clock_ahead_ms =
+                    wall_ms.map(|wall_ms| i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now.get()));
+            }
+            _ => {
+                let unseen_for = row.and_then(|row| row.unseen_for);
+                let is_awaited = unseen_for.is_none() && (is_new || self.due.is_none());
+                node.contact = if is_awaited { Contact::Awaited } else { Contact::Silent(unseen_for) };
+            }
+        }
+    }
+
+    fn describe_lag(&self, held: Option<Position>) -> Option<String> {
+        let due = self.due?.position;
+        match held {
+            None => Some("has acknowledged nothing".to_owned()),
+            Some(held) => (held < due).then(|| format!("holds position {held} of at least {due}")),
+        }
+    }
+
+    fn measure_time_until(&self, ms: u64) -> Option<Duration> {
+        (ms != 0).then(|| UnixMillis::new(ms).since(self.now))
+    }
+}

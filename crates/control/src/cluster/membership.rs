@@ -1,0 +1,67 @@
+//! Watches this node's own place in the cluster: it may wait to be added, be a member, or have been removed.
+
+use std::{sync::Arc, time::Duration};
+
+use runtime::health::Check;
+use types::LogIndex;
+
+use crate::core::Core;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+const REMOVED: &str = "this node was removed from the cluster: stop it, and delete its data before it joins again under a new identity";
+const WENT_BACK: &str = "this node holds less than it has acknowledged, so it was started from an older copy of its disk, or the disk lost writes: stop it, and replace it with a new node";
+
+impl Core {
+    /// Returns true if the other members say that this node was removed. Its own log may end before the entry that removed it.
+    pub(crate) fn is_removed(&self) -> bool {
+        self.standings.is_dropped(self.node, self.consensus.status().last_log.map_or(0, LogIndex::get))
+    }
+}
+
+/// Shows in `/readyz` whether this node is a working member, and what to do if it is not.
+pub(crate) async fn watch(core: Arc<Core>, check: Check) {
+    let (mut was_member, mut logged) = (false, None);
+    loop {
+        let (name, address) = (&core.name, &core.advertised);
+        let members = core.consensus.membership();
+        let known = members.address(core.node);
+        was_member |= known.is_some();
+        let trouble = if core.is_removed() || was_member && known.is_none() {
+            Some(REMOVED)
+        } else {
+            core.consensus.status().went_back.then_some(WENT_BACK)
+        };
+        match (trouble, known) {
+            (Some(trouble), _) => {
+                check.not_ready(trouble);
+                if logged != Some(trouble) {
+                    tracing::warn!("{trouble}");
+                }
+            }
+            (None, Some(known)) => {
+                check.ready();
+                if known != address {
+                    tell_address(&core, known).await;
+                }
+            }
+            (None, None) => check.not_ready(format!(
+                "waiting to be added: run `cinnabar cluster add {name} --address {address}`, then `cinnabar cluster promote {name}`"
+            )),
+        }
+        logged = trouble;
+        if !core.pause(LOOK_EVERY).await {
+            return;
+        }
+    }
+}
+
+/// Tells the members this node's address, because they know another one. The leader records it.
+async fn tell_address(core: &Core, known: &str) {
+    match core.consensus.add_learner(core.node, core.advertised.clone()).await {
+        Ok(()) => tracing::info!(known, address = core.advertised, "told the members this node's new address"),
+        Err(error) => {
+            tracing::warn!(known, address = core.advertised, %error, "the other control nodes have an old address of this node, and could not be told the new one; trying again")
+        }
+    }
+}

@@ -1,0 +1,30 @@
+//! Shows the findings of [`crate::cluster::doctor`].
+
+use std::sync::Arc;
+
+use state::{GrantScope, Right};
+use wire::{ErrorKind, PublicError, v1};
+
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    cluster::doctor,
+    core::Core,
+};
+
+pub(crate) static DIAGNOSE: Operation<v1::DiagnoseRequest, v1::DiagnoseReply> =
+    Operation::read("doctor.diagnose", Need::Everywhere(Right::ReadCluster), &diagnose).polled();
+
+async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result<v1::DiagnoseReply, PublicError> {
+    // Use this node's own view: the command is needed most when there is no majority.
+    let (caller, state) = core.identify_here(&call).await?;
+    caller.require(GrantScope::Cluster)?;
+    let leader = core.leader().await;
+    let diagnosis = tokio::task::spawn_blocking(move || {
+        doctor::refresh_stock_if_quick(&core, &state)?;
+        doctor::diagnose(&core, &state, leader)
+    });
+    diagnosis.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: ask another")))
+}

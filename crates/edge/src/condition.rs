@@ -1,0 +1,43 @@
+//! Hands the condition of this machine to the follower, which reports it to the control plane.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use runtime::tls::ServerTls;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use wire::internal::NodeCondition;
+
+use crate::status::StatusSource;
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Free space changes all the time, so it is reported only this often. The wall clock counts, so that a step of it is reported at once.
+const REPEAT_EVERY_MS: u64 = 30_000;
+
+pub(crate) struct ConditionWatch {
+    pub(crate) source: Arc<StatusSource>,
+    pub(crate) data: PathBuf,
+    pub(crate) tls: ServerTls,
+}
+
+impl ConditionWatch {
+    pub(crate) fn measure(&self) -> NodeCondition {
+        enrol::measure_condition(&self.data, &self.tls, &self.source.entrance, !self.source.read_status().keeping)
+    }
+
+    /// Keeps `reports` up to date until `stop` is cancelled. The follower is told only of changes that matter, and twice a minute.
+    pub(crate) async fn run(self, reports: watch::Sender<NodeCondition>, stop: CancellationToken) {
+        let clock = Arc::clone(self.source.lookup.serving().clock());
+        let mut told = clock.wall().get();
+        while stop.run_until_cancelled(clock.sleep(LOOK_EVERY)).await.is_some() {
+            let (condition, now) = (self.measure(), clock.wall().get());
+            reports.send_if_modified(|last| {
+                (last.disk_free_bytes, last.disk_bytes) = (condition.disk_free_bytes, condition.disk_bytes);
+                let is_news = *last != condition || now.abs_diff(told) >= REPEAT_EVERY_MS;
+                if is_news {
+                    (*last, told) = (condition, now);
+                }
+                is_news
+            });
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! `doctor` follows a cluster from health to the loss of all control nodes, and the nodes and their metrics say the same.
+
+use std::{collections::BTreeMap, fs, process::Command};
+
+use tests::process::{Fleet, Role, until};
+
+use super::ground::{log, metric, others, until_diagnosed};
+
+async fn until_ready_page_says(fleet: &mut Fleet, node: &str, words: &str) {
+    until(&format!("{node} to say: {words}"), async || match fleet.server(node).health("/readyz") {
+        Ok((503, page)) if page.contains(words) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
+/// Starts a voter from a copy of its disk that lacks a write which it has acknowledged.
+async fn start_from_older_disk(fleet: &mut Fleet, node: &str) {
+    let (data, copy) = (fleet.data(node), fleet.folder().join("older"));
+    fleet.stop(node).await;
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    fleet.start_node(node).await;
+    // The last voter is frozen, so this write needs the acknowledgement of `node`.
+    let leader = fleet.leader().await;
+    let last = others(fleet, node).into_iter().find(|other| *other != leader).unwrap();
+    fleet.freeze(&last);
+    fleet.operator_at(&[&leader]).create_bound("LOST_THERE", b"value").await;
+    fleet.thaw(&last);
+    fleet.kill(node);
+    fleet.lose_disk(node);
+    fs::rename(copy, data).unwrap();
+    fleet.launch(node);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
+    let mut fleet = Fleet::start(3, 1).await;
+    let healthy = until("a diagnosis without faults", async || {
+        let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
+        let is_complete = run.code == 0 && run.json()["summary"]["versions"][env!("CARGO_PKG_VERSION")] == 4;
+        if is_complete { Ok(run.json()) } else { Err(format!("{run:?}")) }
+    })
+    .await;
+    assert_eq!(healthy["summary"]["voters_to_spare"], 1);
+    assert!(healthy["findings"].as_array().unwrap().iter().any(|finding| finding["kind"] == "first_token_valid"), "{healthy}");
+
+    fleet.kill("edge-1");
+    let older = others(&fleet, &fleet.leader().await).remove(0);
+    start_from_older_disk(&mut fleet, &older).await;
+    until_diagnosed(&fleet, &[("edge_silent", "edge-1"), ("control_went_back", &older), ("no_spare_voter", "")]).await;
+    let shown = fleet.cli.expect(1, &["doctor"]).await.stdout;
+    assert!(shown.contains(&format!("`cinnabar cluster remove {older}`")) && shown.contains("NOT SAFE"), "{shown}");
+    assert!(fleet.cli.ok(&["cluster", "status"]).await.stderr.contains(&format!("{older} holds less of the log")));
+    until_ready_page_says(&mut fleet, &older, "older copy of its disk").await;
+    let leader = fleet.leader().await;
+    until("the leader to log and count it", async || {
+        let counted = metric(&fleet, &leader, "cinnabar_control_voters_up_to_date");
+        let is_logged = log(&fleet, &leader).contains("holds less of the log");
+        if is_logged && counted == Some(2.0) { Ok(()) } else { Err(format!("{is_logged}, {counted:?}")) }
+    })
+    .await;
+
+    // This node never gets the entry that removes it.
+    fleet.cli.ok(&["cluster", "remove", &older, "--yes"]).await;
+    until_ready_page_says(&mut fleet, &older, "was removed from the cluster").await;
+    fleet.kill(&older);
+
+    fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
+    let report = until_diagnosed(&fleet, &[("no_spare_voter", ""), ("not_voting", &older)]).await;
+    assert!(report["findings"].as_array().unwrap().iter().any(|finding| finding["kind"] == "secrets_exposed"), "{report}");
+
+    let survivor = others(&fleet, &older).into_iter().find(|node| *node != leader).unwrap();
+    fleet.kill(&leader);
+    until_diagnosed(&fleet, &[("no_majority", &survivor), ("control_silent", &leader)]).await;
+
+    // A node that starts without a majority accepts no token, like one whose lease is over.
+    fleet.kill(&survivor);
+    fleet.launch(&survivor);
+    let addresses: BTreeMap<_, _> = fleet.names(Role::Control).into_iter().zip(fleet.endpoints()).collect();
+    until_diagnosed(&fleet, &[("control_not_serving", &addresses[&survivor]), ("control_unreachable", &addresses[&leader])]).await;
+}
