@@ -163,6 +163,11 @@ pub fn redocly() -> PathBuf {
     installed("redocly").join("node_modules/@redocly/cli/bin/cli.js")
 }
 
+/// Returns the program that tests rules for Prometheus. It panics if that is not installed.
+pub fn promtool() -> PathBuf {
+    installed("prometheus").join("bin/promtool")
+}
+
 /// Returns the folder `target/clients/NAME`, which `scripts/clients` fills. It panics if that has not happened.
 pub(super) fn installed(name: &str) -> PathBuf {
     let folder = clients().join(name);

@@ -1,5 +1,6 @@
 //! Programs that others wrote, against real control nodes with TLS. Everything that their users do must work in the way they know.
 
+mod alarms;
 mod encodings;
 mod examples;
 mod filters;

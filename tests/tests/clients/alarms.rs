@@ -1,0 +1,120 @@
+//! promtool takes each alarm in `deploy/monitoring` through its first event: it is quiet before, and fires afterwards.
+
+use std::{collections::BTreeSet, fs, path::Path, process::Command};
+
+use serde_json::{Value, json};
+use tests::clients::promtool;
+
+/// A series has one sample a minute. All is well for 11 minutes, and then the event comes.
+#[derive(Clone, Copy)]
+enum Event {
+    /// A gauge changes from one value to another, and stays there.
+    Gauge(&'static str, &'static str),
+    /// A counter counts one event. This is also tried with a counter that did not exist before.
+    Once,
+    /// A counter begins to grow by this much each minute.
+    Rate(u32),
+    /// The series ends.
+    Gone,
+}
+use Event::{Gauge, Gone, Once, Rate};
+
+const FALLS: Event = Gauge("1", "0");
+const RISES: Event = Gauge("0", "1");
+
+/// Each row has an alarm, a series, its event, and the minutes after the event at which the alarm must be firing.
+#[rustfmt::skip]
+const EVENTS: &[(&str, &str, Event, u32)] = &[
+    ("ServerDown", r#"up{job="cinnabar-edge"}"#, FALLS, 1),
+    ("ServerDown", r#"up{job="secrets"}"#, FALLS, 1),
+    ("NoMajority", r#"cinnabar_control_findings{kind="no_majority",grade="fault"}"#, RISES, 1),
+    ("CannotLoseVoter", r#"cinnabar_control_findings{kind="no_spare_voter",grade="fault"}"#, RISES, 1),
+    ("Fault", r#"cinnabar_control_findings{kind="edge_silent",grade="fault"}"#, RISES, 1),
+    ("Fault", r#"cinnabar_control_findings{kind="control_went_back",grade="fault"}"#, RISES, 1),
+    ("Warning", r#"cinnabar_control_findings{kind="disk_low",grade="warning"}"#, RISES, 15),
+    ("EdgeRefusesLookups", "cinnabar_edge_serving", FALLS, 1),
+    ("EdgeLacksKey", "cinnabar_edge_unlocked", FALLS, 1),
+    ("NoLeader", "cinnabar_control_has_leader", FALLS, 0),
+    ("ControlRefusesLookups", "cinnabar_control_lookups_serving", FALLS, 1),
+    ("TwoHistories", "cinnabar_feed_forks_total", Once, 0),
+    ("OldControlPlaneRuns", "cinnabar_feed_generations_refused_total", Once, 0),
+    ("EdgeHearsNothing", "cinnabar_edge_age_seconds", Gauge("1", "60"), 1),
+    ("EdgeKeepsNothing", "cinnabar_edge_keeping", FALLS, 0),
+    ("ControlLogGrows", "cinnabar_consensus_snapshots_failed_total", Once, 0),
+    ("EdgeHasProblem", "cinnabar_edge_problems", RISES, 5),
+    ("EdgeIsStuck", "cinnabar_control_revision", Gauge("7", "8"), 1),
+    ("DataRefused", r#"cinnabar_feed_refused_total{fault="bad_signature"}"#, Once, 0),
+    ("CertificateEnds", "cinnabar_certificate_expiry_seconds", Gauge("28800", "14000"), 0),
+    ("KeeperFails", "cinnabar_keeper_problems", RISES, 5),
+    ("ControlNodeSilent", "cinnabar_control_peers_silent", RISES, 1),
+    ("ClockWrong", "cinnabar_consensus_clock_agrees", FALLS, 1),
+    ("CheckpointsUnsigned", "cinnabar_feed_checkpoints_unsigned_total", Rate(60), 2),
+    ("WritesSlow", r#"cinnabar_consensus_commit_seconds_bucket{le="+Inf"}"#, Rate(60), 6),
+    ("WritesWithoutAnswer", r#"cinnabar_consensus_proposals_total{outcome="unknown"}"#, Once, 0),
+    ("CallsFailInside", r#"cinnabar_control_calls_total{outcome="internal"}"#, Once, 0),
+    ("LookupsFailInside", r#"cinnabar_lookups_total{outcome="internal"}"#, Once, 0),
+    ("OneNodeTwice", "cinnabar_feed_duplicate_streams_total", Rate(1), 3),
+    ("BackupFailed", r#"cinnabar_control_snapshots_saved_total{outcome="failed"}"#, Once, 0),
+    ("BackupOld", "cinnabar_control_snapshot_age_seconds", Gauge("3600", "180000"), 5),
+    ("NoBackup", "cinnabar_control_snapshot_age_seconds", Gone, 15),
+    ("KeyJobStuck", "cinnabar_control_key_job_seconds", Gauge("60", "22000"), 0),
+    ("ValueUnreadable", "cinnabar_control_values_unreadable", RISES, 0),
+    ("KeysInTheClear", "cinnabar_keepers", FALLS, 0),
+    ("EdgeDataDamaged", r#"cinnabar_feed_damaged_total{what="log"}"#, Once, 0),
+    ("EdgeTableRebuilt", "cinnabar_feed_table_rebuilds_total", Once, 0),
+    ("EdgeWentBack", "cinnabar_feed_went_back_total", Once, 0),
+    ("EdgeLogGrows", "cinnabar_feed_snapshot_failures_total", Once, 0),
+    ("FailedLogins", "cinnabar_control_failed_logins_total", Rate(120), 16),
+    ("AuditLogCut", r#"cinnabar_audit_parts_cut_total{bound="size"}"#, Once, 0),
+    ("CallersToldToWait", r#"cinnabar_control_rate_limited_total{limit="writes"}"#, Rate(120), 16),
+    ("CopyTooOldForServices", r#"cinnabar_lookups_total{outcome="too_stale"}"#, Rate(120), 16),
+];
+
+/// Some rules compare with these series, which never change. The last one is a server of another product, which is down.
+const BACKGROUND: [(&str, &str); 4] = [
+    (r#"cinnabar_build_info{job="secrets"}"#, "1x40"),
+    ("cinnabar_edge_revision", "7x40"),
+    (r#"cinnabar_consensus_commit_seconds_bucket{le="10"}"#, "0x40"),
+    (r#"up{job="other"}"#, "0x40"),
+];
+
+/// Returns the ways in which the event can show, in promtool's notation.
+fn list_samples(event: Event) -> Vec<String> {
+    match event {
+        Gauge(before, after) => vec![format!("{before}x10 {after}x20")],
+        Once => vec!["0x10 1x20".to_owned(), "_x11 1x20".to_owned()],
+        Rate(step) => vec![format!("0x10 {step}+{step}x20")],
+        Gone => vec!["1x10 stale".to_owned()],
+    }
+}
+
+fn make_test(alarm: &str, series: &str, samples: &str, minutes: u32) -> Value {
+    let input = BACKGROUND.into_iter().chain([(series, samples)]).map(|(series, values)| json!({"series": series, "values": values}));
+    let count = |state: &str| format!(r#"count(ALERTS{{alertname="Cinnabar{alarm}",alertstate=~"{state}"}})"#);
+    json!({
+        "name": format!("{alarm}: {samples}"),
+        "interval": "1m",
+        "input_series": input.collect::<Vec<_>>(),
+        "promql_expr_test": [
+            {"expr": count("pending|firing"), "eval_time": "10m", "exp_samples": []},
+            {"expr": count("firing"), "eval_time": format!("{}m", 11 + minutes), "exp_samples": [{"labels": "{}", "value": 1}]},
+        ],
+    })
+}
+
+#[test]
+fn each_alarm_is_quiet_before_its_first_event_and_fires_after_it() {
+    let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring/prometheus-rules.yml");
+    let text = fs::read_to_string(&rules).unwrap();
+    let alarms: BTreeSet<_> = text.lines().filter_map(|line| line.trim().strip_prefix("- alert: Cinnabar")).collect();
+    assert_eq!(alarms, EVENTS.iter().map(|(alarm, ..)| *alarm).collect(), "left: the rules, right: the events of this test");
+
+    let tests = EVENTS.iter().flat_map(|(alarm, series, event, minutes)| {
+        list_samples(*event).into_iter().map(|samples| make_test(alarm, series, &samples, *minutes))
+    });
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("alarms.yml");
+    fs::write(&file, json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests.collect::<Vec<_>>()}).to_string()).unwrap();
+    let run = Command::new(promtool()).args(["test", "rules"]).arg(file).env("TMPDIR", folder.path()).output().unwrap();
+    assert!(run.status.success(), "{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
+}
