@@ -2,8 +2,8 @@
 //!
 //! The contract is that of [`Disk`](crate::Disk): everything that was synced is still there. A disk may keep any part of the rest. A simple
 //! disk keeps writes in their order, and tears the last one. A file system with a cache writes pages back in its own order. So a later
-//! write may survive without an earlier one, or the end of a write without its beginning. A missing page has its old bytes, or zeros if the
-//! file had already grown to include it.
+//! write may survive without an earlier one, or the end of a write without its beginning. A missing page has its old bytes, or zeros where
+//! the write would have changed them.
 
 use std::{
     path::PathBuf,
@@ -160,7 +160,10 @@ fn scatter(content: &mut Vec<u8>, changes: impl IntoIterator<Item = Unsynced>, o
         if let Unsynced::Write(offset, bytes) = change
             && zeros
         {
-            File::apply(content, &Unsynced::Write(offset, vec![0; bytes.len()]));
+            // A byte that was only written again has the same value before and after, so no state in between has another.
+            let old = content.iter().skip(offset as usize).map(Some).chain(std::iter::repeat(None));
+            let left = bytes.iter().zip(old).map(|(new, old)| if old == Some(new) { *new } else { 0 }).collect();
+            File::apply(content, &Unsynced::Write(offset, left));
         }
     }
     hole

@@ -83,6 +83,19 @@ fn disk_that_loses_writes_or_pages_keeps_later_ones_and_never_touches_what_was_s
 }
 
 #[test]
+fn disk_keeps_synced_bytes_that_are_only_written_again() {
+    for seed in 0..100 {
+        let (disk, path) = (SimDisk::new(), Path::new("a/file"));
+        let file = disk.open(path, OpenMode::CreateNew).unwrap();
+        file.write_all_at(&[1; PAGE], 0).and_then(|()| file.sync_data()).unwrap();
+        disk.sync_dir(Path::new("a")).unwrap();
+        file.write_all_at(&[1; 2 * PAGE], 0).unwrap();
+        disk.crash(&SimEntropy::new(seed));
+        assert_eq!(disk.read(path).unwrap()[..PAGE], [1; PAGE], "seed {seed}");
+    }
+}
+
+#[test]
 fn disk_crash_loses_in_order_by_some_seeds_and_with_holes_by_others_and_draws_no_more_for_it() {
     let (mut orderly, mut holes) = (0, 0);
     for seed in 0..60 {
