@@ -127,7 +127,7 @@ pub(super) async fn rotate_kek(session: &Session, arguments: RotateKek) -> Resul
         None => Progress { done: 0, total: 0, is_finished: true },
     };
     let mut report = follow(session, "data keys are under the new KEK", judge).await?;
-    say_result(session, "the new KEK wraps all data keys. The old one is destroyed in a day")?;
+    say_result(session, "the new KEK wraps all data keys. The old one is destroyed within a day")?;
     if reseal || report.reseal_after_rotation {
         report = finish_reseal(session).await?;
     }
