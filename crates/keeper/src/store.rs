@@ -38,6 +38,8 @@ pub struct KeyStore {
 pub struct Trial {
     pub name: String,
     pub kind: KeeperKind,
+    /// True if it wraps a new key, and unwraps it again.
+    pub works: bool,
     /// This is none if there is no locked file.
     pub opens_file: Option<bool>,
     pub problem: Option<String>,
@@ -138,12 +140,11 @@ impl KeyStore {
             };
             // A keeper that was just added has no slot yet, which is no fault.
             let has_slot = file.as_ref().is_some_and(|file| file.slot(&config.name).is_some());
-            let problem = match &opened {
-                Some(Err(problem)) if has_slot => Some(problem.clone()),
-                _ => self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err(),
-            };
-            let (opens_file, problem) = (opened.map(|opened| opened.is_ok()), problem.map(|problem| problem.to_string()));
-            trials.push(Trial { name: config.name.clone(), kind: config.kind, opens_file, problem });
+            let old_slot = opened.as_ref().and_then(|opened| opened.as_ref().err()).filter(|_| has_slot).map(ToString::to_string);
+            let new_slot = self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err();
+            let (works, opens_file) = (new_slot.is_none(), opened.map(|opened| opened.is_ok()));
+            let problem = new_slot.map(|problem| problem.to_string()).or(old_slot);
+            trials.push(Trial { name: config.name.clone(), kind: config.kind, works, opens_file, problem });
         }
         Ok(trials)
     }
@@ -199,6 +200,7 @@ impl KeyStore {
         }
         let mut tests = Vec::new();
         for config in &self.keepers.configs {
+            tracing::info!(keeper = config.name, timeout = ?config.timeout, "asking a keeper to open this node's keys");
             let opened = self.keepers.open(config, file).await;
             tests.push((config.name.as_str(), opened.as_ref().err().map(ToString::to_string)));
             if let Ok(open) = opened {

@@ -32,7 +32,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
 
 const JOIN_TOKEN_LEFT: &str = "its join token is still there: delete the file, because a token with uses left admits a thief with all keys";
-const ROOT_KEY_LEFT: &str = "the root key file opens every value without the keeper: move it off this machine. A copy of it stays dangerous until the feature level is 8 and the KEK has rotated";
+const ROOT_KEY_LEFT: &str = "the root key file opens values without the keeper: take it off this machine, and destroy it once the key status says that it is no longer used";
 const OPERATOR_TOKEN_LEFT: &str = "the operator's token from the restore is still there: delete the file once you have logged in";
 
 /// Opens a control node's keys, and joins it to its cluster unless it is a member already.

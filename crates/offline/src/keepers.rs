@@ -30,6 +30,7 @@ pub async fn run(global: &Global, command: KeeperCommand) -> Result<(), Failure>
 struct Tested {
     name: String,
     kind: String,
+    works: bool,
     /// This is none if there is no locked file.
     opens_file: Option<bool>,
     problem: Option<String>,
@@ -41,16 +42,24 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
         return Err(Failure::failed(format!("{} has no [[keeper]], so there is nothing to test", config.display())));
     }
     let trials = unless_interrupted(store.try_keepers()).await?.into_iter();
-    let rows: Vec<_> =
-        trials.map(|Trial { name, kind, opens_file, problem }| Tested { name, kind: kind.to_string(), opens_file, problem }).collect();
+    let rows: Vec<_> = trials
+        .map(|Trial { name, kind, works, opens_file, problem }| Tested { name, kind: kind.to_string(), works, opens_file, problem })
+        .collect();
     let (out, file) = (Output::new(global), store.files().locked().display());
     out.rows(&["keeper", "kind", "works", "opens the file"], &rows, |row| {
         let word = |yes: bool| if yes { "yes" } else { "no" };
-        [row.name.as_str(), &row.kind, word(row.problem.is_none()), row.opens_file.map_or("-", word)].map(str::to_owned).into()
+        [row.name.as_str(), &row.kind, word(row.works), row.opens_file.map_or("-", word)].map(str::to_owned).into()
     })?;
     let mut problems: Vec<_> = rows.iter().filter_map(|row| Some(format!("keeper {}: {}", row.name, row.problem.as_ref()?))).collect();
     if rows.iter().all(|row| row.opens_file == Some(false)) {
         problems.push(format!("no keeper opens {file}, so the node would wait at its next start"));
+    }
+    if rows.iter().any(|row| row.works && row.problem.is_some()) {
+        problems.push(
+            "a keeper that works has a new key, if it does not open its slot. Give it a new slot with `cinnabar key rotate root` while the \
+             node runs, or start a control node with --recovery-key-file"
+                .to_owned(),
+        );
     }
     if !problems.is_empty() {
         return Err(Failure::failed(problems.join("; ")));

@@ -263,6 +263,9 @@ fn key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
 }
 
 fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {
+    if !file.exists() && file.with_file_name("keys.locked").exists() {
+        return Err(Failure::usage(format!("{} is locked by a keeper now: use --config with the node's configuration", file.display())));
+    }
     let bytes =
         if is_stdin(file) { cli::value::read(Some(file), "node's key", global.timeout)? } else { key_file("the node's key", file)? };
     NodeKeyPair::from_file_bytes(&bytes).map_err(|error| Failure::usage(format!("{}: {error}", file.display())))

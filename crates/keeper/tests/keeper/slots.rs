@@ -26,6 +26,14 @@ async fn keys_are_locked_by_a_keeper_and_unlocked_for_a_downgrade() {
 }
 
 #[tokio::test]
+async fn key_file_of_zeros_locks_nothing() {
+    let ground = Ground::new();
+    let keeper = ground.file_keeper("a");
+    fs::write(ground.at("a"), [0; 32]).unwrap();
+    assert!(ground.refusal(&keeper).await.contains("only zeros"));
+}
+
+#[tokio::test]
 async fn missing_key_is_named_and_made_only_for_a_node_that_joins() {
     let ground = Ground::new();
     let keeper = ground.file_keeper("a");
