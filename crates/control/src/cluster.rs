@@ -12,4 +12,5 @@ pub(crate) mod peers;
 pub(crate) mod runners;
 pub(crate) mod scripts;
 pub(crate) mod subscribers;
+pub(crate) mod unregistered;
 pub(crate) mod watermarks;

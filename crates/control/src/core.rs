@@ -21,9 +21,10 @@ use crate::{
     api::limits::RateLimits,
     audit::log::Audit,
     cluster::{
-        doctor::memory::Memory, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts, watermarks::Standings,
+        doctor::memory::Memory, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts,
+        unregistered::Unregistered, watermarks::Standings,
     },
-    node::{lookups::Lookups, recent::RecentChanges},
+    node::{archives::Archives, lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
 };
 
@@ -49,6 +50,7 @@ pub(crate) struct Core {
     /// The last reports of other control nodes about themselves.
     pub(crate) standings: Arc<Standings>,
     pub(crate) doctor: Memory,
+    pub(crate) unregistered: Unregistered,
     /// This is set if the configuration makes the node serve lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
     pub(crate) scripts: Scripts,
@@ -66,6 +68,7 @@ pub(crate) struct Core {
     pub(crate) uploads: Arc<Semaphore>,
     /// Each archive in progress holds a permit.
     pub(crate) saves: Arc<Semaphore>,
+    pub(crate) archives: Arc<Archives>,
     /// The node supports feature levels up to this one.
     pub(crate) level_max: FeatureLevel,
     /// No read takes longer than this.

@@ -11,7 +11,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, PrincipalName, StoreId,
+    AccountId, FeatureLevel, PrincipalName, StoreId,
     mutation::{self, Mutation},
 };
 
@@ -26,10 +26,17 @@ pub enum Role {
     Deployer,
     /// It sees metadata.
     Reporter,
+    /// It saves archives, which it cannot open. Since feature level 8.
+    Backup,
 }
 
 impl Role {
-    pub const ALL: [Self; 4] = [Self::SuperAdministrator, Self::Admin, Self::Deployer, Self::Reporter];
+    pub const ALL: [Self; 5] = [Self::SuperAdministrator, Self::Admin, Self::Deployer, Self::Reporter, Self::Backup];
+
+    /// Nodes below this feature level cannot decode the role, so no command may have it before the level is in force.
+    pub const fn level(self) -> FeatureLevel {
+        FeatureLevel::new(if matches!(self, Self::Backup) { 8 } else { 1 })
+    }
 
     pub const fn name(self) -> &'static str {
         match self {
@@ -37,6 +44,7 @@ impl Role {
             Self::Admin => "admin",
             Self::Deployer => "deployer",
             Self::Reporter => "reporter",
+            Self::Backup => "backup",
         }
     }
 
@@ -298,7 +306,8 @@ struct RightRule {
 const SUPER: RoleSet = RoleSet::new(&[Role::SuperAdministrator]);
 const ADMIN: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Admin]);
 const DEPLOY: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Deployer]);
-const ALL: RoleSet = RoleSet::new(&Role::ALL);
+const LOOK: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Admin, Role::Deployer, Role::Reporter]);
+const SAVE: RoleSet = RoleSet::new(&[Role::SuperAdministrator, Role::Backup]);
 const NONE: RoleSet = RoleSet::new(&[]);
 const READ: Permission = Permission::Read;
 const EDIT: Permission = Permission::Edit;
@@ -311,7 +320,7 @@ const fn row(right: Right, name: &'static str, roles: RoleSet, permission: Permi
 /// The table of rights. Each row has the right, its name, the roles that have it, the permission that it needs, and
 /// whether a control node may do it on its own.
 const TABLE: [RightRule; 24] = [
-    row(Right::ReadMetadata, "read metadata", ALL, READ, true),
+    row(Right::ReadMetadata, "read metadata", LOOK, READ, true),
     row(Right::ManageAccounts, "manage accounts", SUPER, EDIT, false),
     row(Right::ManageStores, "manage stores", ADMIN, EDIT, false),
     row(Right::ManageSecrets, "manage secrets", ADMIN, EDIT, false),
@@ -327,7 +336,7 @@ const TABLE: [RightRule; 24] = [
     row(Right::Housekeep, "run housekeeping", NONE, EDIT, true),
     row(Right::ManageJoinTokens, "manage join tokens", SUPER, EDIT, false),
     row(Right::EnrolNodes, "enrol nodes", NONE, EDIT, true),
-    row(Right::SaveSnapshots, "save snapshots", SUPER, EDIT, false),
+    row(Right::SaveSnapshots, "save snapshots", SAVE, EDIT, false),
     row(Right::ManageMembership, "manage the cluster's members", SUPER, EDIT, false),
     row(Right::ManageAuthority, "replace the certificate authority", SUPER, EDIT, true),
     row(Right::ReadTokens, "list tokens and members", SUPER, READ, false),
@@ -394,6 +403,7 @@ mod tests {
             (Role::Admin, [true, true, true, false, false]),
             (Role::Deployer, [true, false, false, true, true]),
             (Role::Reporter, [true, false, false, false, false]),
+            (Role::Backup, [false; 5]),
         ];
         let rights = [Right::ReadMetadata, Right::ManageStores, Right::ManageSecrets, Right::Bind, Right::ManageConsumers];
         for (role, allowed) in cases {

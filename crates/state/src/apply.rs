@@ -18,6 +18,7 @@
 //!
 //! **Failure**: A [`Refusal`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
+mod archives;
 mod authorities;
 mod cascade;
 mod consumers;
@@ -305,6 +306,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
         CommandBody::RotateRoot => root::rotate(view),
         CommandBody::RetireRootKey => root::retire_root_key(view),
+        CommandBody::NoteArchive { index } => archives::note(view, *index),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {
             worker_uploads::upload(view, identity, WorkerRef { account: *account, worker }, *version, content)

@@ -144,4 +144,6 @@ pub enum ReplyBody {
     ResealStepped,
     /// This many data keys were deleted.
     UnusedDeksDeleted { count: u32 },
+    /// The state names this archive as the newest, or a newer one.
+    ArchiveNoted,
 }

@@ -22,7 +22,11 @@ pub(crate) async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Res
         known => known,
     };
     let reason = match record {
-        None => "this node is not registered: register it, then it connects by itself",
+        None => {
+            let address = peer.and_then(Peer::address).map(|address| address.ip().to_string()).unwrap_or_default();
+            core.unregistered.record_call(node, address, core.clock.wall());
+            "this node is not registered, as happens when an older archive is restored: empty its data folder, and let it join again with a new join token"
+        }
         Some(record) if record.public_key != certificate.public_key => "the certificate's key is not the one registered for this node",
         Some(record) if record.role == NodeRole::Control => "control nodes follow the log, not the feed",
         // A revoked node may pass: the feed tells it that it was revoked, with a proof.

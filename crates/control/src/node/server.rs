@@ -44,6 +44,7 @@ use crate::{
     core::Core,
     keys::keepers,
     node::{
+        archives::{Archives, WatchedAudit},
         bring_up::{Checks, Startup, bring_up},
         error::ControlError,
         glue::{AppliedFanOut, build_publisher},
@@ -157,6 +158,7 @@ impl Control {
         let registry = Arc::new(Registry::new(cluster, told.clone(), config.voters.moved.clone()));
         let transport = Transport::new(cluster, identity.clone(), registry.clone(), clock.clone());
         let heartbeat = config.voters.heartbeat;
+        let archives = Arc::new(Archives::new(config.snapshots.every.duration()));
         let consensus = Consensus::start(Options {
             node,
             disk,
@@ -165,7 +167,7 @@ impl Control {
             clock: clock.clone(),
             transport: Arc::new(transport.clone()),
             applied: Arc::new(AppliedFanOut { publisher: publisher.clone(), recent: recent.clone(), lookups: lookups.clone(), observer }),
-            audit: audit.clone(),
+            audit: Arc::new(WatchedAudit { log: audit.clone(), archives: archives.clone() }),
             bootstrap: founds.then(|| Bootstrap::alone(node, advertised.clone())),
             timing: Timing { heartbeat, election_min: heartbeat * ELECTION.0, election_max: heartbeat * ELECTION.1, ..Timing::default() },
             limits: Limits {
@@ -196,6 +198,7 @@ impl Control {
             leader_confirmed_ms: to_millis(clock.monotonic()).into(),
             standings: Arc::new(Standings::default()),
             doctor: doctor::memory::Memory::default(),
+            unregistered: Default::default(),
             lookups,
             scripts: Scripts::new(script_files),
             runners: runners::Runners::default(),
@@ -208,6 +211,7 @@ impl Control {
             scope_edits: Semaphore::new(1),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
+            archives,
             level_max,
             request_timeout: config.connections.request_timeout,
         });

@@ -1,11 +1,13 @@
 //! A control node makes archives on request (`Snapshots.Save`), and by the schedule in `[snapshots]`. Crate `archive` defines their file.
 
+mod age;
 mod schedule;
 
 use archive::{ArchiveError, Draft, Identity};
 use state::State;
 
 use crate::core::Core;
+pub(crate) use age::{describe, note_saved};
 pub(crate) use schedule::run;
 
 /// Prepares the archive of a state, signed by this node. Blocks.

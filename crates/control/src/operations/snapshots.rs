@@ -18,7 +18,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    node::snapshots::draft_archive,
+    node::snapshots::{draft_archive, note_saved},
 };
 
 /// This many archives can be made at the same time. Each holds a whole state in memory, and keeps one core busy while it is sealed.
@@ -59,6 +59,7 @@ async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result
         let made = (|| -> Result<u64, ArchiveError> {
             let first = state.first_signer_set()?.ok_or(ArchiveError::Empty)?.hash(core.cluster);
             let draft = draft_archive(&core, state)?;
+            let index = draft.header().applied;
             put(Ok(part(v1::save_snapshot_reply::Part::Begin(v1::SnapshotBegin {
                 cluster_id: draft.header().cluster.to_string(),
                 position: Some(draft.header().position.into()),
@@ -67,6 +68,8 @@ async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result
                 first_signer_set: first.to_string(),
             }))))?;
             let bytes = draft.write(&mut |bytes| put(Ok(part(v1::save_snapshot_reply::Part::Data(bytes.into())))))?;
+            // Note it first, so that the status shows the archive when the caller has it.
+            note_saved(&core, index);
             put(Ok(part(v1::save_snapshot_reply::Part::End(v1::SnapshotEnd { bytes }))))?;
             Ok(bytes)
         })();

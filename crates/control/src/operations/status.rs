@@ -20,6 +20,7 @@ use crate::{
     core::Core,
     error::damaged,
     keys::keepers,
+    node::snapshots,
 };
 
 /// A status names at most this many edges and relays. `Fleet` lists all of them.
@@ -80,6 +81,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         feature_level: state.settings().map_err(damaged)?.map_or(0, |settings| settings.feature_level.get()),
         edges,
         keepers: nodes.map(|nodes| keepers::summarize(nodes, false)),
+        archives: caller.may(Right::ReadCluster, GrantScope::Cluster).then(|| snapshots::describe(&core, &state)).transpose()?,
         age_ms: None,
         connected: true,
         problems: if core.ring.is_locked() {

@@ -72,7 +72,7 @@ impl GrantTarget {
     /// Reads a grant from a message. If `home` is true, the grant is for a member, and its account may be left out.
     pub(super) fn read(field: &str, grant: v1::TokenGrant, home: bool) -> Result<Self, FieldError> {
         let role = Role::from_name(&grant.role)
-            .ok_or_else(|| FieldError::new(format!("{field}.role"), "must be super-administrator, admin, deployer or reporter"))?;
+            .ok_or_else(|| FieldError::new(format!("{field}.role"), "must be super-administrator, admin, deployer, reporter or backup"))?;
         Ok(Self { role, reach: ReachTarget::read(field, grant.account, grant.store, home)? })
     }
 
@@ -83,6 +83,11 @@ impl GrantTarget {
 
     /// Finds what the grant names, as far as the caller sees it.
     pub(super) fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<Grant, PublicError> {
+        let (needed, level) = (self.role.level(), state.feature_level().map_err(damaged)?);
+        if level < needed {
+            let reason = state::Reason::CommandNeedsLevel { command: "that grants this role", needed, level };
+            return Err(crate::error::from_refusal(reason.into()));
+        }
         Ok(Grant { role: self.role, scope: self.reach.resolve(state, caller, home)? })
     }
 }

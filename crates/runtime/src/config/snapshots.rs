@@ -15,7 +15,8 @@ pub struct SnapshotsConfig {
     /// creates it with mode 0700. The systemd unit lets the node write only to the default; for another one, add `ReadWritePaths=` with
     /// `systemctl edit cinnabar-control`.
     pub folder: PathBuf,
-    /// The time between two archives. A restore loses up to this much. `"never"` turns backups off.
+    /// The time between two archives. A restore loses up to this much. After a revocation or a new CA, an extra one is saved at
+    /// once. `"never"` turns backups off.
     pub every: DurationOrNever,
     /// The number of archives to keep. With one an hour, 168 go back a week, and 14 only 14 hours. The oldest is removed when a new one has
     /// been verified.

@@ -16,8 +16,8 @@ const TEXT_BYTES_MAX: usize = 128;
 /// The level since which entries list rights.
 const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
 
-/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, a step of a reseal or the
-/// retirement of a worker's versions that succeeds, because these change nothing that people manage.
+/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads or of an archive, a step of a
+/// reseal or the retirement of a worker's versions that succeeds, because these change nothing that people manage.
 pub(super) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
@@ -27,7 +27,11 @@ pub(super) fn append_audit_entry(
     if matches!(
         (&command.body, result),
         (
-            CommandBody::Tick | CommandBody::NoteReads { .. } | CommandBody::ResealValues(_) | CommandBody::RetireWorkerVersions { .. },
+            CommandBody::Tick
+                | CommandBody::NoteReads { .. }
+                | CommandBody::NoteArchive { .. }
+                | CommandBody::ResealValues(_)
+                | CommandBody::RetireWorkerVersions { .. },
             Ok(_)
         )
     ) {
@@ -305,6 +309,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::StartReseal
         | CommandBody::DeleteUnusedDeks
         | CommandBody::NoteReads { .. }
+        | CommandBody::NoteArchive { .. }
         | CommandBody::RewrapDeks { .. }
         | CommandBody::KekEpoch { .. }
         | CommandBody::CreateDomain { .. }

@@ -589,6 +589,8 @@ pub enum CommandBody {
     FinishReseal(ResealPlace),
     /// Deletes data keys that no value needs.
     DeleteUnusedDeks,
+    /// Records that the state at this index of the log was saved to an archive. A note that succeeds is not in the audit log.
+    NoteArchive { index: types::LogIndex },
 }
 
 impl fmt::Debug for CommandBody {

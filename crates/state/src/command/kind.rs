@@ -136,6 +136,7 @@ kinds! {
     ResealValues = 89, "reseal-values", level 8, needs Housekeep;
     FinishReseal = 90, "finish-reseal", level 8, needs Housekeep;
     DeleteUnusedDeks = 91, "delete-unused-deks", level 8, needs Housekeep;
+    NoteArchive = 92, "note-archive", level 8, needs Housekeep;
 }
 
 impl CommandKind {

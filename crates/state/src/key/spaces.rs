@@ -252,6 +252,8 @@ keyspaces! {
     0xb3 => Origin { secret: SecretId, value: ValueId }: record::OriginRecord,
     /// The time since which root key files are no longer used, one record.
     0xb8 => RootKeyRetired: record::RootKeyRetiredRecord,
+    /// The newest archive that was saved, one record.
+    0xc0 => LastArchive: record::LastArchiveRecord,
 }
 
 impl Keyspace {

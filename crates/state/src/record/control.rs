@@ -127,3 +127,12 @@ pub struct ConsumerUsageRecord {
     pub tokens: u32,
 }
 stored!(ConsumerUsageRecord, "a consumer usage record");
+
+/// The newest archive that any control node has saved, by schedule or on request. Control only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastArchiveRecord {
+    /// The archive holds the log up to this index.
+    pub index: LogIndex,
+    pub saved: UnixMillis,
+}
+stored!(LastArchiveRecord, "a record of the last archive");

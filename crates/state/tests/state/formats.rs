@@ -107,6 +107,7 @@ prop_compose! {
             Keyspace::Reseal => TypedKey::Reseal { store: Some(store) },
             Keyspace::Origin => TypedKey::Origin { secret: SecretId::from_bytes(one), value: ValueId::from_bytes(two) },
             Keyspace::RootKeyRetired => TypedKey::RootKeyRetired,
+            Keyspace::LastArchive => TypedKey::LastArchive,
             Keyspace::Head => TypedKey::Head,
             Keyspace::OperatorToken => TypedKey::OperatorToken { hash },
             Keyspace::OperatorTokenId => TypedKey::OperatorTokenId { token },

@@ -321,6 +321,7 @@ impl Script {
             })),
             "keys" => self.rotation_body(args)?,
             "rotate-root" => CommandBody::RotateRoot,
+            "note-archive" => CommandBody::NoteArchive { index: types::LogIndex::new(args.parse()?) },
             "retire-root-key" => CommandBody::RetireRootKey,
             "note-reads" => {
                 let store = store(&args.next()?);

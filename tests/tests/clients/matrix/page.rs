@@ -35,7 +35,7 @@ fn page() -> String {
     for role in Role::ALL {
         write!(text, " {} |", role.name()).unwrap();
     }
-    text += " control node, unasked |\n|---|---|---|---|---|---|---|\n";
+    text += " control node, unasked |\n|---|---|---|---|---|---|---|---|\n";
     for right in Right::ALL {
         write!(text, "| {} | {} |", right.name(), right.permission().name()).unwrap();
         Role::ALL.into_iter().for_each(|role| text += mark(right.roles().contains(role)));

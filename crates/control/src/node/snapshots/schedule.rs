@@ -1,5 +1,8 @@
 //! Archives are also saved by a schedule. The leader saves one when the newest in its folder is old enough, reads it back, and removes the
 //! oldest.
+//!
+//! After a change that [outdates archives](crate::node::archives), the leader saves an extra one at once. Extra archives do not count for
+//! `snapshots.keep`, or a row of revocations would push out the backups of two weeks. Each stays only until there is a newer archive.
 
 use std::{
     io,
@@ -11,16 +14,29 @@ use std::{
 use archive::{ArchiveError, Origin};
 use runtime::{RealDisk, config::SnapshotsConfig};
 use seams::{Disk, PendingFile};
-use state::State;
-use types::{Position, UnixMillis};
+use state::{State, record::LastArchiveRecord};
+use types::{LogIndex, Position, UnixMillis};
 
-use super::draft_archive;
+use super::{draft_archive, note_saved};
 use crate::core::Core;
 
 /// The node checks this often whether an archive is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits for this long, or for the interval of the schedule if that is shorter.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
+
+/// After a save, an extra archive waits this many times as long as that took. So a row of revocations cannot keep the leader busy.
+const REST_TIMES: u32 = 10;
+/// The time in a file's name may differ this much from the time of the log.
+const NAME_INEXACT: Duration = Duration::from_secs(5);
+
+/// An archive in the folder. They sort by age, the oldest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ArchiveFile {
+    saved: UnixMillis,
+    position: Position,
+    is_extra: bool,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum ScheduleError {
@@ -47,9 +63,16 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig) {
     for outcome in ["ok", "failed"] {
         metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => outcome).increment(0);
     }
-    let (mut led, mut not_before) = (false, UnixMillis::new(0));
+    let (mut led, mut not_before, mut rest_until) = (false, UnixMillis::new(0), UnixMillis::new(0));
     // The folder may go away. The age of the last archive that was seen there must grow all the same.
     let mut last = None;
+    // The newest archive in the folder holds the log up to this index, or further.
+    let mut covered = LogIndex::new(0);
+    if let Some(found) = list_archives(&config.folder).unwrap_or_default().pop() {
+        let older = core.archives.last_outdating().filter(|change| change.time.plus(NAME_INEXACT) < found.saved);
+        covered = older.map_or(covered, |change| change.index);
+        core.archives.remember(LastArchiveRecord { index: covered, saved: found.saved });
+    }
     while core.pause(LOOK_EVERY).await {
         if !core.is_leader() {
             if std::mem::take(&mut led) {
@@ -60,21 +83,26 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig) {
         }
         led = true;
         let now = core.clock.wall();
-        let newest = list_archives(&config.folder).ok().and_then(|mut all| all.pop()).map(|(saved, ..)| saved);
-        last = newest.or(last);
+        let files = list_archives(&config.folder).unwrap_or_default();
+        last = files.last().map(|file| file.saved).or(last);
         if let Some(saved) = last {
             metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(now.since(saved).as_secs_f64());
         }
-        if now < not_before || newest.is_some_and(|saved| now.since(saved) < every) {
+        let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= every);
+        let is_outdated = now >= rest_until && core.archives.last_outdating().is_some_and(|change| change.index > covered);
+        if now < not_before || !(is_due || is_outdated) {
             continue;
         }
         // The node leads, so apart from changes in progress its own state is the newest.
         let (saving, plan, state) = (core.clone(), config.clone(), core.consensus.local_state());
-        let saved = tokio::task::spawn_blocking(move || save_file(&saving, &plan, state)).await;
+        let index = state.applied_index();
+        let saved = tokio::task::spawn_blocking(move || save_file(&saving, &plan, state, !is_due)).await;
         match saved.unwrap_or(Err(ScheduleError::Ended)) {
             Ok((path, position)) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "ok").increment(1);
                 tracing::info!(path = %path.display(), %position, "saved a scheduled snapshot, and read it back");
+                (covered, rest_until) = (index, now.plus(core.clock.wall().since(now) * REST_TIMES));
+                note_saved(&core, index);
             }
             Err(error) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "failed").increment(1);
@@ -86,15 +114,22 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig) {
 }
 
 /// Lists the archives in a folder by the time in their names, oldest first.
-fn list_archives(folder: &Path) -> io::Result<Vec<(UnixMillis, Position, String)>> {
-    let names = RealDisk.list(folder)?.into_iter();
-    let mut found: Vec<_> = names.filter_map(|name| parse(&name).map(|(saved, position)| (saved, position, name))).collect();
+fn list_archives(folder: &Path) -> io::Result<Vec<ArchiveFile>> {
+    let mut found: Vec<_> = RealDisk.list(folder)?.iter().filter_map(|name| parse(name)).collect();
     found.sort_unstable();
     Ok(found)
 }
 
+/// Chooses the archives that can go now that `new` is there: other extra ones, and the oldest regular ones.
+fn choose_old(all: Vec<ArchiveFile>, new: ArchiveFile, keep: u32) -> Vec<ArchiveFile> {
+    let (mut old, regular): (Vec<_>, Vec<_>) = all.into_iter().partition(|file| file.is_extra);
+    old.retain(|file| file_name(*file) != file_name(new));
+    old.extend(regular.iter().take(regular.len().saturating_sub(keep as usize)));
+    old
+}
+
 /// Writes an archive, verifies it, and removes the oldest ones.
-fn save_file(core: &Core, config: &SnapshotsConfig, state: State) -> Result<(PathBuf, Position), ScheduleError> {
+fn save_file(core: &Core, config: &SnapshotsConfig, state: State, is_extra: bool) -> Result<(PathBuf, Position), ScheduleError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let failed = |operation, path: &Path| {
         let path = path.to_owned();
@@ -106,7 +141,8 @@ fn save_file(core: &Core, config: &SnapshotsConfig, state: State) -> Result<(Pat
     for left in disk.list(&config.folder).map_err(failed("list", &config.folder))?.iter().filter(|name| is_left_over(name)) {
         remove_old(&*disk, &config.folder.join(left));
     }
-    let path = config.folder.join(file_name(draft.header().created, position));
+    let new = ArchiveFile { saved: draft.header().created, position, is_extra };
+    let path = config.folder.join(file_name(new));
     let mut file = PendingFile::create(disk.clone(), &path).map_err(failed("create", &path))?;
     draft.write(&mut |bytes| file.write(&bytes).map_err(ArchiveError::io("write")))?;
     file.finish().map_err(failed("finish", &path))?;
@@ -123,8 +159,8 @@ fn save_file(core: &Core, config: &SnapshotsConfig, state: State) -> Result<(Pat
         return Err(error);
     }
     let all = list_archives(&config.folder).map_err(failed("list", &config.folder))?;
-    for (.., old) in all.iter().take(all.len().saturating_sub(config.keep as usize)) {
-        remove_old(&*disk, &config.folder.join(old));
+    for old in choose_old(all, new, config.keep) {
+        remove_old(&*disk, &config.folder.join(file_name(old)));
     }
     Ok((path, position))
 }
@@ -152,12 +188,13 @@ impl io::Read for FromStart<'_> {
 }
 
 const PREFIX: &str = "cinnabar-";
+const EXTRA: &str = "-extra";
 const SUFFIX: &str = ".cbsnap";
 
 /// Makes the name of an archive from the time in UTC and the position, such as `cinnabar-20261122T154500Z-1.42.cbsnap`.
-fn file_name(saved: UnixMillis, position: Position) -> String {
+fn file_name(ArchiveFile { saved, position, is_extra }: ArchiveFile) -> String {
     let time = runtime::date(saved.get()).replace(['-', ':'], "");
-    format!("{PREFIX}{time}-{position}{SUFFIX}")
+    format!("{PREFIX}{time}-{position}{}{SUFFIX}", if is_extra { EXTRA } else { "" })
 }
 
 /// Returns true if a crash has left this file behind. Names differ by the second, so no other attempt would replace it.
@@ -165,11 +202,12 @@ fn is_left_over(name: &str) -> bool {
     name.strip_prefix('.').and_then(|name| name.strip_suffix(".part")).is_some_and(|name| parse(name).is_some())
 }
 
-fn parse(name: &str) -> Option<(UnixMillis, Position)> {
+fn parse(name: &str) -> Option<ArchiveFile> {
     let (time, position) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
-    let (saved, position) = (runtime::parse_time(time).ok()?, position.parse().ok()?);
+    let (position, is_extra) = position.strip_suffix(EXTRA).map_or((position, false), |position| (position, true));
+    let file = ArchiveFile { saved: runtime::parse_time(time).ok()?, position: position.parse().ok()?, is_extra };
     // Old archives are deleted, so a file counts only if this node would have given it this very name.
-    (file_name(saved, position) == name).then_some((saved, position))
+    (file_name(file) == name).then_some(file)
 }
 
 #[cfg(test)]
@@ -181,9 +219,9 @@ mod tests {
     #[test]
     fn name_says_when_and_what_and_reads_back() {
         let (saved, position) = (UnixMillis::new(1_763_826_300_999), Position::new(Generation::new(2), Revision::new(42)));
-        let text = file_name(saved, position);
+        let text = file_name(ArchiveFile { saved, position, is_extra: false });
         assert_eq!(text, "cinnabar-20251122T154500Z-2.42.cbsnap");
-        assert_eq!(parse(&text), Some((UnixMillis::new(1_763_826_300_000), position)));
+        assert_eq!(parse(&text), Some(ArchiveFile { saved: UnixMillis::new(1_763_826_300_000), position, is_extra: false }));
         assert!(is_left_over(".cinnabar-20251122T154500Z-2.42.cbsnap.part"));
         assert!(!is_left_over(&text) && !is_left_over(".notes.part"));
         for other in
@@ -191,5 +229,15 @@ mod tests {
         {
             assert_eq!(parse(other), None, "{other}");
         }
+    }
+
+    #[test]
+    fn extra_archive_replaces_the_last_extra_one_and_pushes_out_no_regular_one() {
+        let file = |second: u64, is_extra| ArchiveFile { saved: UnixMillis::new(second * 1000), position: Position::default(), is_extra };
+        assert_eq!(parse(&file_name(file(1, true))), Some(file(1, true)));
+        let all = [file(1, false), file(2, false), file(3, true)];
+        let old_after = |new| choose_old([&all[..], &[new]].concat(), new, 2);
+        assert_eq!(old_after(file(4, true)), [file(3, true)]);
+        assert_eq!(old_after(file(4, false)), [file(3, true), file(1, false)]);
     }
 }

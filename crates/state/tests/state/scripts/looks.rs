@@ -217,6 +217,7 @@ impl Script {
                 }
                 format!("{held:?}")
             }
+            "last-archive" => format!("{:?}", state.last_archive()?.map(|archive| archive.index.get())),
             "settings" => {
                 let settings = state.settings()?.ok_or("no settings")?;
                 format!("level={} era={} signers={}", settings.feature_level, settings.dek_era, settings.signer_set)

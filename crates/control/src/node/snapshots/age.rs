@@ -1,0 +1,43 @@
+//! Says how old the cluster's newest archive is. From feature level 8 on the state has that, so every control node knows it.
+
+use std::{sync::Arc, time::Duration};
+
+use state::{CommandBody, CommandKind, State, record::LastArchiveRecord};
+use types::{LogIndex, UnixMillis, to_millis};
+use wire::{PublicError, v1};
+
+use crate::{core::Core, error::damaged};
+
+/// Without a schedule, an archive is overdue at this age.
+const UNSCHEDULED_AGE_MAX: Duration = Duration::from_secs(7 * 86_400);
+/// With any schedule, an archive may get this old, because a save or an election takes time.
+const SCHEDULED_AGE_MIN: Duration = Duration::from_secs(60);
+
+/// Records that this node has saved the state at `index`, and tells the other control nodes.
+pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
+    core.archives.remember(LastArchiveRecord { index, saved: core.now() });
+    if !core.consensus.local_state().feature_level().is_ok_and(|level| level >= CommandKind::NoteArchive.level()) {
+        return;
+    }
+    let noting = core.clone();
+    core.spawn("note an archive", async move {
+        if let Err(error) = noting.propose_own(CommandBody::NoteArchive { index }).await {
+            tracing::warn!(reason = error.message, "an archive was saved, but the other control nodes may not know of it");
+        }
+    });
+}
+
+/// Describes the newest archive that this node knows of. It needs no majority.
+pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, PublicError> {
+    let archives = &core.archives;
+    let known = [state.last_archive().map_err(damaged)?, archives.last_own()];
+    let saved = known.iter().flatten().map(|archive| archive.saved).max();
+    let index = known.iter().flatten().map(|archive| archive.index).max();
+    let age_max = archives.every.map_or(UNSCHEDULED_AGE_MAX, |every| (2 * every).max(SCHEDULED_AGE_MIN));
+    Ok(v1::ArchiveStatus {
+        saved_ms: saved.map_or(0, UnixMillis::get),
+        every_ms: archives.every.map_or(0, to_millis),
+        overdue: saved.is_none_or(|saved| core.now().since(saved) > age_max),
+        outdated: index.zip(archives.last_outdating()).is_some_and(|(index, change)| index < change.index),
+    })
+}
