@@ -72,7 +72,10 @@ fn choose_advice(error: &ClientError) -> &'static str {
         }
         ErrorKind::Unavailable if is_lookup => "Try again, or ask another edge with `--edge`.",
         ErrorKind::Unavailable if public.reason == reason::NO_MAJORITY => "`cinnabar cluster status` shows whether there is a leader.",
-        ErrorKind::Unavailable if [reason::CONNECTION_FAILED, reason::CERTIFICATE_INVALID].contains(&public.reason.as_str()) => {
+        ErrorKind::Unavailable if public.reason == reason::CERTIFICATE_INVALID => {
+            "After a restore or a new certificate authority, copy `identity/ca.pem` from a control node, and run `cinnabar context ca NAME --ca FILE`. Otherwise check this machine's clock, and the addresses in `cinnabar context list`."
+        }
+        ErrorKind::Unavailable if public.reason == reason::CONNECTION_FAILED => {
             "Is the server running? `cinnabar context list` shows the addresses that commands use."
         }
         ErrorKind::InvalidArgument if public.subject == "wanted.secret" => "In this command that is `--secret NAME`.",

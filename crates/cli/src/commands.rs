@@ -46,6 +46,8 @@ use runtime::{
 };
 
 use self::session::Session;
+pub use snapshots::{SavedArchive, choose_archive_destination};
+
 use crate::{AuditCommand, Command, Failure, Global, SnapshotCommand};
 
 pub use supervise::read_command_line;
@@ -91,7 +93,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Key(command) => keys::run(session, command).await,
         Command::Role(command) => roles::run(session, command).await,
         Command::Token(command) => tokens::run(session, command).await,
-        Command::Snapshot(SnapshotCommand::Save { file, force }) => snapshots::save(session, &file, force).await,
+        Command::Snapshot(SnapshotCommand::Save(arguments)) => snapshots::save(session, &arguments.file, arguments.force).await,
         Command::Exec(arguments) => execute::run(session, arguments).await,
         Command::Render(arguments) => render::run(session, arguments).await,
         Command::Get(arguments) => lookups::get(session, arguments).await,

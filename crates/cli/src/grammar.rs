@@ -33,7 +33,7 @@ pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs};
 pub use secrets_store::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs};
-pub use snapshot::{SnapshotCommand, SnapshotRestore, SnapshotVerify};
+pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRun};
 
 /// Keep secrets in a replicated control plane, and read them from an encrypted copy on every edge
@@ -556,11 +556,11 @@ pub enum ConsumerTokenCommand {
         #[arg(long)]
         wait: bool,
     },
-    /// List the tokens of a consumer by id, never the tokens themselves
+    /// List the tokens of consumers by id, never the tokens themselves
     List {
-        /// The consumer, such as worker/web
+        /// The consumer, such as worker/web; all consumers of the account if left out
         #[arg(value_name = "KIND/NAME")]
-        consumer: String,
+        consumer: Option<String>,
     },
 }
 

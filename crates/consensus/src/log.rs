@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// How many bytes of entries are read at a time, for replication or for applying.
-const READ_BYTES_MAX: usize = 2 << 20;
+pub(crate) const READ_BYTES_MAX: usize = 2 << 20;
 
 /// How many bytes go to the segment log in one append. openraft hands over everything that waits, which may be more than the segment log
 /// takes.

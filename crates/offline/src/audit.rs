@@ -7,32 +7,36 @@
 //! elsewhere, or the signature of the node that exported the log.
 
 mod check;
+mod from_data;
 #[cfg(test)]
 mod tests;
 
 use std::{
     fs::File,
     io::{self, BufRead, BufReader},
+    path::Path,
 };
 
 use cli::{AuditCommand, AuditVerify, Command, Failure, Global, Output};
 use serde::Serialize;
+use state::AuditEntry;
 use types::{Hash, NodeId};
 
+use crate::blocking::off_the_async_threads;
 pub use check::{Checked, Checker};
 
 /// Read at most this many bytes as one line. An entry may name thousands of secrets, in hex and in Base64.
 const LINE_BYTES_MAX: u64 = 4 << 20;
 
-/// Runs `audit verify`, and passes the other audit commands to the `cli` crate.
+/// Runs the audit commands that need no cluster, and passes the others to the `cli` crate.
 pub async fn run(global: &Global, command: AuditCommand) -> Result<(), Failure> {
+    let global = global.clone();
     match command {
-        AuditCommand::Verify(arguments) => {
-            let global = global.clone();
-            let work = tokio::task::spawn_blocking(move || verify(&global, &arguments));
-            work.await.unwrap_or_else(|_| Err(Failure::failed("the thread that checks the file stopped unexpectedly")))
+        AuditCommand::Verify(arguments) => off_the_async_threads(move || verify(&global, &arguments)).await,
+        AuditCommand::Export(arguments) if let Some(folder) = arguments.data.from_data.clone() => {
+            off_the_async_threads(move || from_data::export(&global, &folder, &arguments)).await
         }
-        command => cli::run(global, Command::Audit(command)).await,
+        command => cli::run(&global, Command::Audit(command)).await,
     }
 }
 
@@ -60,29 +64,34 @@ fn parse_head(text: &str) -> Result<(u64, Hash), Failure> {
     parsed.ok_or_else(|| Failure::usage(format!("--head {text:?}: expected SEQUENCE:HASH, such as 40:9f86…, with 64 hex digits")))
 }
 
-fn parse_signer(text: &str) -> Result<(NodeId, [u8; 32]), Failure> {
+pub(crate) fn parse_signer(option: &str, text: &str) -> Result<(NodeId, [u8; 32]), Failure> {
     let parsed = text.split_once(':').and_then(|(node, key)| Some((NodeId::new(node.parse().ok()?), types::from_hex(key)?)));
-    parsed.ok_or_else(|| Failure::usage(format!("--signer {text:?}: expected NODE:KEY, with 64 hex digits")))
+    parsed.ok_or_else(|| Failure::usage(format!("{option} {text:?}: expected NODE:KEY, with 64 hex digits")))
 }
 
 fn verify(global: &Global, arguments: &AuditVerify) -> Result<(), Failure> {
-    let shown = arguments.file.display().to_string();
+    let noted = arguments.head.as_deref().map(parse_head).transpose()?;
+    let pinned = arguments.signers.iter().map(|text| parse_signer("--signer", text)).collect::<Result<Vec<_>, _>>()?;
+    let checked = check_file(&arguments.file, Checker::new(noted, pinned), drop)?;
+    print(global, arguments.file.display().to_string(), checked)
+}
+
+/// Checks an export, and passes each entry to `take`. The entries count only if the result has no faults.
+pub(crate) fn check_file(path: &Path, checker: Checker, take: impl FnMut(AuditEntry)) -> Result<Checked, Failure> {
+    let shown = path.display().to_string();
     let reader: Box<dyn BufRead> = if shown == "-" {
         Box::new(BufReader::new(io::stdin()))
     } else {
-        let file = File::open(&arguments.file).map_err(|error| match error.kind() {
+        let file = File::open(path).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => Failure::with_code(3, format!("there is no file {shown}")),
             _ => Failure::failed(format!("cannot open {shown}: {error}")),
         })?;
         Box::new(BufReader::with_capacity(1 << 20, file))
     };
-    let noted = arguments.head.as_deref().map(parse_head).transpose()?;
-    let pinned = arguments.signers.iter().map(|text| parse_signer(text)).collect::<Result<Vec<_>, _>>()?;
-    let checked = check_lines(reader, Checker::new(noted, pinned), &shown)?;
-    print(global, shown, checked)
+    check_lines(reader, checker, &shown, take)
 }
 
-fn check_lines(mut reader: impl BufRead, mut checker: Checker, shown: &str) -> Result<Checked, Failure> {
+fn check_lines(mut reader: impl BufRead, mut checker: Checker, shown: &str, mut take: impl FnMut(AuditEntry)) -> Result<Checked, Failure> {
     let mut line = Vec::new();
     loop {
         line.clear();
@@ -91,6 +100,7 @@ fn check_lines(mut reader: impl BufRead, mut checker: Checker, shown: &str) -> R
             0 => return checker.end(),
             _ => checker.check_line(line.trim_ascii())?,
         }
+        checker.take_entry().into_iter().for_each(&mut take);
     }
 }
 

@@ -7,13 +7,16 @@
 //! | `snapshot verify`, `snapshot restore` | [`snapshot`] |
 //! | `keeper test`, `keeper unlock` | [`keepers`] |
 //! | `audit verify` | [`audit`] |
+//! | `snapshot save` and `audit export` with `--from-data` | the same two, with the folder that `stopped` reads |
 //! | `token recover` | [`recover`] |
 //!
 //! **Invariant**: the recovery key never leaves the machine on which the command runs.
 
 pub mod audit;
+mod blocking;
 pub mod identity;
 pub mod init;
 pub mod keepers;
 pub mod recover;
 pub mod snapshot;
+mod stopped;

@@ -1,7 +1,11 @@
-//! Runs `snapshot verify` and `snapshot restore`, which work on an archive without a cluster.
+//! Runs `snapshot verify`, `snapshot restore` and `snapshot save --from-data`, which work on an archive without a cluster.
 
+mod from_data;
+mod later;
 mod restore;
+mod review;
 mod way_in;
+mod withdrawals;
 
 pub use way_in::FILE as OPERATOR_TOKEN_FILE;
 
@@ -20,20 +24,19 @@ use serde::Serialize;
 use types::Hash;
 use zeroize::Zeroizing;
 
-/// Runs `snapshot`. Work on an archive blocks, so it gets a thread of its own.
+use crate::blocking::{off_the_async_threads, wait_for};
+
+/// Runs `snapshot`.
 pub async fn run(global: &Global, command: SnapshotCommand) -> Result<(), Failure> {
     let global = global.clone();
     match command {
-        SnapshotCommand::Save { .. } => cli::run(&global, Command::Snapshot(command)).await,
+        SnapshotCommand::Save(arguments) if let Some(folder) = arguments.data.from_data.clone() => {
+            off_the_async_threads(move || from_data::save(&global, &folder, &arguments)).await
+        }
+        SnapshotCommand::Save(_) => cli::run(&global, Command::Snapshot(command)).await,
         SnapshotCommand::Verify(arguments) => off_the_async_threads(move || verify(&global, &arguments)).await,
         SnapshotCommand::Restore(arguments) => off_the_async_threads(move || restore::run(&global, &arguments)).await,
     }
-}
-
-async fn off_the_async_threads(work: impl FnOnce() -> Result<(), Failure> + Send + 'static) -> Result<(), Failure> {
-    tokio::task::spawn_blocking(work)
-        .await
-        .unwrap_or_else(|_| Err(Failure::failed("the thread that works on the archive stopped unexpectedly")))
 }
 
 /// `snapshot verify` prints this.
@@ -277,11 +280,6 @@ fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
     let keys = wait_for(KeyStore::control(&config).read()).map_err(failed)?;
     let missing = || Failure::failed(format!("{} does not exist, and the node has no locked keys", config.keys.node.display()));
     NodeKeyPair::from_file_bytes(keys.get(KeyName::Envelope).ok_or_else(missing)?.expose()).map_err(failed)
-}
-
-/// Waits for a keeper, on the thread that works on the archive.
-fn wait_for<T>(work: impl Future<Output = T>) -> T {
-    tokio::runtime::Handle::current().block_on(work)
 }
 
 /// Chooses what must prove whose archive this is. It is the hash of the first signer set if that was given, or else the recovery key. No

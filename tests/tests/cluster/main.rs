@@ -19,3 +19,4 @@ mod restore;
 mod revocation;
 mod rolling;
 mod rotation;
+mod survivor;

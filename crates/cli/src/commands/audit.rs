@@ -36,6 +36,14 @@ fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
     Ok(time.max(1))
 }
 
+impl AuditFilters {
+    /// Returns the times that `--since` and `--before` leave, in milliseconds.
+    pub fn read_times(&self) -> Result<std::ops::Range<u64>, Failure> {
+        let read = |option, text: &Option<String>, open| text.as_ref().map_or(Ok(open), |text| parse_past_time(option, text));
+        Ok(read("--since", &self.since, 0)?..read("--before", &self.before, u64::MAX)?)
+    }
+}
+
 fn build_filter(session: &Session, filters: AuditFilters) -> Result<v1::AuditFilter, Failure> {
     let time = |option, text: Option<String>| text.map_or(Ok(0), |text| parse_past_time(option, &text));
     let (store, secret) = match filters.secret {
@@ -202,7 +210,7 @@ fn describe_rights(target: &AuditTargetLine) -> String {
 }
 
 pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<(), Failure> {
-    let AuditExport { file, force, filters } = arguments;
+    let AuditExport { file, force, filters, data: _ } = arguments;
     let filter = build_filter(session, filters)?;
     let destination = Destination::choose(file.as_deref().unwrap_or(Path::new("-")), Some(force))?;
     let client = session.control()?;

@@ -8,7 +8,7 @@ use types::join_first;
 use types::to_millis;
 use wire::v1;
 
-use super::Session;
+use super::{Session, snapshots};
 use crate::{
     CaCommand, Failure,
     words::{some_or_dash, time_or_none},
@@ -63,6 +63,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
             session.out.say("the certificate authority was replaced; every node gets a new certificate within seconds");
             ask_to_reissue(session);
             session.out.say("join tokens that were not used yet no longer work: create new ones. `cinnabar cluster ca show` names the nodes that still need a new certificate, and says how long the old authority is trusted");
+            snapshots::ask_for_archive(session, &client, "edges will not follow the restore of an older one").await;
             print_authorities(session, reply)
         }
         CaCommand::Finish { force, yes } => {

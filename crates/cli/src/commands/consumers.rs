@@ -33,6 +33,7 @@ struct TokenRow {
     token_id: String,
     created: String,
     expires: Option<String>,
+    consumer: String,
 }
 
 pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(), Failure> {
@@ -44,12 +45,7 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
             session.out.record(&row, &[("consumer", row.consumer.clone()), ("created", row.created.clone())])
         }
         ConsumerCommand::List => {
-            let account = session.account()?;
-            let consumers = fetch::all_pages(|page| {
-                let request = v1::ListConsumersRequest { account: account.clone(), page: Some(page) };
-                async { client.list_consumers(request).await.map(|reply| (reply.consumers, reply.next_page)) }
-            });
-            let rows: Vec<ConsumerRow> = consumers.await?.into_iter().map(ConsumerRow::from).collect();
+            let rows: Vec<ConsumerRow> = fetch_consumers(session, &client).await?.into_iter().map(ConsumerRow::from).collect();
             session.out.rows(&["consumer", "created"], &rows, |row| vec![row.consumer.clone(), row.created.clone()])
         }
         ConsumerCommand::Delete { consumer, yes, wait } => {
@@ -90,20 +86,43 @@ async fn run_token(session: &Session, client: &client::Client, command: Consumer
             session.out.say(&format!("revoked {token}; each edge refuses it as soon as this change arrives there"));
             session.wait_if(wait, client, reply.receipt).await
         }
-        ConsumerTokenCommand::List { consumer } => {
-            let request = v1::ListConsumerTokensRequest { consumer: Some(session.consumer(&consumer)?) };
-            let tokens = client.list_consumer_tokens(request).await?.tokens;
-            let row = |token: v1::ConsumerToken| TokenRow {
-                token_id: token.token_id,
-                created: format_time(token.created_ms),
-                expires: time_or_none(token.expires_ms),
-            };
-            let rows: Vec<TokenRow> = tokens.into_iter().map(row).collect();
-            session.out.rows(&["token id", "created", "expires"], &rows, |row| {
-                vec![row.token_id.clone(), row.created.clone(), some_or_dash(row.expires.as_ref())]
-            })
-        }
+        ConsumerTokenCommand::List { consumer } => list_tokens(session, client, consumer).await,
     }
+}
+
+async fn fetch_consumers(session: &Session, client: &client::Client) -> Result<Vec<v1::Consumer>, Failure> {
+    let account = session.account()?;
+    let consumers = fetch::all_pages(|page| {
+        let request = v1::ListConsumersRequest { account: account.clone(), page: Some(page) };
+        async { client.list_consumers(request).await.map(|reply| (reply.consumers, reply.next_page)) }
+    });
+    Ok(consumers.await?)
+}
+
+async fn list_tokens(session: &Session, client: &client::Client, only: Option<String>) -> Result<(), Failure> {
+    let refer_to = |found: v1::Consumer| v1::ConsumerRef { account: found.account_id, kind: found.kind, name: found.name };
+    let consumers = match &only {
+        Some(consumer) => vec![session.consumer(consumer)?],
+        None => fetch_consumers(session, client).await?.into_iter().map(refer_to).collect(),
+    };
+    let mut rows = Vec::new();
+    for consumer in consumers {
+        let name = format_consumer(consumer.kind, &consumer.name);
+        let tokens = match client.list_consumer_tokens(v1::ListConsumerTokensRequest { consumer: Some(consumer) }).await {
+            // The consumer was deleted after it was listed.
+            Err(error) if only.is_none() && error.kind() == wire::ErrorKind::NotFound => continue,
+            reply => reply?.tokens,
+        };
+        rows.extend(tokens.into_iter().map(|token| TokenRow {
+            token_id: token.token_id,
+            created: format_time(token.created_ms),
+            expires: time_or_none(token.expires_ms),
+            consumer: name.clone(),
+        }));
+    }
+    session.out.rows(&["token id", "created", "expires", "consumer"], &rows, |row| {
+        vec![row.token_id.clone(), row.created.clone(), some_or_dash(row.expires.as_ref()), row.consumer.clone()]
+    })
 }
 
 async fn print_token_and_wait(

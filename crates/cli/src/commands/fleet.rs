@@ -6,7 +6,7 @@ use wire::v1;
 use super::{Session, domains, fetch, status::NEVER};
 use crate::{
     Failure,
-    words::{format_position, non_empty, role_name, some_or_dash, time_or_none},
+    words::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none},
 };
 
 #[derive(Serialize)]
@@ -47,9 +47,10 @@ impl From<v1::FleetNode> for FleetRow {
 
 pub(super) async fn run(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
-    let nodes = fetch::all_pages(|page| {
-        let request = v1::ListFleetRequest { page: Some(page) };
-        async { client.list_fleet(request).await.map(|reply| (reply.nodes, reply.next_page)) }
+    let nodes = fetch::all_pages(|page| async {
+        let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
+        reply.unregistered.iter().for_each(|node| warn_of_unregistered(session, node));
+        Ok((reply.nodes, reply.next_page))
     });
     let rows: Vec<FleetRow> = nodes.await?.into_iter().map(FleetRow::from).collect();
     let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "version", "level", "certificate ends"];
@@ -67,4 +68,11 @@ pub(super) async fn run(session: &Session) -> Result<(), Failure> {
             some_or_dash(row.certificate_ends.as_ref()),
         ]
     })
+}
+
+fn warn_of_unregistered(session: &Session, node: &v1::UnregisteredNode) {
+    let (number, address, seen) = (node.node_id, &node.address, format_time(node.seen_ms));
+    session.out.warn(&format!(
+        "node {number} at {address} is not registered, but called at {seen}. It may serve values from before a restore: empty its data folder, and let it join again"
+    ));
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use types::to_millis;
 use wire::v1;
 
-use super::{Session, domains, fetch};
+use super::{Session, domains, fetch, snapshots};
 use crate::{
     Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind,
     words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no},
@@ -239,7 +239,34 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
             "the node could open the certificate authority's key, so a new authority replaces the old one. The old one is trusted until all nodes have new certificates, for at most 10 minutes (`cinnabar cluster ca show`). Create new join tokens and new certificates for consumers. Contexts on other machines may need `cinnabar context ca`",
         );
     }
+    if row.node_id == FOUNDER {
+        warn_of_first_token(session, &client).await;
+    }
+    snapshots::ask_for_archive(session, &client, "a restore of an older one would undo the revocation").await;
     Ok(())
+}
+
+/// `cluster init` gives its node this number.
+const FOUNDER: u64 = 1;
+
+/// `cluster init` leaves the first operator's token on the founding node's machine. Whoever has that machine may have the token.
+async fn warn_of_first_token(session: &Session, client: &client::Client) {
+    let tokens = fetch::all_pages(|page| async {
+        let reply = client.list_tokens(v1::ListTokensRequest { page: Some(page) }).await?;
+        Ok((reply.tokens, reply.next_page))
+    });
+    let Ok(tokens) = tokens.await else {
+        return session
+            .out
+            .warn("the token first-operator was made on this node's machine. If `cinnabar token list` still shows it, replace it");
+    };
+    let is_valid = |expires_ms: u64| expires_ms == 0 || expires_ms > runtime::RealClock::wall_millis();
+    for token in tokens.iter().filter(|token| token.name == "first-operator" && is_valid(token.expires_ms)) {
+        session.out.warn(&format!(
+            "the token first-operator was made on this node's machine, and may still do everything. Replace it: `cinnabar token create ops --grant super-administrator`, `cinnabar login`, `cinnabar token revoke {}`",
+            token.token_id
+        ));
+    }
 }
 
 async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Runs `snapshot save`. A file gets its final name only when the archive is complete.
+//! Runs `snapshot save`, and says when it is time for that. A file gets its final name only when the archive is complete.
 
 use std::{
     io::{self, IsTerminal},
@@ -6,26 +6,55 @@ use std::{
 };
 
 use serde::Serialize;
-use wire::v1::save_snapshot_reply::Part;
+use wire::v1::{self, save_snapshot_reply::Part};
 
 use super::Session;
-use crate::{Destination, Failure, words::format_position};
+use crate::{
+    Destination, Failure, Output,
+    words::{format_position, time_or_none},
+};
 
+/// `snapshot save` prints this.
 #[derive(Serialize)]
-struct SnapshotRow {
-    file: String,
-    cluster: String,
-    position: String,
-    records: u64,
-    bytes: u64,
-    signers: String,
+pub struct SavedArchive {
+    pub file: String,
+    pub cluster: String,
+    pub position: String,
+    pub records: u64,
+    pub bytes: u64,
+    pub signers: String,
 }
 
-pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<(), Failure> {
+impl SavedArchive {
+    pub fn print(&self, out: Output, destination: &Destination) -> Result<(), Failure> {
+        destination.choose_output(out).record(
+            self,
+            &[
+                ("file", self.file.clone()),
+                ("cluster", self.cluster.clone()),
+                ("position", self.position.clone()),
+                ("records", self.records.to_string()),
+                ("bytes", self.bytes.to_string()),
+                ("signers", self.signers.clone()),
+            ],
+        )?;
+        let shown = destination.name_for_advice();
+        out.say(&format!("check it where it will be kept: cinnabar snapshot verify {shown} --recovery-key-file recovery.key"));
+        Ok(())
+    }
+}
+
+/// Looks at the place for an archive, and refuses a terminal.
+pub fn choose_archive_destination(path: &Path, force: bool) -> Result<Destination, Failure> {
     let destination = Destination::choose(path, Some(force))?;
     if destination.is_stdout() && io::stdout().is_terminal() {
         return Err(Failure::usage("an archive is not text, so it is not written to a terminal: redirect stdout, or name a file"));
     }
+    Ok(destination)
+}
+
+pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<(), Failure> {
+    let destination = choose_archive_destination(path, force)?;
     let client = session.control()?;
     // Open this first. A named pipe may wait for its reader longer than the server waits for this command.
     let mut file = destination.open()?;
@@ -61,7 +90,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         return Err(Failure::failed(format!("received {bytes} bytes, but the server sent {}: save it again", end.bytes)));
     }
     file.finish()?;
-    let saved = SnapshotRow {
+    let saved = SavedArchive {
         file: path.display().to_string(),
         cluster: begin.cluster_id,
         position: format_position(begin.position),
@@ -69,18 +98,43 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         bytes,
         signers: begin.first_signer_set,
     };
-    destination.choose_output(session.out).record(
-        &saved,
-        &[
-            ("file", saved.file.clone()),
-            ("cluster", saved.cluster.clone()),
-            ("position", saved.position.clone()),
-            ("records", saved.records.to_string()),
-            ("bytes", saved.bytes.to_string()),
-            ("signers", saved.signers.clone()),
-        ],
-    )?;
-    let shown = destination.name_for_advice();
-    session.out.say(&format!("check it where it will be kept: cinnabar snapshot verify {shown} --recovery-key-file recovery.key"));
-    Ok(())
+    saved.print(session.out, &destination)
+}
+
+/// `status` prints this about the newest archive.
+#[derive(Serialize)]
+pub(super) struct ArchivesReport {
+    saved: Option<String>,
+    scheduled: bool,
+    overdue: bool,
+    outdated: bool,
+}
+
+impl From<v1::ArchiveStatus> for ArchivesReport {
+    fn from(status: v1::ArchiveStatus) -> Self {
+        Self { saved: time_or_none(status.saved_ms), scheduled: status.every_ms != 0, overdue: status.overdue, outdated: status.outdated }
+    }
+}
+
+impl ArchivesReport {
+    pub(super) fn describe(&self) -> String {
+        let advice = if self.scheduled { "see the leader's log" } else { "run `cinnabar snapshot save FILE`" };
+        match &self.saved {
+            None if self.scheduled => format!("NONE known here: {advice}"),
+            None => format!("NONE: set `snapshots.every`, or {advice}"),
+            Some(saved) if self.overdue => format!("{saved}, TOO OLD: {advice}"),
+            Some(saved) if self.outdated && self.scheduled => format!("{saved}, OUTDATED: the leader saves the next one now"),
+            Some(saved) if self.outdated => format!("{saved}, OUTDATED: {advice}"),
+            Some(saved) => saved.clone(),
+        }
+    }
+}
+
+/// Asks for a new archive after a change that a restore would undo, unless the leader saves one by itself.
+pub(super) async fn ask_for_archive(session: &Session, client: &client::Client, danger: &str) {
+    // The change is done, so a failure here only means that the advice may be needless.
+    let archives = client.status(v1::ShowStatusRequest {}).await.ok().and_then(|status| status.archives);
+    if archives.is_none_or(|archives| archives.every_ms == 0) {
+        session.out.say(&format!("save a new archive now, because {danger}: `cinnabar snapshot save FILE`"));
+    }
 }

@@ -3,7 +3,7 @@
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, keys::keepers::KeepersReport, roles};
+use super::{Session, keys::keepers::KeepersReport, roles, snapshots::ArchivesReport};
 use crate::{
     Failure,
     words::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no},
@@ -21,6 +21,7 @@ struct StatusReport {
     software: String,
     edges: Vec<EdgeRow>,
     keepers: Option<KeepersReport>,
+    archives: Option<ArchivesReport>,
 }
 
 #[derive(Serialize)]
@@ -55,11 +56,12 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         software: status.software,
         edges: status.edges.into_iter().map(edge).collect(),
         keepers: status.keepers.map(KeepersReport::from),
+        archives: status.archives.map(ArchivesReport::from),
     };
     if session.out.is_json() {
         return session.out.json(&report);
     }
-    let fields = [
+    let mut fields = vec![
         ("context", session.context_name()?),
         ("cluster", report.cluster.clone()),
         ("control node", format!("{} ({})", report.node, if report.unlocked { "unlocked" } else { "locked" })),
@@ -67,6 +69,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         ("position", format!("{} at log index {}", report.position, report.applied_index)),
         ("feature level", report.feature_level.to_string()),
     ];
+    fields.extend(report.archives.as_ref().map(|archives| ("last archive", archives.describe())));
     session.out.record(&report, &fields)?;
     if let Some(keepers) = &report.keepers {
         keepers.print_trouble(session.out)?;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, Subcommand};
+use clap::{ArgGroup, Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum AuditCommand {
@@ -71,6 +71,7 @@ pub struct AuditList {
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("whole").arg("from_data").conflicts_with_all(["actions", "principal", "token", "store", "secret", "outcome", "request", "origin"]))]
 pub struct AuditExport {
     /// The file to write; stdout if left out or `-`
     pub file: Option<PathBuf>,
@@ -80,6 +81,8 @@ pub struct AuditExport {
     /// With any filter but a time, the file cannot be verified.
     #[command(flatten)]
     pub filters: AuditFilters,
+    #[command(flatten)]
+    pub data: super::FromData,
 }
 
 #[derive(Debug, Args)]

@@ -19,7 +19,7 @@ pub enum RoleCommand {
     Grant {
         /// The name of the member, such as an e-mail address. It belongs to the cluster, or with `-a` to an account
         member: String,
-        /// The role, for the whole cluster, an account or a store. Roles: super-administrator, admin, deployer, reporter
+        /// The role, for the whole cluster, an account or a store. Roles: super-administrator, admin, deployer, reporter, backup
         #[arg(value_name = "ROLE[@ACCOUNT[/STORE]]")]
         role: String,
     },
@@ -58,7 +58,7 @@ pub enum TokenCommand {
         #[arg(required_unless_present = "member", requires = "grants")]
         name: Option<String>,
         /// Give the token this role, for the whole cluster, an account or a store. May be repeated. Roles: super-administrator, admin,
-        /// deployer, reporter
+        /// deployer, reporter, backup
         #[arg(long = "grant", value_name = "ROLE[@ACCOUNT[/STORE]]")]
         grants: Vec<String>,
         /// Give the token the roles that this member has whenever it is used

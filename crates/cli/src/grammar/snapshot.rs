@@ -8,14 +8,8 @@ use clap::{Args, Subcommand};
 pub enum SnapshotCommand {
     /// Save the whole state to an archive, one sealed file.
     ///
-    /// A cut connection or a full disk leaves no file.
-    Save {
-        /// The file to write, such as backup.cbsnap; `-` is stdout
-        file: PathBuf,
-        /// Replace the file if it exists, or write into a device
-        #[arg(long)]
-        force: bool,
-    },
+    /// A cut connection or a full disk leaves no file. If the majority is lost for good, --from-data saves what one stopped node holds.
+    Save(SnapshotSave),
     /// Check an archive, without a cluster.
     ///
     /// Without a key, this finds damaged bytes. With a key, it also checks the seal, all records and the signature, and that the key
@@ -24,7 +18,35 @@ pub enum SnapshotCommand {
     /// Restore a lost control plane from an archive.
     ///
     /// This works offline, and makes the data folder of one new control node. Stop what is left of the old control plane first.
+    ///
+    /// A restore trusts every edge and token of the archive again, even if it was revoked later. See them with --dry-run, and shut them out
+    /// with --audit, --revoke and --revoke-token.
     Restore(SnapshotRestore),
+}
+
+#[derive(Debug, Args)]
+pub struct SnapshotSave {
+    /// The file to write, such as backup.cbsnap; `-` is stdout
+    pub file: PathBuf,
+    /// Replace the file if it exists, or write into a device
+    #[arg(long)]
+    pub force: bool,
+    #[command(flatten)]
+    pub data: FromData,
+}
+
+/// These options read a stopped control node instead of the cluster.
+#[derive(Debug, Args)]
+pub struct FromData {
+    /// Read the data folder of a stopped control node, without a cluster. The folder is not changed
+    #[arg(long, value_name = "DIR")]
+    pub from_data: Option<PathBuf>,
+    /// That node's configuration, if a keeper locks its keys or they lie outside the folder
+    #[arg(long, value_name = "FILE", requires = "from_data")]
+    pub config: Option<PathBuf>,
+    /// Open that node's locked keys with the recovery key in this file, instead of its keeper; `-` is stdin
+    #[arg(long, value_name = "FILE", requires = "from_data")]
+    pub recovery_key_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
@@ -70,4 +92,19 @@ pub struct SnapshotRestore {
     /// Restore even if nothing proves that the archive is from the recovery key's cluster
     #[arg(long, conflicts_with = "signers")]
     pub trust_archive: bool,
+    /// Verify this export of the audit log, and repeat the revocations that came after the archive. May be repeated
+    #[arg(long, value_name = "FILE")]
+    pub audit: Vec<PathBuf>,
+    /// Also trust exports of this control node, which joined after the archive, as `audit verify` shows it. May be repeated
+    #[arg(long, value_name = "NODE:KEY", requires = "audit")]
+    pub audit_signer: Vec<String>,
+    /// Shut out this edge, by name or number. It gets none of the new keys. May be repeated
+    #[arg(long, value_name = "NODE", value_delimiter = ',')]
+    pub revoke: Vec<String>,
+    /// Revoke a consumer's or an operator's token by id, or all operators' tokens of this name. May be repeated
+    #[arg(long, value_name = "TOKEN")]
+    pub revoke_token: Vec<String>,
+    /// List everything that the restored cluster would trust, and write nothing
+    #[arg(long)]
+    pub dry_run: bool,
 }

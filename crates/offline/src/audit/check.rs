@@ -80,6 +80,8 @@ pub struct Checker {
     faults: Findings,
     /// The numbers of the refusals that the file words differently than this build.
     reworded: Findings,
+    /// The entry of the last line, until somebody takes it.
+    entry: Option<AuditEntry>,
 }
 
 impl Checker {
@@ -100,7 +102,13 @@ impl Checker {
             noted_seen: None,
             faults: Findings::default(),
             reworded: Findings::default(),
+            entry: None,
         }
+    }
+
+    /// Returns the entry of the last line, if it had one.
+    pub(super) const fn take_entry(&mut self) -> Option<AuditEntry> {
+        self.entry.take()
     }
 
     fn fault(&mut self, text: impl Into<String>) {
@@ -171,6 +179,7 @@ impl Checker {
             self.name(at, format!("entry {at} was changed: its readable fields do not match its stored bytes"));
         }
         self.check_link(link);
+        self.entry = Some(entry);
     }
 
     /// Returns whether a line has the fields that its stored bytes give. The hash does not cover the wording of a reason, and another

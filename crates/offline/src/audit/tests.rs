@@ -111,7 +111,7 @@ impl Export {
         let entries = self.entries.iter().cloned().map(AuditLine::Entry);
         let lines = [begin].into_iter().chain(entries).chain(self.end.clone().map(AuditLine::End));
         let text: Vec<String> = lines.map(|line| serde_json::to_string(&line).unwrap()).collect();
-        super::check_lines(text.join("\n").as_bytes(), checker, "a test")
+        super::check_lines(text.join("\n").as_bytes(), checker, "a test", drop)
     }
 
     fn faults(&self) -> Vec<String> {
@@ -225,7 +225,7 @@ fn file_that_is_no_whole_export_is_refused_as_such() {
     let newer = Export { begin: AuditBegin { format: 2, ..export().begin }, ..export() };
     assert_eq!(newer.check(Checker::new(None, Vec::new())).err().unwrap().code(), 2);
     for text in ["", "nonsense", "{}"] {
-        assert_eq!(super::check_lines(text.as_bytes(), Checker::new(None, Vec::new()), "a test").err().unwrap().code(), 2);
+        assert_eq!(super::check_lines(text.as_bytes(), Checker::new(None, Vec::new()), "a test", drop).err().unwrap().code(), 2);
     }
 }
 

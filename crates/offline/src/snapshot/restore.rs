@@ -7,7 +7,10 @@
 //!
 //! The recovery key opens the key epochs, and they are sealed again for the new node. In the same cluster, this is also done with the key
 //! of the certificate authority. Everything that is written from then on is sealed under new epochs, which no former control node can open.
-//! If there are already as many open epochs as a node can hold, the new ones come only with the next revocation.
+//! If there are already as many open epochs as a node can hold, the operator is told to rotate them later.
+//!
+//! Edges that are [shut out](super::withdrawals) get none of the new epochs. They and the other withdrawals are applied last, as the first
+//! commands of the new generation.
 //!
 //! `--new-cluster` makes a separate copy of a cluster that may still run. The copy has another certificate authority and none of the former
 //! nodes. It keeps the cluster's id, because all wrapped data keys and all commitments are bound to it. The former edges can neither reach
@@ -17,7 +20,11 @@
 //! follow the node's keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data folder and run
 //! the command again.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use anyhow::{Context, Result, ensure};
 use archive::{OpenedArchive, Origin};
@@ -34,17 +41,25 @@ use seal::{FileRoot, KekName, NodePublicKey, RecoveryKey, RootProvider};
 use seams::{Clock, Disk, Entropy as _};
 use serde::Serialize;
 use state::{
-    EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode, REVISIONS_SPARED, State, TypedKey, Write,
+    AuditEntry, EnvelopeHolder, FEATURE_LEVEL_MAX, GenerationPlan, Key, Keyspace, NewGeneration, NewNode, REVISIONS_SPARED, State,
+    TypedKey, Write,
     limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
     record::{AuthorityRecord, EnvelopeRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, NodeRole, TrustRecord},
 };
 use types::{ClusterId, KekEpoch, NodeId, Revision, UnixMillis};
 
 use super::{
-    check_stdin_is_used_once, choose_origin, explain_refusal, open_archive, read_recovery_key, wait_for,
+    check_stdin_is_used_once, choose_origin, explain_refusal,
+    later::read_exports,
+    open_archive, read_recovery_key,
+    review::Review,
     way_in::{self, WayIn},
+    withdrawals::Withdrawals,
 };
-use crate::identity::{Authority, OwnKeys, describe_keepers, open_or_create_root_key, require_working_keepers};
+use crate::{
+    blocking::wait_for,
+    identity::{Authority, OwnKeys, describe_keepers, open_or_create_root_key, require_working_keepers},
+};
 
 /// Seal the new key epochs for at most this many edges here, because each takes a tenth of a millisecond.
 const EDGES_AT_ONCE: usize = 3000;
@@ -65,18 +80,23 @@ struct Restored {
     signers: String,
     new_cluster: bool,
     operator_token_file: String,
+    #[serde(flatten)]
+    review: Review,
 }
 
 pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Failure> {
     let out = Output::new(global);
     // Without a file, the recovery key comes from stdin, too.
     let key_file = arguments.recovery_key_file.as_deref().unwrap_or(Path::new("-"));
-    check_stdin_is_used_once([arguments.file.as_path(), &arguments.config, key_file])?;
+    let exports = arguments.audit.iter().map(PathBuf::as_path);
+    check_stdin_is_used_once([arguments.file.as_path(), &arguments.config, key_file].into_iter().chain(exports))?;
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let layout = Layout::control(&config);
-    check_nothing_is_overwritten(&config, &layout)?;
     let store = KeyStore::control(&config);
-    wait_for(require_working_keepers(&store)).map_err(failed)?;
+    if !arguments.dry_run {
+        check_nothing_is_overwritten(&config, &layout)?;
+        wait_for(require_working_keepers(&store)).map_err(failed)?;
+    }
     let recovery = read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
     out.say("opening and verifying the archive");
@@ -84,8 +104,21 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         .map_err(|error| explain_refusal(&arguments.file, &error))?;
     check_recovery_key(&opened.state, &recovery).map_err(failed)?;
     let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
-    let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, cluster, now };
-    let made = make_node(&plan, &opened).map_err(failed)?;
+    let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, is_dry: arguments.dry_run, cluster, now };
+    let (mut withdrawals, known_until) = gather_withdrawals(&opened, arguments)?;
+    let made = make_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
+    let review = Review::new(&opened.state, &made.begun.state, withdrawals.left, now).map_err(failed)?;
+    let warn_of_later = || {
+        out.warn(&format!(
+            "nothing is known here of the time after {}. Edges, tokens, roles, bindings and scopes that were withdrawn since then are back. Before the node starts, shut them out with --audit, --revoke and --revoke-token",
+            runtime::date(known_until.get())
+        ));
+    };
+    if arguments.dry_run {
+        review.print(out)?;
+        warn_of_later();
+        return Ok(());
+    }
     let store = store.with_new_keys(made.keys.encode_for_control()).with_recovery_slot(recovery.public().opening);
     write_node(&config, &layout, &store, &made).map_err(|error| {
         Failure::failed(format!("{error:#}. The data in {} is incomplete: remove it and restore again", config.node.data_dir.display()))
@@ -103,24 +136,21 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         signers: made.begun.signed.statement.signer_set_hash.to_string(),
         new_cluster: arguments.new_cluster,
         operator_token_file: config.node.data_dir.join(way_in::FILE).display().to_string(),
+        review,
     };
-    out.record(
-        &restored,
-        &[
-            ("cluster", restored.cluster.clone()),
-            ("node", format!("{} ({}), the only control node", restored.node, restored.name)),
-            ("restored", format!("{} with {} secrets", restored.restored, restored.secrets)),
-            ("goes on at", restored.begins.clone()),
-            ("data", restored.data.clone()),
-            describe_keepers(&config)
-                .map_or_else(|| ("root key", restored.root_key.clone().unwrap_or_default()), |keepers| ("keeper", keepers)),
-            ("signers", restored.signers.clone()),
-            (
-                "operator",
-                format!("a new token, valid until {}, in {}", runtime::date(made.way_in.ends.get()), restored.operator_token_file),
-            ),
-        ],
-    )?;
+    let fields = [
+        ("cluster", restored.cluster.clone()),
+        ("node", format!("{} ({}), the only control node", restored.node, restored.name)),
+        ("restored", format!("{} with {} secrets", restored.restored, restored.secrets)),
+        ("goes on at", restored.begins.clone()),
+        ("data", restored.data.clone()),
+        describe_keepers(&config)
+            .map_or_else(|| ("root key", restored.root_key.clone().unwrap_or_default()), |keepers| ("keeper", keepers)),
+        ("signers", restored.signers.clone()),
+        ("operator", format!("a new token, valid until {}, in {}", runtime::date(made.way_in.ends.get()), restored.operator_token_file)),
+    ];
+    out.record(&restored, &[&fields[..], &restored.review.summarize()].concat())?;
+    warn_of_later();
     if opened.origin == Origin::Unproven {
         // The public half of the recovery key is not secret. Anybody who has it can forge an archive that opens with the key.
         out.say(&format!(
@@ -129,10 +159,11 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         ));
     }
     out.say(&format!("start it: cinnabar control --config {}", arguments.config.display()));
-    let administrators = way_in::administrators(&opened.state, now).map_err(failed)?.into_iter().map(|(name, ends)| match ends {
-        Some(ends) => format!("{name} (until {})", runtime::date(ends.get())),
-        None => format!("{name} (never expires)"),
-    });
+    let administrators =
+        way_in::administrators(&opened.state, &made.begun.state, now).map_err(failed)?.into_iter().map(|(name, ends)| match ends {
+            Some(ends) => format!("{name} (until {})", runtime::date(ends.get())),
+            None => format!("{name} (never expires)"),
+        });
     let known = administrators.collect::<Vec<_>>().join(", ");
     let known = if known.is_empty() {
         "no Super Administrator's token from the archive is still valid".to_owned()
@@ -151,11 +182,27 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     Ok(())
 }
 
+/// Collects what must stay withdrawn. Also returns the time up to which the archive and the exports know the cluster's history.
+fn gather_withdrawals(opened: &OpenedArchive, arguments: &SnapshotRestore) -> Result<(Withdrawals, UnixMillis), Failure> {
+    let (state, mut withdrawals) = (&opened.state, Withdrawals::default());
+    let later = read_exports(state, opened.checked.header.cluster, arguments)?;
+    withdrawals.add_history(state, &later).map_err(failed)?;
+    withdrawals.add_nodes(state, &arguments.revoke).map_err(misused)?;
+    withdrawals.add_tokens(state, &arguments.revoke_token).map_err(misused)?;
+    if arguments.new_cluster {
+        // A new cluster has none of the nodes.
+        withdrawals.nodes.clear();
+    }
+    Ok((withdrawals, later.until.unwrap_or(state.last_time())))
+}
+
 /// The choices of the operator, the cluster of the archive, and the time of the restore.
 struct Plan<'a> {
     config: &'a ControlConfig,
     recovery: &'a RecoveryKey,
     new_cluster: bool,
+    /// A dry run does not even make the root key's file.
+    is_dry: bool,
     cluster: ClusterId,
     now: UnixMillis,
 }
@@ -163,7 +210,10 @@ struct Plan<'a> {
 /// Everything that will be written.
 struct RestoredNode {
     node: NodeId,
+    /// Its state includes the withdrawals.
     begun: NewGeneration,
+    /// The audit entries of the withdrawals.
+    withdrawn: Vec<AuditEntry>,
     keys: OwnKeys,
     /// The certificates of the authority and of the node, as PEM.
     authority: String,
@@ -206,7 +256,7 @@ fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
 }
 
 /// Makes the keys, the certificates and the first state of the new generation. It writes nothing to the disk but a missing root key.
-fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
+fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdrawals) -> Result<RestoredNode> {
     let state = &opened.state;
     let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the registry")?;
     let node = next_id(&registry)?;
@@ -216,8 +266,8 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
     let certificate = authority.certify_control(plan.config, plan.cluster, node, tls_key)?;
     // Open the key epochs before the root key's file is made, because that file stays behind after an error.
     let mut epochs = open_epochs(plan, state).context("cannot open the key epochs with the recovery key")?;
-    let mut writes = replace_active_epochs(plan, state, &registry, &mut epochs).context("cannot make new key epochs")?;
-    let root = open_or_create_root_key(plan.config).context("cannot use the root key")?;
+    let mut writes = replace_active_epochs(plan, state, &registry, &mut epochs, withdrawals).context("cannot make new key epochs")?;
+    let root = if plan.is_dry { None } else { open_or_create_root_key(plan.config).context("cannot use the root key")? };
     let own = (node, envelope_key.public());
     writes.extend(seal_epochs(plan, own, root.as_ref(), &epochs).context("cannot seal the key epochs for the new node")?);
     if root.is_some() && state.root_key_retired()?.is_some() {
@@ -259,8 +309,10 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive) -> Result<RestoredNode> {
         threshold: 1,
         writes,
     };
-    let begun = state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes)).context("cannot begin a new generation")?;
-    Ok(RestoredNode { node, begun, keys, authority: authority.certificate_pem(), certificate, way_in })
+    let mut begun =
+        state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes)).context("cannot begin a new generation")?;
+    let withdrawn = withdrawals.apply(&mut begun.state, way_in.hash(), plan.now)?;
+    Ok(RestoredNode { node, begun, withdrawn, keys, authority: authority.certificate_pem(), certificate, way_in })
 }
 
 /// Returns a number for the new node. It is far above all numbers in the archive, because nodes may have joined after the archive was
@@ -352,9 +404,15 @@ fn open_epochs(plan: &Plan<'_>, state: &State) -> Result<Vec<Epoch>> {
 /// Replaces each active epoch by a new one. The former control nodes could open the active ones, and nobody knows where their disks are.
 /// Each new epoch is sealed for those edges of its domain that stay, up to [`EDGES_AT_ONCE`]. The others get it from the new node once it
 /// leads.
-fn replace_active_epochs(plan: &Plan<'_>, state: &State, registry: &[(NodeId, NodeRecord)], epochs: &mut Vec<Epoch>) -> Result<Vec<Write>> {
+fn replace_active_epochs(
+    plan: &Plan<'_>,
+    state: &State,
+    registry: &[(NodeId, NodeRecord)],
+    epochs: &mut Vec<Epoch>,
+    withdrawals: &mut Withdrawals,
+) -> Result<Vec<Write>> {
     let stays = |record: &NodeRecord| !plan.new_cluster && record.role == NodeRole::Edge && record.revoked.is_none();
-    let edges = registry.iter().filter(|(_, record)| stays(record)).take(EDGES_AT_ONCE);
+    let edges = registry.iter().filter(|(edge, record)| stays(record) && !withdrawals.nodes.contains(edge)).take(EDGES_AT_ONCE);
     let mut recipients = vec![(EnvelopeHolder::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
     recipients.extend(edges.filter_map(|(edge, record)| {
         let key = NodePublicKey::decode(&record.envelope_key).ok()?;
@@ -368,9 +426,19 @@ fn replace_active_epochs(plan: &Plan<'_>, state: &State, registry: &[(NodeId, No
     for index in 0..epochs.len() {
         let before = epochs[index].record.clone();
         let open = epochs.iter().filter(|epoch| epoch.kek.is_some()).count();
-        // A node cannot hold one more open epoch. The leader will remove epochs that nothing needs. The next revocation will then make a
-        // new one for this domain.
-        if before.state != KekState::Active || open >= OPEN_EPOCHS_MAX {
+        if before.state != KekState::Active {
+            continue;
+        }
+        // A node cannot hold one more open epoch. The leader will remove epochs that nothing needs, and then there is room.
+        if open >= OPEN_EPOCHS_MAX {
+            let domain = &before.domain;
+            withdrawals
+                .left
+                .insert(format!("key domain {domain} has no room for a new KEK: run `cinnabar key rotate kek` before you write"));
+            // A node that holds an active epoch could not be revoked without a new one.
+            let envelope =
+                |node: &NodeId| TypedKey::Envelope { domain: domain.clone(), epoch: before.n, recipient: EnvelopeHolder::Node(*node) };
+            writes.extend(withdrawals.nodes.iter().map(|node| Write { key: envelope(node).encode(), value: None }));
             continue;
         }
         let newest = epochs.iter().filter(|epoch| epoch.record.domain == before.domain).map(|epoch| epoch.record.n.get()).max();
@@ -436,8 +504,8 @@ fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, made: &
     Ok(write_checked_file(&layout.tls.cert, made.certificate.as_bytes())?)
 }
 
-/// Begins the audit log of the restored node. Its first entry is the new generation, which is a change like any other. The entry must be
-/// durable before the state that counts it. Older entries are in the logs of other nodes, and in exported files.
+/// Begins the audit log of the restored node. Its first entry is the new generation, and the withdrawals follow. The entries must be
+/// durable before the state that counts them. Older entries are in the logs of other nodes, and in exported files.
 fn begin_audit_log(config: &ControlConfig, made: &RestoredNode) -> Result<()> {
     let kept = AuditOptions {
         folder: config.node.data_dir.join("audit"),
@@ -445,6 +513,6 @@ fn begin_audit_log(config: &ControlConfig, made: &RestoredNode) -> Result<()> {
         age_max: config.audit.age_max.duration(),
     };
     let log = AuditLog::open(Arc::new(RealDisk), kept)?;
-    log.emit(vec![made.begun.audit.clone()], made.begun.audit.time)?;
+    log.emit([std::slice::from_ref(&made.begun.audit), &made.withdrawn].concat(), made.begun.audit.time)?;
     Ok(log.close()?)
 }

@@ -37,17 +37,22 @@ impl WayIn {
         Ok(Self { token, ends, writes })
     }
 
+    pub(super) fn hash(&self) -> [u8; 32] {
+        self.token.hash()
+    }
+
     /// Writes the token into the data folder. Only this user can read the file.
     pub(super) fn write(&self, data: &Path) -> Result<(), runtime::SecretFileError> {
         runtime::write_secret_file(&data.join(FILE), format!("{}\n", self.token.text().expose()).as_bytes())
     }
 }
 
-/// Lists the tokens that may do everything in the restored cluster, by name and with their end.
-pub(super) fn administrators(state: &State, now: UnixMillis) -> Result<Vec<(String, Option<UnixMillis>)>> {
+/// Lists the tokens of the archive that may do everything in the restored cluster, by name and with their end.
+pub(super) fn administrators(saved: &State, restored: &State, now: UnixMillis) -> Result<Vec<(String, Option<UnixMillis>)>> {
     let whole = |grant: &Grant| grant.role == Role::SuperAdministrator && grant.scope == GrantScope::Cluster;
     let good = |operator: &state::Operator| operator.token.expires.is_none_or(|end| end > now) && operator.token.grants.iter().any(whole);
-    let operators = state::read_all_pages(|after| state.operators(after, PAGE_MAX, good));
+    let stays = |operator: &state::Operator| good(operator) && matches!(restored.operator_by_id(operator.token.token_id), Ok(Some(_)));
+    let operators = state::read_all_pages(|after| saved.operators(after, PAGE_MAX, stays));
     let shown = |operator: state::Operator| (operator.token.name.to_string(), operator.token.expires);
     operators.map(|operator| Ok(shown(operator?))).collect()
 }

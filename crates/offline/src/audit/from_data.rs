@@ -1,0 +1,110 @@
+//! Runs `audit export --from-data`, which writes the audit log of a stopped node. The file is signed, and can be verified like any other.
+//!
+//! The node stores entries up to a second after their commands. The last ones are made again from its Raft log.
+
+use std::{ops::Range, path::Path};
+
+use bytes::Bytes;
+use cli::{
+    AuditExport, Destination, Failure, Global, Output,
+    audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditLine, AuditSignerLine},
+    failed,
+};
+use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
+use state::AuditEntry;
+use types::{Hash, to_hex};
+
+use crate::stopped::StoppedNode;
+
+/// The log is read this many bytes at a time.
+const STEP_BYTES: usize = 1 << 20;
+
+pub(super) fn export(global: &Global, folder: &Path, arguments: &AuditExport) -> Result<(), Failure> {
+    let (out, times) = (Output::new(global), arguments.filters.read_times()?);
+    let destination = Destination::choose(arguments.file.as_deref().unwrap_or(Path::new("-")), Some(arguments.force))?;
+    let stopped = StoppedNode::read(global, folder, &arguments.data)?;
+    let log = stopped.open_audit_log()?;
+    let run = find_last_run(out, &stopped, &log, &times)?;
+
+    let mut file = destination.open()?;
+    let mut write = |line: AuditLine| file.write((serde_json::to_string(&line).map_err(failed)? + "\n").as_bytes());
+    write(AuditLine::Begin(AuditBegin {
+        format: AUDIT_EXPORT_FORMAT,
+        cluster: stopped.cluster.to_string(),
+        node: stopped.node.get(),
+        node_name: stopped.name.to_string(),
+        held_from: if arguments.filters.since.is_none() { run.start } else { 0 },
+        whole: true,
+        cut: log.cut().map(show_cut),
+        signers: stopped.signers.keys.iter().map(|member| AuditSignerLine { node: member.node.get(), key: to_hex(&member.key) }).collect(),
+    }))?;
+    let (mut first, mut last) = (None, (0, Hash::ZERO));
+    visit_entries(&stopped, &log, run.clone(), |entry, stored| {
+        first.get_or_insert((entry.sequence, entry.previous));
+        last = (entry.sequence, AuditEntry::hash_of(stored));
+        write(AuditLine::Entry(control::exported_audit_entry(stored).map_err(failed)?.into()))
+    })?;
+    let signature =
+        stopped.key.sign_bytes(&audit_head_signing_bytes(stopped.cluster, stopped.node, first.unwrap_or((0, Hash::ZERO)), last));
+    let ((sequence, hash), entries) = (last, run.end - run.start);
+    write(AuditLine::End(AuditEnd { sequence, hash: hash.to_string(), signature: to_hex(&signature), entries }))?;
+    file.finish()?;
+
+    out.say(&format!("{entries} entries up to {sequence}, {hash}"));
+    out.say(&format!("check it where it will be kept: cinnabar audit verify {} --head {sequence}:{hash}", destination.name_for_advice()));
+    stopped.warn_of_its_end(out);
+    Ok(())
+}
+
+/// Returns the numbers of the newest entries within `times` that have no gap. A node that once caught up by a snapshot lacks entries, and
+/// a file across that gap would look as if somebody had removed them.
+fn find_last_run(out: Output, stopped: &StoppedNode, log: &AuditLog, times: &Range<u64>) -> Result<Range<u64>, Failure> {
+    let mut run = 0..0;
+    visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
+        if !times.contains(&entry.time.get()) {
+            return Ok(());
+        }
+        if entry.sequence != run.end {
+            if !run.is_empty() {
+                let (from, to, time) = (run.end, entry.sequence - 1, runtime::date_in_millis(entry.time.get()));
+                out.warn(&format!(
+                    "this node never got entries {from} to {to}. Export the earlier ones to another file, with --before {time}"
+                ));
+            }
+            run.start = entry.sequence;
+        }
+        run.end = entry.sequence + 1;
+        Ok(())
+    })?;
+    Ok(run)
+}
+
+/// Calls `visit` with each entry in a range of numbers, and its stored bytes.
+fn visit_entries(
+    stopped: &StoppedNode,
+    log: &AuditLog,
+    numbers: Range<u64>,
+    mut visit: impl FnMut(&AuditEntry, &Bytes) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (held_from, stored_end) = log.bounds();
+    let mut next = numbers.start.max(held_from);
+    loop {
+        let entries = log.read(next..stored_end.min(numbers.end), STEP_BYTES).map_err(failed)?;
+        let Some((last, _)) = entries.last() else { break };
+        next = last + 1;
+        entries.iter().try_for_each(|(_, stored)| visit(&AuditEntry::decode(stored).map_err(failed)?, stored))?;
+    }
+    let mut unstored = stopped.salvaged.audit.iter().filter(|entry| entry.sequence >= stored_end && numbers.contains(&entry.sequence));
+    unstored.try_for_each(|entry| visit(entry, &entry.encode()))
+}
+
+fn show_cut(cut: AuditCut) -> AuditCutLine {
+    AuditCutLine {
+        sequence: cut.sequence,
+        hash: cut.hash.to_string(),
+        index: cut.index.get(),
+        time_ms: cut.time.get(),
+        node: cut.signature.map_or(0, |signed| signed.node.get()),
+        signature: cut.signature.map(|signed| to_hex(&signed.signature)).unwrap_or_default(),
+    }
+}

@@ -1,0 +1,42 @@
+//! Runs `snapshot save --from-data`, which makes an archive of a stopped node's state. The node's own key signs it, so it is an archive
+//! like any other.
+
+use std::{io, path::Path};
+
+use archive::{ArchiveError, Draft, Identity};
+use cli::{Failure, Global, Output, SavedArchive, SnapshotSave, choose_archive_destination, failed};
+use runtime::{OsEntropy, RealClock};
+use seams::Clock;
+
+use crate::stopped::StoppedNode;
+
+pub(super) fn save(global: &Global, folder: &Path, arguments: &SnapshotSave) -> Result<(), Failure> {
+    let destination = choose_archive_destination(&arguments.file, arguments.force)?;
+    let stopped = StoppedNode::read(global, folder, &arguments.data)?;
+    let (state, node) = (&stopped.salvaged.state, stopped.node);
+    let first_signers = state.first_signer_set().map_err(failed)?.ok_or(ArchiveError::Empty).map_err(failed)?;
+    let sign = |statement| Some(stopped.key.sign(statement, node, stopped.signers.version));
+    let draft = Draft::prepare(state.clone(), Identity { node, now: RealClock::new().wall() }, &OsEntropy, &sign).map_err(failed)?;
+    let records = draft.header().records;
+
+    let (mut file, mut unwritten) = (destination.open()?, None);
+    let written = draft.write(&mut |bytes| {
+        unwritten = file.write(&bytes).err();
+        if unwritten.is_some() { Err(ArchiveError::io("write")(io::ErrorKind::Other.into())) } else { Ok(()) }
+    });
+    let bytes = written.map_err(|error| unwritten.unwrap_or_else(|| failed(error)))?;
+    file.finish()?;
+
+    let saved = SavedArchive {
+        file: arguments.file.display().to_string(),
+        cluster: stopped.cluster.to_string(),
+        position: state.position().to_string(),
+        records,
+        bytes,
+        signers: first_signers.hash(stopped.cluster).to_string(),
+    };
+    let out = Output::new(global);
+    saved.print(out, &destination)?;
+    stopped.warn_of_its_end(out);
+    Ok(())
+}

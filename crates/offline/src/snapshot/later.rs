@@ -1,0 +1,85 @@
+//! Reads from exports of the audit log what happened after an archive was saved.
+//!
+//! An export counts only if it has no faults, a control node of the archive has signed it, and it does not contradict the archive's own
+//! head of the audit chain. Otherwise somebody could leave a revocation out, or make one up.
+
+use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
+
+use cli::{Failure, SnapshotRestore, failed};
+use state::{AuditEntry, AuditOutcome, State, record::AuditHeadRecord};
+use types::{ClusterId, NodeId, UnixMillis};
+
+use crate::audit::{Checked, Checker, check_file, parse_signer};
+
+/// The history after an archive, as far as the exports have it.
+#[derive(Default)]
+pub(super) struct Later {
+    /// The entries of the commands that were carried out, by number.
+    pub(super) done: BTreeMap<u64, AuditEntry>,
+    /// No export has these entries, but one has later ones.
+    pub(super) gaps: Vec<RangeInclusive<u64>>,
+    /// The time of the newest entry. It is none if no entry is newer than the archive.
+    pub(super) until: Option<UnixMillis>,
+}
+
+pub(super) fn read_exports(state: &State, cluster: ClusterId, arguments: &SnapshotRestore) -> Result<Later, Failure> {
+    let head = state.audit_head().map_err(failed)?;
+    let members = state.signer_set().map_err(failed)?.map(|set| set.keys).unwrap_or_default();
+    let mut trusted: Vec<(NodeId, [u8; 32])> = members.iter().map(|member| (member.node, member.key)).collect();
+    for signer in &arguments.audit_signer {
+        trusted.push(parse_signer("--audit-signer", signer)?);
+    }
+    let (mut later, mut covered) = (Later::default(), Vec::new());
+    for path in &arguments.audit {
+        let mut is_forked = false;
+        let checked = check_file(path, Checker::new(None, trusted.clone()), |entry| {
+            is_forked |= contradicts(&head, &entry);
+            if entry.sequence > head.sequence {
+                later.until = later.until.max(Some(entry.time));
+                if matches!(entry.outcome, AuditOutcome::Done { .. }) {
+                    later.done.insert(entry.sequence, entry);
+                }
+            }
+        })?;
+        require_sound(path, &checked, cluster, &trusted, is_forked)?;
+        covered.extend(checked.last.map(|(last, _)| (checked.first, last)));
+    }
+    covered.sort_unstable();
+    let mut next = head.sequence + 1;
+    for (first, last) in covered {
+        if first > next {
+            later.gaps.push(next..=first - 1);
+        }
+        next = next.max(last + 1);
+    }
+    Ok(later)
+}
+
+fn contradicts(head: &AuditHeadRecord, entry: &AuditEntry) -> bool {
+    entry.sequence == head.sequence + 1 && entry.previous != head.hash
+}
+
+fn require_sound(
+    path: &Path,
+    checked: &Checked,
+    cluster: ClusterId,
+    trusted: &[(NodeId, [u8; 32])],
+    is_forked: bool,
+) -> Result<(), Failure> {
+    let (shown, begin) = (path.display(), &checked.begin);
+    let problem = if begin.cluster != cluster.to_string() {
+        "is the audit log of another cluster".to_owned()
+    } else if trusted.iter().all(|(node, _)| node.get() != begin.node) {
+        format!(
+            "is signed by node {}, which was no control node when the archive was saved. If you trust the file, add --audit-signer with what `cinnabar audit verify {shown}` shows after `signed by`",
+            begin.node
+        )
+    } else if !checked.faults.is_empty() {
+        format!("was altered after it was written:\n  {}", checked.faults.join("\n  "))
+    } else if is_forked {
+        "does not continue this archive: it is from another history of the cluster".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Failure::failed(format!("{shown} {problem}")))
+}

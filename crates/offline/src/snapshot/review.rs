@@ -1,0 +1,177 @@
+//! Lists who has access in a restored cluster, so that the operator can find what was withdrawn after the archive.
+
+use std::collections::BTreeSet;
+
+use anyhow::Result;
+use cli::{Failure, Output};
+use serde::Serialize;
+use state::{
+    Grant, GrantScope, Keyspace, Operator, State, TypedKey,
+    limits::PAGE_MAX,
+    record::{BindingTarget, ConsumerTokenRecord, NodeRole},
+};
+use types::{AccountId, ConsumerRef, SecretId, StoreId, TokenId, UnixMillis, join_first};
+
+/// A summary names at most this many things of a kind.
+const NAMED_MAX: usize = 20;
+
+const EDGE: &str = "edge";
+const KINDS: [&str; 5] = [EDGE, "operator token", "role", "consumer token", "binding"];
+
+/// One way to reach secrets or the cluster.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Access {
+    kind: &'static str,
+    name: String,
+    /// The number of a node, or the id of a token.
+    id: Option<String>,
+    /// The key domains of an edge, the roles of an operator or member, or the target of a binding.
+    reach: String,
+}
+
+/// The access that a restore gives again, and the access that it keeps withdrawn.
+#[derive(Serialize)]
+pub(super) struct Review {
+    trusted: Vec<Access>,
+    withdrawn: Vec<Access>,
+    /// Changes after the archive that the operator has to repeat or check.
+    to_check: Vec<String>,
+}
+
+impl Review {
+    pub(super) fn new(saved: &State, restored: &State, to_check: BTreeSet<String>, now: UnixMillis) -> Result<Self> {
+        let identify = |access: &Access| (access.kind, access.id.clone(), access.id.is_none().then(|| access.clone()));
+        let (before, mut trusted) = (list_access(saved, now)?, list_access(restored, now)?);
+        let [had, has] = [&before, &trusted].map(|all| all.iter().map(identify).collect::<BTreeSet<_>>());
+        // This leaves out the token that the restore itself has made.
+        trusted.retain(|access| had.contains(&identify(access)));
+        let withdrawn = before.into_iter().filter(|access| !has.contains(&identify(access))).collect();
+        Ok(Self { trusted, withdrawn, to_check: to_check.into_iter().collect() })
+    }
+
+    /// Prints everything, for `--dry-run`.
+    pub(super) fn print(&self, out: Output) -> Result<(), Failure> {
+        if out.is_json() {
+            return out.json(self);
+        }
+        let withdrawn = self.withdrawn.iter().map(|access| ("withdrawn", access));
+        let rows: Vec<_> = self.trusted.iter().map(|access| ("trusted", access)).chain(withdrawn).collect();
+        out.rows(&["will be", "kind", "name", "id", "reach"], &rows, |(fate, access)| {
+            [*fate, access.kind, &access.name, access.id.as_deref().unwrap_or("-"), &access.reach].map(str::to_owned).into()
+        })?;
+        self.to_check.iter().try_for_each(|change| out.line(&format!("to check: {change}")))
+    }
+
+    /// Returns the lines about this in the result of a restore.
+    pub(super) fn summarize(&self) -> Vec<(&'static str, String)> {
+        let mut lines = vec![("trusts again", count_kinds(&self.trusted)), ("withdrawn", count_kinds(&self.withdrawn))];
+        lines.extend(self.to_check.iter().take(NAMED_MAX).map(|change| ("to check", change.clone())));
+        if self.to_check.len() > NAMED_MAX {
+            lines.push(("to check", format!("{} more, which --dry-run lists", self.to_check.len() - NAMED_MAX)));
+        }
+        lines
+    }
+}
+
+/// Counts each kind, and names the edges.
+fn count_kinds(all: &[Access]) -> String {
+    let count = |kind: &str| {
+        let names: Vec<_> = all.iter().filter(|access| access.kind == kind).map(|access| access.name.clone()).collect();
+        let named = if kind == EDGE { format!(" ({})", join_first(&names, NAMED_MAX)) } else { String::new() };
+        (!names.is_empty()).then(|| format!("{} {kind}{}{named}", names.len(), if names.len() == 1 { "" } else { "s" }))
+    };
+    if all.is_empty() { "nothing".to_owned() } else { KINDS.into_iter().filter_map(count).collect::<Vec<_>>().join(", ") }
+}
+
+fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
+    let [edge, operator_token, role, consumer_token, binding] = KINDS;
+    let (names, mut all) = (Names(state), Vec::new());
+    let is_valid = |expires: Option<UnixMillis>| expires.is_none_or(|expires| now < expires);
+    let of_token = |kind, name, id: TokenId, reach| Access { kind, name, id: Some(id.to_string()), reach };
+    for node in state.each_node() {
+        let (node, record) = node?;
+        if record.role != NodeRole::Control && record.revoked.is_none() {
+            let domains: Vec<_> = state.domains_of_node(node)?.iter().map(ToString::to_string).collect();
+            all.push(Access { kind: edge, name: record.name.to_string(), id: Some(node.to_string()), reach: domains.join(", ") });
+        }
+    }
+    for Operator { token, rights, .. } in list_operators(state)?.into_iter().filter(|operator| is_valid(operator.token.expires)) {
+        let grants = rights.grants().iter().map(|grant| names.grant(grant)).collect::<Result<Vec<_>>>()?;
+        all.push(of_token(operator_token, token.name.to_string(), token.token_id, grants.join(", ")));
+    }
+    for key in list_keys(state, Keyspace::Member) {
+        let TypedKey::Member { member } = key else { continue };
+        let name = member.account.map_or_else(|| Ok(member.name.to_string()), |account| names.within(&member.name, account))?;
+        for grant in state.member(&member)?.map(|record| record.grants).unwrap_or_default() {
+            all.push(Access { kind: role, name: name.clone(), id: None, reach: names.grant(&grant)? });
+        }
+    }
+    for token in list_consumer_tokens(state)?.into_iter().filter(|token| is_valid(token.expires)) {
+        all.push(of_token(consumer_token, names.consumer(&token.consumer)?, token.token_id, "its bindings".to_owned()));
+    }
+    for key in list_keys(state, Keyspace::Binding) {
+        let TypedKey::Binding { consumer, name } = key else { continue };
+        let Some(record) = state.binding(&consumer, &name)? else { continue };
+        let reach = match record.target {
+            BindingTarget::Secret { store, name: secret, .. } => format!("{name}={}/{secret}", names.store(store)?),
+            BindingTarget::Store { name: store, .. } => format!("{name}=store {store}"),
+        };
+        all.push(Access { kind: binding, name: names.consumer(&consumer)?, id: None, reach });
+    }
+    Ok(all)
+}
+
+fn list_keys(state: &State, keyspace: Keyspace) -> impl Iterator<Item = TypedKey> {
+    state.records().filter(move |(key, _)| key.keyspace() == Some(keyspace)).filter_map(|(key, _)| key.decode().ok())
+}
+
+pub(super) fn list_operators(state: &State) -> Result<Vec<Operator>> {
+    Ok(state::read_all_pages(|after| state.operators(after, PAGE_MAX, |_| true)).collect::<Result<_, _>>()?)
+}
+
+pub(super) fn list_consumer_tokens(state: &State) -> Result<Vec<ConsumerTokenRecord>> {
+    let mut tokens = Vec::new();
+    for key in list_keys(state, Keyspace::Consumer) {
+        if let TypedKey::Consumer { consumer } = key {
+            tokens.extend(state.consumer_tokens(&consumer)?);
+        }
+    }
+    Ok(tokens)
+}
+
+/// Finds the names that people know things by. An id stands in for a name that the state lacks.
+#[derive(Clone, Copy)]
+pub(super) struct Names<'a>(pub(super) &'a State);
+
+impl Names<'_> {
+    fn within(self, name: impl std::fmt::Display, account: AccountId) -> Result<String> {
+        Ok(format!("{name} in {}", self.0.account(account)?.map_or_else(|| account.to_string(), |record| record.name.to_string())))
+    }
+
+    fn store(self, store: StoreId) -> Result<String> {
+        Ok(self.0.store(store)?.map_or_else(|| store.to_string(), |record| record.name.to_string()))
+    }
+
+    pub(super) fn consumer(self, consumer: &ConsumerRef) -> Result<String> {
+        self.within(consumer, consumer.account)
+    }
+
+    fn grant(self, grant: &Grant) -> Result<String> {
+        let role = grant.role.name();
+        match grant.scope {
+            GrantScope::Cluster => Ok(role.to_owned()),
+            GrantScope::Account(account) => self.within(role, account),
+            GrantScope::Store(account, store) => self.within(format!("{role} of {}", self.store(store)?), account),
+        }
+    }
+
+    /// Names a secret, or without one its store. Returns none if the state lacks it.
+    pub(super) fn place(self, store: StoreId, secret: Option<SecretId>) -> Result<Option<String>> {
+        let Some(record) = self.0.store(store)? else { return Ok(None) };
+        let name = match secret {
+            None => Some(format!("store {}", record.name)),
+            Some(secret) => self.0.secret(store, secret)?.map(|secret| format!("secret {}/{}", record.name, secret.name)),
+        };
+        name.map(|name| self.within(name, record.account)).transpose()
+    }
+}

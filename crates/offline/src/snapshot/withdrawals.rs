@@ -1,0 +1,217 @@
+//! Keeps withdrawals of access across a restore.
+//!
+//! An archive knows nothing of what was revoked after it. The operator names such edges and tokens, or gives the audit log since then. Each
+//! becomes an ordinary command, which is applied to the restored state before that is written. So the node never serves a state without
+//! them, and its audit log shows them.
+//!
+//! An audit entry names what a command was about, but not always what it did: it has no scopes and no values. Such changes are listed for
+//! the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, bail};
+use state::{
+    AuditEntry, Command, CommandBody, CommandKind, Origin, Principal, RefusalKind, State,
+    record::{BoundTo, NodeRole},
+};
+use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
+
+use super::{
+    later::Later,
+    review::{self, Names},
+};
+
+#[derive(Default)]
+pub(super) struct Withdrawals {
+    /// The edges and relays that must get no new key.
+    pub(super) nodes: BTreeSet<NodeId>,
+    /// The other withdrawals, in their order.
+    commands: Vec<CommandBody>,
+    /// The changes that the operator has to repeat or check, one sentence each.
+    pub(super) left: BTreeSet<String>,
+    /// The consumers for which a token was created after the archive.
+    with_new_tokens: BTreeSet<ConsumerRef>,
+}
+
+impl Withdrawals {
+    /// Adds the nodes that `--revoke` names. Those that a restore shuts out anyway are accepted, too.
+    pub(super) fn add_nodes(&mut self, state: &State, names: &[String]) -> Result<()> {
+        let registry: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
+        for name in names {
+            let mut named = registry.iter().filter(|(node, record)| record.name.as_str() == name || node.to_string() == *name).peekable();
+            if named.peek().is_none() {
+                bail!("--revoke: the archive has no node {name}. A node that joined later is shut out anyway. --dry-run lists the edges");
+            }
+            named.try_for_each(|(node, _)| self.add_node(state, *node))?;
+        }
+        Ok(())
+    }
+
+    fn add_node(&mut self, state: &State, node: NodeId) -> Result<()> {
+        if state.node(node)?.is_some_and(|record| record.role != NodeRole::Control && record.revoked.is_none()) {
+            self.nodes.insert(node);
+        }
+        Ok(())
+    }
+
+    /// Adds the tokens that `--revoke-token` names. An error does not repeat the argument, which may be the token itself.
+    pub(super) fn add_tokens(&mut self, state: &State, names: &[String]) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        let (operators, consumers) = (review::list_operators(state)?, review::list_consumer_tokens(state)?);
+        for (place, name) in names.iter().enumerate() {
+            let (id, before) = (name.parse::<TokenId>().ok(), self.commands.len());
+            for operator in operators.iter().filter(|operator| Some(operator.token.token_id) == id || operator.token.name.as_str() == name)
+            {
+                self.commands.push(CommandBody::RevokeOperatorToken { token: operator.token.token_id });
+            }
+            for token in consumers.iter().filter(|token| Some(token.token_id) == id) {
+                self.commands.push(CommandBody::RevokeConsumerToken { consumer: token.consumer.clone(), token: token.token_id });
+            }
+            if self.commands.len() == before {
+                bail!("--revoke-token number {}: the archive has no token with this id or name. --dry-run lists the tokens", place + 1);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds what the audit log shows after the archive.
+    pub(super) fn add_history(&mut self, state: &State, later: &Later) -> Result<()> {
+        for gap in &later.gaps {
+            self.left.insert(format!(
+                "audit entries {} to {} are in no export: withdrawals among them are unknown",
+                gap.start(),
+                gap.end()
+            ));
+        }
+        later.done.values().try_for_each(|entry| self.add_withdrawal(state, entry).and_then(|()| self.note_for_operator(state, entry)))
+    }
+
+    fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
+        let (target, detail) = (&entry.target, entry.detail.clone().unwrap_or_default());
+        let (consumer, role) = (target.consumer.clone(), detail.member.clone().zip(detail.grant));
+        let body = match entry.action {
+            CommandKind::RevokeNode => return target.node.map_or(Ok(()), |node| self.add_node(state, node)),
+            CommandKind::RevokeOperatorToken => target.token.map(|token| CommandBody::RevokeOperatorToken { token }),
+            CommandKind::RollOperatorToken => detail.replaced.map(|token| CommandBody::RevokeOperatorToken { token }),
+            CommandKind::DeleteMember => detail.member.map(|member| CommandBody::DeleteMember { member }),
+            CommandKind::RevokeRole => role.map(|(member, grant)| CommandBody::RevokeRole { member, grant }),
+            CommandKind::GrantRole => {
+                self.cancel(role.map(|(member, grant)| CommandBody::RevokeRole { member, grant }).as_ref());
+                None
+            }
+            CommandKind::DeleteConsumer => consumer.map(|consumer| CommandBody::DeleteConsumer { consumer }),
+            CommandKind::RevokeConsumerToken => {
+                consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })
+            }
+            CommandKind::CreateConsumerToken => {
+                self.with_new_tokens.extend(consumer);
+                None
+            }
+            CommandKind::RollConsumerToken => consumer.map(|consumer| self.find_replaced_token(state, consumer)).transpose()?.flatten(),
+            CommandKind::Unbind | CommandKind::Bind => {
+                let Some((consumer, name)) = consumer.zip(target.binding.clone()) else { return Ok(()) };
+                let Some(saved) = state.binding(&consumer, &name)? else { return Ok(()) };
+                let bound = target.secrets.first().map(|secret| BoundTo::Secret(*secret)).or(target.store.map(BoundTo::Store));
+                let unbind = Some(CommandBody::Unbind { consumer, name });
+                if bound == Some(saved.target.bound_to()) {
+                    self.cancel(unbind.as_ref());
+                    return Ok(());
+                }
+                unbind
+            }
+            _ => None,
+        };
+        self.commands.extend(body);
+        Ok(())
+    }
+
+    /// Drops a withdrawal, because the same access was given again later.
+    fn cancel(&mut self, withdrawal: Option<&CommandBody>) {
+        self.commands.retain(|body| Some(body) != withdrawal);
+    }
+
+    /// The entry of a roll names only the new token. So the old one is known only if the consumer had no other.
+    fn find_replaced_token(&mut self, state: &State, consumer: ConsumerRef) -> Result<Option<CommandBody>> {
+        let revoke = |token| CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token };
+        let mut held: Vec<_> = state.consumer_tokens(&consumer)?.iter().map(|token| revoke(token.token_id)).collect();
+        held.retain(|body| !self.commands.contains(body));
+        if held.len() <= 1 && !self.with_new_tokens.contains(&consumer) {
+            return Ok(held.pop());
+        }
+        if !held.is_empty() {
+            let name = Names(state).consumer(&consumer)?;
+            self.left.insert(format!("a token of {name} was rolled, and the log does not say which: name it with --revoke-token"));
+        }
+        Ok(None)
+    }
+
+    /// Lists a change that may have withdrawn access, but cannot be repeated from its entry.
+    fn note_for_operator(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
+        let (target, names) = (&entry.target, Names(state));
+        let change = match entry.action {
+            CommandKind::EditSecret | CommandKind::EditWithReminder | CommandKind::ChangeSecret | CommandKind::EditStore => {
+                "was edited: check its scopes"
+            }
+            CommandKind::SetValue | CommandKind::SetValues | CommandKind::MovePointer => "changed: check its value and scopes",
+            CommandKind::DeleteSecrets | CommandKind::DeleteStore => "was deleted, and is back",
+            CommandKind::Destroy => "was destroyed, or a version of it, and is back",
+            CommandKind::MoveStore => "was moved to another key domain: move it again before you write to it",
+            CommandKind::DeployWorker | CommandKind::DeployKeepingSecrets | CommandKind::ChangeWorker | CommandKind::DeleteWorker => {
+                let workers = target.consumer.iter().map(|worker| names.consumer(worker)).collect::<Result<Vec<_>>>()?;
+                self.left.extend(workers.iter().map(|worker| format!("{worker} was deployed or deleted, and has its former bindings")));
+                return Ok(());
+            }
+            CommandKind::EnrolNode | CommandKind::RegisterNode => {
+                self.left.extend(target.node.map(describe_join));
+                return Ok(());
+            }
+            CommandKind::RevokeNode | CommandKind::RevokeLostNode => {
+                if let Some(node) = target.node {
+                    self.left.remove(&describe_join(node));
+                }
+                return Ok(());
+            }
+            CommandKind::RotateAuthority => {
+                self.left
+                    .insert("the certificate authority was replaced: edges that have dropped the former one must join again".to_owned());
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        let Some(store) = target.store else { return Ok(()) };
+        let secrets: Vec<_> = if target.secrets.is_empty() { vec![None] } else { target.secrets.iter().copied().map(Some).collect() };
+        for secret in secrets {
+            self.left.extend(names.place(store, secret)?.map(|place| format!("{place} {change}")));
+        }
+        Ok(())
+    }
+
+    /// Applies the withdrawals to the restored state, as the holder of the token with this hash. Returns their audit entries.
+    pub(super) fn apply(&mut self, state: &mut State, token: [u8; 32], now: UnixMillis) -> Result<Vec<AuditEntry>> {
+        // These nodes have no envelope of an active epoch, so their revocation needs no new one.
+        let nodes = self.nodes.iter().map(|node| CommandBody::RevokeNode { node: *node, epochs: Vec::new(), signer_set: None });
+        let bodies: Vec<_> = nodes.chain(self.commands.drain(..)).collect();
+        let (principal, mut entries) = (Principal::Operator { token }, Vec::new());
+        for body in bodies {
+            match state.rehearse_body(principal, &body, now)? {
+                Ok(()) => {}
+                // It came after the archive, or an earlier withdrawal has taken it along.
+                Err(refusal) if refusal.kind == RefusalKind::NotFound => continue,
+                Err(refusal) => bail!("cannot repeat {}: {refusal}", body.kind()),
+            }
+            let origin = Origin { peer: "offline".to_owned(), request: String::new() };
+            let command = Command { level: state.feature_level()?, principal, stamp: now, request: None, origin, body };
+            let applied = state.apply(LogIndex::new(state.applied_index().get() + 1), &command)?;
+            applied.result.ok().with_context(|| format!("cannot repeat {}", command.body.kind()))?;
+            entries.extend(applied.audit);
+        }
+        state.update_hashes();
+        Ok(entries)
+    }
+}
+
+fn describe_join(node: NodeId) -> String {
+    format!("node {node} joined later: if it is an edge, it serves the lost history until it joins again")
+}

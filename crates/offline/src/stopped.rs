@@ -1,0 +1,124 @@
+//! Reads the data folder of a control node that does not run. When the majority is lost for good, that folder may be the last copy of the
+//! cluster, and is newer than any archive.
+//!
+//! **Invariants**
+//! 1. Nothing in the folder is written, created or removed.
+//! 2. A node that runs is refused, and none can start while its folder is read.
+
+mod shadow;
+
+use std::{
+    fs::{File, TryLockError},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use cli::{Failure, FromData, Global, Output, failed, misused};
+use consensus::{AuditLog, AuditOptions, Salvaged};
+use feed::SigningKey;
+use keeper::{KeeperError, KeyName, KeyStore};
+use runtime::config::{self, ControlConfig};
+use state::record::SignerSetRecord;
+use types::{ClusterId, NodeId, NodeName};
+
+use crate::{blocking::wait_for, snapshot::read_recovery_key};
+use shadow::ShadowDisk;
+
+pub(crate) struct StoppedNode {
+    pub(crate) cluster: ClusterId,
+    pub(crate) node: NodeId,
+    pub(crate) name: NodeName,
+    pub(crate) salvaged: Salvaged,
+    /// The signer set in force, of which the node is a member.
+    pub(crate) signers: SignerSetRecord,
+    pub(crate) key: SigningKey,
+    folder: PathBuf,
+    _lock: Option<File>,
+}
+
+impl StoppedNode {
+    /// Opens the node's signing key, and applies its whole log. Blocks.
+    pub(crate) fn read(global: &Global, folder: &Path, arguments: &FromData) -> Result<Self, Failure> {
+        let (shown, raft) = (folder.display(), folder.join("raft"));
+        match raft.join("log").metadata() {
+            Ok(_) => {}
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                return Err(Failure::usage(format!("{shown} has no raft/log: name the `node.data_dir` of a control node that has run")));
+            }
+            Err(error) => return Err(Failure::failed(format!("cannot read {shown}: {error}"))),
+        }
+        let lock = share_lock(folder)?;
+        let key = open_signing_key(global, folder, arguments)?;
+        let salvaged = consensus::salvage(Arc::new(ShadowDisk::default()), &raft)
+            .map_err(|error| Failure::failed(format!("cannot read the state in {shown}: {}", types::with_causes(&error))))?;
+        let state = &salvaged.state;
+        let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?) else {
+            return Err(Failure::failed(format!("{shown} has no state: the node was never added to its cluster")));
+        };
+        let Some(node) = signers.keys.iter().find(|member| member.key == key.public()).map(|member| member.node) else {
+            return Err(Failure::failed(format!(
+                "the node of {shown} may not sign for its cluster: it was removed, or its log ends before it joined. Use another node's folder"
+            )));
+        };
+        let record = state.node(node).map_err(failed)?.ok_or_else(|| Failure::failed(format!("the registry in {shown} lacks its node")))?;
+        Ok(Self { cluster: settings.cluster, node, name: record.name, salvaged, signers, key, folder: folder.to_owned(), _lock: lock })
+    }
+
+    pub(crate) fn open_audit_log(&self) -> Result<AuditLog, Failure> {
+        AuditLog::open(Arc::new(ShadowDisk::default()), AuditOptions::new(self.folder.join("audit"))).map_err(failed)
+    }
+
+    /// Says how far the node's copy reaches.
+    pub(crate) fn warn_of_its_end(&self, out: Output) {
+        let Salvaged { state, unconfirmed, .. } = &self.salvaged;
+        let (name, position, time) = (&self.name, state.position(), runtime::date(state.last_time().get()));
+        out.warn(&format!(
+            "the log of {name} ends at {position}, {time}. Writes that never reached this node are missing: if another control node is left, compare its position"
+        ));
+        if *unconfirmed > 0 {
+            out.say(&format!("its last {unconfirmed} changes are included, although it had not heard yet that a majority has them"));
+        }
+    }
+}
+
+/// Takes the node's lock without creating its file. Readers share it.
+fn share_lock(folder: &Path) -> Result<Option<File>, Failure> {
+    let cannot = |error: io::Error| Failure::failed(format!("cannot lock {}: {error}", folder.display()));
+    let file = match File::open(folder.join("lock")) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(cannot)?,
+    };
+    match file.try_lock_shared() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Err(Failure::usage(format!(
+            "{} is in use by a running node: stop it first. While the cluster has a majority, leave out --from-data instead",
+            folder.display()
+        ))),
+        Err(TryLockError::Error(error)) => Err(cannot(error)),
+    }
+}
+
+fn open_signing_key(global: &Global, folder: &Path, arguments: &FromData) -> Result<SigningKey, Failure> {
+    let mut config: ControlConfig = arguments.config.as_deref().map(config::load).transpose().map_err(misused)?.unwrap_or_default();
+    // The folder may be a copy, or the disk of another machine.
+    let configured = std::mem::replace(&mut config.node.data_dir, folder.to_owned());
+    for path in [&mut config.tls.key, &mut config.keys.node, &mut config.keys.signing] {
+        if let Ok(within) = path.strip_prefix(&configured) {
+            *path = folder.join(within);
+        }
+    }
+    let recovery = arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;
+    let keys = wait_for(KeyStore::control(&config).with_recovery_key(recovery).read()).map_err(|error| match error {
+        KeeperError::NoKeeper { path } => Failure::usage(format!(
+            "the node's keys are locked in {}: add --config with the file that names its keeper, or --recovery-key-file",
+            path.display()
+        )),
+        KeeperError::NoSlotOpens { .. } => {
+            Failure::failed(format!("{}. If the keepers are lost, add --recovery-key-file", types::with_causes(&error)))
+        }
+        error => failed(error),
+    })?;
+    let missing = || Failure::usage(format!("{} does not exist: if the key lies elsewhere, add --config", config.keys.signing.display()));
+    SigningKey::from_file_bytes(keys.get(KeyName::Signing).ok_or_else(missing)?.expose()).map_err(failed)
+}

@@ -1,0 +1,163 @@
+//! A disk that reads real files, and keeps every change in memory.
+//!
+//! Opening a log repairs it: it cuts a torn end, writes its last block again, and removes leftovers. The last copy of a cluster must not be
+//! changed by the command that rescues it, and may lie on a disk that is mounted read-only. So the usual code opens it through this disk.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use runtime::RealDisk;
+use seams::{Disk, DiskFile, OpenMode};
+
+#[derive(Default)]
+pub(super) struct ShadowDisk {
+    /// The files that were opened for writing, created or renamed. `None` hides a real file.
+    files: Mutex<BTreeMap<PathBuf, Option<ShadowFile>>>,
+    folders: Mutex<BTreeSet<PathBuf>>,
+}
+
+/// Clones are handles of the same file.
+#[derive(Clone, Default)]
+struct ShadowFile(Arc<Mutex<Content>>);
+
+#[derive(Default)]
+struct Content {
+    real: Option<Box<dyn DiskFile>>,
+    /// The bytes of the real file count up to here.
+    real_len: u64,
+    len: u64,
+    /// The writes with their offsets, the oldest first.
+    writes: Vec<(u64, Vec<u8>)>,
+}
+
+impl ShadowDisk {
+    fn find(&self, path: &Path) -> io::Result<ShadowFile> {
+        if let Some(known) = self.files.lock().get(path) {
+            return known.clone().ok_or_else(|| io::ErrorKind::NotFound.into());
+        }
+        let real = RealDisk.open(path, OpenMode::Read)?;
+        let len = real.len()?;
+        Ok(ShadowFile(Arc::new(Mutex::new(Content { real: Some(real), real_len: len, len, writes: Vec::new() }))))
+    }
+}
+
+impl Disk for ShadowDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
+        let file = match (self.find(path), mode) {
+            (Ok(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
+            (Err(error), OpenMode::CreateNew) if error.kind() == io::ErrorKind::NotFound => ShadowFile::default(),
+            (found, _) => found?,
+        };
+        if mode != OpenMode::Read {
+            self.files.lock().insert(path.to_owned(), Some(file.clone()));
+        }
+        Ok(Box::new(file))
+    }
+
+    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
+        let mut names: BTreeSet<String> = match RealDisk.list(folder) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.folders.lock().contains(folder) => BTreeSet::new(),
+            listed => listed?.into_iter().collect(),
+        };
+        for (path, file) in self.files.lock().iter().filter(|(path, _)| path.parent() == Some(folder)) {
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            let _ = if file.is_some() { names.insert(name) } else { names.remove(&name) };
+        }
+        Ok(names.into_iter().collect())
+    }
+
+    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
+        self.folders.lock().insert(folder.to_owned());
+        Ok(())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let file = self.find(from)?;
+        self.files.lock().extend([(from.to_owned(), None), (to.to_owned(), Some(file))]);
+        Ok(())
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.find(path)?;
+        self.files.lock().insert(path.to_owned(), None);
+        Ok(())
+    }
+
+    fn sync_dir(&self, _folder: &Path) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl DiskFile for ShadowFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.0.lock().len)
+    }
+
+    fn read_exact_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        let content = self.0.lock();
+        let end = offset.checked_add(buffer.len() as u64).filter(|end| *end <= content.len).ok_or(io::ErrorKind::UnexpectedEof)?;
+        let (of_real, beyond) = buffer.split_at_mut(content.real_len.min(end).saturating_sub(offset) as usize);
+        content.real.iter().try_for_each(|real| real.read_exact_at(of_real, offset))?;
+        beyond.fill(0);
+        for (at, bytes) in &content.writes {
+            let (from, to) = (offset.max(*at), end.min(at + bytes.len() as u64));
+            if from < to {
+                buffer[(from - offset) as usize..(to - offset) as usize].copy_from_slice(&bytes[(from - at) as usize..(to - at) as usize]);
+            }
+        }
+        Ok(())
+    }
+
+    fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut content = self.0.lock();
+        content.len = content.len.max(offset + bytes.len() as u64);
+        content.writes.push((offset, bytes.to_vec()));
+        Ok(())
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        let mut content = self.0.lock();
+        (content.len, content.real_len) = (len, content.real_len.min(len));
+        content.writes.iter_mut().for_each(|(at, bytes)| bytes.truncate(len.saturating_sub(*at) as usize));
+        Ok(())
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn changes_are_read_back_and_never_reach_the_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        let (disk, path) = (ShadowDisk::default(), |name: &str| folder.path().join(name));
+        fs::write(path("log"), "0123456789").unwrap();
+        fs::write(path("old"), "left over").unwrap();
+        let log = disk.open(&path("log"), OpenMode::Write).unwrap();
+        log.write_all_at(b"abcd", 4).unwrap();
+        log.set_len(6).unwrap();
+        log.write_all_at(b"z", 8).unwrap();
+        disk.rename(&path("log"), &path("moved")).unwrap();
+        disk.remove_file(&path("old")).unwrap();
+        disk.replace(&path("new"), b"made").unwrap();
+
+        let (moved, mut read) = (disk.open(&path("moved"), OpenMode::Read).unwrap(), [1; 7]);
+        moved.read_exact_at(&mut read, 2).unwrap();
+        assert_eq!(&read, b"23ab\0\0z");
+        assert_eq!(moved.read_exact_at(&mut read, 3).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(disk.list(folder.path()).unwrap(), ["moved", "new"]);
+        assert_eq!(RealDisk.list(folder.path()).unwrap(), ["log", "old"]);
+        assert_eq!(fs::read(path("log")).unwrap(), b"0123456789");
+    }
+}
