@@ -10,7 +10,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     ("Reading, as a service does", &["exec", "render", "get", "watch", "worker"]),
     ("People, pipelines and their access", &["context", "login", "whoami", "account", "quota", "role", "token", "audit"]),
     ("The cluster", &["doctor", "status", "fleet", "cluster", "node", "key", "snapshot"]),
-    ("This machine", &["dev", "control", "edge", "config", "bench", "completion", "help"]),
+    ("This machine", &["dev", "control", "edge", "config", "keeper", "bench", "completion", "help"]),
 ];
 
 /// Gives the command a help text that shows its subcommands in groups.

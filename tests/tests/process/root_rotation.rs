@@ -57,6 +57,24 @@ async fn root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_was_of
     fleet.cli.ok(&["key", "rotate", "root", "--resume"]).await;
     assert_eq!(read_keepers(&fleet).await["in_use"], json!({"old": 4, "new": 4}));
 
+    // The edge's keeper gets another key under its old name. That key has made no slot, so the one before must stay.
+    let other_key = outside.path().join("other");
+    runtime::write_secret_file(&other_key, &[8; 32]).unwrap();
+    let other = old.replace(&format!("{old_key:?}"), &format!("{other_key:?}"));
+    edit(&fleet.config("edge-1"), |text| text.replace(&old, &other));
+    let tested =
+        fleet.cli.expect(1, &["keeper", "test", "--format", "json", "--config", &fleet.config("edge-1").display().to_string()]).await;
+    assert_eq!((&tested.json()[0]["works"], &tested.json()[0]["opens_file"]), (&json!(true), &json!(false)));
+    assert!(tested.stderr.contains("key rotate root"), "{tested:?}");
+    fleet.kill("edge-1");
+    fleet.start_node("edge-1").await;
+    until("the rotation to count as unsafe", async || {
+        let run = fleet.cli.quiet(&["key", "rotate", "root", "--resume"]).await;
+        if run.code != 0 && run.stderr.contains("Keep every root") && !run.stdout.contains("may go") { Ok(()) } else { Err(run.stderr) }
+    })
+    .await;
+    edit(&fleet.config("edge-1"), |text| text.replace(&other, &old));
+
     nodes.iter().for_each(|node| edit(&fleet.config(node), |text| text.replace(&old, "")));
     let done = fleet.cli.ok(&["key", "rotate", "root", "--format", "json"]).await.json();
     assert_eq!((&done["complete"], &done["keepers"]["in_use"]), (&json!(true), &json!({"new": 4})));

@@ -18,7 +18,7 @@ const NAMED_MAX: usize = 5;
 pub(crate) struct KeepersReport {
     pub(super) total: u32,
     clear: u32,
-    failing: u32,
+    pub(super) failing: u32,
     pub(super) lagging: u32,
     unreported: u32,
     in_use: BTreeMap<String, u32>,

@@ -36,6 +36,7 @@ impl RootReport {
     pub(super) fn list_fields(&self, keepers: &KeepersReport) -> Vec<(&'static str, String)> {
         let rotation = match (&self.rotation, keepers.lagging) {
             (None, _) => "none so far".to_owned(),
+            (Some(began), 0) if keepers.failing > 0 => format!("began {began}, but a keeper fails: keep every root"),
             (Some(began), 0) => format!("began {began}, complete: any root that is not in use may go"),
             (Some(began), lagging) => {
                 format!("began {began}, done on {} of {} nodes", keepers.total.saturating_sub(lagging), keepers.total)
@@ -87,9 +88,11 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
     };
     let (Progress { done, total, is_finished }, keepers) = follow_job(out, "nodes are done", Some(session.global.timeout), ask).await?;
     keepers.list_trouble().iter().for_each(|line| out.warn(line));
+    // The name of a failing keeper is that in the configuration. Its slot may have been made by another key.
+    let complete = is_finished && keepers.failing == 0;
     if out.is_json() {
-        out.json(&RotationReport { rotation, complete: is_finished, keepers: Some(keepers) })?;
-    } else if is_finished {
+        out.json(&RotationReport { rotation, complete, keepers: Some(keepers) })?;
+    } else if complete {
         out.line(&format!("no node lags. These keepers are in use, and must stay: {}", keepers.describe_in_use()))?;
         out.line("any other root may go, and so may older versions of these keepers' keys")?;
     }
@@ -97,6 +100,10 @@ pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(
         return Err(Failure::deadline(format!(
             "{done} of {total} nodes were done when the time was up. The rotation goes on: wait for it with `cinnabar key rotate root --resume`"
         )));
+    }
+    if !complete {
+        let message = "a keeper fails, so its node may need a root that is not listed. Keep every root, mend the keeper, and rotate again";
+        return Err(Failure::with_kind(ErrorKind::Precondition, message));
     }
     Ok(())
 }

@@ -110,7 +110,7 @@ impl ResealRow {
         let store = self.store_name.as_ref().or(self.store_id.as_ref()).map(|store| format!("store {store}: ")).unwrap_or_default();
         let unreadable = if *values_unreadable > 0 { format!(", {values_unreadable} could not be opened") } else { String::new() };
         match &self.ended {
-            Some(ended) => format!("{store}ended at {ended}: {values_resealed} values were sealed again{unreadable}"),
+            Some(ended) => format!("{store}ended at {ended}; values sealed again: {values_resealed}{unreadable}"),
             None => format!("{store}in progress since {began}: {secrets_done} of {secrets} secrets are done{unreadable}"),
         }
     }
@@ -145,7 +145,7 @@ pub(super) async fn reseal(session: &Session, no_wait: bool) -> Result<(), Failu
 async fn finish_reseal(session: &Session) -> Result<RotationReport, Failure> {
     let report = follow_reseal(session, None).await?;
     let values = report.find_reseal(None).map_or(0, |job| job.values_resealed);
-    say_result(session, &format!("{values} values were sealed under new data keys, and the old keys are deleted"))?;
+    say_result(session, &format!("values sealed under new data keys: {values}. The old keys are deleted"))?;
     Ok(report)
 }
 
