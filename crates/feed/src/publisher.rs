@@ -70,6 +70,12 @@ pub trait Handover: Send + Sync + 'static {
     /// # Errors
     /// A record cannot be read. The stream then ends, because the subscriber would stay locked and not know why.
     fn envelopes(&self, state: &State, node: NodeId) -> Result<Vec<proto::Envelope>, state::RecordError>;
+
+    /// Returns true if an epoch has come and gone since `node` got the epochs in `holds`. Its envelopes are destroyed, so the node could
+    /// not open the states in between, and must skip them.
+    fn has_missed_epoch(&self, _state: &State, _node: NodeId, _holds: &[proto::KeyEpoch]) -> Result<bool, state::RecordError> {
+        Ok(false)
+    }
 }
 
 /// Supplies no envelopes, for tests.

@@ -99,6 +99,8 @@ struct Greeting {
     shown: bool,
     resume: Option<PartialSnapshot>,
     level: FeatureLevel,
+    /// The key epochs that the subscriber has opened.
+    holds: Vec<proto::KeyEpoch>,
     keepers: Option<proto::KeeperReport>,
     condition: proto::NodeCondition,
 }
@@ -185,7 +187,7 @@ async fn receive_hello(receiver: &mut dyn RecvHalf<SubscribeUp>, publisher: &Pub
     let chain_points = chain_points_from_proto(&hello.marks, Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX)));
     // An older edge tells only its version.
     let condition = hello.condition.unwrap_or(proto::NodeCondition { version: hello.software, ..Default::default() });
-    Ok(Greeting { held, chain_points, shown: !hello.held_back, resume, level, keepers: hello.keepers, condition })
+    Ok(Greeting { held, chain_points, shown: !hello.held_back, resume, level, holds: hello.holds, keepers: hello.keepers, condition })
 }
 
 /// Refuses a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also refuses
@@ -291,15 +293,23 @@ async fn stream_down(
     let (mut held, mut resume) = (greeting.held, greeting.resume);
     let mut last_checkpoint = UnixMillis::new(0);
     let (mut last_round, mut last_envelopes) = (None, Vec::new());
+    let (mut holds, mut must_skip) = (greeting.holds.clone(), false);
     let mut presented = false;
     loop {
         let round = wake.read_latest();
         if last_round.replace(round) != Some(round) {
-            let envelopes = publisher.parts.handover.envelopes(&publisher.state(), claim.node).map_err(|error| {
+            let (state, handover) = (publisher.state(), &publisher.parts.handover);
+            let unreadable = |error| {
                 tracing::error!(node = %claim.node, error = types::with_causes(&error), "cannot read the key envelopes of a subscriber");
                 refuse(RefusedKind::Unavailable, "this control node cannot read its key envelopes: use another one")
-            })?;
-            if envelopes != last_envelopes {
+            };
+            let envelopes = handover.envelopes(&state, claim.node).map_err(unreadable)?;
+            let is_new = envelopes != last_envelopes;
+            must_skip |= is_new && handover.has_missed_epoch(&state, claim.node, &holds).map_err(unreadable)?;
+            // Sending may take long, and the state would keep everything in memory that changes meanwhile.
+            drop(state);
+            if is_new {
+                holds = envelopes.iter().map(|sent| proto::KeyEpoch { domain: sent.domain.clone(), epoch: sent.epoch }).collect();
                 last_envelopes.clone_from(&envelopes);
                 sender.send(Message::Envelopes(proto::Envelopes { envelopes })).await?;
             }
@@ -312,7 +322,9 @@ async fn stream_down(
             presented = true;
             record_presented(claim, &greeting);
         }
+        let skips = std::mem::take(&mut must_skip);
         match next {
+            After::Tail(_) if skips => held = Some(send_snapshot(sender, publisher, resume.take(), held).await?),
             After::Tail(tail) => {
                 let end = tail.end;
                 for batch in &*publisher.signed_batches(position, tail) {

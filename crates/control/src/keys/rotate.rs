@@ -6,7 +6,8 @@
 //! 3. [`retire`](super::retire) wraps the existing data keys under the new epoch. That ends the rotation.
 //! 4. A day later, `retire` destroys the old epoch.
 //!
-//! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the key.
+//! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the key. If it
+//! has missed an epoch that is destroyed by now, it gets a snapshot instead of the changes.
 
 use state::{
     CommandBody, KekStep, NewEpoch, State,
