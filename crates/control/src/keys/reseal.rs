@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, KeptSecret, ResealPlace, ResealStep, ResealedValue, State,
+    CommandBody, KeptSecret, ReplyBody, ResealPlace, ResealStep, ResealedValue, State,
     record::{ResealRecord, ValueRecord},
 };
 use types::{KeyDomain, StoreId, ValueId};
@@ -33,10 +33,8 @@ pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicEr
     let (values, unreadable) = (job.values_resealed, job.values_unreadable);
     let planner = core.clone();
     let body = keys::run_blocking(move || plan_step(&planner, &state, within, &job)).await??;
-    let is_last = matches!(body, CommandBody::FinishReseal(_));
-    core.propose_own(body).await?;
-    if is_last {
-        tracing::info!(store = within.map(tracing::field::display), values, unreadable, "the values are sealed again");
+    if let ReplyBody::UnusedDeksDeleted { count: deleted_keys } = core.propose_own(body).await?.body {
+        tracing::info!(store = within.map(tracing::field::display), values, unreadable, deleted_keys, "the values are sealed again");
     }
     Ok(true)
 }

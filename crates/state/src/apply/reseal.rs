@@ -110,9 +110,14 @@ fn find_owner(view: &View<'_>, store: StoreId, secret: SecretId, value: ValueId)
     }
 }
 
-/// Ends a job whose last step is done, and deletes the data keys that it has freed.
+/// Deletes the data keys that a job has freed, and ends the job when none is left.
 pub(super) fn finish(view: &mut View<'_>, place: ResealPlace) -> Verdict<ReplyBody> {
     let job = find_job(view, place)?;
+    let deleted = delete_unused(view)?;
+    // There may be more. The leader proposes this command again, so that nobody hears of the end while old keys are left.
+    if deleted == (ReplyBody::UnusedDeksDeleted { count: ITEMS_MAX as u32 }) {
+        return Ok(deleted);
+    }
     if place.job.is_none() {
         // This job has counted again what the jobs of stores could not open.
         let ended = view.state.reseals()?.into_iter().filter(|(_, other)| other.ended.is_some_and(|ended| ended <= job.began));
@@ -124,7 +129,7 @@ pub(super) fn finish(view: &mut View<'_>, place: ResealPlace) -> Verdict<ReplyBo
     } else {
         view.put(key, &ResealRecord { ended: Some(view.time), ..job });
     }
-    delete_unused(view)
+    Ok(deleted)
 }
 
 /// Deletes data keys that no value needs, and the origins of values that are gone. One command deletes only so many.

@@ -332,3 +332,23 @@ fn epoch_more_than_a_node_can_hold_is_refused_before_any_node_meets_it() {
     step(1, state::KekStep::Destroy).unwrap();
     step(most + 1, announce(most + 1)).unwrap();
 }
+
+#[test]
+fn reseal_ends_only_when_all_the_keys_that_it_has_freed_are_gone() {
+    let (mut world, mut founding, acme) = (World::empty(), super::world::init(), account("acme"));
+    founding.settings.feature_level = FEATURE_LEVEL_MAX;
+    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(founding))).result.unwrap();
+    world.root(CommandBody::CreateAccount { account: acme, name: "acme".parse().unwrap() }).result.unwrap();
+    for number in 0..=state::limits::ITEMS_MAX {
+        let new = new_dek(dek(&format!("k{number}")), KekEpoch::new(1), world.current_dek(acme));
+        world.root(CommandBody::MintDek { account: acme, dek: new, grace: false }).result.unwrap();
+    }
+    world.root(CommandBody::StartReseal).result.unwrap();
+    let mut finish = || {
+        let place = state::ResealPlace { job: None, id: world.state.reseals().unwrap()[0].1.id, cursor: None };
+        world.apply(Principal::Node { node: types::NodeId::new(1) }, None, CommandBody::FinishReseal(place)).result.unwrap();
+        let keys_left = world.state.epoch_uses(&types::KeyDomain::global(), KekEpoch::new(1)).unwrap();
+        (keys_left, world.state.reseals().unwrap()[0].1.ended.is_some())
+    };
+    assert_eq!([finish(), finish()], [(1, false), (0, true)]);
+}
