@@ -373,7 +373,7 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
     until("a revocation", async || match Operator(&node).revoke("edge-2").await {
         Ok(_) => Some(()),
         Err(error) => {
-            assert!(error.message.contains("try again in a minute"), "{error}");
+            assert_eq!(error.kind, ErrorKind::Busy, "{error}");
             None
         }
     })

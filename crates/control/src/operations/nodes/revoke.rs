@@ -3,7 +3,8 @@
 use seal::Kek;
 use state::{
     CommandBody, NewEpoch, NewSignerSet, State,
-    record::{JoinTokenRecord, NodeRecord, NodeRole},
+    limits::OPEN_EPOCHS_MAX,
+    record::{JoinTokenRecord, KekState, NodeRecord, NodeRole},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId};
 use wire::{ErrorKind, PublicError, parse::IdOrName, reason};
@@ -132,6 +133,11 @@ async fn make_epochs(
         return Ok((Vec::new(), Vec::new()));
     }
     let domains = state.domains_of_node(node).map_err(damaged)?;
+    let open = keys::all_epochs(state).map_err(damaged)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
+    // The leader destroys old epochs within seconds. `apply` would refuse for good, but clients try again when a node is busy.
+    if open + domains.len() > OPEN_EPOCHS_MAX {
+        return Err(PublicError::new(ErrorKind::Busy, "too many key epochs are open, and the leader is removing old ones: try again"));
+    }
     let (mut made, mut fresh) = (Vec::new(), Vec::new());
     for domain in &domains {
         let mut recipients = keys::recipients(state, domain)?;
