@@ -73,7 +73,7 @@ pub(crate) async fn followed_by(fleet: &Fleet, edge: &str) -> Option<String> {
 pub(crate) async fn until_diagnosed(fleet: &Fleet, faults: &[(&str, &str)]) -> serde_json::Value {
     until(&format!("doctor to find {faults:?}"), async || {
         let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
-        let report = run.json();
+        let report: serde_json::Value = serde_json::from_str(&run.stdout).map_err(|_| format!("{run:?}"))?;
         let has_fault = |(kind, node): &(&str, &str)| {
             let finding = report["findings"].as_array().unwrap().iter().find(|finding| finding["kind"] == *kind);
             finding
