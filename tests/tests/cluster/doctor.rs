@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, process::Command};
 
 use tests::process::{Fleet, Role, until};
 
-use super::ground::{log, metric, others, until_diagnosed};
+use super::ground::{log, metric, others, text, until_diagnosed};
 
 async fn until_ready_page_says(fleet: &mut Fleet, node: &str, words: &str) {
     until(&format!("{node} to say: {words}"), async || match fleet.server(node).health("/readyz") {
@@ -35,9 +35,14 @@ async fn start_from_older_disk(fleet: &mut Fleet, node: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
     let mut fleet = Fleet::start(3, 1).await;
+    fleet.cli.ok(&["snapshot", "save", &text(&fleet.folder().join("first.cbsnap"))]).await;
     let healthy = until("a diagnosis without faults", async || {
         let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
-        let is_complete = run.code == 0 && run.json()["summary"]["versions"][env!("CARGO_PKG_VERSION")] == 4;
+        if run.code != 0 {
+            return Err(format!("{run:?}"));
+        }
+        let summary = &run.json()["summary"];
+        let is_complete = summary["versions"][env!("CARGO_PKG_VERSION")] == 4 && summary["archive_age_ms"].is_u64();
         if is_complete { Ok(run.json()) } else { Err(format!("{run:?}")) }
     })
     .await;

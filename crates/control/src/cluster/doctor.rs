@@ -40,7 +40,7 @@ const COUNTED_MAX: usize = 10_000;
 const LAGGING: [FindingKind; 2] = [FindingKind::ControlWentBack, FindingKind::ControlBehind];
 
 pub(crate) fn diagnose(core: &Core, state: &State, leader: Option<NodeId>) -> Result<v1::DiagnoseReply, PublicError> {
-    let survey = survey::take(core, state, leader).map_err(damaged)?;
+    let survey = survey::take(core, state, leader)?;
     Ok(v1::DiagnoseReply { node: core.name.to_string(), summary: Some(rules::summarize(&survey)), findings: rules::judge(&survey) })
 }
 

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
+use state::State;
 use types::{NodeId, UnixMillis};
 use wire::v1;
 
@@ -23,9 +24,10 @@ impl Unregistered {
         }
     }
 
-    pub(crate) fn list(&self, now: UnixMillis) -> Vec<v1::UnregisteredNode> {
+    /// Lists the recent callers. The configuration may have registered one since its call, so `state` is asked again.
+    pub(crate) fn list_unknown_to(&self, state: &State, now: UnixMillis) -> Vec<v1::UnregisteredNode> {
         let nodes = self.0.lock();
-        let recent = nodes.iter().filter(|(_, (_, seen))| now.since(*seen) < SHOWN_FOR);
+        let recent = nodes.iter().filter(|(node, (_, seen))| now.since(*seen) < SHOWN_FOR && matches!(state.node(**node), Ok(None)));
         recent
             .map(|(node, (address, seen))| v1::UnregisteredNode { node_id: node.get(), address: address.clone(), seen_ms: seen.get() })
             .collect()

@@ -35,9 +35,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Res
     let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
     let there = found.items.iter().filter(|(_, record)| record.revoked.is_none());
     let nodes = there.map(|(node, record)| show_node(&core, &state, leader, *node, record)).collect::<Result<_, PublicError>>()?;
-    let mut unregistered = if after.is_none() { core.unregistered.list(core.clock.wall()) } else { Vec::new() };
-    // The configuration may have registered a node since its call.
-    unregistered.retain(|caller| matches!(state.node(NodeId::new(caller.node_id)), Ok(None)));
+    let unregistered = if after.is_none() { core.unregistered.list_unknown_to(&state, core.clock.wall()) } else { Vec::new() };
     Ok(v1::ListFleetReply { nodes, next_page: page_token(found.next), position: Some(state.position().into()), unregistered })
 }
 

@@ -6,7 +6,7 @@ use wire::v1::FindingKind;
 pub(super) const NOT_SERVING: (&str, &str, &str) = (
     "control_not_serving",
     "It has been without a majority for longer than the lease, or since its start. Or it is behind, or is no member. Edges serve what they have.",
-    "On it, `curl -s 127.0.0.1:7401/readyz` names the missing voters. Start them with their disks. If these are lost, restore: `cinnabar snapshot restore --help`",
+    "On it, `curl -s 127.0.0.1:7401/readyz` names the missing voters. Start them with their disks. If these are lost, stop a survivor, and restore from `cinnabar snapshot save ARCHIVE --from-data DIR --config FILE`",
 );
 pub(super) const UNREACHABLE: (&str, &str, &str) = (
     "control_unreachable",
@@ -19,8 +19,8 @@ pub(super) const UNREACHABLE: (&str, &str, &str) = (
 pub(super) const fn find_remedy(kind: FindingKind) -> &'static str {
     match kind {
         FindingKind::Unspecified => "This program does not know this kind of finding: update it.",
-        FindingKind::NoMajority => "Start the missing voters with their disks, or repair the network. If their disks are lost, restore: `cinnabar snapshot restore --help`",
-        FindingKind::NoSpareVoter => "Restart no control node now. Bring the missing voter back, or add one: `cinnabar node token create control`",
+        FindingKind::NoMajority => "Start the missing voters with their disks, or repair the network. If their disks are lost, stop a survivor, and restore from `cinnabar snapshot save ARCHIVE --from-data DIR --config FILE`",
+        FindingKind::NoSpareVoter => "Restart no healthy control node now. Bring the missing voter back, or add one: `cinnabar node token create control`",
         FindingKind::Removed => "Stop it: `systemctl disable --now cinnabar-control`. `cinnabar context list` shows whom this context asks.",
         FindingKind::ControlSilent => "On it, read `journalctl -u cinnabar-control -n 20` and start it. If its disk is lost: `cinnabar cluster remove NODE`, and add a new node.",
         FindingKind::ControlWentBack => "Replace it: `cinnabar cluster remove NODE`, `cinnabar node revoke NODE`, and let it join again with an empty data folder.",
@@ -33,6 +33,10 @@ pub(super) const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::CertificateEnds => "On it, `journalctl -u 'cinnabar-*' -g certificate` names the cause. The node tries again by itself.",
         FindingKind::KeeperFails => "Do not restart it. Mend the keeper, and try it there: `cinnabar keeper test --config FILE`",
         FindingKind::CallersRefused => "On it, `journalctl -u 'cinnabar-*' -g connection` names the callers. Restart them, or raise the limit.",
+        FindingKind::NodeUnregistered => "Stop it, empty its data folder, and let it join again: `cinnabar node token create edge`",
+        FindingKind::ArchiveOverdue => "Save one now: `cinnabar snapshot save FILE`. On the leader, `journalctl -u cinnabar-control -g 'no snapshot'` names the cause.",
+        FindingKind::NoRecentArchive => "`cinnabar snapshot save FILE`, and set snapshots.every on all control nodes.",
+        FindingKind::ArchiveOutdated => "`cinnabar snapshot save FILE`",
         FindingKind::LinkCut => "Open the way between these nodes, in both directions. `cinnabar cluster members` shows their addresses.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
         FindingKind::NotVoting => "`cinnabar cluster add NODE` and `cinnabar cluster promote NODE`, or, once it is no member, `cinnabar node revoke NODE`",

@@ -49,6 +49,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
             judge_machine(survey, node, &mut cases);
         }
         judge_versions(survey, &mut cases);
+        judge_archive(survey, &mut cases);
         judge_secrets(survey, &mut cases);
     }
     let found = KINDS.iter().filter_map(|kind| {
@@ -81,7 +82,7 @@ pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
         least_disk_free_bytes: heard().filter(|node| node.machine.disk_bytes > 0).map(|node| node.machine.disk_free_bytes).min(),
         first_certificate_ends_in_ms: heard().filter_map(|node| node.certificate_ends_in).min().map(to_millis),
         nodes_with_keeper: with_keeper.count() as u32,
-        archive_age_ms: None,
+        archive_age_ms: survey.archive_age.map(to_millis),
         member_addresses: survey.member_addresses.clone(),
     }
 }
@@ -200,6 +201,20 @@ fn judge_versions(survey: &Survey, cases: &mut Cases) {
     }
 }
 
+fn judge_archive(survey: &Survey, cases: &mut Cases) {
+    for node in &survey.unregistered {
+        cases.add(FindingKind::NodeUnregistered, &node.node_id.to_string(), format!("calls from {}, but is not registered", node.address));
+    }
+    let Some(archive) = &survey.archive else { return };
+    let seen =
+        survey.archive_age.map_or_else(|| "no archive is known".to_owned(), |age| format!("the last archive is {} old", roughly(age)));
+    if archive.overdue {
+        cases.add(if archive.every_ms > 0 { FindingKind::ArchiveOverdue } else { FindingKind::NoRecentArchive }, "", seen);
+    } else if archive.outdated {
+        cases.add(FindingKind::ArchiveOutdated, "", format!("{seen}, and access or keys have changed since"));
+    }
+}
+
 fn judge_secrets(survey: &Survey, cases: &mut Cases) {
     let count = |count: usize| if count >= COUNTED_MAX { format!("at least {count}") } else { count.to_string() };
     if survey.is_authority_exposed {
@@ -245,6 +260,10 @@ mod tests {
         type Trouble = fn(&mut Survey);
         let troubles: &[(Trouble, &str)] = &[
             (|_| (), ""),
+            (|survey| survey.archive = Some(v1::ArchiveStatus { overdue: true, ..Default::default() }), "no_recent_archive:"),
+            (|survey| survey.archive = Some(v1::ArchiveStatus { overdue: true, every_ms: 1, ..Default::default() }), "archive_overdue:"),
+            (|survey| survey.archive = Some(v1::ArchiveStatus { outdated: true, ..Default::default() }), "archive_outdated:"),
+            (|survey| survey.unregistered.push(v1::UnregisteredNode { node_id: 9, ..Default::default() }), "node_unregistered:9"),
             (|survey| survey.leader = None, "no_majority:n0"),
             (|survey| survey.nodes[1].contact = Contact::Silent(None), "no_spare_voter: control_silent:n1"),
             (|survey| survey.nodes[1].lag = Some("lags".into()), "no_spare_voter: control_behind:n1"),

@@ -3,12 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use consensus::{Clocks, Membership};
-use state::{RecordError, State, record::NodeRole};
+use state::{CommandKind, State, record::NodeRole};
 use types::{FeatureLevel, NodeId, Position, UnixMillis};
-use wire::internal::{KeeperReport, NodeCondition};
+use wire::{
+    PublicError,
+    internal::{KeeperReport, NodeCondition},
+    v1,
+};
 
 use super::memory::{Progress, Stock};
-use crate::core::Core;
+use crate::{core::Core, error::damaged, node::snapshots};
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -26,6 +30,10 @@ pub(super) struct Survey {
     pub(super) stock: Stock,
     /// The number, the name and the count of each node in [`Stock::exposed`].
     pub(super) exposed: Vec<(NodeId, String, usize)>,
+    /// This is none if another node may know of a newer archive.
+    pub(super) archive: Option<v1::ArchiveStatus>,
+    pub(super) archive_age: Option<Duration>,
+    pub(super) unregistered: Vec<v1::UnregisteredNode>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -81,7 +89,7 @@ impl Core {
     }
 }
 
-pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result<Survey, RecordError> {
+pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result<Survey, PublicError> {
     let surveyor = Surveyor {
         core,
         now: core.now(),
@@ -92,7 +100,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     };
     let mut nodes = Vec::new();
     for node in state.each_node() {
-        let (id, record) = node?;
+        let (id, record) = node.map_err(damaged)?;
         if record.revoked.is_some() {
             continue;
         }
@@ -106,16 +114,22 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         nodes.push(node);
     }
     let (stock, name) = (core.doctor.stock(), |node: NodeId| core.name_nodes([node]).concat());
+    let (level, archive) = (state.feature_level().map_err(damaged)?, snapshots::describe(core, state)?);
+    // At lower levels each node knows only the archives that it has saved itself, and the schedule runs at the leader.
+    let knows_archives = level >= CommandKind::NoteArchive.level() || leader == Some(core.node);
     Ok(Survey {
+        archive_age: (archive.saved_ms != 0).then(|| surveyor.now.since(UnixMillis::new(archive.saved_ms))),
+        archive: knows_archives.then_some(archive),
+        unregistered: core.unregistered.list_unknown_to(state, core.clock.wall()),
         own: core.name.to_string(),
         is_removed: core.is_removed() || !surveyor.members.is_member(core.node),
         leader: leader.map(name),
         without_leader: core.time_without_leader(),
         nodes,
         member_addresses: surveyor.members.voters.iter().chain(&surveyor.members.learners).map(|(_, address)| address.clone()).collect(),
-        level: state.feature_level()?,
+        level,
         certificate_lifetime: core.enrolment.lifetime,
-        is_authority_exposed: state.trust()?.is_some_and(|trust| trust.exposed.is_some()),
+        is_authority_exposed: state.trust().map_err(damaged)?.is_some_and(|trust| trust.exposed.is_some()),
         exposed: stock.exposed.iter().map(|(node, count)| (*node, name(*node), *count)).collect(),
         stock,
     })
