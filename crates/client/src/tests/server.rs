@@ -310,6 +310,9 @@ impl v1::stores_server::Stores for Script {
     async fn edit(&self, _: Request<v1::EditStoreRequest>) -> Answer<v1::EditStoreReply> {
         not_here()
     }
+    async fn change_domain(&self, _: Request<v1::MoveStoreRequest>) -> Answer<v1::MoveStoreReply> {
+        not_here()
+    }
     async fn delete(&self, _: Request<v1::DeleteStoreRequest>) -> Answer<v1::DeleteStoreReply> {
         not_here()
     }
