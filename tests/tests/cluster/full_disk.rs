@@ -57,7 +57,6 @@ async fn until_it_keeps_nothing(fleet: &mut Fleet, edge: &str, operator: &Operat
     .await;
     // The edge must not show changes that it cannot store, and receipts must not count them.
     says(fleet, edge, "[!] following ready, but new changes cannot be stored").await;
-    until_diagnosed(fleet, &[("disk_failing", edge)]).await;
 }
 
 async fn says(fleet: &mut Fleet, edge: &str, line: &str) {
@@ -98,6 +97,7 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     operator.live(bound).await;
     fleet.fill_disk("edge-1");
     until_it_keeps_nothing(&mut fleet, "edge-1", &operator).await;
+    until_diagnosed(&fleet, &[("disk_failing", "edge-1")]).await;
     until("the edge to count its problem", async || match metric(&fleet, "edge-1", "cinnabar_edge_problems") {
         Some(1.0) => Ok(()),
         other => Err(format!("{other:?}")),
@@ -137,6 +137,8 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     operator.live(operator.set("SHOWN", b"without the leader").await.1).await;
     fleet.break_disk("edge-2");
     until_it_keeps_nothing(&mut fleet, "edge-2", &operator).await;
+    // On a read-only disk the edge cannot open its log, so it opens no stream on which it could report that.
+    until_diagnosed(&fleet, &[("control_silent", &node), ("edge_silent", "edge-2")]).await;
     let (reader, position) = (fleet.reader("edge-2"), operator.set("SHOWN", b"not kept").await.1);
     assert_eq!(reader.get("SHOWN").await.unwrap().value, b"without the leader", "what is not durable is not shown");
     assert!(reader.get_at("SHOWN", position).await.is_err());
