@@ -17,6 +17,7 @@ mod blocking;
 pub mod identity;
 pub mod init;
 pub mod keepers;
+mod key_files;
 pub mod recover;
 pub mod snapshot;
 mod stopped;

@@ -7,6 +7,7 @@ mod review;
 mod way_in;
 mod withdrawals;
 
+pub use crate::key_files::read_recovery_key;
 pub use way_in::FILE as OPERATOR_TOKEN_FILE;
 
 use std::{
@@ -18,13 +19,15 @@ use std::{
 use archive::{ArchiveError, CheckedArchive, OpenedArchive, Origin};
 use cli::{Command, Failure, Global, Output, SnapshotCommand, SnapshotVerify, failed, misused};
 use keeper::{KeyName, KeyStore};
-use runtime::{SecretFileError, config};
+use runtime::config;
 use seal::{NodeKeyPair, RecoveryKey};
 use serde::Serialize;
 use types::Hash;
-use zeroize::Zeroizing;
 
-use crate::blocking::{off_the_async_threads, wait_for};
+use crate::{
+    blocking::{off_the_async_threads, wait_for},
+    key_files::{is_stdin, key_file},
+};
 
 /// Runs `snapshot`.
 pub async fn run(global: &Global, command: SnapshotCommand) -> Result<(), Failure> {
@@ -214,10 +217,6 @@ impl OpeningKey {
     }
 }
 
-fn is_stdin(path: &Path) -> bool {
-    path == Path::new("-")
-}
-
 fn check_stdin_is_used_once(files: impl IntoIterator<Item = impl AsRef<Path>>) -> Result<(), Failure> {
     if files.into_iter().filter(|file| is_stdin(file.as_ref())).count() > 1 {
         return Err(Failure::usage("only one file can come from stdin: name the others, such as the key with --recovery-key-file FILE"));
@@ -244,25 +243,6 @@ fn explain_refusal(path: &Path, error: &ArchiveError) -> Failure {
     };
     let name = if is_stdin(path) { Path::new("stdin") } else { path };
     Failure::failed(format!("{}: {}{hint}", name.display(), types::with_causes(error)))
-}
-
-/// Reads the recovery key from a file of mode 0600, from stdin, or from a hidden prompt.
-pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
-    let text = match file.filter(|file| !is_stdin(file)) {
-        Some(file) => key_file("the recovery key", file)?,
-        None => cli::value::read(None, "recovery key", global.timeout)?,
-    };
-    let text = std::str::from_utf8(&text).map_err(|_| Failure::usage("the recovery key is not text"))?;
-    RecoveryKey::parse(text.trim()).map_err(|error| Failure::usage(error.to_string()))
-}
-
-/// Reads a file that only its owner may read.
-fn key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let read = runtime::read_secret_file(file).map_err(|error| match &error {
-        SecretFileError::Io { source, .. } => cli::explain_unreadable(what, file, source),
-        _ => Failure::usage(types::with_causes(&error)),
-    });
-    read.map(Zeroizing::new)
 }
 
 fn node_key(file: &Path, global: &Global) -> Result<NodeKeyPair, Failure> {

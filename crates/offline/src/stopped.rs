@@ -22,7 +22,7 @@ use runtime::config::{self, ControlConfig};
 use state::record::SignerSetRecord;
 use types::{ClusterId, NodeId, NodeName};
 
-use crate::{blocking::wait_for, snapshot::read_recovery_key};
+use crate::{blocking::wait_for, key_files::read_recovery_key};
 use shadow::ShadowDisk;
 
 pub(crate) struct StoppedNode {
@@ -77,7 +77,7 @@ impl StoppedNode {
             "the log of {name} ends at {position}, {time}. Writes that never reached this node are missing: if another control node is left, compare its position"
         ));
         if *unconfirmed > 0 {
-            out.say(&format!("its last {unconfirmed} changes are included, although it had not heard yet that a majority has them"));
+            out.say(&format!("changes that it held, but did not know yet to be committed, are included: {unconfirmed}"));
         }
     }
 }

@@ -1,0 +1,31 @@
+//! Reads the keys that an operator names on the command line.
+
+use std::path::Path;
+
+use cli::{Failure, Global};
+use runtime::SecretFileError;
+use seal::RecoveryKey;
+use zeroize::Zeroizing;
+
+pub(crate) fn is_stdin(path: &Path) -> bool {
+    path == Path::new("-")
+}
+
+/// Reads the recovery key from a file of mode 0600, from stdin, or from a hidden prompt.
+pub fn read_recovery_key(file: Option<&Path>, global: &Global) -> Result<RecoveryKey, Failure> {
+    let text = match file.filter(|file| !is_stdin(file)) {
+        Some(file) => key_file("the recovery key", file)?,
+        None => cli::value::read(None, "recovery key", global.timeout)?,
+    };
+    let text = std::str::from_utf8(&text).map_err(|_| Failure::usage("the recovery key is not text"))?;
+    RecoveryKey::parse(text.trim()).map_err(|error| Failure::usage(error.to_string()))
+}
+
+/// Reads a file that only its owner may read.
+pub(crate) fn key_file(what: &str, file: &Path) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let read = runtime::read_secret_file(file).map_err(|error| match &error {
+        SecretFileError::Io { source, .. } => cli::explain_unreadable(what, file, source),
+        _ => Failure::usage(types::with_causes(&error)),
+    });
+    read.map(Zeroizing::new)
+}
