@@ -156,7 +156,7 @@ impl Caller {
     async fn all(fleet: &Fleet, account: &str) -> Vec<Self> {
         let mut callers = Vec::new();
         for account in [Some(account.to_owned()), None] {
-            for role in Role::ALL {
+            for role in Role::ALL.into_iter().filter(|role| *role != Role::Backup || account.is_none()) {
                 for permission in Permission::ALL {
                     let grants = vec![grant(role.name(), account.as_deref().unwrap_or_default())];
                     let (name, permission_name) = (format!("{}-{}", role.name(), permission.name()), permission.name().to_owned());

@@ -57,6 +57,7 @@ impl Caller {
             Credential::Expired => Err(Self::expired()),
             Credential::Token(hash) => {
                 let Operator { token, rights, .. } = token_in_force(state, hash, now).map_err(error::damaged)?.ok_or_else(Self::unknown)?;
+                Self::confine_backup(&rights, call)?;
                 let identity = CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires };
                 Ok(Self { principal: Principal::Operator { token: *hash }, rights, identity, needs, trace })
             }
@@ -74,6 +75,17 @@ impl Caller {
                 }
                 _ => Err(Self::unknown()),
             },
+        }
+    }
+
+    /// Refuses a token that has no other role than `backup` before its call begins. Most operations look up their target first, and count
+    /// on every role to read metadata.
+    fn confine_backup(rights: &Rights, call: &Call) -> Result<(), PublicError> {
+        let only_saves = !rights.grants().is_empty() && rights.grants().iter().all(|grant| grant.role == state::Role::Backup);
+        match call.need {
+            Some(Need::Everywhere(right)) if only_saves && right != Right::SaveSnapshots => Err(Self::refusal(right, "the whole cluster")),
+            Some(Need::Of(right) | Need::Somewhere(right)) if only_saves => Err(Self::refusal(right, "the cluster, an account or a store")),
+            _ => Ok(()),
         }
     }
 

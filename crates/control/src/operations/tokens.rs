@@ -88,7 +88,11 @@ impl GrantTarget {
             let reason = state::Reason::CommandNeedsLevel { command: "that grants this role", needed, level };
             return Err(crate::error::from_refusal(reason.into()));
         }
-        Ok(Grant { role: self.role, scope: self.reach.resolve(state, caller, home)? })
+        let scope = self.reach.resolve(state, caller, home)?;
+        if self.role == Role::Backup && scope != GrantScope::Cluster {
+            return Err(FieldError::new("role", "backup is only for the whole cluster, because an archive holds all accounts").into());
+        }
+        Ok(Grant { role: self.role, scope })
     }
 }
 

@@ -61,6 +61,7 @@ scripts! {
     requests;
     data_keys;
     key_domains;
+    archives;
     kek_epochs;
     root;
     rotation;
