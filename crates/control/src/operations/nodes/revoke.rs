@@ -136,7 +136,8 @@ async fn make_epochs(
     let open = keys::all_epochs(state).map_err(damaged)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
     // The leader destroys old epochs within seconds. `apply` would refuse for good, but clients try again when a node is busy.
     if open + domains.len() > OPEN_EPOCHS_MAX {
-        return Err(PublicError::new(ErrorKind::Busy, "too many key epochs are open, and the leader is removing old ones: try again"));
+        let message = "too many key epochs are open, and the leader is removing old ones: try again";
+        return Err(PublicError::new(ErrorKind::Busy, message).with_retry_after(std::time::Duration::from_secs(5)));
     }
     let (mut made, mut fresh) = (Vec::new(), Vec::new());
     for domain in &domains {
