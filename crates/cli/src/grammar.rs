@@ -214,7 +214,7 @@ pub enum Command {
     Control(ControlArgs),
     /// Run an edge
     Edge(ServerArgs),
-    /// Test the keepers that lock a node's keys, or unlock the keys, without starting the node
+    /// Test a node's keepers, or unlock its keys, without starting it
     #[command(subcommand)]
     Keeper(KeeperCommand),
     /// Check or show the configuration of a server

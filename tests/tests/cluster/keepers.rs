@@ -180,7 +180,7 @@ async fn cluster_takes_keepers_through_kills_and_is_restored_and_unlocked() {
     }
     assert_eq!(fleet.reader("edge-1").get("DB").await.unwrap().value, b"kept");
     assert_eq!(clear_keys(&fleet, "control-1", &open_keys(&fleet, "control-1").await), [fleet.data("control-1").join("identity/root.key")]);
-    assert!(log(&fleet, "control-1").contains("the root key file opens every value"));
+    assert!(log(&fleet, "control-1").contains("the root key file opens values"));
 
     // A restore writes only locked keys. It replaces the CA, so both nodes renew their certificates with keys from memory.
     let (archive, config) = (text(&fleet.folder().join("all.cbsnap")), text(&fleet.config("control-1")));

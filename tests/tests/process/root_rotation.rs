@@ -64,7 +64,8 @@ async fn root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_was_of
     edit(&fleet.config("edge-1"), |text| text.replace(&old, &other));
     let tested =
         fleet.cli.expect(1, &["keeper", "test", "--format", "json", "--config", &fleet.config("edge-1").display().to_string()]).await;
-    assert_eq!((&tested.json()[0]["works"], &tested.json()[0]["opens_file"]), (&json!(true), &json!(false)));
+    let rows: Value = serde_json::from_str(&tested.stdout).unwrap();
+    assert_eq!((&rows[0]["works"], &rows[0]["opens_file"]), (&json!(true), &json!(false)));
     assert!(tested.stderr.contains("key rotate root"), "{tested:?}");
     fleet.kill("edge-1");
     fleet.start_node("edge-1").await;
