@@ -208,7 +208,7 @@ async fn revocations_in_a_row_wait_for_room_and_an_edge_that_missed_an_epoch_ski
     fleet.kill("away");
 
     for edge in lost {
-        fleet.operator().client.revoke_node(v1::RevokeNodeRequest { node: edge.into(), ..Default::default() }).await.unwrap();
+        run(&fleet, &format!("node revoke {edge} --yes")).await;
         fleet.operator().set("DB", edge.as_bytes()).await;
     }
     until("epoch 2 of d1 to be destroyed", async || {
