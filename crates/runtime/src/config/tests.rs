@@ -10,13 +10,21 @@ fn parsed<C: Checks>(text: &str) -> Result<C, String> {
     parse(Path::new("x.toml"), text).map_err(|error| error.to_string())
 }
 
-/// The sample with its optional keys turned on. These are the lines that begin with `#` and no space.
+/// The sample with its optional keys turned on. These are the lines that begin with `#` and no space. Its `[[keeper]]` shows the keys of
+/// all kinds, so those of other kinds than its own go into keepers of their own.
 fn uncommented(sample: &str) -> String {
-    let line = |line: &str| match line.strip_prefix('#') {
-        Some(key) if !key.is_empty() && !key.starts_with(' ') => format!("{key}\n"),
-        _ => format!("{line}\n"),
-    };
-    sample.lines().map(line).collect()
+    let (mut text, mut keepers, mut section) = (String::new(), String::new(), "");
+    for line in sample.lines() {
+        let line = line.strip_prefix('#').filter(|key| !key.is_empty() && !key.starts_with(' ')).unwrap_or(line);
+        if line.starts_with('[') {
+            section = line;
+        }
+        match [("path =", "file"), ("command =", "command")].into_iter().find(|(key, _)| line.starts_with(key)) {
+            Some((_, kind)) if section == "[[keeper]]" => keepers += &format!("[[keeper]]\nname = '{kind}'\nkind = '{kind}'\n{line}\n"),
+            _ => text += &format!("{line}\n"),
+        }
+    }
+    text + &keepers
 }
 
 /// Collects all keys of a document, with the names of their tables. Keys in a list of tables are collected once.
