@@ -3,7 +3,7 @@
 //! 1. The leader announces a new epoch, with envelopes. [`epochs`](super::epochs) adds those that did not fit.
 //! 2. When every node has an envelope, and has had the time to open it, the leader activates the epoch. From then on, values get new data
 //!    keys.
-//! 3. [`retire`](super::retire) wraps the existing data keys under the new epoch. That ends the rotation.
+//! 3. [`retire`] wraps the existing data keys under the new epoch. That ends the rotation.
 //! 4. A day later, `retire` destroys the old epoch.
 //!
 //! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the key. If it

@@ -19,7 +19,7 @@ pub(crate) struct Outdating {
     pub(crate) time: UnixMillis,
 }
 
-/// What this node has seen by itself.
+/// The facts about archives that this node has seen by itself.
 pub(crate) struct Archives {
     /// The interval of the schedule, if there is one.
     pub(crate) every: Option<Duration>,
