@@ -42,6 +42,10 @@ const PLAN: &[(&str, &[&str])] = &[
     ("archive", &["types", "seams", "seal", "state", "storage", "wire", "feed"]),
     // Runs workers beside an edge. The edge tells it what to run.
     ("workers", &["types", "seams", "runtime"]),
+    // Reads keys at an edge as any consumer does, so it needs no crate that holds keys or state.
+    ("gateway", &["types", "wire", "runtime", "client"]),
+    // Reaches a control node only through the public operations, so it cannot have a rule of its own.
+    ("dashboard", &["types", "wire", "import_file", "runtime"]),
     ("control", SERVER),
     ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "keeper", "enrol", "feed", "lookup", "doors", "workers"]),
     ("client", &["types", "disk", "wire"]),
@@ -118,6 +122,8 @@ const EVERYTHING: &[&str] = &[
     "consensus",
     "archive",
     "workers",
+    "gateway",
+    "dashboard",
     "control",
     "edge",
     "client",

@@ -1,0 +1,1 @@
+//! The dashboard shows the operations of a control node as web pages.
