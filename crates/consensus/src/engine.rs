@@ -239,6 +239,8 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             learners: members.learners,
             progress: self.progress(),
             last_log: metrics.last_log_index.map(LogIndex::new),
+            durable_end: self.log.durable_end(),
+            durable_end_at_start: self.durable_end_at_start,
             applied: index(metrics.last_applied),
             snapshot: index(metrics.snapshot),
             purged: index(metrics.purged),

@@ -137,6 +137,12 @@ impl<R: Runtime> RaftLog<R> {
         }
     }
 
+    /// Returns the index below which all entries are durable, in the log or in a snapshot file.
+    pub(crate) fn durable_end(&self) -> u64 {
+        let in_file = self.snapshots.0.as_ref().and_then(|reach| reach.lock().newest);
+        self.reader.durable_index().max(in_file.map_or(0, |last| last.index + 1))
+    }
+
     /// Tells whether nothing was ever written: no vote, no entry, no purge.
     pub(crate) fn is_pristine(&self) -> bool {
         self.reader.slot(Slot::Vote).is_none() && self.holds_nothing()

@@ -52,6 +52,10 @@ pub struct Status {
     pub progress: Vec<Progress>,
     /// The last entry in the log here.
     pub last_log: Option<LogIndex>,
+    /// The entries below this index are durable here, in the log or in a snapshot file.
+    pub durable_end: u64,
+    /// The same, as the disk had it when this voter started.
+    pub durable_end_at_start: u64,
     /// The last entry applied here.
     pub applied: Option<LogIndex>,
     /// The last entry that the newest snapshot file covers.

@@ -96,8 +96,8 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     let machine = Machine::new(core.clone(), standing, snapshots.clone(), offload, limits.snapshot_entries);
 
     let peers = Peers { transport: transport.clone(), snapshots: snapshots.clone(), offload };
-    let pristine = log.is_pristine();
-    let started = Raft::<R>::new(node.get(), Arc::new(config), peers, log, machine).await;
+    let (pristine, durable_end_at_start) = (log.is_pristine(), log.durable_end());
+    let started = Raft::<R>::new(node.get(), Arc::new(config), peers, log.clone(), machine).await;
     let raft = started.map_err(|fatal| {
         pumping.store(false, Ordering::Relaxed);
         StartError::Stopped(core.stopped.get().cloned().unwrap_or_else(|| StopReason(types::with_causes(&fatal))))
@@ -119,6 +119,8 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         slots: Arc::new(Semaphore::new(limits.proposals_max)),
         bytes: Arc::new(Semaphore::new(limits.proposal_bytes_max)),
         writer,
+        log,
+        durable_end_at_start,
         offload,
         pumping,
     });

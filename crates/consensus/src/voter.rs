@@ -63,6 +63,8 @@ pub(crate) struct Voter<R: Runtime> {
     /// One permit for each byte of the proposals in flight.
     pub(crate) bytes: Arc<Semaphore>,
     pub(crate) writer: LogWriter,
+    pub(crate) log: crate::log::RaftLog<R>,
+    pub(crate) durable_end_at_start: u64,
     pub(crate) offload: Offload<R>,
     /// Keeps the task running that does the disk work in a simulation. It must run for as long as Raft may wait for the disk.
     pub(crate) pumping: Arc<AtomicBool>,

@@ -1,25 +1,21 @@
 //! Measures the condition of a node's machine. Edges and control nodes report it in the same form.
 
-use std::{fs::File, path::Path};
+use std::path::Path;
 
 use runtime::{listen::Entrance, tls::ServerTls};
 use wire::internal::NodeCondition;
-
-/// Linux says `EMFILE` if the process has no file descriptor left, and `ENFILE` if the machine has none.
-const NO_DESCRIPTOR: [i32; 2] = [24, 23];
 
 /// Measures the condition now. The sender sets `wall_ms`.
 pub fn measure_condition(data_dir: &Path, tls: &ServerTls, entrance: &Entrance, has_write_failed: bool) -> NodeCondition {
     // Zeros say that the size is not known.
     let room = runtime::measure_room(data_dir).unwrap_or_default();
-    let lacks_descriptors = File::open(data_dir).is_err_and(|error| error.raw_os_error().is_some_and(|code| NO_DESCRIPTOR.contains(&code)));
     NodeCondition {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         wall_ms: 0,
         disk_free_bytes: room.free_bytes,
         disk_bytes: room.bytes,
         cannot_store: has_write_failed || room.is_read_only,
-        refuses_callers: lacks_descriptors || entrance.describe_recent_refusals().is_some(),
+        refuses_callers: entrance.describe_recent_refusals().is_some(),
         certificate_ends_ms: tls.own_certificate().not_after.get(),
     }
 }

@@ -235,7 +235,11 @@ impl FeedError {
 
     /// Tells if the follower can continue with the same core after it has dropped the stream.
     pub const fn retryable(&self) -> bool {
-        !matches!(self, Self::Log { .. } | Self::Disk { .. } | Self::Snapshot { .. } | Self::Table { .. } | Self::Lost | Self::Stopping)
+        !self.is_of_disk() && !matches!(self, Self::Lost | Self::Stopping)
+    }
+
+    pub(crate) const fn is_of_disk(&self) -> bool {
+        matches!(self, Self::Log { .. } | Self::Disk { .. } | Self::Snapshot { .. } | Self::Table { .. })
     }
 
     /// The time for which the other side asks this node to stay away, or 0.

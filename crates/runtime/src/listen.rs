@@ -27,6 +27,7 @@ mod unix;
 
 use std::{io, time::Duration};
 
+use rustix::io::Errno;
 use seams::Spawn;
 use tokio::{
     net::{TcpListener, TcpStream},
@@ -168,6 +169,9 @@ async fn accept_with_retries<T, F: Future<Output = io::Result<T>>>(
         match cancel.run_until_cancelled(accept()).await? {
             Ok(accepted) => return Some(accepted),
             Err(error) => {
+                if matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE)) {
+                    slots.record_lack_of_descriptors();
+                }
                 slots.make_room();
                 tracing::warn!(%error, "accepting a connection failed; trying again");
                 cancel.run_until_cancelled(tokio::time::sleep(ACCEPT_RETRY)).await?;

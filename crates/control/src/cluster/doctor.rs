@@ -12,14 +12,20 @@ pub(crate) mod memory;
 mod rules;
 mod survey;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
+use futures::FutureExt;
 use runtime::{listen::Entrance, tls::ServerTls};
 use state::{State, limits::PAGE_MAX};
 use types::{LogIndex, NodeId};
 use wire::{
     PublicError,
-    internal::ControlCondition,
+    internal::{ControlCondition, DiskRecord},
     v1::{self, FindingKind},
 };
 
@@ -27,6 +33,8 @@ use self::memory::{Progress, Stock};
 use crate::{cluster::bootstrap::FIRST_OPERATOR, core::Core, error::damaged, keys::exposure};
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// A node whose voter has stopped stays this long, so that its last report reaches the others.
+const LAST_REPORT_WITHIN: Duration = Duration::from_millis(500);
 const PUBLISH_EVERY: Duration = Duration::from_secs(3);
 /// Taking stock reads all secrets. The pause after it is this many times as long as the work, and at least [`STOCK_EVERY`].
 const STOCK_PAUSE_FACTOR: u32 = 100;
@@ -78,22 +86,47 @@ pub(crate) fn start(core: &Arc<Core>, data_dir: PathBuf, tls: ServerTls, entranc
 
 /// Runs even before the node serves, because a node that went back never gets that far.
 async fn report_condition(core: Arc<Core>, data_dir: PathBuf, tls: ServerTls, entrance: Entrance) {
+    let (started_ms, mut stop_reason) = (core.clock.wall().get(), None);
     loop {
         let status = core.consensus.status();
         let members: Vec<NodeId> = status.voters.iter().chain(&status.learners).map(|(node, _)| *node).collect();
+        let has_write_failed = status.snapshot_trouble.is_some() || stop_reason.is_some() && !is_writable(&data_dir);
+        let kept_end = status.durable_end.min(status.applied.map_or(0, |applied| applied.get() + 1));
         let condition = ControlCondition {
-            machine: Some(enrol::measure_condition(&data_dir, &tls, &entrance, status.snapshot_trouble.is_some())),
+            machine: Some(enrol::measure_condition(&data_dir, &tls, &entrance, has_write_failed)),
+            stop_reason: stop_reason.clone().unwrap_or_default(),
+            disk: Some(DiskRecord { started_ms, end_at_start: status.durable_end_at_start, kept_end }),
+            rolled_back: core.standings.list_rolled_back().into_iter().map(NodeId::get).collect(),
             applied_index: status.applied.map_or(0, LogIndex::get),
             went_back: status.went_back,
             members: members.iter().map(|node| node.get()).collect(),
         };
         core.standings.record_condition(core.node, Some(condition));
+        if stop_reason.is_some() {
+            return core.standings.notify_change();
+        }
         let index = members.iter().filter_map(|node| core.standings.condition(*node)).map(|condition| condition.applied_index).max();
         let progress = Progress { index: index.unwrap_or(0), position: core.consensus.local_state().position() };
         core.doctor.record_progress(core.clock.monotonic(), progress);
-        if !core.pause(REPORT_EVERY).await {
-            return;
+        tokio::select! {
+            biased;
+            goes_on = core.pause(REPORT_EVERY) => if !goes_on { return },
+            reason = core.consensus.stopped() => stop_reason = Some(reason.to_string()),
         }
+    }
+}
+
+/// Tries a write, because a file system that refuses writes after an error does not always call itself read-only.
+fn is_writable(folder: &Path) -> bool {
+    let probe = folder.join("probe");
+    let written = fs::write(&probe, [1]);
+    fs::remove_file(&probe).and(written).is_ok()
+}
+
+/// If the voter has stopped by itself, this gives the others time to hear why. They would see only silence otherwise.
+pub(crate) async fn wait_for_last_report(core: &Core) {
+    if core.consensus.stopped().now_or_never().is_some() && !core.standings.hears().is_empty() {
+        core.pause(LAST_REPORT_WITHIN).await;
     }
 }
 

@@ -349,6 +349,7 @@ impl Control {
     /// Hands leadership over, refuses new work, ends streams, and waits up to `deadline` for work that was accepted. Then stops the voter
     /// and its disk threads. Returns true if everything ended in time.
     pub async fn shutdown(&self, deadline: Duration) -> bool {
+        doctor::wait_for_last_report(&self.core).await;
         // Do this while the node still answers, because the next leader may need its vote.
         self.core.consensus.step_down().await;
         let drained = self.core.tasks.drain(deadline).await;

@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt;
-use seams::{BoxFuture, Clock, Dial, DialError, Entropy, Link, LinkClosed};
+use seams::{BoxFuture, Clock, Dial, DialError, Entropy, Link, LinkClosed, timeout};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use types::{Backoff, ClusterId, FeatureLevel, NodeId, Position, UnixMillis, jitter_between, to_millis};
@@ -27,6 +27,8 @@ use crate::{
 
 /// The follower sleeps for at most this long before it checks the mark.
 const PAUSE: Duration = Duration::from_secs(30);
+/// A follower whose disk has failed waits at most this long until its report has arrived.
+const LAST_REPORT_WITHIN: Duration = Duration::from_secs(3);
 /// Messages that wait are handled together, up to this many bytes.
 const MERGE_BYTES_MAX: usize = 4 << 20;
 
@@ -240,20 +242,54 @@ impl Follower {
         };
         let mut link = dialled.map_err(FeedError::Dial)?;
         self.peer = Some(link.peer.clone());
+        let mut acknowledged = None;
+        let ended = self.follow_link(&mut link, stop, silence_max, fresh, &mut acknowledged).await;
+        if let (Err(error), Some(acknowledged)) = (&ended, acknowledged)
+            && error.is_of_disk()
+        {
+            stop.run_until_cancelled(self.report_failed_disk(link, acknowledged)).await;
+        }
+        ended
+    }
+
+    /// Tells the control node that the disk has failed. This is the last chance, because a follower that cannot open its files opens no
+    /// further stream. The report travels with a position that the stream has acknowledged before.
+    async fn report_failed_disk(&mut self, mut link: ControlLink, acknowledged: DurablePosition) {
+        let Some(condition) = &mut self.condition else { return };
+        let condition = proto::NodeCondition { cannot_store: true, ..stamp_condition(condition, &*self.parts.clock) };
+        let ack = proto::Ack { condition: Some(condition), ..self.make_ack(acknowledged) };
+        if self.send(&mut link, Up::Ack(ack)).await.is_ok() {
+            // Dropping both halves at once could discard the report. The other side ends the stream when it has read everything.
+            let Link { sender, mut receiver, .. } = link;
+            drop(sender);
+            timeout(&*self.parts.clock, LAST_REPORT_WITHIN, async move { while receiver.recv().await.is_ok() {} }).await;
+        }
+    }
+
+    /// Says hello, and follows until the stream ends. `acknowledged` gets the last position that counts at the other side.
+    async fn follow_link(
+        &mut self,
+        link: &mut ControlLink,
+        stop: &CancellationToken,
+        silence_max: Duration,
+        fresh: &mut bool,
+        acknowledged: &mut Option<DurablePosition>,
+    ) -> Result<(), FeedError> {
         // Receipts must not count an edge that cannot open its values. So a position is acknowledged only when their keys are here too.
         let shown = self.core.as_ref().filter(|core| core.published().is_some()).and_then(FollowerCore::synced);
         let mut unacknowledged = shown.filter(|_| self.parts.keys.lacks_epochs());
         let hello = self.make_hello(unacknowledged.is_some())?;
-        self.send(&mut link, Up::Hello(hello)).await?;
+        self.send(link, Up::Hello(hello)).await?;
+        *acknowledged = shown.filter(|_| unacknowledged.is_none());
         self.update_status(|status| status.peer = Some(link.peer.clone()));
         let mut last_fresh = self.parts.clock.monotonic();
         let mut silence = self.parts.clock.sleep(silence_max);
         loop {
-            match self.next_event(&mut link, stop, &mut silence).await {
+            match self.next_event(link, stop, &mut silence).await {
                 Event::Stop => return Ok(()),
                 Event::Message(first) => {
                     let first = first.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
-                    let (messages, closed) = self.collect_waiting(&mut link, first);
+                    let (messages, closed) = self.collect_waiting(link, first);
                     let handled = self.run_on_core(|core| core.handle(messages)).await;
                     let handled = handled.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
                     for fault in &handled.passed_over {
@@ -266,7 +302,8 @@ impl Follower {
                     unacknowledged = handled.acknowledge.or(unacknowledged).or_else(|| self.repeat_for_reports().filter(|_| handled.fresh));
                     if let Some(synced) = unacknowledged.take_if(|_| !self.parts.keys.lacks_epochs()) {
                         let ack = self.make_ack(synced);
-                        self.send(&mut link, Up::Ack(ack)).await?;
+                        self.send(link, Up::Ack(ack)).await?;
+                        *acknowledged = Some(synced);
                     }
                     self.update_status(|status| {
                         status.sync = if status.published.is_some() { SyncState::Following } else { SyncState::NotSynced }

@@ -99,7 +99,7 @@ impl Entrance {
     pub fn describe_recent_refusals(&self) -> Option<&'static str> {
         let last = self.crowded.lock().last;
         last.is_some_and(|last| last.elapsed() < REPORT_FOR)
-            .then_some("callers were turned away in the last minute, because all connections are in use. Look for a service that leaks connections, or raise `connections_max`")
+            .then_some("callers were turned away in the last minute, because all connections or file descriptors are in use. Look for a service that leaks connections, or raise `connections_max` or `LimitNOFILE`")
     }
 
     fn record_refusal(&self, from: Holder) {
@@ -246,6 +246,12 @@ impl Slots {
         if let Some(number) = table.strangers.first().copied() {
             table.displace(number, "crowded");
         }
+    }
+
+    /// Notes that a caller could not be accepted for lack of a file descriptor. A later look would miss that, because a displaced stranger
+    /// has left one free.
+    pub(super) fn record_lack_of_descriptors(&self) {
+        self.0.entrance.crowded.lock().last = Some(Instant::now());
     }
 }
 

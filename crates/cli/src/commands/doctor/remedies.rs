@@ -10,7 +10,7 @@ pub(super) const NOT_SERVING: (&str, &str, &str) = (
 );
 pub(super) const UNREACHABLE: (&str, &str, &str) = (
     "control_unreachable",
-    "Its process is stopped or frozen, its machine is down, or the network from here to it fails.",
+    "Its process is stopped or frozen, its disk fails or is damaged, it waits for its keeper, its machine is down, or the network from here to it fails.",
     "On it, read `journalctl -u cinnabar-control -n 20` and start it. `cinnabar context list` shows the addresses that were asked.",
 );
 
@@ -28,7 +28,8 @@ pub(super) const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::ControlLocked => "On it, read `journalctl -u cinnabar-control -g locked`. `cinnabar key status` shows the keys.",
         FindingKind::EdgeSilent => "On it, read `journalctl -u cinnabar-edge -n 20` and start it. If it is gone for good: `cinnabar node revoke NODE`",
         FindingKind::EdgeBehind => "On it, `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -g problem` name the cause.",
-        FindingKind::DiskFailing | FindingKind::DiskLow => "On it, look at `df -h /var/lib/cinnabar` and free space, but never below that folder.",
+        FindingKind::DiskFailing => "If `df -h /var/lib/cinnabar` shows it full, free space, but never below that folder. Otherwise read `journalctl -k`, and repair the disk. Then start the node, if it has ended.",
+        FindingKind::DiskLow => "On it, look at `df -h /var/lib/cinnabar` and free space, but never below that folder.",
         FindingKind::ClockWrong => "On it: `chronyc makestep`. It needs no restart.",
         FindingKind::CertificateEnds => "On it, `journalctl -u 'cinnabar-*' -g certificate` names the cause. The node tries again by itself.",
         FindingKind::KeeperFails => "Do not restart it. Mend the keeper, and try it there: `cinnabar keeper test --config FILE`",

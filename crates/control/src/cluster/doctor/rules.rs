@@ -128,7 +128,11 @@ fn judge_contact(survey: &Survey, node: &Node, cases: &mut Cases) {
             Some(time) => format!("has been silent for {}", roughly(time)),
             None => format!("has not been heard since {} started", survey.own),
         };
+        let seen = node.stop_reason.iter().fold(seen, |seen, reason| format!("{seen}, after it stopped itself: {reason}"));
         cases.add(if is_edge { FindingKind::EdgeSilent } else { FindingKind::ControlSilent }, name, seen);
+    }
+    if node.is_rolled_back && !node.went_back {
+        cases.add(FindingKind::ControlWentBack, name, "started with less of the log than it had on its disk before");
     }
     if node.went_back {
         cases.add(FindingKind::ControlWentBack, name, "holds less of the log than it has acknowledged");
@@ -152,7 +156,8 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     let (name, machine) = (&node.name, &node.machine);
     let room = || format!("{} of {} MiB free", machine.disk_free_bytes >> 20, machine.disk_bytes >> 20);
     if machine.cannot_store || machine.disk_bytes > 0 && machine.disk_free_bytes < DISK_FULL_BYTES {
-        cases.add(FindingKind::DiskFailing, name, format!("cannot write to its disk, with {}", room()));
+        let when = if matches!(node.contact, Contact::Silent(_)) { "last reported that it " } else { "" };
+        cases.add(FindingKind::DiskFailing, name, format!("{when}cannot write to its disk, with {}", room()));
     } else if machine.disk_free_bytes < DISK_LOW_BYTES.min(machine.disk_bytes / 10) {
         cases.add(FindingKind::DiskLow, name, format!("has {}", room()));
     }
@@ -271,6 +276,7 @@ mod tests {
                 |survey| (survey.nodes[1].went_back, survey.nodes[2].contact) = (true, Contact::Silent(None)),
                 "no_majority: control_silent:n2 control_went_back:n1",
             ),
+            (|survey| survey.nodes[1].is_rolled_back = true, "control_went_back:n1"),
             (|survey| survey.nodes[2].place = Place::Learner, "no_spare_voter: not_voting:n2"),
             (|survey| drop(survey.nodes.drain(1..3)), "single_voter:"),
             (|survey| (survey.is_removed, survey.leader) = (true, None), "removed:n0"),

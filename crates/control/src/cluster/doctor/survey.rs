@@ -66,6 +66,10 @@ pub(super) struct Node {
     /// If the node is behind, this says what it holds and what it should.
     pub(super) lag: Option<String>,
     pub(super) went_back: bool,
+    /// True if it started with less of the log than it had before. It may have caught up since.
+    pub(super) is_rolled_back: bool,
+    /// The reason why its voter stopped, if its last report gave one.
+    pub(super) stop_reason: Option<String>,
     pub(super) is_locked: bool,
     /// The running members that it does not hear.
     pub(super) deaf_to: Vec<String>,
@@ -160,6 +164,8 @@ impl Surveyor<'_> {
         };
         node.keepers = standings.keepers(id);
         node.clock_ahead_ms = self.clocks.ahead_ms(id);
+        node.is_rolled_back = standings.is_rolled_back(id);
+        node.stop_reason = condition.as_ref().map(|condition| condition.stop_reason.clone()).filter(|reason| !reason.is_empty());
         if node.contact != Contact::Heard {
             return;
         }
