@@ -8,7 +8,8 @@
 use std::{
     collections::BTreeMap,
     fs,
-    net::SocketAddr,
+    net::{SocketAddr, TcpListener},
+    os::{fd::OwnedFd, unix::net::UnixListener},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -54,6 +55,8 @@ struct Node {
     frozen: bool,
     /// Set if the data folder lies on a small disk that only this node sees.
     disk: Option<SmallDisk>,
+    /// An edge has these from its first start on, with [`Extra::held_sockets`].
+    sockets: Option<[OwnedFd; 2]>,
 }
 
 /// A cluster and its folder. When it is dropped, it searches for the [`Canary`], kills the nodes and removes the folder.
@@ -88,6 +91,8 @@ pub struct Extra {
     pub disks: Disks,
     /// Gives each node a network of its own, with [`Wires`] in place of relays. The test must [have one too](super::in_own_network).
     pub apart: bool,
+    /// Holds the sockets of the edges as systemd does, so that callers wait while an edge restarts.
+    pub held_sockets: bool,
 }
 
 /// Decides which writes survive when a test cuts the power.
@@ -218,7 +223,7 @@ impl Fleet {
         if !direct {
             self.net.relay(name, relay, grpc).await;
         }
-        self.nodes.insert(name.to_owned(), Node { role, grpc, health, relay, server: None, frozen: false, disk: None });
+        self.nodes.insert(name.to_owned(), Node { role, grpc, health, relay, server: None, frozen: false, disk: None, sockets: None });
     }
 
     /// Writes a node's configuration file. A node that is to join needs `token`, the file with its join token.
@@ -334,6 +339,11 @@ impl Fleet {
 
     /// Starts a node, and returns at once.
     pub fn launch(&mut self, name: &str) {
+        if self.extra.held_sockets && self.role(name) == Role::Edge && self.nodes[name].sockets.is_none() {
+            let tcp = TcpListener::bind(self.address(name)).expect("the edge's port is free");
+            let unix = UnixListener::bind(self.socket(name)).expect("the edge's socket can be made");
+            self.node(name).sockets = Some([tcp.into(), unix.into()]);
+        }
         let log = self.logs().join(format!("{name}.log"));
         let (file, node) = (self.config_text(name), &self.nodes[name]);
         let as_caller = (node.relay != node.grpc).then(|| self.net.environment(self.folder(), name));
@@ -341,7 +351,13 @@ impl Fleet {
         let environment: Vec<_> = environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let door = node.disk.as_ref().map(SmallDisk::door).or_else(|| self.wires.door(name)).unwrap_or_default();
         let arguments = [node.role.word(), "--config", &file];
-        let server = Server::start_behind(&door, name, (&arguments, &environment), &log, Some(node.health));
+        let server = match &node.sockets {
+            Some(sockets) => {
+                let sockets = sockets.each_ref().map(|socket| socket.try_clone().expect("a second handle"));
+                Server::start_edge_with_sockets(name, (Path::new(&file), &environment), sockets, &log, Some(node.health))
+            }
+            None => Server::start_behind(&door, name, (&arguments, &environment), &log, Some(node.health)),
+        };
         let node = self.node(name);
         (node.server, node.frozen) = (Some(server), false);
     }
@@ -457,9 +473,14 @@ impl Fleet {
     ///
     /// The old node is not revoked here. That would replace the authority, but the clients of a test trust only the old authority.
     pub async fn replace_voter(&mut self, lost: &str, new: &str) {
-        let node = self.nodes.remove(lost).expect("the node is known");
-        drop(node.server);
+        self.kill(lost);
         self.cli.ok(&["cluster", "remove", lost, "--yes"]).await;
+        self.add_voter_in_place_of(lost, new).await;
+    }
+
+    /// Adds a new voter at the address of a control node that is down and was removed.
+    pub async fn add_voter_in_place_of(&mut self, lost: &str, new: &str) {
+        let node = self.nodes.remove(lost).expect("the node is known");
         self.nodes.insert(new.to_owned(), Node { server: None, frozen: false, ..node });
         self.launch_with_token(new).await;
         self.promote(new).await;
@@ -580,6 +601,11 @@ impl Fleet {
     pub fn reader_over(&self, name: &str, connections: usize) -> Reader {
         let config = Config::unix(self.socket(name)).retries(Retries::NONE).connections(connections);
         Reader::new(Client::new(config).expect("a client"), ACCOUNT)
+    }
+
+    /// Like [`reader`](Self::reader), but the client has its usual settings. It repeats a lookup whose connection has ended.
+    pub fn reconnecting_reader(&self, name: &str) -> Reader {
+        Reader::new(Client::new(Config::unix(self.socket(name))).expect("a client"), ACCOUNT)
     }
 
     /// Returns a reader for each edge, with the edge's name.

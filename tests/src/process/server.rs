@@ -54,13 +54,19 @@ impl Server {
     }
 
     /// Starts an edge as systemd does behind two sockets, which the caller holds on to.
-    pub fn start_edge_with_sockets(name: &str, config: &Path, [first, second]: [OwnedFd; 2], log: &Path) -> Self {
+    pub fn start_edge_with_sockets(
+        name: &str,
+        (config, environment): (&Path, &[(&str, &str)]),
+        [first, second]: [OwnedFd; 2],
+        log: &Path,
+        health: Option<SocketAddr>,
+    ) -> Self {
         // Without `unsafe`, a child gets only the three standard files. The shell moves them to where systemd puts sockets.
         let script = r#"exec 3<&0 4<&1 </dev/null >&2; export LISTEN_PID=$$ LISTEN_FDS=2; exec "$0" edge --config "$1""#;
         let output = OpenOptions::new().create(true).append(true).open(log).expect("the log can be written");
-        let mut command = bare(&["/bin/sh", "-c", script], &[]);
+        let mut command = bare(&["/bin/sh", "-c", script], environment);
         let child = command.arg(binary()).arg(config).stdin(first).stdout(second).stderr(output).spawn().expect("the shell starts");
-        Self { name: name.to_owned(), child, log: log.to_owned(), health: None }
+        Self { name: name.to_owned(), child, log: log.to_owned(), health }
     }
 
     /// Waits until `/readyz` answers with 200. The test fails if the process ends before that.

@@ -77,6 +77,24 @@ impl Writers {
         .await;
     }
 
+    /// Waits until `reader` shows a newer write of each writer, and counts the acknowledged writes that its history lacks. A writer sends
+    /// a value only when the one before is acknowledged, and each makes one version. So a version that is too low tells the number.
+    pub async fn count_lost(&self, reader: &Reader) -> u64 {
+        let mut lost = 0;
+        for (number, sent) in self.sent.iter().enumerate() {
+            let begun = u64::try_from(locked(sent).len()).expect("a count");
+            lost += until("a newer write to reach the edge", async || {
+                let found = reader.get(&secret(number)).await.map_err(|error| error.error.to_string())?;
+                let count = String::from_utf8_lossy(&found.value).split_once('-').and_then(|(_, count)| count.parse::<u64>().ok());
+                let count = count.filter(|count| *count > begun).ok_or_else(|| format!("it has version {}", found.version))?;
+                // The secret was created with version 1.
+                Ok((count + 1).checked_sub(found.version).expect("no write is made twice"))
+            })
+            .await;
+        }
+        lost
+    }
+
     /// Returns the longest time between two acknowledgements of any writers since the last call.
     pub fn longest_silence(&self) -> Duration {
         Duration::from_millis(self.silence_ms.swap(0, Ordering::Relaxed))
@@ -211,7 +229,8 @@ fn secret(number: usize) -> String {
 
 /// Readers of the first writer's secret, one at each edge. They ask again and again.
 pub struct Readers {
-    tasks: JoinSet<()>,
+    /// Each task returns the errors of its lookups.
+    tasks: JoinSet<Vec<String>>,
     reads: Arc<AtomicU64>,
     ending: Arc<AtomicBool>,
 }
@@ -225,14 +244,21 @@ impl Readers {
             let (reads, ending) = (reads.clone(), ending.clone());
             tasks.spawn(async move {
                 let (mut seen, clock) = ((Position::default(), 0), RealClock::new());
-                while !ending.load(Ordering::Relaxed) {
-                    let found = reader.get(&secret(0)).await;
-                    let found = found.unwrap_or_else(|error| panic!("{name} did not answer: {error}: {}", error.error));
-                    let now = (Position::from(found.position.expect("a position")), found.version);
-                    assert!(now >= seen, "{name} went back from {seen:?} to {now:?}");
-                    seen = now;
-                    reads.fetch_add(1, Ordering::Relaxed);
+                let mut failures = Vec::new();
+                loop {
+                    match reader.get(&secret(0)).await {
+                        Ok(found) => {
+                            let now = (Position::from(found.position.expect("a position")), found.version);
+                            assert!(now >= seen, "{name} went back from {seen:?} to {now:?}");
+                            seen = now;
+                            reads.fetch_add(1, Ordering::Relaxed);
+                        }
+                        Err(error) => failures.push(format!("{name} did not answer: {error}: {}", error.error)),
+                    }
                     clock.sleep(PAUSE).await;
+                    if ending.load(Ordering::Relaxed) {
+                        return failures;
+                    }
                 }
             });
         }
@@ -245,12 +271,20 @@ impl Readers {
     }
 
     /// Stops the readers, and returns the number of their answers. If a reader has failed, the test fails here.
-    pub async fn end(mut self) -> u64 {
+    pub async fn end(self) -> u64 {
+        let (answers, failures) = self.end_with_failures().await;
+        assert_eq!(failures.first(), None, "{} lookups have failed", failures.len());
+        answers
+    }
+
+    /// Stops the readers, and returns the number of their answers, and the error of each lookup that has failed.
+    pub async fn end_with_failures(mut self) -> (u64, Vec<String>) {
         self.ending.store(true, Ordering::Relaxed);
+        let mut failures = Vec::new();
         while let Some(ended) = self.tasks.join_next().await {
-            ended.expect("a reader reads on to the end");
+            failures.extend(ended.expect("a reader reads on to the end"));
         }
-        self.answers()
+        (self.answers(), failures)
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tests::process::{Fleet, Weather, until};
 
-use super::ground::{clients, followed_by, go_on, judge, log, metric, others};
+use super::ground::{clients, followed_by, go_on, judge, log, metric, others, until_diagnosed, until_no_fault, until_silent};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_with_cut_long_and_lossy_cables_loses_nothing() {
@@ -13,9 +13,13 @@ async fn cluster_with_cut_long_and_lossy_cables_loses_nothing() {
 
     // Two voters cannot reach each other, but both reach the third.
     let leader = fleet.leader().await;
-    for other in others(&fleet, &leader) {
+    for (number, other) in others(&fleet, &leader).into_iter().enumerate() {
         fleet.net.part(&leader, &other);
         go_on(&mut writers, &format!("{leader} parted from {other}")).await;
+        // The nodes notice the silence after 5 s, so ask only once.
+        if number == 0 {
+            until_diagnosed(&fleet, &[("link_cut", &leader)]).await;
+        }
         fleet.net.mend();
         go_on(&mut writers, "mended").await;
     }
@@ -29,6 +33,7 @@ async fn cluster_with_cut_long_and_lossy_cables_loses_nothing() {
     let leader = fleet.leader().await;
     fleet.kill(&leader);
     go_on(&mut writers, "leader killed over long cables").await;
+    until_silent(&fleet, &leader).await;
     fleet.start_node(&leader).await;
     fleet.net.weather(Weather::default());
     judge(&fleet, writers, readers).await;
@@ -48,6 +53,7 @@ async fn long_cables_keep_an_idle_cluster_together(fleet: &Fleet, long: Weather)
     )
     .await;
     assert_eq!(fleet.leader().await, leader, "nobody had a reason to elect another");
+    until_no_fault(fleet).await;
     fleet.operator_at(&[&leader]).try_create("IDLE", b"v").await.unwrap();
 }
 

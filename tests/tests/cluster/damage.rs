@@ -14,7 +14,7 @@ use tests::{
     process::{Fleet, Readers, Role, Writers, http, until},
 };
 
-use super::ground::{configured, judge, log, text};
+use super::ground::{configured, judge, log, text, until_silent};
 
 /// Writes that must be acknowledged before each round of damage.
 const WRITES: usize = 2;
@@ -130,6 +130,9 @@ impl Patient {
             Some(ended) => {
                 assert_eq!(ended.code(), Some(1), "{node} with {what}");
                 self.names_the_file(fleet, &file, &what);
+                if self.refused.is_empty() {
+                    until_silent(fleet, node).await;
+                }
                 self.refused.push(what);
                 fleet.kill(node);
                 fs::write(&file, right).unwrap();

@@ -13,7 +13,7 @@ use wire::{ErrorKind, v1};
 
 use super::{
     damage::seed,
-    ground::{clients, go_on, judge, once, others},
+    ground::{clients, go_on, judge, once, others, until_all_unreachable, until_silent},
 };
 
 /// Number of kills in a row. The usual suite kills the leader, an edge and a follower.
@@ -47,6 +47,7 @@ async fn nodes_killed_in_turn_and_all_at_once_under_writers_lose_nothing() {
 
     let all = [fleet.names(Role::Control), fleet.names(Role::Edge)].concat();
     all.iter().for_each(|name| fleet.kill(name));
+    until_all_unreachable(&fleet).await;
     all.iter().for_each(|name| fleet.launch(name));
     for name in &all {
         fleet.until_health(name, "/readyz", 200).await;
@@ -82,6 +83,7 @@ async fn kill(fleet: &mut Fleet, writers: &mut Writers, name: &str) {
     let before = if edge { stands(fleet, name).await } else { Position::default() };
     fleet.kill(name);
     go_on(writers, &format!("{name} killed")).await;
+    until_silent(fleet, name).await;
     fleet.start_node(name).await;
     let after = if edge { stands(fleet, name).await } else { before };
     assert!(after >= before, "{name} went back from {before} to {after} when it was killed");
@@ -134,6 +136,7 @@ async fn leader_frozen_or_cut_off_under_writers_is_followed_by_another_and_does_
         }
         tokio::join!(takes_over(&fleet, &survivors[0], &leader), takes_over(&fleet, &survivors[1], &leader));
         go_on(&mut writers, &format!("{leader} {fault}")).await;
+        until_silent(&fleet, &leader).await;
         // The token is revoked while the old leader is away. No node may accept it, not even the old leader when it returns and has not
         // heard of this.
         let revoke = v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() };

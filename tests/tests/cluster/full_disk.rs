@@ -4,7 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tests::process::{Extra, Fleet, Operator, Readers, until};
 
-use super::ground::{clients, go_on, judge, log, metric, others, text, until_diagnosed};
+use super::{
+    ground::{clients, find_seen, go_on, judge, log, metric, others, text, until_diagnosed},
+    manual::Drill,
+};
 
 /// The data of a node fits several times, as long as the segments of its logs are small.
 const DISK_BYTES: u64 = 96 << 20;
@@ -78,7 +81,7 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     let follower = others(&fleet, &fleet.leader().await).remove(0);
     on_a_small_disk(&mut fleet, "edge-1", false).await;
     on_a_small_disk(&mut fleet, &follower, false).await;
-    let readers = Readers::start(fleet.readers());
+    let drill = Drill::begin("Disk full", &fleet, &writers);
 
     // The disk is full. The last line of a voter's log must name the file, the problem and the remedy. Either log may need space first, the
     // audit log or the Raft log.
@@ -88,7 +91,8 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     for part in ["the disk is full; free space", "restart the node"] {
         assert!(last.contains(part), "{part} is not said: {last}");
     }
-    until_diagnosed(&fleet, &[("control_silent", &follower)]).await;
+    let report = until_diagnosed(&fleet, &[("control_silent", &follower), ("disk_failing", &follower)]).await;
+    assert!(find_seen(&report, "control_silent", &follower).unwrap().contains("the disk is full"), "{report}");
     go_on(&mut writers, &format!("no room at {follower}")).await;
     fleet.clear_disk(&follower);
     fleet.launch(&follower);
@@ -123,7 +127,8 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     operator.live(operator.set("SHOWN", b"after").await.1).await;
     says(&mut fleet, "edge-1", "[+] following ready").await;
     fleet.until_health(&follower, "/readyz", 200).await;
-    judge(&fleet, writers, readers).await;
+    drill.end(&fleet, &mut writers).await;
+    judge(&fleet, writers, Readers::start(fleet.readers())).await;
 
     // When a disk fails, the kernel makes it read-only from one moment to the next.
     on_a_small_disk(&mut fleet, "edge-2", true).await;
@@ -137,8 +142,8 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     operator.live(operator.set("SHOWN", b"without the leader").await.1).await;
     fleet.break_disk("edge-2");
     until_it_keeps_nothing(&mut fleet, "edge-2", &operator).await;
-    // On a read-only disk the edge cannot open its log, so it opens no stream on which it could report that.
-    until_diagnosed(&fleet, &[("control_silent", &node), ("edge_silent", "edge-2")]).await;
+    // Both nodes have named their disks in their last reports.
+    until_diagnosed(&fleet, &[("control_silent", &node), ("disk_failing", &node), ("disk_failing", "edge-2")]).await;
     let (reader, position) = (fleet.reader("edge-2"), operator.set("SHOWN", b"not kept").await.1);
     assert_eq!(reader.get("SHOWN").await.unwrap().value, b"without the leader", "what is not durable is not shown");
     assert!(reader.get_at("SHOWN", position).await.is_err());

@@ -6,6 +6,7 @@ use std::{
 };
 
 use client::{Client, Config, Retries, Tls, Token};
+use serde_json::Value;
 use tests::process::{Fleet, Readers, Role, Writers, agree, http, until};
 
 /// Number of clients that write at the same time.
@@ -69,19 +70,48 @@ pub(crate) async fn followed_by(fleet: &Fleet, edge: &str) -> Option<String> {
     row.and_then(|row| row["connected_to"].as_str().map(str::to_owned))
 }
 
-/// Waits until `doctor` has a fault of each kind that names the node, and returns its report. An empty name stands for the whole cluster.
-pub(crate) async fn until_diagnosed(fleet: &Fleet, faults: &[(&str, &str)]) -> serde_json::Value {
-    until(&format!("doctor to find {faults:?}"), async || {
+/// Returns what `doctor` sees at a node in a finding of this kind. An empty name stands for the whole cluster.
+pub(crate) fn find_seen<'a>(report: &'a Value, kind: &str, node: &str) -> Option<&'a str> {
+    let finding = report["findings"].as_array()?.iter().find(|finding| finding["kind"] == kind)?;
+    assert!(finding["causes"] != "" && finding["remedy"] != "", "{finding}");
+    finding["cases"].as_array()?.iter().find(|case| case["node"].as_str().unwrap_or("") == node)?["seen"].as_str()
+}
+
+async fn until_reported(fleet: &Fleet, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+    until(what, async || {
         let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
-        let report: serde_json::Value = serde_json::from_str(&run.stdout).map_err(|_| format!("{run:?}"))?;
-        let has_fault = |(kind, node): &(&str, &str)| {
-            let finding = report["findings"].as_array().unwrap().iter().find(|finding| finding["kind"] == *kind);
-            finding
-                .is_some_and(|finding| finding["cases"].as_array().unwrap().iter().any(|case| case["node"].as_str().unwrap_or("") == *node))
-        };
-        if run.code == 1 && faults.iter().all(has_fault) { Ok(report) } else { Err(run.stdout) }
+        let report: Value = serde_json::from_str(&run.stdout).map_err(|_| format!("{run:?}"))?;
+        assert_eq!(run.code, i32::from(report["safe"] == false), "{run:?}");
+        if is_wanted(&report) { Ok(report) } else { Err(run.stdout) }
     })
     .await
+}
+
+/// Waits until `doctor` has a finding of each kind that names the node, and returns its report.
+pub(crate) async fn until_diagnosed(fleet: &Fleet, findings: &[(&str, &str)]) -> Value {
+    let has_all = |report: &Value| findings.iter().all(|(kind, node)| find_seen(report, kind, node).is_some());
+    until_reported(fleet, &format!("doctor to find {findings:?}"), has_all).await
+}
+
+/// Waits until `doctor` finds no fault, and all edges are up to date.
+pub(crate) async fn until_no_fault(fleet: &Fleet) {
+    let is_well = |report: &Value| report["safe"] == true && report["summary"]["edges"] == report["summary"]["edges_up_to_date"];
+    until_reported(fleet, "doctor to find no fault", is_well).await;
+}
+
+/// Waits until `doctor` calls a node silent. For an edge that takes 5 s, so the usual suite leaves edges to the test `doctor`.
+pub(crate) async fn until_silent(fleet: &Fleet, node: &str) {
+    match fleet.role(node) {
+        Role::Control => drop(until_diagnosed(fleet, &[("control_silent", node), ("no_spare_voter", "")]).await),
+        Role::Edge if tests::is_drill() => drop(until_diagnosed(fleet, &[("edge_silent", node)]).await),
+        Role::Edge => {}
+    }
+}
+
+/// Waits until `doctor` says that it reaches no control node.
+pub(crate) async fn until_all_unreachable(fleet: &Fleet) {
+    let addresses = fleet.endpoints();
+    until_diagnosed(fleet, &addresses.iter().map(|address| ("control_unreachable", address.as_str())).collect::<Vec<_>>()).await;
 }
 
 /// Starts writers, and readers at every edge that notice each refusal. The writers' secrets are live everywhere when it returns.

@@ -13,7 +13,7 @@ use tests::{
     process::{Extra, Fleet, Role, Server, http, until},
 };
 
-use super::ground::{configured, log, text};
+use super::ground::{configured, log, text, until_all_unreachable};
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const KEY_FILES: [&str; 5] = ["node.key", "envelope.key", "signing.key", "root.key", "founding"];
@@ -130,6 +130,7 @@ async fn stolen_folders_open_nothing_and_a_lost_root_leaves_the_recovery_key() {
     // A node waits for the right PIN. Another has lost its root, and the recovery key opens it. Together they are a majority.
     hsms[0].write_pin(Some("000000"));
     starts_waiting(&mut fleet, "control-1", "not asked again until the PIN file changes").await;
+    until_all_unreachable(&fleet).await;
     hsms[0].write_pin(None);
     hsms[1].delete_key("root-1");
     starts_waiting(&mut fleet, "control-2", "no AES key has the label").await;

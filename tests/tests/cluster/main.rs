@@ -12,6 +12,7 @@ pub(crate) mod ground;
 mod growth;
 mod histories;
 mod keepers;
+mod manual;
 mod network;
 mod power;
 mod replaced;

@@ -3,7 +3,7 @@
 
 use tests::process::{Extra, Fleet, in_own_network};
 
-use super::ground::{clients, go_on, judge, others};
+use super::ground::{clients, go_on, judge, others, until_silent};
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
@@ -23,6 +23,7 @@ async fn lost_one_way() {
         ways.iter().for_each(|(from, to)| fleet.wires.cut(from, to));
         go_on(&mut writers, &format!("{leader} {}", if heard { "deaf" } else { "dumb" })).await;
         assert_ne!(fleet.leader().await, leader, "it is not reached, and leads");
+        until_silent(&fleet, &leader).await;
         ways.iter().for_each(|(from, to)| fleet.wires.mend(from, to));
         go_on(&mut writers, "mended").await;
     }

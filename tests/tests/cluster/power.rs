@@ -6,7 +6,7 @@ use tests::process::{Disks, Extra, Fleet, Operator, PATIENCE, Readers, Role, unt
 use types::Position;
 use wire::{ErrorKind, v1};
 
-use super::ground::{clients, judge};
+use super::ground::{clients, judge, until_all_unreachable, until_no_fault};
 
 /// Writes that must be acknowledged before and after each cut.
 const WRITES: usize = 15;
@@ -52,6 +52,7 @@ async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
             let shown = Position::from(found.position.unwrap());
             assert!(shown >= durable, "cut {cut}: {edge} went back to {shown} from {durable}, which it had acknowledged");
         }
+        until_all_unreachable(&fleet).await;
         let readers = Readers::start(fleet.readers());
         for control in fleet.names(Role::Control) {
             fleet.launch(&control);
@@ -62,6 +63,7 @@ async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
         writers.go_on(WRITES).await;
         assert!(readers.end().await > 0);
     }
+    until_no_fault(&fleet).await;
     let readers = Readers::start(fleet.readers());
     judge(&fleet, writers, readers).await;
 }

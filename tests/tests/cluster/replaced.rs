@@ -5,7 +5,7 @@ use client::{Client, Config, Tls, Token};
 use tests::process::{Fleet, Readers, Role, until};
 use wire::v1;
 
-use super::ground::{clients, configured, context, go_on, judge};
+use super::ground::{clients, configured, context, go_on, judge, until_silent};
 
 async fn authorities(fleet: &Fleet) -> serde_json::Value {
     fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json()
@@ -33,12 +33,14 @@ async fn cluster_whose_disks_are_all_lost_one_by_one_loses_nothing_and_clients_f
     fleet.kill("edge-1");
     fleet.lose_disk("edge-1");
     go_on(&mut writers, "edge-1 lost").await;
+    until_silent(&fleet, "edge-1").await;
     fleet.replace_edge("edge-1", "edge-3").await;
 
     for (issuing, lost, new) in [(2, "control-1", "control-4"), (3, "control-2", "control-5")] {
         fleet.kill(lost);
         fleet.lose_disk(lost);
         go_on(&mut writers, &format!("{lost} lost")).await;
+        until_silent(&fleet, lost).await;
         fleet.replace_voter(lost, new).await;
         fleet.cli.ok(&["node", "revoke", lost, "--yes"]).await;
         until("the next authority to be the only one, and the client to believe it", async || {

@@ -10,7 +10,10 @@ use tests::process::{Extra, Fleet, Operator, Readers, Role, Writers, until};
 use tokio::task::JoinHandle;
 use wire::v1;
 
-use super::ground::{judge, once, others};
+use super::{
+    ground::{judge, once, others, text, until_diagnosed},
+    manual::Drill,
+};
 
 /// The newest feature level, and the one before it. Nodes that stand for an older build are held at the older one.
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
@@ -61,7 +64,8 @@ async fn known(fleet: &Fleet, name: &str) -> Option<u64> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_no_request_lost() {
-    let mut fleet = Fleet::founded(Extra::default(), &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
+    let mut fleet =
+        Fleet::founded(Extra { held_sockets: true, ..Extra::default() }, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
     for voter in ["control-2", "control-3"] {
         fleet.add_voter(voter).await;
     }
@@ -79,6 +83,8 @@ async fn every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_n
     })
     .await;
 
+    let drill = Drill::begin_reconnecting("Upgrade", &fleet, &writers);
+    fleet.cli.ok(&["snapshot", "save", &text(&fleet.folder().join("before.cbsnap"))]).await;
     // The voters come first, with the leader as the last of them, and then the edges.
     fleet.set_environment(&[]);
     let leader = fleet.leader().await;
@@ -104,6 +110,7 @@ async fn every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_n
         assert!(readers.end().await > 0);
     }
 
+    until_diagnosed(&fleet, &[("level_not_raised", "")]).await;
     let readers = Readers::start(fleet.readers());
     fleet.cli.ok(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
     for control in fleet.names(Role::Control) {
@@ -114,6 +121,7 @@ async fn every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_n
         .await;
     }
     writers.go_on(WRITES).await;
+    drill.end(&fleet, &mut writers).await;
     patient.end().await;
     judge(&fleet, writers, readers).await;
 }

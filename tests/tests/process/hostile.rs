@@ -20,7 +20,7 @@ use tokio::{
 };
 use wire::v1;
 
-use crate::cluster::ground::{clients, go_on, judge};
+use crate::cluster::ground::{clients, go_on, judge, until_diagnosed};
 
 /// Memory that a process may gain under attack. 4,096 connections cost about 50 KiB each when all of them have finished their handshakes.
 const GROWTH_MAX: u64 = 512 << 20;
@@ -257,6 +257,7 @@ async fn edge_and_leader_without_descriptors_serve_who_is_connected_lose_nothing
     }
     let position = fleet.operator().create_bound("API_KEY", b"written meanwhile").await;
     assert_eq!(reader.get_at("API_KEY", position).await.unwrap().value, b"written meanwhile");
+    until_diagnosed(&fleet, &[("callers_refused", "edge-1")]).await;
     drop((held, local));
     with_descriptors_again(fleet.server("edge-1"), limit);
     until("a fresh client to be served", async || {
@@ -270,6 +271,7 @@ async fn edge_and_leader_without_descriptors_serve_who_is_connected_lose_nothing
     let (held, limit) = without_descriptors(fleet.server(&leader), address).await;
     // The cluster must take writes, through this node or through another.
     go_on(&mut writers, &format!("no descriptors at {leader}")).await;
+    until_diagnosed(&fleet, &[("callers_refused", &leader)]).await;
     drop(held);
     with_descriptors_again(fleet.server(&leader), limit);
     until("a fresh client to be served there", async || {

@@ -5,6 +5,8 @@ use std::{fs, path::Path};
 use serde_json::{Value, json};
 use tests::process::{Extra, Fleet, Role, until};
 
+use crate::cluster::ground::until_diagnosed;
+
 /// Adds 1 to each byte. While the file `hold` of its node exists, it hangs, and says so with the file `hold.asked`.
 const NEW_KEEPER: &str = r#"while [ -e "$HOLD" ]; do touch "$HOLD.asked"; sleep 0.1; done
 if [ "$1" = wrap ]; then LC_ALL=C tr '\000-\377' '\001-\377\000'; else LC_ALL=C tr '\001-\377\000' '\000-\377'; fi"#;
@@ -52,6 +54,7 @@ async fn root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_was_of
         if run.code == 7 && run.stderr.contains(&waiting) { Ok(()) } else { Err(run.stderr) }
     })
     .await;
+    until_diagnosed(&fleet, &[("control_silent", &leader)]).await;
     fleet.start_node(&leader).await;
     fleet.start_node("edge-1").await;
     fleet.cli.ok(&["key", "rotate", "root", "--resume"]).await;
@@ -74,6 +77,7 @@ async fn root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_was_of
         if run.code != 0 && run.stderr.contains("Keep every root") && !run.stdout.contains("may go") { Ok(()) } else { Err(run.stderr) }
     })
     .await;
+    until_diagnosed(&fleet, &[("keeper_fails", "edge-1")]).await;
     edit(&fleet.config("edge-1"), |text| text.replace(&other, &old));
 
     nodes.iter().for_each(|node| edit(&fleet.config(node), |text| text.replace(&old, "")));

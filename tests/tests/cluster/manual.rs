@@ -1,0 +1,158 @@
+//! The procedures of `docs/operating.md` and `docs/troubleshooting.md`, step by step, while a writer and two readers work.
+//!
+//! Each procedure prints a row, and `scripts/drill manual` makes a table of them. The rows for an upgrade and for a full disk come from
+//! the tests `rolling` and `full_disk`. The usual suite runs only the procedures that no other test shows on whole processes.
+
+mod operating;
+mod troubleshooting;
+
+use std::{fs, panic::AssertUnwindSafe, path::Path};
+
+use futures::FutureExt;
+use serde_json::Value;
+use tests::{
+    is_drill,
+    process::{Extra, Fleet, Reader, Readers, Writers, until},
+};
+
+/// The readers ask these edges. A procedure that takes an edge away uses a third one.
+const EDGES: [&str; 2] = ["edge-1", "edge-2"];
+/// So many writes must be acknowledged before the steps of a procedure, and after them.
+const WRITES: usize = 3;
+
+/// Counts the writes and reads during one procedure.
+pub(super) struct Drill {
+    procedure: &'static str,
+    acknowledged_before: usize,
+    readers: Readers,
+}
+
+impl Drill {
+    /// Starts two readers that never repeat a lookup.
+    pub(super) fn begin(procedure: &'static str, fleet: &Fleet, writers: &Writers) -> Self {
+        Self::begin_with(procedure, writers, |edge| fleet.reader(edge))
+    }
+
+    /// Starts two readers with the client's usual settings, because a restart of their edge ends their connections.
+    pub(super) fn begin_reconnecting(procedure: &'static str, fleet: &Fleet, writers: &Writers) -> Self {
+        Self::begin_with(procedure, writers, |edge| fleet.reconnecting_reader(edge))
+    }
+
+    fn begin_with(procedure: &'static str, writers: &Writers, connect: impl Fn(&str) -> Reader) -> Self {
+        let readers = Readers::start(EDGES.map(|edge| (edge.to_owned(), connect(edge))).into());
+        Self { procedure, acknowledged_before: writers.acknowledged(), readers }
+    }
+
+    /// Prints the row, and fails the test if a write was lost or a read has failed.
+    pub(super) async fn end(self, fleet: &Fleet, writers: &mut Writers) {
+        let procedure = self.procedure;
+        assert_eq!(self.end_with_losses(fleet, writers).await, 0, "{procedure} lost writes");
+    }
+
+    /// Prints the row, and returns the number of lost writes. It fails the test if a read has failed.
+    #[expect(clippy::print_stdout, reason = "a drill shows what each procedure costs")]
+    async fn end_with_losses(self, fleet: &Fleet, writers: &mut Writers) -> u64 {
+        writers.go_on(WRITES).await;
+        let acknowledged = writers.acknowledged() - self.acknowledged_before;
+        let mut lost = 0;
+        for edge in EDGES {
+            lost = lost.max(writers.count_lost(&fleet.reader(edge)).await);
+        }
+        let (answered, failures) = self.readers.end_with_failures().await;
+        println!("manual: | {} | {acknowledged} | {lost} | {answered} | {} |", self.procedure, failures.len());
+        assert_eq!(failures, Vec::<String>::new(), "{}", self.procedure);
+        lost
+    }
+}
+
+/// A cluster with a writer at work.
+struct Site {
+    fleet: Fleet,
+    writers: Writers,
+}
+
+impl Site {
+    async fn start(edges: usize, extra: Extra) -> Self {
+        Self::start_writer(Fleet::start_with(3, edges, extra).await).await
+    }
+
+    async fn start_writer(fleet: Fleet) -> Self {
+        let writers = Writers::start(vec![fleet.operator()]).await;
+        fleet.operator().live(writers.bound()).await;
+        Self { fleet, writers }
+    }
+
+    async fn run(&mut self, procedure: &'static str, steps: impl AsyncFnOnce(&mut Self)) {
+        self.run_as(Drill::begin(procedure, &self.fleet, &self.writers), steps).await;
+    }
+
+    /// Runs a procedure that restarts edges. The cluster must hold their sockets.
+    async fn run_with_edge_restarts(&mut self, procedure: &'static str, steps: impl AsyncFnOnce(&mut Self)) {
+        self.run_as(Drill::begin_reconnecting(procedure, &self.fleet, &self.writers), steps).await;
+    }
+
+    async fn run_as(&mut self, drill: Drill, steps: impl AsyncFnOnce(&mut Self)) {
+        self.writers.go_on(WRITES).await;
+        Box::pin(steps(self)).await;
+        drill.end(&self.fleet, &mut self.writers).await;
+    }
+
+    async fn restart(&mut self, node: &str) {
+        self.fleet.stop(node).await;
+        self.fleet.start_node(node).await;
+    }
+}
+
+async fn json(fleet: &Fleet, arguments: &[&str]) -> Value {
+    fleet.cli.ok(&[&["--format", "json"], arguments].concat()).await.json()
+}
+
+fn edit(file: &Path, change: impl FnOnce(String) -> String) {
+    fs::write(file, change(fs::read_to_string(file).unwrap())).unwrap();
+}
+
+async fn log_in(fleet: &Fleet, token: &str) {
+    let run = fleet.cli.pipe(token.as_bytes(), &["login"]).await;
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+/// Creates a Super Administrator's token, and logs in with it.
+async fn log_in_as_new(fleet: &Fleet, name: &str) {
+    let made = json(fleet, &["token", "create", name, "--grant", "super-administrator"]).await;
+    log_in(fleet, made["token"].as_str().unwrap()).await;
+}
+
+/// Waits until no revoked node knows the key of the certificate authority, and all nodes have its certificates.
+async fn until_certified(fleet: &Fleet) {
+    until("all nodes to have new certificates", async || {
+        let shown = json(fleet, &["cluster", "ca", "show"]).await;
+        if shown["exposed"] == false && shown["behind"] == serde_json::json!([]) { Ok(()) } else { Err(shown.to_string()) }
+    })
+    .await;
+}
+
+fn with_held_sockets() -> Extra {
+    Extra { held_sockets: true, ..Extra::default() }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn procedures_of_the_manual_lose_no_write_and_fail_no_read() {
+    let mut clusters = vec![troubleshooting::mend_what_doctor_finds().boxed_local()];
+    if is_drill() {
+        clusters.extend([
+            operating::do_daily_work().boxed_local(),
+            operating::withdraw_trust().boxed_local(),
+            operating::renew_certificates().boxed_local(),
+            troubleshooting::sit_out_outages().boxed_local(),
+            troubleshooting::mend_keepers_and_addresses().boxed_local(),
+            troubleshooting::go_on_from_a_survivor().boxed_local(),
+            troubleshooting::restore_a_lost_control_plane().boxed_local(),
+        ]);
+    }
+    // A failure ends only its own cluster, so that the table has the other rows.
+    let mut failed = 0;
+    for cluster in clusters {
+        failed += usize::from(AssertUnwindSafe(cluster).catch_unwind().await.is_err());
+    }
+    assert_eq!(failed, 0, "procedures have failed, as the messages above say");
+}

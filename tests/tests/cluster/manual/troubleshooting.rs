@@ -1,0 +1,251 @@
+//! The procedures of `docs/troubleshooting.md`. Each starts with its fault, and asks `doctor` if the page does.
+
+use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+
+use tests::process::{Extra, Fleet, Ports, Role, WallClock, until};
+
+use super::{Drill, EDGES, Site, edit, json, log_in, log_in_as_new, operating::remove_edge, until_certified, with_held_sockets};
+use crate::cluster::ground::{log, others, text, until_diagnosed, until_no_fault};
+
+pub(super) async fn mend_what_doctor_finds() {
+    let mut site = Site::start(2, Extra::default()).await;
+    site.run("No token works", recover_token).await;
+    site.run("Verification failures: a voter with an older disk", replace_voter_with_older_disk).await;
+
+    let nodes = [others(&site.fleet, &site.fleet.leader().await).remove(0), "edge-2".to_owned()];
+    let clocks = nodes.each_ref().map(|node| WallClock::new(site.fleet.folder(), node));
+    for (node, clock) in nodes.iter().zip(&clocks) {
+        site.fleet.set_environment(&clock.environment().each_ref().map(|(name, value)| (*name, value.as_str())));
+        site.restart(node).await;
+    }
+    site.fleet.cli.ok(&["cluster", "transfer", &nodes[0]]).await;
+    let skew_clocks = async |site: &mut Site| {
+        clocks.iter().for_each(|clock| clock.set_ahead(3600));
+        until_diagnosed(&site.fleet, &[("clock_wrong", &nodes[0]), ("clock_wrong", &nodes[1])]).await;
+        site.writers.go_on(5).await;
+        clocks.iter().for_each(|clock| clock.set_ahead(0));
+        until_no_fault(&site.fleet).await;
+    };
+    site.run("Clock skew", skew_clocks).await;
+}
+
+pub(super) async fn sit_out_outages() {
+    let mut site = Site::start(2, Extra::default()).await;
+    site.run("A control node is down", start_lost_leader).await;
+    site.run("No majority", start_lost_majority).await;
+    site.run("An edge is disconnected, and waiting for it times out", connect_edge).await;
+    site.run("A node does not start", mend_mode_of_key).await;
+    site.run("Find a call in the logs", find_call).await;
+}
+
+pub(super) async fn mend_keepers_and_addresses() {
+    let roots = tempfile::tempdir().unwrap();
+    for node in ["control-1", "control-2", "control-3"].into_iter().chain(EDGES) {
+        runtime::write_secret_file(&roots.path().join(node), &[7; 32]).unwrap();
+    }
+    let keeper = format!("\n[[keeper]]\nname = \"file\"\nkind = \"file\"\npath = \"{}/{{node}}\"\n", roots.path().display());
+    let mut site = Site::start(2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..with_held_sockets() }).await;
+    let mend_keeper = async |site: &mut Site| {
+        let (root, away) = (roots.path().join("control-2"), roots.path().join("away"));
+        fs::rename(&root, &away).unwrap();
+        // A rotation makes the node ask its keeper now, and not only at the hourly test.
+        site.fleet.cli.ok(&["key", "rotate", "root", "--no-wait"]).await;
+        until_diagnosed(&site.fleet, &[("keeper_fails", "control-2")]).await;
+        fs::rename(&away, &root).unwrap();
+        site.fleet.cli.ok(&["keeper", "test", "--config", &text(&site.fleet.config("control-2"))]).await;
+        until_no_fault(&site.fleet).await;
+    };
+    site.run("A keeper fails", mend_keeper).await;
+    let mut ports = Ports::default();
+    site.run_with_edge_restarts("Control nodes have new addresses", async |site| move_majority(site, &mut ports).await).await;
+}
+
+pub(super) async fn go_on_from_a_survivor() {
+    let mut site = Site::start(2, Extra::default()).await;
+    let steps = async |site: &mut Site| {
+        let fleet = &mut site.fleet;
+        let leader = fleet.leader().await;
+        let [follower, survivor] = others(fleet, &leader).try_into().unwrap();
+        // Without the other follower, each write that is acknowledged has reached the survivor.
+        fleet.kill(&follower);
+        site.writers.go_on(10).await;
+        fleet.kill(&leader);
+        fleet.lose_disk(&follower);
+        fleet.lose_disk(&leader);
+        until_diagnosed(fleet, &[("no_majority", &survivor), ("control_silent", &follower), ("control_silent", &leader)]).await;
+        fleet.stop(&survivor).await;
+        let (data, config) = (text(&fleet.data(&survivor)), text(&fleet.config(&survivor)));
+        save_archive_and_log(fleet, &["--from-data", &data, "--config", &config]).await;
+        restore(fleet, &survivor).await;
+    };
+    site.run("Go on from a survivor: two of three control nodes destroyed", steps).await;
+}
+
+pub(super) async fn restore_a_lost_control_plane() {
+    const WRITES_AFTER: usize = 20;
+    let Site { mut fleet, mut writers } = Site::start(2, Extra::default()).await;
+    let drill = Drill::begin("Restore a lost control plane: all three destroyed", &fleet, &writers);
+    writers.go_on(10).await;
+    let saved_at_least = writers.acknowledged();
+    save_archive_and_log(&fleet, &[]).await;
+    writers.go_on(WRITES_AFTER).await;
+    fleet.names(Role::Control).iter().for_each(|node| fleet.kill(node));
+    // The answer to one more write may be on its way.
+    let lost_at_most = writers.acknowledged() + 1 - saved_at_least;
+    restore(&mut fleet, "control-1").await;
+    let lost = usize::try_from(drill.end_with_losses(&fleet, &mut writers).await).unwrap();
+    assert!((WRITES_AFTER - 1..=lost_at_most).contains(&lost), "only the writes after the archive are lost, and {lost} are");
+}
+
+async fn save_archive_and_log(fleet: &Fleet, options: &[&str]) {
+    fleet.cli.ok(&[&["snapshot", "save", &text(&fleet.folder().join("last.cbsnap"))], options].concat()).await;
+    fleet.cli.ok(&[&["audit", "export", &text(&fleet.folder().join("audit.jsonl"))], options].concat()).await;
+}
+
+/// Restores the saved archive on the machine of `node`, and adds two control nodes.
+async fn restore(fleet: &mut Fleet, node: &str) {
+    fs::rename(fleet.data(node), fleet.folder().join("old")).unwrap();
+    let [archive, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.folder().join(name)));
+    let (config, recovery) = (text(&fleet.config(node)), text(&fleet.recovery_key()));
+    let restore = ["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
+    fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;
+    fleet.cli.ok(&restore).await;
+    fleet.start_node(node).await;
+    fleet.cli.ok(&["whoami"]).await;
+    until_certified(fleet).await;
+    fleet.cli.ok(&["snapshot", "save", &archive, "--force"]).await;
+    fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;
+    until_no_fault(fleet).await;
+}
+
+async fn recover_token(site: &mut Site) {
+    let fleet = &site.fleet;
+    log_in_as_new(fleet, "lost").await;
+    fleet.cli.ok(&["token", "revoke", "lost"]).await;
+    assert_ne!(fleet.cli.quiet(&["whoami"]).await.code, 0);
+    let recovered = json(fleet, &["token", "recover", "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    log_in(fleet, recovered["token"].as_str().unwrap()).await;
+    log_in_as_new(fleet, "ops").await;
+}
+
+/// Another node leads when the voter comes back, so it catches up, and only its earlier reports give it away.
+async fn replace_voter_with_older_disk(site: &mut Site) {
+    let fleet = &mut site.fleet;
+    let [node, next] = others(fleet, &fleet.leader().await).try_into().unwrap();
+    let (data, copy) = (fleet.data(&node), fleet.folder().join("older"));
+    fleet.stop(&node).await;
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    fleet.start_node(&node).await;
+    until_no_fault(fleet).await;
+    // These writes take three seconds, and a node reports each second.
+    site.writers.go_on(30).await;
+    fleet.kill(&node);
+    fleet.lose_disk(&node);
+    fs::rename(copy, data).unwrap();
+    fleet.cli.ok(&["cluster", "transfer", &next]).await;
+    fleet.start_node(&node).await;
+    until_diagnosed(fleet, &[("control_went_back", &node)]).await;
+    fleet.kill(&node);
+    fleet.replace_voter(&node, "control-4").await;
+    fleet.cli.ok(&["node", "revoke", &node, "--keep-authority", "--yes"]).await;
+    until_no_fault(fleet).await;
+}
+
+async fn start_lost_leader(site: &mut Site) {
+    let leader = site.fleet.leader().await;
+    site.fleet.kill(&leader);
+    until_diagnosed(&site.fleet, &[("control_silent", &leader)]).await;
+    site.writers.go_on(10).await;
+    site.fleet.start_node(&leader).await;
+    until_no_fault(&site.fleet).await;
+}
+
+async fn start_lost_majority(site: &mut Site) {
+    let fleet = &mut site.fleet;
+    let left = fleet.leader().await;
+    let lost = others(fleet, &left);
+    lost.iter().for_each(|node| fleet.kill(node));
+    until_diagnosed(fleet, &[("no_majority", &left), ("control_silent", &lost[0]), ("control_silent", &lost[1])]).await;
+    fleet.until_health(&left, "/readyz", 503).await;
+    for node in &lost {
+        fleet.start_node(node).await;
+    }
+    until_no_fault(fleet).await;
+}
+
+async fn connect_edge(site: &mut Site) {
+    let fleet = &site.fleet;
+    fleet.operator().create_bound("AWAITED", b"one").await;
+    fleet.net.part_from_all("edge-1");
+    let waited = fleet.cli.pipe(b"two", &["secret", "set", "default/AWAITED", "--wait", "--timeout", "5s"]).await;
+    assert!(waited.code == 7 && waited.stderr.contains("behind: edge-1"), "{waited:?}");
+    until_diagnosed(fleet, &[("edge_silent", "edge-1")]).await;
+    assert!(log(fleet, "edge-1").contains("the stream was lost"));
+    fleet.net.mend();
+    until_no_fault(fleet).await;
+}
+
+async fn mend_mode_of_key(site: &mut Site) {
+    let fleet = &mut site.fleet;
+    let key = fleet.data("control-2").join("identity/node.key");
+    fleet.stop("control-2").await;
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
+    fleet.launch("control-2");
+    assert!(!fleet.server("control-2").ended().await.success());
+    assert!(log(fleet, "control-2").lines().last().unwrap().contains("chmod 600"));
+    until_diagnosed(fleet, &[("control_silent", "control-2")]).await;
+    fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
+    fleet.start_node("control-2").await;
+}
+
+async fn find_call(site: &mut Site) {
+    let first_write = format!("{:032x}", 1);
+    let found = site.fleet.cli.ok(&["audit", "list", "--request", &first_write]).await;
+    assert!(found.stdout.contains("set-value"), "{found:?}");
+}
+
+async fn move_majority(site: &mut Site, ports: &mut Ports) {
+    let moves = ["control-2", "control-3"].map(|node| (node, site.fleet.address(node).to_string(), ports.claim().to_string()));
+    let rewrite = |file: String| moves.iter().fold(file, |file, (_, old, new)| file.replace(old, new));
+    let controls = site.fleet.names(Role::Control);
+    for node in controls.iter().rev() {
+        site.fleet.stop(node).await;
+    }
+    for node in &controls {
+        let moved: Vec<_> = moves.iter().filter(|(other, ..)| other != node).map(|(other, _, new)| format!("{other} = {new:?}")).collect();
+        edit(&site.fleet.config(node), |file| format!("{}\n[voters]\nmoved = {{ {} }}\n", rewrite(file), moved.join(", ")));
+        site.fleet.launch(node);
+    }
+    until("the members to know the new addresses", async || {
+        let shown = site.fleet.cli.quiet(&["cluster", "status"]).await;
+        if moves.iter().all(|(.., new)| shown.stdout.contains(new)) { Ok(()) } else { Err(format!("{shown:?}")) }
+    })
+    .await;
+    for edge in EDGES {
+        edit(&site.fleet.config(edge), rewrite);
+        site.restart(edge).await;
+    }
+    until_no_fault(&site.fleet).await;
+}
+
+pub(super) async fn make_revoked_edge_a_new_node(site: &mut Site) {
+    let fleet = &mut site.fleet;
+    assert!(fleet.server("edge-3").health("/readyz").unwrap().1.contains("this node is revoked"));
+    fleet.stop("edge-3").await;
+    fleet.lose_disk("edge-3");
+    fleet.token("edge-3", Role::Edge).await;
+    fleet.start_node("edge-3").await;
+}
+
+pub(super) async fn replace_used_join_token(site: &mut Site) {
+    const REFUSAL: &str = "the join token is not valid";
+    let fleet = &mut site.fleet;
+    remove_edge(fleet).await;
+    fleet.stop("edge-3").await;
+    fleet.lose_disk("edge-3");
+    fleet.launch("edge-3");
+    until(REFUSAL, async || log(fleet, "edge-3").contains(REFUSAL).then_some(()).ok_or_else(|| log(fleet, "edge-3"))).await;
+    fleet.kill("edge-3");
+    fleet.token("edge-3", Role::Edge).await;
+    fleet.start_node("edge-3").await;
+}
