@@ -43,7 +43,7 @@ const PLAN: &[(&str, &[&str])] = &[
     // Runs workers beside an edge. The edge tells it what to run.
     ("workers", &["types", "seams", "runtime"]),
     // Reads keys at an edge as any consumer does, so it needs no crate that holds keys or state.
-    ("gateway", &["types", "wire", "runtime", "client"]),
+    ("gateway", &["types", "seams", "wire", "runtime"]),
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
     ("dashboard", &["types", "wire", "import_file", "runtime"]),
     ("control", SERVER),
@@ -301,7 +301,6 @@ fn libraries_hold_one_tls_provider_and_nothing_forbidden() {
     assert!(found.is_empty(), "linked, and must not be: {found:?}");
     let rustls = features("rustls");
     assert!(rustls.contains("aws_lc_rs") && !rustls.contains("ring"), "{rustls:?}");
-    assert!(!rustls.contains("tls12"), "TLS 1.2 is not even compiled: {rustls:?}");
     let sled = features("sled");
     assert!(!sled.contains("io_uring") && !sled.contains("compression"), "{sled:?}");
 }

@@ -1,4 +1,4 @@
-//! The `cinnabar` binary, which hands each command to the crate that has it. It runs the servers, the workers and `dev` itself.
+//! The `cinnabar` binary, which hands each command to the crate that has it. It runs the servers, the workers, the gateway and `dev` itself.
 //!
 //! `main` parses the arguments and runs the command. A server loads its configuration, starts, runs until a signal comes, and drains.
 //!
@@ -7,6 +7,7 @@
 //! 2. No command leaves a core dump, and a panic prints nothing that could hold a value.
 
 mod dev;
+mod gateway;
 mod proof;
 mod servers;
 mod workers;
@@ -14,7 +15,7 @@ mod workers;
 use std::{io::Write, process::ExitCode};
 
 use clap::CommandFactory;
-use cli::{Cli, ClusterCommand, Command, Failure, Output, TokenCommand, WorkerCommand};
+use cli::{Cli, ClusterCommand, Command, Failure, GatewayCommand, Output, TokenCommand, WorkerCommand};
 use offline::{audit, init, keepers, recover, snapshot};
 use runtime::listen::PassedSockets;
 
@@ -60,6 +61,7 @@ fn main() -> ExitCode {
             }
             Command::Worker(WorkerCommand::Run(arguments)) => workers::run(arguments).await,
             Command::Worker(WorkerCommand::Config { consumer, edge }) => workers::config(&global, &consumer, &edge).await,
+            Command::Gateway(GatewayCommand::Run { config, edge }) => gateway::run(&config, edge).await,
             Command::Audit(command) => audit::run(&global, command).await,
             Command::Snapshot(command) => snapshot::run(&global, command).await,
             Command::Bench(command) => Box::pin(bench::run(&global, command)).await,

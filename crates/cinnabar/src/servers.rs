@@ -118,6 +118,7 @@ pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Fail
     let (shown, doubts, kind) = match role.as_str() {
         "control" => render_config::<ControlConfig>(file, "a control node")?,
         "workers" => render_config::<WorkersConfig>(file, "`cinnabar worker run`")?,
+        "gateway" => render_config::<gateway::GatewayConfig>(file, "`cinnabar gateway run`")?,
         _ => render_config::<EdgeConfig>(file, "an edge node")?,
     };
     let output = Output::new(global);

@@ -6,6 +6,7 @@ mod audit;
 mod bench;
 mod cluster;
 mod exec;
+mod gateway;
 mod keeper;
 mod key;
 mod level;
@@ -26,6 +27,7 @@ pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify}
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{ExecArgs, OnChange, RenderArgs};
+pub use gateway::GatewayCommand;
 pub use keeper::{KeeperCommand, KeeperPkcs11};
 pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
@@ -178,6 +180,9 @@ pub enum Command {
     /// Run the workers that `wrangler deploy` uploads, and choose their versions
     #[command(subcommand)]
     Worker(WorkerCommand),
+    /// Add stored keys to the requests of applications, so that they never hold them
+    #[command(subcommand)]
+    Gateway(GatewayCommand),
     /// Use wrangler's commands and options, on `cinnabar dev` or with --remote
     #[command(subcommand)]
     SecretsStore(SecretsStoreCommand),
@@ -275,7 +280,7 @@ pub enum ConfigCommand {
         /// The configuration file; `-` is stdin
         file: PathBuf,
         /// The server that the file is for
-        #[arg(long, value_parser = ["control", "edge", "workers"])]
+        #[arg(long, value_parser = ["control", "edge", "workers", "gateway"])]
         role: String,
     },
     /// Print the configuration in force: the file's settings over the defaults
@@ -283,7 +288,7 @@ pub enum ConfigCommand {
         /// The configuration file; `-` is stdin
         file: PathBuf,
         /// The server that the file is for
-        #[arg(long, value_parser = ["control", "edge", "workers"])]
+        #[arg(long, value_parser = ["control", "edge", "workers", "gateway"])]
         role: String,
     },
 }

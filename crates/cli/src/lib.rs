@@ -35,10 +35,10 @@ pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
     BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand, ClusterInit, Command,
     ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, ExecArgs, FileForm, Format,
-    FromData, Global, ImportArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand,
-    LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RotateCommand,
-    RotateKek, RotateRoot, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave,
-    SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRun,
+    FromData, GatewayCommand, Global, ImportArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs,
+    LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand,
+    RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore,
+    SnapshotSave, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

@@ -41,7 +41,7 @@ impl Requests {
     /// # Errors
     /// Returns [`ClientError`] if the stream has ended. [`Replies::next`] returns the reason.
     pub async fn send(&self, tag: u64, get: v1::GetRequest) -> Result<(), ClientError> {
-        let sent = self.sender.send(v1::StreamRequest { tag, get: Some(get) }).await;
+        let sent = self.sender.send(v1::StreamRequest { tag, get: Some(get), identify: None }).await;
         let ended = || PublicError::new(ErrorKind::Unavailable, "the stream has ended: open a new one");
         sent.map_err(|_| ClientError::new("lookup.stream", &self.server, ended()))
     }

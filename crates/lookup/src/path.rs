@@ -239,6 +239,18 @@ impl Lookup {
         identify_caller(&self.serving, view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
     }
 
+    /// Like [`Lookup::identify_reader`], for an answer that others rely on. So it also fails if this node may not serve lookups now, because
+    /// it was revoked or its copy is too old.
+    pub fn vouch_for(&self, caller: &Caller) -> Result<ConsumerRef, LookupError> {
+        if self.serving.is_revoked() {
+            return Err(LookupError::NodeRevoked);
+        }
+        let view = self.serving.view();
+        let view = view.as_deref().ok_or(LookupError::NotSynced)?;
+        check_freshness(&self.serving, view, FreshnessTarget::default())?;
+        caller.consumer(&view.state, self.serving.now())
+    }
+
     /// Waits until the node can answer a lookup with the `min_position` of `freshness`, for at most `patience`. It returns no result,
     /// because the lookup that follows finds out.
     pub async fn wait_for_position(&self, freshness: FreshnessTarget, patience: Duration) {

@@ -37,12 +37,12 @@ pub use control::{
 };
 pub use edge::{ControlPlane, EdgeCertificates, EdgeConfig, EdgeKeys, EdgeLimits, EdgeListen};
 pub use keepers::{KeeperConfig, KeeperKind};
-pub use peers::{ConsumerPattern, PeerRule, UnitRule};
+pub use peers::{ConsumerPattern, PeerRule, UnitRule, parse_account, show_account};
 pub use rates::Rates;
 pub use reload::reload;
 pub use sections::{ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen};
 pub use snapshots::SnapshotsConfig;
-pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError};
+pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError, duration};
 pub use workers::{AccountHosts, WorkerRoute, Workerd, WorkersConfig, WorkersEdge, WorkersLimits, WorkersListen};
 
 #[derive(Debug, thiserror::Error)]
@@ -82,7 +82,7 @@ pub enum ConfigError {
 pub type Fault = (&'static str, String);
 
 pub trait Checks: Serialize + DeserializeOwned + Default {
-    /// A file without this section is refused, with this message.
+    /// A file without this section or top-level key is refused, with this message.
     const NEEDED: Option<(&'static str, &'static str)> = None;
 
     /// Compares fields with each other and with the abilities of the server.
@@ -285,7 +285,7 @@ fn exactly_one<T>(mut found: impl Iterator<Item = T>) -> Option<T> {
 }
 
 /// Returns a fault for `key` unless the number is in the range.
-fn check_range<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T, min: T, max: T) -> Result<(), Fault> {
+pub fn check_range<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T, min: T, max: T) -> Result<(), Fault> {
     if got < min || got > max {
         return Err((key, format!("is {got}, must be {min} to {max}")));
     }
@@ -293,7 +293,7 @@ fn check_range<T: PartialOrd + std::fmt::Display>(key: &'static str, got: T, min
 }
 
 /// Like [`check_range`], for a duration and a range in milliseconds.
-fn check_range_ms(key: &'static str, got: std::time::Duration, min: u128, max: u128) -> Result<(), Fault> {
+pub fn check_range_ms(key: &'static str, got: std::time::Duration, min: u128, max: u128) -> Result<(), Fault> {
     check_range(key, got.as_millis(), min, max).map_err(|(key, message)| (key, format!("{message} milliseconds")))
 }
 

@@ -8,7 +8,8 @@
 //! **Invariants**
 //! 1. Loading a configuration opens no socket and starts no task. The result has been checked.
 //! 2. A private key or root key is read from a file only if nobody except the owner can read it.
-//! 3. There is one TLS provider, only TLS 1.3, and no session resumption. So every connection proves its key again.
+//! 3. Our own programs meet with TLS 1.3 only, and resume no session. So every connection proves its key again. Only [`http`], which calls
+//!    the servers of others, also speaks TLS 1.2.
 //! 4. No message of this crate contains a value, a key or a token. The formatted message of a panic is withheld ([`process`]).
 //!
 //! The crate `enrol` obtains certificates. Here they can be replaced while listeners are running ([`tls::ServerTls::reload`]).
@@ -21,6 +22,7 @@ mod environment;
 mod files;
 pub mod follow;
 pub mod health;
+pub mod http;
 mod level;
 pub mod listen;
 mod lock;

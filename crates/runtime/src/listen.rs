@@ -39,7 +39,7 @@ use tokio_util::sync::CancellationToken;
 pub use callers::{KeepCallers, KeepingCallers};
 pub use connection::{Connection, Peer, TlsConnection, UnixConnection};
 pub use passed::PassedSockets;
-pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix};
+pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix, bind_unix_for_group};
 
 pub use self::slots::{Entrance, network};
 use self::{
@@ -128,6 +128,23 @@ pub fn accept_tls(
     ReceiverStream::new(taken)
 }
 
+/// Accepts TCP connections without TLS until the token of `tasks` is cancelled. Their peers have proved nothing.
+pub fn accept_plain(listener: TcpListener, limits: &AcceptLimits, tasks: &TokioSpawn) -> ReceiverStream<io::Result<Connection<TcpStream>>> {
+    let (ready, taken) = mpsc::channel(READY_MAX);
+    let (slots, cancel) = (Slots::new(limits), tasks.token().child_token());
+    let accepting = async move {
+        while let Some(Ok(permit)) = cancel.run_until_cancelled(ready.reserve()).await
+            && let Some((stream, address, slot)) = next_tcp(&listener, &slots, &cancel).await
+        {
+            slot.finish_handshake();
+            let transport = Transport::Tcp { address, certificate: None };
+            permit.send(stream.set_nodelay(true).map(|()| Connection::new(stream, transport, slot, None)));
+        }
+    };
+    tasks.spawn("accept_plain", Box::pin(accepting));
+    ReceiverStream::new(taken)
+}
+
 async fn handshake(stream: TcpStream, tls: &ServerTls, address: std::net::SocketAddr, slot: Slot) -> io::Result<TlsConnection> {
     stream.set_nodelay(true)?;
     stream.readable().await?;
@@ -137,7 +154,7 @@ async fn handshake(stream: TcpStream, tls: &ServerTls, address: std::net::Socket
     let client = tls.identify_client(certificates).map_err(io::Error::other)?;
     let (certificate, dropped) = client.map_or((None, None), |client| (Some(client.certificate), client.dropped));
     slot.finish_handshake();
-    Ok(Connection::new(stream, Transport::Tls { address, certificate }, slot, dropped))
+    Ok(Connection::new(stream, Transport::Tcp { address, certificate }, slot, dropped))
 }
 
 /// Logs refused connections only at debug level, because strangers must not fill the log. The metric is for alarms.

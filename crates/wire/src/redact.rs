@@ -30,6 +30,7 @@ redacted_debug! { v1::NewValue { secret, value as Length, expect_version, commen
 redacted_debug! { v1::SetValueRequest { secret, value as Length, expect_version, stage, request_id, comment, scopes } }
 redacted_debug! { v1::ConsumerTokenReply { token_id, token as Length, expires_ms, receipt } }
 redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, tag } }
+redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }
 redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms } }
 redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms } }
 redacted_debug! { v1::WorkerValue { value as Length } }
@@ -68,13 +69,14 @@ mod tests {
         assert!(!shows(&v1::NewValue { value: value(), ..Default::default() }));
         assert!(!shows(&v1::SetValueRequest { value: value(), ..Default::default() }));
         assert!(!shows(&v1::ConsumerTokenReply { token: CANARY.into(), ..Default::default() }));
+        assert!(!shows(&v1::IdentifyRequest { token: CANARY.into(), consumer: None }));
         assert!(!shows(&v1::JoinTokenReply { token: CANARY.into(), ..Default::default() }));
         assert!(!shows(&v1::TokenReply { token: CANARY.into(), ..Default::default() }));
         assert!(!shows(&v1::worker_binding::Target::OwnValue(v1::WorkerValue { value: value() })));
         let found = v1::Found { value: value(), ..Default::default() };
         assert!(!shows(&found));
         let outcome = v1::Outcome { outcome: Some(v1::outcome::Outcome::Found(found)) };
-        assert!(!shows(&v1::StreamReply { tag: 1, outcome: Some(outcome) }));
+        assert!(!shows(&v1::StreamReply { tag: 1, outcome: Some(outcome), identity: None }));
         assert!(!shows(&internal::JoinRequest { token: value(), ..Default::default() }));
         assert!(!shows(&internal::HandOverRequest { message: value(), token: value(), ..Default::default() }));
     }

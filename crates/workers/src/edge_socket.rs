@@ -10,14 +10,14 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{
     Request, StatusCode,
-    client::conn::http1,
-    header::{CONTENT_TYPE, ETAG, HOST, IF_NONE_MATCH},
+    header::{CONTENT_TYPE, ETAG, IF_NONE_MATCH},
     http::request::Builder,
 };
-use hyper_util::rt::TokioIo;
-use runtime::follow::Cause;
+use runtime::{
+    follow::Cause,
+    http::{SocketClient, socket_client},
+};
 use seams::{Clock, timeout};
-use tokio::net::UnixStream;
 use tower::BoxError;
 
 /// The edge must answer within this time, in addition to the time that a request asks it to wait.
@@ -78,12 +78,14 @@ pub struct Answer {
 #[derive(Clone)]
 pub struct EdgeSocket {
     path: Arc<Path>,
+    client: SocketClient<Full<Bytes>>,
     clock: Arc<dyn Clock>,
 }
 
 impl EdgeSocket {
     pub fn new(path: &Path, clock: Arc<dyn Clock>) -> Self {
-        Self { path: path.into(), clock }
+        // Calls are rare, and a kept connection would not outlive a restart of the edge.
+        Self { path: path.into(), client: socket_client(path, None), clock }
     }
 
     pub async fn get(&self, path: &str) -> Result<Bytes, SocketError> {
@@ -92,17 +94,19 @@ impl EdgeSocket {
 
     /// Returns none if the resource still has the tag `known` after `wait`.
     pub async fn get_if_changed(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<Answer>, SocketError> {
-        let request = known.into_iter().fold(Request::get(path), |request, known| request.header(IF_NONE_MATCH, known));
+        let request = known.into_iter().fold(Request::builder(), |request, known| request.header(IF_NONE_MATCH, known));
         let (status, answer) = self.send(path, request, Bytes::new(), wait).await?;
         Ok((status != StatusCode::NOT_MODIFIED).then_some(answer))
     }
 
     pub(crate) async fn post_json(&self, path: &str, json: Vec<u8>) -> Result<(), SocketError> {
-        self.send(path, Request::post(path).header(CONTENT_TYPE, "application/json"), json.into(), Duration::ZERO).await.map(drop)
+        self.send(path, Request::builder().method("POST").header(CONTENT_TYPE, "application/json"), json.into(), Duration::ZERO)
+            .await
+            .map(drop)
     }
 
     async fn send(&self, path: &str, request: Builder, body: Bytes, wait: Duration) -> Result<(StatusCode, Answer), SocketError> {
-        let answer = timeout(&*self.clock, wait + ANSWER_WITHIN, self.exchange(request, body)).await;
+        let answer = timeout(&*self.clock, wait + ANSWER_WITHIN, self.exchange(request.uri(format!("http://edge{path}")), body)).await;
         let (status, answer) = answer.unwrap_or_else(|| Err("no answer in time".into())).map_err(|source| self.unreachable(source))?;
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             Ok((status, answer))
@@ -116,13 +120,9 @@ impl EdgeSocket {
     }
 
     async fn exchange(&self, request: Builder, body: Bytes) -> Result<(StatusCode, Answer), BoxError> {
-        let stream = UnixStream::connect(&*self.path).await?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let driving = tokio::spawn(connection);
-        let response = sender.send_request(request.header(HOST, "edge").body(Full::new(body))?).await?;
+        let response = self.client.request(request.body(Full::new(body))?).await?;
         let etag = response.headers().get(ETAG).and_then(|tag| tag.to_str().ok()).map(str::to_owned);
         let (status, body) = (response.status(), response.into_body().collect().await?.to_bytes());
-        driving.abort();
         Ok((status, Answer { etag, body }))
     }
 }

@@ -18,11 +18,12 @@ This page lists every key of every configuration file. A test generates it from 
 | [`control.toml`](#controltoml) | `/etc/cinnabar` | a [control node](setup.md#start-the-first-control-node) |
 | [`edge.toml`](#edgetoml) | `/etc/cinnabar` | an [edge](setup.md#add-edges) |
 | [`workers.toml`](#workerstoml) | `/etc/cinnabar` | the [runner of workers](running-workers.md) |
+| [`gateway.toml`](#gatewaytoml) | `/etc/cinnabar` | the [gateway](gateway.md) |
 | [`render.toml`](#rendertoml) | `/etc/cinnabar` | [writing secrets into files](lookups.md#write-secrets-into-files) |
 | [`contexts.toml`](#contextstoml) | `~/.config/cinnabar` | the [command line](cli.md#connect-to-a-cluster), which also has [environment variables](cli.md#environment-variables) |
 
 A key that you leave out has its default. An unknown key is an error. A server reads its file only when it starts, so
-[restart it](operating.md#restart-nodes) after a change, or [reload it](operating.md#reload-rules) for `[[peer]]` and `[[unit]]` rules.
+[restart it](operating.md#restart-nodes) after a change, or [reload it](operating.md#reload-rules) for `[[peer]]`, `[[unit]]` and `[[upstream]]`.
 `deploy/` and `/usr/share/cinnabar` have samples to copy.
 
     $ cinnabar config check --role edge /etc/cinnabar/edge.toml     # names mistakes, such as a value out of range

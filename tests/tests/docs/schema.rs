@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use gateway::GatewayConfig;
 use runtime::config::{Checks, ControlConfig, EdgeConfig, WorkersConfig};
 use syn::{Attribute, Expr, GenericArgument, Item, Lit, Meta, PathArguments, Type};
 use toml::Value;
@@ -79,6 +80,7 @@ pub(crate) fn read_files() -> Vec<File> {
         types.read_server_file::<ControlConfig>("control", "ControlConfig"),
         types.read_server_file::<EdgeConfig>("edge", "EdgeConfig"),
         types.read_server_file::<WorkersConfig>("workers", "WorkersConfig"),
+        types.read_server_file::<GatewayConfig>("gateway", "GatewayConfig"),
         types.read_file("render", "Plan"),
         types.read_file("contexts", "Contexts"),
     ]
@@ -129,6 +131,12 @@ impl Types {
             let table = section.path.split_terminator('.').fold(&defaults, |table, name| table[name].get(0).unwrap_or(&table[name]));
             if C::NEEDED.is_some_and(|(needed, _)| needed == section.path) {
                 section.presence = Presence::Required;
+            }
+            // The file may need a key at its top level instead of a section.
+            if let Some(key) =
+                section.keys.iter_mut().find(|key| section.path.is_empty() && C::NEEDED.is_some_and(|(name, _)| name == key.name))
+            {
+                (key.required, section.presence) = (true, Presence::Required);
             }
             // In the other sections, the required keys hold only the examples from above.
             let is_in_force = section.is_in_force();

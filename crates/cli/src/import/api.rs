@@ -1,25 +1,18 @@
 //! Reads the names, scopes and comments of secrets from an API that is shaped like Cloudflare's. No such API returns values.
 //!
-//! Each page is fetched over a new connection, with HTTP/1.1 over TLS 1.3. A page past the end is an empty list, and clients of that API
-//! rely on this.
+//! A page past the end is an empty list, and clients of that API rely on this.
 //!
 //! **Invariants**
 //! 1. The token goes only to the host that was named, over TLS, and never into an error. Redirections are not followed.
 //! 2. Everything from the server has a limit: the bytes of a page, the number of pages, and the length of a message that is shown.
 //! 3. No text from the server can control a terminal that shows it.
 
-use std::{fmt, path::Path, sync::Arc, time::Duration};
+use std::{error::Error, path::Path, time::Duration};
 
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper::{Request, StatusCode, Uri, body::Bytes, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, ServerName, pem::PemObject},
-};
+use hyper::{Request, StatusCode, Uri, body::Bytes, header};
+use runtime::http::{PooledClient, pooled_client};
 use serde::Deserialize;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 use wire::ErrorKind;
 use zeroize::Zeroizing;
 
@@ -83,11 +76,10 @@ pub(crate) fn host_and_port(url: &str) -> Option<String> {
 /// An API, and the token for it.
 pub(crate) struct Api {
     host: String,
-    port: u16,
-    /// The path before `/accounts`, without a slash at its end.
+    /// The URL before `/accounts`, without a slash at its end.
     base: String,
     token: Zeroizing<String>,
-    tls: TlsConnector,
+    client: PooledClient<Empty<Bytes>>,
 }
 
 impl Api {
@@ -106,11 +98,10 @@ impl Api {
             return Err(refuse());
         }
         Ok(Self {
-            host: authority.host().trim_start_matches('[').trim_end_matches(']').to_owned(),
-            port: authority.port_u16().unwrap_or(HTTPS),
-            base: uri.path().trim_end_matches('/').to_owned(),
+            host: authority.to_string(),
+            base: format!("https://{authority}{}", uri.path().trim_end_matches('/')),
             token,
-            tls: TlsConnector::from(Arc::new(make_tls_config(ca)?)),
+            client: pooled_client(ca).map_err(|error| Failure::usage(types::with_causes(&error)))?,
         })
     }
 
@@ -130,8 +121,8 @@ impl Api {
     async fn fetch_pages(&self, account: &str, store: &str) -> Result<Vec<RemoteSecret>, Failure> {
         let mut all: Vec<RemoteSecret> = Vec::new();
         for page in 1..=PAGES_MAX {
-            let path = format!("{}/accounts/{account}/secrets_store/stores/{store}/secrets?page={page}&per_page={PAGE_SIZE}", self.base);
-            let mut found = self.fetch_page(&path).await?;
+            let url = format!("{}/accounts/{account}/secrets_store/stores/{store}/secrets?page={page}&per_page={PAGE_SIZE}", self.base);
+            let mut found = self.fetch_page(&url).await?;
             // An API that ignores `page` would return the same secrets for ever. Stop at a page with nothing new.
             if found.is_empty() || found.iter().all(|one| all.iter().any(|seen| seen.name == one.name)) {
                 return Ok(all);
@@ -141,8 +132,8 @@ impl Api {
         Err(Failure::failed(format!("{} has more than {} secrets in that store", self.host, PAGES_MAX * PAGE_SIZE)))
     }
 
-    async fn fetch_page(&self, path: &str) -> Result<Vec<RemoteSecret>, Failure> {
-        let (status, body) = self.send_request(path).await?;
+    async fn fetch_page(&self, url: &str) -> Result<Vec<RemoteSecret>, Failure> {
+        let (status, body) = self.send_request(url).await?;
         if status.is_redirection() {
             return Err(Failure::failed(format!(
                 "{} answers with a redirect ({status}), which is not followed: check the address in --from-api",
@@ -168,40 +159,26 @@ impl Api {
         }
     }
 
-    async fn send_request(&self, path: &str) -> Result<(StatusCode, Bytes), Failure> {
-        let lost = |step: &str, error: &dyn fmt::Display| {
-            Failure::with_kind(ErrorKind::Unavailable, format!("{} at {}:{}: {error}", step, self.host, self.port))
+    async fn send_request(&self, url: &str) -> Result<(StatusCode, Bytes), Failure> {
+        let lost = |step: &str, error: &(dyn Error + 'static)| {
+            Failure::with_kind(ErrorKind::Unavailable, format!("{step} at {}: {}", self.host, types::with_causes(error)))
         };
-        let name = ServerName::try_from(self.host.clone()).map_err(|error| lost("no such host", &error))?;
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.map_err(|error| lost("cannot connect", &error))?;
-        let stream = self.tls.connect(name, stream).await.map_err(|error| {
-            lost("cannot make a trusted TLS 1.3 connection (for a private certificate authority, add --ca FILE)", &error)
-        })?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(|error| lost("the HTTP handshake failed", &error))?;
         let mut bearer = header::HeaderValue::try_from(format!("Bearer {}", self.token.as_str()))
             .map_err(|_| Failure::usage("the API token contains invalid characters; was it copied whole, without line breaks?"))?;
         bearer.set_sensitive(true);
-        let host = if self.port == HTTPS { self.host.clone() } else { format!("{}:{}", self.host, self.port) };
-        let request = Request::get(path)
-            .header(header::HOST, host)
+        let request = Request::get(url)
             .header(header::AUTHORIZATION, bearer)
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
             .body(Empty::<Bytes>::new())
             .map_err(|error| Failure::usage(format!("not a valid API path: {error}")))?;
-        let exchange = async {
-            let response = sender.send_request(request).await.map_err(|error| lost("no answer", &error))?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await;
-            Ok((status, body.map_err(|error| lost("the answer was cut off or too long", &error))?.to_bytes()))
-        };
-        // hyper makes progress only while the connection is polled. The connection ends with this exchange.
-        tokio::select! {
-            biased;
-            answer = exchange => answer,
-            Err(error) = connection => Err(lost("no answer", &error)),
-        }
+        let response = self.client.request(request).await.map_err(|error| {
+            let untrusted = "cannot make a trusted connection (for a private certificate authority, add --ca FILE)";
+            lost(if error.is_connect() { untrusted } else { "no answer" }, &error)
+        })?;
+        let status = response.status();
+        let body = Limited::new(response.into_body(), PAGE_BYTES_MAX).collect().await;
+        Ok((status, body.map_err(|error| lost("the answer was cut off or too long", &*error))?.to_bytes()))
     }
 
     /// Makes a failure with the exit code that fits the server's status.
@@ -224,27 +201,6 @@ fn sanitize_message(text: &str) -> String {
 
 fn without_controls(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
-}
-
-fn make_tls_config(ca: Option<&Path>) -> Result<ClientConfig, Failure> {
-    let mut roots = RootCertStore::empty();
-    match ca {
-        Some(path) => {
-            let refuse = |error: &dyn fmt::Display| Failure::usage(format!("cannot read certificates from {}: {error}", path.display()));
-            for certificate in CertificateDer::pem_file_iter(path).map_err(|error| refuse(&error))? {
-                roots.add(certificate.map_err(|error| refuse(&error))?).map_err(|error| refuse(&error))?;
-            }
-        }
-        None => {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-    }
-    if roots.is_empty() {
-        return Err(Failure::usage("no certificate authority to trust: install the system's, or name a file with --ca"));
-    }
-    let builder = ClientConfig::builder_with_provider(runtime::tls::provider()).with_protocol_versions(&[&rustls::version::TLS13]);
-    let builder = builder.map_err(|error| Failure::failed(format!("cannot set up TLS: {error}")))?;
-    Ok(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
 #[cfg(test)]

@@ -439,7 +439,7 @@ impl v1::lookup_server::Lookup for Script {
         self.note(&request, "", None).await?;
         let reply = |request: v1::StreamRequest| {
             let outcome = look_up(request.get.and_then(|get| get.wanted));
-            v1::StreamReply { tag: request.tag, outcome: Some(outcome.into()) }
+            v1::StreamReply { tag: request.tag, outcome: Some(outcome.into()), identity: None }
         };
         Ok(Response::new(Box::pin(request.into_inner().map(move |request| request.map(reply)))))
     }

@@ -77,7 +77,7 @@ impl Service {
             Err(End::WithError(error)) => error,
         };
         tracing::debug!(node = %self.node, error = %end, "closing a framed connection");
-        let reply = v1::StreamReply { tag: frames::TAG_OF_CONNECTION, outcome: Some(self.encode_outcome(Err(end))) };
+        let reply = v1::StreamReply { tag: frames::TAG_OF_CONNECTION, outcome: Some(self.encode_outcome(Err(end))), identity: None };
         frames::append(&reply, &mut out);
         // If the other side no longer reads, it does not get the error.
         let _ = self.flush(&mut io, &mut out, limits.write_timeout).await;
@@ -194,9 +194,17 @@ fn answer_frames(
             Some(decided) => Some(decided),
             None => match frames::decode::<v1::StreamRequest>(frame)? {
                 request if request.tag == frames::TAG_OF_CONNECTION => return Err(FrameError::Malformed),
+                v1::StreamRequest { tag, identify: Some(request), .. } => {
+                    frames::append(&lookups.answer_identify(tag, request), out);
+                    None
+                }
                 request => lookups.begin(request, plain.map(|request| request.consumer)),
             },
         };
+        if plain.is_none() {
+            // The frame may hold a token.
+            received[..used].zeroize();
+        }
         received.advance(used);
         if let Some(decided) = decided {
             write_reply(&lookups.service, decided, found, out);
@@ -214,6 +222,6 @@ fn write_reply(service: &Service, (tag, outcome): Decided, found: &mut v1::Found
     });
     if let Err(error) = opened {
         out.truncate(begin);
-        frames::append(&v1::StreamReply { tag, outcome: Some(service.encode_outcome(Err(error))) }, out);
+        frames::append(&v1::StreamReply { tag, outcome: Some(service.encode_outcome(Err(error))), identity: None }, out);
     }
 }

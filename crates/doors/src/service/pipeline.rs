@@ -1,9 +1,10 @@
 //! The pipelined stream receives lookups and sends each outcome as soon as it is ready, in any order.
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use lookup::{Allowed, Caller, LookupError, Query, RawTarget};
+use lookup::{Allowed, Caller, LookupError, ProvenPeer, Query, RawTarget};
 use tonic::{Status, Streaming};
 use wire::{
+    ErrorKind,
     frames::BorrowedRequest,
     parse::{ConsumerTarget, GetTarget, VersionChoice},
     v1,
@@ -40,6 +41,9 @@ impl Pipeline {
                 () = self.lookups.service.stop.cancelled() => return self.end_with(LookupError::Stopping.public().into()),
                 Some(decided) = self.lookups.waiting.next() => decided,
                 request = self.requests.message(), if reading => match request {
+                    Ok(Some(v1::StreamRequest { tag, identify: Some(request), .. })) => {
+                        return Some((Ok(self.lookups.answer_identify(tag, request)), self));
+                    }
                     Ok(Some(request)) => match self.lookups.begin(request, None) {
                         Some(decided) => decided,
                         None => continue,
@@ -54,7 +58,7 @@ impl Pipeline {
             };
             let service = &self.lookups.service;
             let outcome = outcome.and_then(|allowed| service.lookup.open(&allowed));
-            let reply = v1::StreamReply { tag, outcome: Some(service.encode_outcome(outcome)) };
+            let reply = v1::StreamReply { tag, outcome: Some(service.encode_outcome(outcome)), identity: None };
             return Some((Ok(reply), self));
         }
         None
@@ -102,6 +106,38 @@ impl StreamLookups {
         None
     }
 
+    /// Says whose token a proxy was shown.
+    pub(super) fn answer_identify(&mut self, tag: u64, request: v1::IdentifyRequest) -> v1::StreamReply {
+        match self.identify(request) {
+            Ok(identity) => v1::StreamReply { tag, outcome: None, identity: Some(identity) },
+            Err(error) => {
+                let outcome = self.service.encode_outcome(Err(self.service.lookup.count_refusal(error)));
+                v1::StreamReply { tag, outcome: Some(outcome), identity: None }
+            }
+        }
+    }
+
+    /// A bad token is an answer and no refusal, because it is not the fault of the proxy that asks.
+    fn identify(&mut self, request: v1::IdentifyRequest) -> Result<v1::Identity, LookupError> {
+        let Self { service, callers, .. } = self;
+        let named = request.consumer.map(ConsumerTarget::try_from).transpose()?;
+        let asker = service.lookup.vouch_for(callers.caller(service, named, None)?)?;
+        let owner = match request.token.as_str() {
+            "" => Ok(asker),
+            token => {
+                let bearer = service.authenticator.verify_caller(&ProvenPeer::default(), Some(token), None);
+                bearer.and_then(|bearer| service.lookup.vouch_for(&bearer))
+            }
+        };
+        match owner {
+            Ok(owner) => Ok(v1::Identity { consumer: Some(owner.into()), refusal: String::new() }),
+            Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => {
+                Ok(v1::Identity { consumer: None, refusal: error.to_string() })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to look at it.
     pub(super) fn repeat(&self, request: BorrowedRequest<'_>) -> Option<Decided> {
         let edition = self.service.authenticator.edition();
@@ -138,7 +174,7 @@ impl CallerCache {
                 LastCaller { named, encoded: None, caller, edition }
             }
         };
-        if last.encoded.as_deref() != encoded {
+        if encoded.is_some() && last.encoded.as_deref() != encoded {
             last.encoded = encoded.map(Into::into);
         }
         Ok(&self.last.insert(last).caller)

@@ -227,7 +227,7 @@ impl Checks for EdgeConfig {
     fn doubts(&self) -> Vec<String> {
         let default = ControlPlane::default().endpoints;
         let doubt = || format!("control.endpoints is the default, so this edge looks for a control node at {}", default[0]);
-        (self.control.endpoints == default).then(doubt).into_iter().collect()
+        (self.control.endpoints == default).then(doubt).into_iter().chain(super::peers::find_shared_gateways(&self.peer)).collect()
     }
 
     fn resolved(mut self) -> Self {

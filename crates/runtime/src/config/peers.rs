@@ -66,6 +66,29 @@ pub enum ConsumerPattern {
     One(ConsumerKind, ConsumerName),
 }
 
+impl ConsumerPattern {
+    pub fn matches(&self, kind: ConsumerKind, name: &ConsumerName) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Kind(own) => *own == kind,
+            Self::One(own_kind, own_name) => *own_kind == kind && own_name == name,
+        }
+    }
+}
+
+/// Warns of each gateway that several users may read as. All of them can read the keys that the gateway hides from applications.
+pub(super) fn find_shared_gateways(rules: &[PeerRule]) -> Vec<String> {
+    let mut doubts = Vec::new();
+    for (rule, pattern) in rules.iter().flat_map(|rule| rule.consumers.iter().map(move |pattern| (rule, pattern))) {
+        let ConsumerPattern::One(kind @ ConsumerKind::Gateway, name) = pattern else { continue };
+        let others = rules.iter().filter(|other| other.uid != rule.uid && other.account == rule.account);
+        for other in others.filter(|other| other.consumers.iter().any(|theirs| theirs.matches(*kind, name))) {
+            doubts.push(format!("besides uid {}, uid {} may read as {pattern}, and so read that gateway's keys", rule.uid, other.uid));
+        }
+    }
+    doubts
+}
+
 impl FromStr for ConsumerPattern {
     type Err = ParseConsumerError;
     fn from_str(text: &str) -> Result<Self, ParseConsumerError> {
@@ -100,11 +123,13 @@ impl<'de> Deserialize<'de> for ConsumerPattern {
     }
 }
 
-fn show_account<S: Serializer>(account: &AccountId, serializer: S) -> Result<S::Ok, S::Error> {
+/// Lets serde write an account id as 32 hex digits.
+pub fn show_account<S: Serializer>(account: &AccountId, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.collect_str(account)
 }
 
-fn parse_account<'de, D: Deserializer<'de>>(deserializer: D) -> Result<AccountId, D::Error> {
+/// Lets serde read an account id from 32 hex digits.
+pub fn parse_account<'de, D: Deserializer<'de>>(deserializer: D) -> Result<AccountId, D::Error> {
     String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
 }
 
@@ -129,6 +154,14 @@ mod tests {
         ] {
             assert_eq!(rule(name).is_for(unit), fits, "{name} {unit}");
         }
+    }
+
+    #[test]
+    fn second_user_who_may_read_as_a_gateway_is_doubted() {
+        let rule = |uid, pattern: &str| PeerRule { uid, account: ACCOUNT, consumers: vec![pattern.parse().unwrap()] };
+        assert!(find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "worker/*"), rule(3, "gateway/other")]).is_empty());
+        let doubts = find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "*")]);
+        assert_eq!(doubts, ["besides uid 1, uid 2 may read as gateway/main, and so read that gateway's keys"]);
     }
 
     #[test]

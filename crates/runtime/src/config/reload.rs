@@ -1,5 +1,5 @@
-//! A running server reads its configuration again after SIGHUP. Only the `[[peer]]` and `[[unit]]` rules take effect. The log, a metric and
-//! `systemctl status` say how it went.
+//! A running server reads its configuration again after SIGHUP. Only the rules take effect: `[[peer]]`, `[[unit]]` and a gateway's
+//! `[[upstream]]`. The log, a metric and `systemctl status` say how it went.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -9,7 +9,7 @@ use super::{Checks, ConfigError, load};
 use crate::process::notify_status;
 
 /// These sections take effect without a restart.
-const RELOADED: [&str; 2] = ["peer", "unit"];
+const RELOADED: [&str; 3] = ["peer", "unit", "upstream"];
 
 /// Reads the file again, and calls `apply` if it is valid as a whole. `started` is the configuration with which the server started.
 pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {

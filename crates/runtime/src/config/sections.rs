@@ -149,7 +149,7 @@ pub struct UnixListen {
 const SOCKET_PATH_MAX: usize = 103;
 
 impl UnixListen {
-    pub(super) fn check(&self, key: &'static str) -> Result<(), Fault> {
+    pub fn check(&self, key: &'static str) -> Result<(), Fault> {
         match self.path.as_os_str().len() {
             0..=SOCKET_PATH_MAX => Ok(()),
             length => {
@@ -242,7 +242,7 @@ pub struct LogConfig {
 }
 
 impl LogConfig {
-    pub(super) fn check(&self) -> Result<(), Fault> {
+    pub fn check(&self) -> Result<(), Fault> {
         crate::telemetry::parse_filter(&self.filter).map(drop).map_err(|error| ("log.filter", error.to_string()))
     }
 }

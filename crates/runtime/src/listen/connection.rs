@@ -31,7 +31,7 @@ pub struct Peer(Arc<(Transport, SlotHandle)>);
 
 #[derive(Debug)]
 pub(super) enum Transport {
-    Tls { address: SocketAddr, certificate: Option<PeerCertificate> },
+    Tcp { address: SocketAddr, certificate: Option<PeerCertificate> },
     Unix { uid: u32, pid: Option<i32> },
 }
 
@@ -63,7 +63,7 @@ impl Peer {
     /// The peer's certificate. There is none on a UNIX socket, or if the client uses a token.
     pub fn certificate(&self) -> Option<&PeerCertificate> {
         match &self.0.0 {
-            Transport::Tls { certificate, .. } => certificate.as_ref(),
+            Transport::Tcp { certificate, .. } => certificate.as_ref(),
             Transport::Unix { .. } => None,
         }
     }
@@ -71,7 +71,7 @@ impl Peer {
     /// The peer's address. There is none on a UNIX socket.
     pub fn address(&self) -> Option<SocketAddr> {
         match &self.0.0 {
-            Transport::Tls { address, .. } => Some(*address),
+            Transport::Tcp { address, .. } => Some(*address),
             Transport::Unix { .. } => None,
         }
     }
@@ -84,7 +84,7 @@ impl Peer {
     /// The user at the other end of a UNIX socket, as the kernel reports it.
     pub fn uid(&self) -> Option<u32> {
         match &self.0.0 {
-            Transport::Tls { .. } => None,
+            Transport::Tcp { .. } => None,
             Transport::Unix { uid, .. } => Some(*uid),
         }
     }
@@ -94,7 +94,7 @@ impl Peer {
 impl std::fmt::Display for Peer {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.0.0 {
-            Transport::Tls { address, .. } => write!(f, "{address}"),
+            Transport::Tcp { address, .. } => write!(f, "{address}"),
             Transport::Unix { uid, pid: Some(pid) } => write!(f, "unix uid={uid} pid={pid}"),
             Transport::Unix { uid, pid: None } => write!(f, "unix uid={uid}"),
         }

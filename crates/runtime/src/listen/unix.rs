@@ -29,6 +29,7 @@ pub struct UnixSocket {
     file: SocketFile,
     listener: UnixListener,
     listen: UnixListen,
+    group: Option<u32>,
     /// True if the file has disappeared and cannot be created again.
     is_lost: bool,
 }
@@ -70,7 +71,7 @@ impl UnixSocket {
             return true;
         }
         let path = self.listen.path.display().to_string();
-        match bind_unix(&self.listen) {
+        match bind_unix_for_group(&self.listen, self.group) {
             Ok(new) => {
                 tracing::warn!(path, "the file of the UNIX socket had disappeared; created it again");
                 *self = new;
@@ -98,6 +99,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// # Errors
 /// `AddrInUse` if another server answers there, and otherwise those of the operating system.
 pub fn bind_unix(listen: &UnixListen) -> io::Result<UnixSocket> {
+    bind_unix_for_group(listen, None)
+}
+
+/// Like [`bind_unix`], but gives the socket to `group`, if there is one. The user of this process must be a member of it.
+pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Result<UnixSocket> {
     let path = &listen.path;
     let named = |error: io::Error| {
         let reason = if error.kind() == io::ErrorKind::NotFound { "its folder does not exist".to_owned() } else { error.to_string() };
@@ -114,10 +120,14 @@ pub fn bind_unix(listen: &UnixListen) -> io::Result<UnixSocket> {
     let beside = PathBuf::from(beside);
     let _ = fs::remove_file(&beside);
     let listener = UnixListener::bind(&beside).map_err(named)?;
+    if let Some(id) = group {
+        let advise = |error| io::Error::other(format!("{error}; this user must be a member of the group {id}"));
+        std::os::unix::fs::chown(&beside, None, group).map_err(|error| named(advise(error)))?;
+    }
     fs::set_permissions(&beside, fs::Permissions::from_mode(listen.mode.bits())).map_err(named)?;
     fs::rename(&beside, path).map_err(named)?;
     let file = SocketFile { path: path.clone(), identity: identity(path).map_err(named)?, is_passed: false };
-    Ok(UnixSocket { file, listener, listen: listen.clone(), is_lost: false })
+    Ok(UnixSocket { file, listener, listen: listen.clone(), group, is_lost: false })
 }
 
 /// Serves a socket that systemd has passed, and gives its file the configured mode. If the file no longer leads to the socket, this binds
@@ -140,7 +150,7 @@ pub fn adopt_unix(listener: std::os::unix::net::UnixListener, listen: &UnixListe
         })?;
     }
     let file = SocketFile { path: path.clone(), identity: identity(path)?, is_passed: true };
-    Ok(UnixSocket { file, listener: UnixListener::from_std(listener)?, listen: listen.clone(), is_lost: false })
+    Ok(UnixSocket { file, listener: UnixListener::from_std(listener)?, listen: listen.clone(), group: None, is_lost: false })
 }
 
 /// Tells if a live socket is behind the path, without putting a connection into its queue. The kernel reports a wrong type only then.

@@ -1,36 +1,23 @@
 //! The connections from the front to one process.
 
 use std::{
-    io,
     path::Path,
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use http_body_util::Empty;
 use hyper::{
     Request, Response, Uri,
     body::{Body, Incoming},
     header::HeaderValue,
 };
-use hyper_util::{
-    client::legacy::{
-        Client, Error,
-        connect::{Connected, Connection},
-    },
-    rt::{TokioExecutor, TokioIo, TokioTimer},
-};
-use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::UnixStream,
-};
+use hyper_util::client::legacy::Error;
+use runtime::http::{SocketClient, socket_client};
 use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::bodies::Upload;
@@ -47,8 +34,8 @@ pub(crate) struct Target(Arc<Clients>);
 
 struct Clients {
     version: HeaderValue,
-    reusing: Client<Socket, Upload>,
-    single_use: Client<Socket, Upload>,
+    reusing: SocketClient<Upload>,
+    single_use: SocketClient<Upload>,
     counts: Arc<Counts>,
     _in_use: TaskTrackerToken,
 }
@@ -57,7 +44,7 @@ struct Clients {
 pub(crate) struct Traffic {
     users: TaskTracker,
     counts: Arc<Counts>,
-    probes: Client<Socket, Empty<Bytes>>,
+    probes: SocketClient<Empty<Bytes>>,
 }
 
 #[derive(Default)]
@@ -69,17 +56,13 @@ struct Counts {
 impl Target {
     /// The process has its sockets in `folder`.
     pub(crate) fn connect(version: &str, folder: &Path) -> (Self, Traffic) {
-        let socket = |name| Socket(folder.join(name).into());
-        let mut reusing = Client::builder(TokioExecutor::new());
-        reusing.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
-        let mut single_use = Client::builder(TokioExecutor::new());
-        single_use.pool_max_idle_per_host(0);
-        let traffic = Traffic { users: TaskTracker::new(), counts: Arc::default(), probes: single_use.build(socket(PROBE_SOCKET)) };
+        let (socket, probes) = (folder.join(WORKER_SOCKET), socket_client(&folder.join(PROBE_SOCKET), None));
+        let traffic = Traffic { users: TaskTracker::new(), counts: Arc::default(), probes };
         let clients = Clients {
             // An id is always a valid header value.
             version: HeaderValue::from_str(version).unwrap_or(HeaderValue::from_static("unknown")),
-            reusing: reusing.build(socket(WORKER_SOCKET)),
-            single_use: single_use.build(socket(WORKER_SOCKET)),
+            reusing: socket_client(&socket, Some(IDLE_MAX)),
+            single_use: socket_client(&socket, None),
             counts: traffic.counts.clone(),
             _in_use: traffic.users.token(),
         };
@@ -118,58 +101,5 @@ impl Traffic {
     pub(crate) async fn probe(&self) {
         // An error is no sign of a hang: the process has ended, or the front has no file descriptor left.
         drop(self.probes.get(Uri::from_static("http://probe/")).await);
-    }
-}
-
-/// Connects to one socket, whatever address is asked for.
-#[derive(Clone)]
-struct Socket(Arc<Path>);
-
-impl tower::Service<Uri> for Socket {
-    type Response = TokioIo<Stream>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let path = self.0.clone();
-        Box::pin(async move { Ok(TokioIo::new(Stream(UnixStream::connect(path).await?))) })
-    }
-}
-
-/// A connection that drops what is written after `workerd` has closed it.
-///
-/// The answer may be waiting to be read, and hyper would give up on it at the failed write. If there is none, the read fails instead.
-struct Stream(UnixStream);
-
-impl Connection for Stream {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes).map(|written| match written {
-            Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => Ok(bytes.len()),
-            written => written,
-        })
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
     }
 }

@@ -1,0 +1,37 @@
+//! Remembers when something last passed on a caller's connection. Idle time has a limit and total time has none, because a stream may
+//! rightly last for hours.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use runtime::RealClock;
+use seams::Clock;
+
+/// Clones share the moment.
+#[derive(Clone, Default)]
+pub(crate) struct Activity {
+    clock: RealClock,
+    last_ms: Arc<AtomicU64>,
+}
+
+impl Activity {
+    pub(crate) fn note(&self) {
+        self.last_ms.store(types::to_millis(self.clock.monotonic()), Ordering::Relaxed);
+    }
+
+    pub(crate) fn idle_for(&self) -> Duration {
+        self.clock.monotonic().saturating_sub(Duration::from_millis(self.last_ms.load(Ordering::Relaxed)))
+    }
+
+    /// Completes when nothing has passed for `limit`.
+    pub(crate) async fn wait_until_idle(&self, limit: Duration) {
+        while let Some(left) = limit.checked_sub(self.idle_for()) {
+            self.clock.sleep(left).await;
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! The way back: decides if an upstream's answer may pass, and takes the keys out of it.
+//!
+//! Upstreams echo keys, whole or in part. A 401 does so most often, and is replaced. In other errors and in all headers, each piece of a
+//! key is masked. In the body of a success only the whole key is, because a piece may be ordinary text there.
+
+mod download;
+mod mask;
+mod refusal;
+
+use hyper::{
+    HeaderMap, Response, StatusCode,
+    body::Incoming,
+    header::{self, HeaderValue},
+};
+
+use self::mask::{Masker, Match};
+pub(crate) use self::{download::Download, mask::KEY_BYTES_MIN, refusal::Refusal};
+use crate::{edge::Key, record::Record, request::remove_hop_headers};
+
+/// An answer whose head is clean. Its body must still go through the masker.
+pub(crate) struct Filtered {
+    pub(crate) response: Response<Incoming>,
+    pub(crate) masker: Masker,
+}
+
+pub(crate) fn filter_answer(answer: Response<Incoming>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, Refusal> {
+    let (head, body) = answer.into_parts();
+    let (status, mut headers) = (head.status, head.headers);
+    if status == StatusCode::UNAUTHORIZED && !keys.is_empty() {
+        return Err(Refusal::KeyRefused);
+    }
+    if status.is_informational() || (status.is_redirection() && status != StatusCode::NOT_MODIFIED) {
+        return Err(Refusal::Redirected { status });
+    }
+    if is_encoded(&headers) {
+        return Err(Refusal::Encoded);
+    }
+    let masker = Masker::new(keys, Match::Pieces);
+    record.has_masked = filter_headers(&mut headers, &masker);
+    // A new head leaves the upstream's reason phrase behind.
+    let mut response = Response::new(body);
+    (*response.status_mut(), *response.headers_mut()) = (status, headers);
+    Ok(Filtered { response, masker: if status.is_success() { masker.matching(Match::Whole) } else { masker } })
+}
+
+fn is_encoded(headers: &HeaderMap) -> bool {
+    let has_other = |name, plain: &str| headers.get_all(name).iter().any(|value| !value.as_bytes().eq_ignore_ascii_case(plain.as_bytes()));
+    has_other(header::CONTENT_ENCODING, "identity") || has_other(header::TRANSFER_ENCODING, "chunked")
+}
+
+/// Returns true if it has masked something.
+fn filter_headers(headers: &mut HeaderMap, masker: &Masker) -> bool {
+    // A cookie would be a credential of its own, and `alt-svc` names another way to the upstream.
+    remove_hop_headers(headers, |name, _| matches!(name, "set-cookie" | "alt-svc") || masker.mask_text(name.as_bytes()).is_some());
+    let mut has_masked = false;
+    for value in headers.values_mut() {
+        if let Some(masked) = masker.mask_text(value.as_bytes()) {
+            *value = HeaderValue::try_from(masked).unwrap_or(HeaderValue::from_static("*"));
+            has_masked = true;
+        }
+    }
+    // Otherwise nginx in front of the gateway would collect a stream before passing it on.
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    has_masked
+}

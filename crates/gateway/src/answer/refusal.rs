@@ -1,0 +1,136 @@
+//! The gateway's own errors, in the one form whose message all official SDKs print.
+//!
+//! The SDKs repeat a request after 429 and after any 5xx. So a fault that only a person can mend has another status, or tells them not to.
+//! No message repeats a part of the request or of the upstream's answer.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{
+    Response, StatusCode,
+    header::{self, HeaderValue},
+};
+use runtime::config::ByteSize;
+use wire::PublicError;
+
+use super::KEY_BYTES_MIN;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("HTTP/1.0 cannot tell a cut answer from a whole one: use HTTP/1.1 (in nginx: proxy_http_version 1.1)")]
+    OldProtocol,
+    #[error("send the application's consumer token (cbc_...) as the API key, or in the header cf-aig-authorization")]
+    NoToken,
+    #[error("the gateway refused the token: {reason}")]
+    BadToken { reason: String },
+    #[error("no upstream has this address: use {prefix}UPSTREAM/..., with the name of an [[upstream]] in the gateway's configuration")]
+    NoUpstream { prefix: String },
+    #[error("this socket is no longer in the gateway's configuration")]
+    SocketRemoved,
+    #[error("this consumer may not call this upstream: add it to `callers` in the gateway's configuration")]
+    CallerNotAllowed,
+    #[error("the path has a dot segment, a backslash, a control character, or an encoded %, ? or #")]
+    BadPath,
+    #[error("the address contains a token, which must not reach the upstream: send it in a header only")]
+    TokenInAddress,
+    #[error("this method and path are not allowed for this upstream: add them to `allow` in the gateway's configuration")]
+    PathNotAllowed,
+    #[error("cf-aig-byok-alias names an alias that is not among this upstream's `aliases` in the gateway's configuration")]
+    UnknownAlias,
+    #[error("the body is larger than {max} (the gateway's limits.body_max)")]
+    TooLarge { max: ByteSize },
+    #[error("the body of the request is incomplete or malformed")]
+    BadBody,
+    #[error("this caller has {max} requests open already (the gateway's limits.open_requests_max)")]
+    TooManyOpen { max: u32 },
+    #[error("this caller has sent more than {max} requests a minute (the gateway's limits.requests_per_minute)")]
+    TooFast { max: u32, wait: Duration },
+    #[error("the gateway has no secret {secret} with the scope ai_gateway: `cinnabar secret create {secret} --scope ai_gateway`")]
+    KeyMissing { secret: String },
+    #[error(
+        "the secret {secret} cannot be sent in a header: it must be one line of at least {KEY_BYTES_MIN} bytes, without control characters"
+    )]
+    KeyUnusable { secret: String },
+    #[error("the gateway may not read its store: `cinnabar bind gateway/{gateway} --store {store}`")]
+    StoreNotBound { gateway: String, store: String },
+    #[error("the edge refuses the gateway: {message}")]
+    EdgeRefuses { message: String },
+    #[error("the gateway's edge cannot answer now: {message}")]
+    EdgeAway { message: String },
+    #[error("the upstream refused the stored key with 401. Its answer is withheld, because it may repeat the key: store a valid one")]
+    KeyRefused,
+    #[error(
+        "the upstream answered {status}, which the gateway neither follows nor passes on: check the path, and `url` in its configuration"
+    )]
+    Redirected { status: StatusCode },
+    #[error("the upstream compressed its answer although it was asked not to, so the gateway cannot check it for the key")]
+    Encoded,
+    #[error("the upstream did not answer: the gateway's log says why")]
+    Unreachable,
+    #[error("the upstream did not answer within the gateway's limits.idle_timeout")]
+    Idle,
+}
+
+impl Refusal {
+    pub(crate) fn from_edge(error: PublicError) -> Self {
+        let message = error.message;
+        if error.kind.retryable() { Self::EdgeAway { message } } else { Self::EdgeRefuses { message } }
+    }
+
+    /// Returns the status, and the code that programs, logs and metrics see.
+    pub(crate) fn classify(&self) -> (StatusCode, &'static str) {
+        match self {
+            Self::OldProtocol => (StatusCode::UPGRADE_REQUIRED, "old_protocol"),
+            Self::NoToken => (StatusCode::UNAUTHORIZED, "no_token"),
+            Self::BadToken { .. } => (StatusCode::UNAUTHORIZED, "bad_token"),
+            Self::NoUpstream { .. } | Self::SocketRemoved => (StatusCode::NOT_FOUND, "no_upstream"),
+            Self::CallerNotAllowed => (StatusCode::FORBIDDEN, "caller_not_allowed"),
+            Self::BadPath | Self::TokenInAddress => (StatusCode::BAD_REQUEST, "bad_path"),
+            Self::PathNotAllowed => (StatusCode::FORBIDDEN, "path_not_allowed"),
+            Self::UnknownAlias => (StatusCode::BAD_REQUEST, "unknown_alias"),
+            Self::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+            Self::BadBody => (StatusCode::BAD_REQUEST, "bad_body"),
+            Self::TooManyOpen { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_many_open"),
+            Self::TooFast { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_fast"),
+            Self::KeyMissing { .. } | Self::StoreNotBound { .. } => (StatusCode::FAILED_DEPENDENCY, "key_missing"),
+            Self::KeyUnusable { .. } => (StatusCode::FAILED_DEPENDENCY, "key_unusable"),
+            Self::EdgeRefuses { .. } => (StatusCode::FAILED_DEPENDENCY, "edge_refuses"),
+            Self::EdgeAway { .. } => (StatusCode::SERVICE_UNAVAILABLE, "edge_away"),
+            Self::KeyRefused => (StatusCode::UNAUTHORIZED, "key_refused"),
+            Self::Redirected { .. } => (StatusCode::BAD_GATEWAY, "redirected"),
+            Self::Encoded => (StatusCode::BAD_GATEWAY, "encoded"),
+            Self::Unreachable => (StatusCode::BAD_GATEWAY, "unreachable"),
+            Self::Idle => (StatusCode::GATEWAY_TIMEOUT, "idle"),
+        }
+    }
+
+    pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
+        let (status, code) = self.classify();
+        let error = serde_json::json!({ "type": name_type(status), "code": code, "message": self.to_string() });
+        let mut response = Response::new(Full::from(format!("{}\n", serde_json::json!({ "type": "error", "error": error }))));
+        *response.status_mut() = status;
+        let headers = response.headers_mut();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        match self {
+            Self::TooFast { wait, .. } => headers.insert(header::RETRY_AFTER, (wait.as_secs() + 1).into()),
+            Self::TooManyOpen { .. } | Self::EdgeAway { .. } => headers.insert(header::RETRY_AFTER, 1.into()),
+            Self::Unreachable | Self::Idle => None,
+            _ => headers.insert("x-should-retry", HeaderValue::from_static("false")),
+        };
+        response
+    }
+}
+
+/// These are the names of Anthropic's API.
+fn name_type(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        401 => "authentication_error",
+        403 => "permission_error",
+        404 => "not_found_error",
+        413 => "request_too_large",
+        429 => "rate_limit_error",
+        424 | 500.. => "api_error",
+        _ => "invalid_request_error",
+    }
+}

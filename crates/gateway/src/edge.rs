@@ -1,0 +1,105 @@
+//! The gateway's two questions to its edge: whose token is this, and what is this key now? Nothing is cached.
+
+mod link;
+
+use types::{ConsumerKind, ConsumerRef, SecretName};
+use wire::{ErrorKind, PublicError, parse, v1};
+use zeroize::Zeroizing;
+
+use self::link::Link;
+use crate::{
+    GatewayConfig,
+    answer::{KEY_BYTES_MIN, Refusal},
+};
+
+/// No token is nearly as long. The edge would end the connection of all callers at a frame that is too long.
+const TOKEN_BYTES_MAX: usize = 256;
+
+pub(crate) struct Edge {
+    link: Link,
+    /// The gateway reads as this consumer.
+    own: v1::ConsumerRef,
+    store: String,
+    binding: String,
+}
+
+/// A stored value that fits into a header.
+pub(crate) struct Key {
+    bytes: Zeroizing<Vec<u8>>,
+    pub(crate) version: u64,
+}
+
+impl Key {
+    /// Returns none if the value cannot be sent or cannot be masked.
+    pub(crate) fn new(value: &[u8], version: u64) -> Option<Self> {
+        // Files end in a line break. An upstream would also drop spaces, and then echo something else than the masked key.
+        let bytes = value.trim_ascii();
+        (bytes.len() >= KEY_BYTES_MIN && !bytes.iter().any(u8::is_ascii_control)).then(|| Self { bytes: bytes.to_vec().into(), version })
+    }
+
+    pub(crate) fn expose(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Edge {
+    /// The connection is made at the first question.
+    pub(crate) fn new(config: &GatewayConfig) -> Self {
+        let kind = v1::ConsumerKind::from(ConsumerKind::Gateway).into();
+        let own = v1::ConsumerRef { account: config.account.to_string(), kind, name: config.name.clone() };
+        Self { link: Link::start(&config.edge), own, store: config.store.clone(), binding: config.binding() }
+    }
+
+    /// Checks that the edge answers, and that it lets this process be the gateway.
+    pub(crate) async fn probe(&self) -> Result<(), PublicError> {
+        self.ask_identity("").await.map(drop)
+    }
+
+    /// Returns the owner of a token, who must belong to the gateway's account.
+    pub(crate) async fn identify(&self, token: &str) -> Result<ConsumerRef, Refusal> {
+        // The edge would answer an empty token with the gateway's own name.
+        if !(1..=TOKEN_BYTES_MAX).contains(&token.len()) {
+            return Err(Refusal::NoToken);
+        }
+        let identity = self.ask_identity(token).await.map_err(Refusal::from_edge)?;
+        let owner = identity.consumer.ok_or(Refusal::BadToken { reason: identity.refusal })?;
+        if owner.account != self.own.account {
+            return Err(Refusal::BadToken { reason: "this token belongs to another account".to_owned() });
+        }
+        read_consumer(owner).ok_or_else(|| Refusal::from_edge(report_other_version()))
+    }
+
+    pub(crate) async fn read_key(&self, secret: &SecretName) -> Result<Key, Refusal> {
+        let wanted = v1::Wanted { binding: self.binding.clone(), secret: secret.to_string(), which: None };
+        let get = v1::GetRequest { consumer: Some(self.own.clone()), wanted: Some(wanted), freshness: None };
+        let reply = self.link.ask(v1::StreamRequest { get: Some(get), ..Default::default() }).await;
+        let secret = || format!("{}/{secret}", self.store);
+        match reply.and_then(|reply| reply.outcome.unwrap_or_default().into_result()) {
+            Ok(found) => Key::new(&Zeroizing::new(found.value), found.version).ok_or_else(|| Refusal::KeyUnusable { secret: secret() }),
+            Err(error) if error.kind == ErrorKind::Absent => Err(Refusal::KeyMissing { secret: secret() }),
+            Err(error) if error.kind == ErrorKind::NotBound => {
+                Err(Refusal::StoreNotBound { gateway: self.own.name.clone(), store: self.store.clone() })
+            }
+            Err(error) => Err(Refusal::from_edge(error)),
+        }
+    }
+
+    async fn ask_identity(&self, token: &str) -> Result<v1::Identity, PublicError> {
+        let identify = v1::IdentifyRequest { consumer: Some(self.own.clone()), token: token.to_owned() };
+        let reply = self.link.ask(v1::StreamRequest { identify: Some(identify), ..Default::default() }).await?;
+        reply.identity.ok_or_else(|| match reply.outcome.unwrap_or_default().into_result() {
+            // An older edge takes the request for a lookup without a name.
+            Err(error) if error.kind != ErrorKind::InvalidArgument => error,
+            _ => report_other_version(),
+        })
+    }
+}
+
+fn read_consumer(consumer: v1::ConsumerRef) -> Option<ConsumerRef> {
+    let kind = parse::consumer_kind("kind", consumer.kind).ok()?;
+    Some(ConsumerRef { account: consumer.account.parse().ok()?, kind, name: consumer.name.try_into().ok()? })
+}
+
+fn report_other_version() -> PublicError {
+    PublicError::new(ErrorKind::InvalidArgument, "the edge cannot say whose token this is: run the same version of edge and gateway")
+}

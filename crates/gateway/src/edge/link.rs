@@ -1,0 +1,141 @@
+//! One connection to the edge, in frames ([`wire::frames`]), which all requests share.
+//!
+//! A task owns the connection. It writes the questions that have queued up with one system call, and hands each reply to its asker by the
+//! tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its user id.
+//!
+//! **Failure**: when the connection ends, all who wait for a reply get its error. Questions change nothing, so they are asked again on a
+//! new connection. If nobody listens at the socket, the question fails at once.
+
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bytes::{Buf, BytesMut};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::UnixStream,
+    sync::{mpsc, oneshot},
+    time::timeout,
+};
+use wire::{ErrorKind, PublicError, frames, v1};
+use zeroize::Zeroize;
+
+/// An edge that restarts behind a socket that systemd holds answers within this time.
+const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const TRIES: usize = 3;
+/// At most this many questions wait for the task, and as many for the edge.
+const WAITING_MAX: usize = 1024;
+const READ_BYTES: usize = 16 << 10;
+
+type Reply = Result<v1::StreamReply, PublicError>;
+type Question = (v1::StreamRequest, oneshot::Sender<Reply>);
+
+pub(super) struct Link(mpsc::Sender<Question>);
+
+impl Link {
+    /// The task ends when the link is dropped.
+    pub(super) fn start(socket: &Path) -> Self {
+        let (sender, questions) = mpsc::channel(WAITING_MAX);
+        tokio::spawn(keep_connected(socket.to_owned(), questions));
+        Self(sender)
+    }
+
+    /// An error is one of the connection. The edge's refusal of this question is in the reply.
+    pub(super) async fn ask(&self, request: v1::StreamRequest) -> Reply {
+        let asking = async {
+            for _ in 1..TRIES {
+                match self.ask_once(request.clone()).await {
+                    Err(error) if error.kind == ErrorKind::Unavailable => {}
+                    reply => return reply,
+                }
+            }
+            self.ask_once(request).await
+        };
+        timeout(ANSWER_WITHIN, asking).await.unwrap_or_else(|_| Err(report_loss("no answer in time")))
+    }
+
+    async fn ask_once(&self, request: v1::StreamRequest) -> Reply {
+        let (asker, reply) = oneshot::channel();
+        self.0.send((request, asker)).await.map_err(report_loss)?;
+        reply.await.map_err(report_loss)?
+    }
+}
+
+async fn keep_connected(socket: PathBuf, mut questions: mpsc::Receiver<Question>) {
+    while let Some(first) = questions.recv().await {
+        let mut session = Session::new();
+        session.enqueue(first);
+        let Err(error) = session.run(&socket, &mut questions).await else { return };
+        for asker in session.waiting.into_values() {
+            let _ = asker.send(Err(error.clone()));
+        }
+    }
+}
+
+/// The state of one connection.
+struct Session {
+    unsent: Vec<u8>,
+    received: BytesMut,
+    waiting: HashMap<u64, oneshot::Sender<Reply>>,
+    last_tag: u64,
+}
+
+impl Session {
+    fn new() -> Self {
+        let mut unsent = frames::PREFACE.to_vec();
+        frames::append_bytes(b"", &mut unsent);
+        Self { unsent, received: BytesMut::new(), waiting: HashMap::new(), last_tag: frames::TAG_OF_CONNECTION }
+    }
+
+    /// Runs until the connection fails, or until nobody can ask any more.
+    async fn run(&mut self, socket: &Path, questions: &mut mpsc::Receiver<Question>) -> Result<(), PublicError> {
+        let (mut reader, mut writer) = UnixStream::connect(socket).await.map_err(report_loss)?.into_split();
+        loop {
+            self.received.reserve(READ_BYTES);
+            tokio::select! {
+                biased;
+                question = questions.recv(), if self.waiting.len() < WAITING_MAX => match question {
+                    Some(question) => self.enqueue(question),
+                    None => return Ok(()),
+                },
+                written = writer.write(&self.unsent), if !self.unsent.is_empty() => {
+                    // After a failed write, the read still brings the edge's reason for closing.
+                    let count = written.unwrap_or(self.unsent.len());
+                    self.unsent[..count].zeroize();
+                    self.unsent.drain(..count);
+                }
+                read = reader.read_buf(&mut self.received) => match read.map_err(report_loss)? {
+                    0 => return Err(report_loss("it closed the connection")),
+                    _ => self.deliver_replies()?,
+                },
+            }
+        }
+    }
+
+    fn enqueue(&mut self, (request, asker): Question) {
+        self.last_tag += 1;
+        frames::append(&v1::StreamRequest { tag: self.last_tag, ..request }, &mut self.unsent);
+        self.waiting.insert(self.last_tag, asker);
+    }
+
+    fn deliver_replies(&mut self) -> Result<(), PublicError> {
+        while let Some((frame, rest)) = frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(report_loss)? {
+            let (reply, used) = (frames::decode::<v1::StreamReply>(frame).map_err(report_loss)?, self.received.len() - rest.len());
+            self.received[..used].zeroize();
+            self.received.advance(used);
+            let Some(asker) = self.waiting.remove(&reply.tag) else {
+                // The edge says why it ends the connection.
+                return Err(reply.outcome.unwrap_or_default().into_result().err().unwrap_or_else(|| report_loss("an unasked reply")));
+            };
+            // The asker is gone if its caller has left.
+            let _ = asker.send(Ok(reply));
+        }
+        Ok(())
+    }
+}
+
+fn report_loss(reason: impl std::fmt::Display) -> PublicError {
+    PublicError::new(ErrorKind::Unavailable, format!("cannot reach the edge: {reason}"))
+}

@@ -1,0 +1,170 @@
+//! The path of a request. [`Gateway::forward`] has its steps: identify the caller, route, admit, add the keys, send, and filter the answer.
+
+use std::{borrow::Cow, error::Error, sync::Arc};
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use http_body_util::{Either, Full};
+use hyper::{
+    HeaderMap, Request, Response, Uri, Version,
+    body::{Body, Incoming},
+    http::request::Parts,
+};
+use parking_lot::RwLock;
+use percent_encoding::percent_decode_str;
+use runtime::{http::PooledClient, listen::Peer};
+
+use crate::{
+    GatewayConfig, GatewayLimits,
+    activity::Activity,
+    answer::{Download, Filtered, Refusal, filter_answer},
+    edge::{Edge, Key},
+    record::Record,
+    request::{
+        ALIAS, Callers, KeyHeaders, SafePath, Upload, UploadError, clean_headers, find_token, has_own_key, has_token, split_address,
+    },
+    upstream::{Socket, Upstream, Upstreams},
+};
+
+pub(crate) struct Gateway {
+    /// `/v1/ACCOUNT/GATEWAY/`.
+    prefix: String,
+    pub(crate) upstreams: RwLock<Upstreams>,
+    pub(crate) edge: Edge,
+    pub(crate) limits: GatewayLimits,
+    callers: Callers,
+    client: PooledClient<Upload>,
+}
+
+/// The connection on which a request came.
+pub(crate) struct Origin {
+    /// The group of this socket stands for the token. There is none on the TCP listener.
+    pub(crate) socket: Option<Arc<Socket>>,
+    pub(crate) peer: Peer,
+    pub(crate) activity: Activity,
+}
+
+/// A known caller, and the upstream that admits it.
+struct Admitted<'a> {
+    caller: Arc<str>,
+    upstream: Arc<Upstream>,
+    /// The path below the upstream, not checked yet.
+    path: &'a str,
+}
+
+impl Gateway {
+    pub(crate) fn new(config: &GatewayConfig, upstreams: Upstreams, client: PooledClient<Upload>) -> Self {
+        Self {
+            prefix: format!("/v1/{}/{}/", config.account, config.name),
+            upstreams: RwLock::new(upstreams),
+            edge: Edge::new(config),
+            limits: config.limits.clone(),
+            callers: Callers::new(&config.limits),
+            client,
+        }
+    }
+
+    /// Dropping this future cancels the request at the upstream.
+    pub(crate) async fn answer(&self, origin: &Origin, request: Request<Incoming>) -> Response<Either<Download, Full<Bytes>>> {
+        let mut record = Record::begin();
+        origin.activity.note();
+        match self.forward(origin, request, &mut record).await {
+            Ok(answer) => Download::begin(answer, record, origin.activity.clone(), self.limits.idle_timeout).map(Either::Left),
+            Err(refusal) => {
+                let (status, code) = refusal.classify();
+                (record.status, record.outcome) = (Some(status), code);
+                refusal.into_response().map(Either::Right)
+            }
+        }
+    }
+
+    async fn forward(&self, origin: &Origin, request: Request<Incoming>, record: &mut Record) -> Result<Filtered, Refusal> {
+        let (mut head, body) = request.into_parts();
+        if head.version != Version::HTTP_11 {
+            return Err(Refusal::OldProtocol);
+        }
+        let Admitted { caller, upstream, path } = match &origin.socket {
+            Some(socket) => self.admit_by_socket(socket, &origin.peer, &head, record)?,
+            None => self.admit_by_token(&origin.peer, &head, record).await?,
+        };
+        head.uri = route(&upstream, &head, path)?;
+        let body = self.limit_body(body, &origin.activity)?;
+        record.place = Some(self.callers.admit(&caller)?);
+        let keys = self.replace_credentials(&upstream, origin, &mut head.headers).await?;
+        record.key_version = keys.first().map(|key| key.version);
+        let answer = self.send(Request::from_parts(head, body), &origin.activity, record).await?;
+        filter_answer(answer, keys, record)
+    }
+
+    /// The token comes first, so that a stranger learns nothing about the upstreams.
+    async fn admit_by_token<'a>(&self, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, Refusal> {
+        let consumer = self.edge.identify(find_token(&head.headers).ok_or(Refusal::NoToken)?).await?;
+        let caller = record.caller.insert(consumer.to_string().into()).clone();
+        peer.keep_slot_of(Some(caller.as_bytes()));
+        let unknown = || Refusal::NoUpstream { prefix: self.prefix.clone() };
+        let (name, path) = split_address(head.uri.path(), &self.prefix).ok_or_else(unknown)?;
+        let upstream = self.upstreams.read().find(|upstream| &*upstream.name == name).ok_or_else(unknown)?;
+        record.upstream = Some(upstream.name.clone());
+        if upstream.admits(&consumer) { Ok(Admitted { caller, upstream, path }) } else { Err(Refusal::CallerNotAllowed) }
+    }
+
+    fn admit_by_socket<'a>(&self, socket: &Socket, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, Refusal> {
+        let upstream = self.upstreams.read().find(|upstream| upstream.socket.as_ref() == Some(socket)).ok_or(Refusal::SocketRemoved)?;
+        let caller = record.caller.insert(format!("socket/{}", upstream.name).into()).clone();
+        peer.keep_slot();
+        record.upstream = Some(upstream.name.clone());
+        Ok(Admitted { caller, upstream, path: head.uri.path() })
+    }
+
+    fn limit_body(&self, body: Incoming, activity: &Activity) -> Result<Upload, Refusal> {
+        let max = self.limits.body_max;
+        if body.size_hint().lower() > max.bytes() {
+            return Err(Refusal::TooLarge { max });
+        }
+        Ok(Upload { body, bytes_left: max.bytes(), activity: activity.clone() })
+    }
+
+    /// Removes what identifies the caller, and adds the stored keys as they are now. It returns them, so that they can be masked.
+    async fn replace_credentials(&self, upstream: &Upstream, origin: &Origin, headers: &mut HeaderMap) -> Result<Vec<Key>, Refusal> {
+        if upstream.takes_own_keys && origin.socket.is_none() && has_own_key(headers) {
+            clean_headers(headers, KeyHeaders::OwnKey);
+            return Ok(Vec::new());
+        }
+        let secrets = upstream.headers.list_secrets(headers.get(ALIAS)).ok_or(Refusal::UnknownAlias)?;
+        let keys = try_join_all(secrets.iter().map(|secret| self.edge.read_key(secret))).await?;
+        clean_headers(headers, if upstream.takes_own_keys { KeyHeaders::Removed } else { KeyHeaders::Kept });
+        upstream.headers.set_headers(&keys, headers).map_err(|_| Refusal::KeyUnusable { secret: format!("of {}", upstream.name) })?;
+        Ok(keys)
+    }
+
+    async fn send(&self, request: Request<Upload>, activity: &Activity, record: &mut Record) -> Result<Response<Incoming>, Refusal> {
+        let sent = tokio::select! {
+            biased;
+            sent = self.client.request(request) => sent,
+            () = activity.wait_until_idle(self.limits.idle_timeout) => return Err(Refusal::Idle),
+        };
+        sent.inspect(|_| record.note_first_byte()).map_err(|error| {
+            let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+            match causes.find_map(|cause| cause.downcast_ref()) {
+                Some(UploadError::TooLarge) => Refusal::TooLarge { max: self.limits.body_max },
+                Some(UploadError::Broken) => Refusal::BadBody,
+                None => {
+                    record.cause = Some(types::with_causes(&error));
+                    Refusal::Unreachable
+                }
+            }
+        })
+    }
+}
+
+/// Checks method and path against the upstream's rules, and returns the URI to call.
+fn route(upstream: &Upstream, head: &Parts, path: &str) -> Result<Uri, Refusal> {
+    let (path, query) = (SafePath::check(upstream.shorten(path)).ok_or(Refusal::BadPath)?, head.uri.query());
+    if !upstream.allows(&head.method, &path) {
+        return Err(Refusal::PathNotAllowed);
+    }
+    if [path.raw(), query.unwrap_or_default()].iter().any(|part| has_token(&Cow::from(percent_decode_str(part)))) {
+        return Err(Refusal::TokenInAddress);
+    }
+    upstream.locate(&path, query).map_err(|_| Refusal::BadPath)
+}

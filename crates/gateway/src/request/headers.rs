@@ -1,0 +1,127 @@
+//! Finds the caller's token, and removes from a request all that must not reach an upstream.
+//!
+//! One list, [`KEY_HEADERS`], names the headers that are read and those that are removed. With two lists, a token would pass as soon as
+//! they differ. Any other header with a token of ours in it is removed too.
+
+use hyper::{
+    HeaderMap,
+    header::{self, HeaderName, HeaderValue},
+};
+use types::prefixes;
+
+/// The token is looked for here first. A caller that uses this header may send a provider's key of its own in another one.
+const GATEWAY_AUTHORIZATION: &str = "cf-aig-authorization";
+/// SDKs send their API key in these headers.
+const KEY_HEADERS: [&str; 4] = ["authorization", "x-api-key", "x-goog-api-key", "api-key"];
+pub(crate) const ALIAS: &str = "cf-aig-byok-alias";
+
+/// These describe one connection, and not the message.
+const HOP_BY_HOP: [&str; 8] = ["connection", "keep-alive", "proxy-connection", "te", "trailer", "transfer-encoding", "upgrade", "expect"];
+/// These tell who called, or make some servers act on another method or path than the one that was allowed.
+const NEVER_SENT: [&str; 11] = [
+    "cookie",
+    "forwarded",
+    "via",
+    "x-real-ip",
+    "cf-connecting-ip",
+    "true-client-ip",
+    "x-http-method",
+    "x-http-method-override",
+    "x-method-override",
+    "x-original-url",
+    "x-rewrite-url",
+];
+const NEVER_SENT_PREFIXES: [&str; 3] = ["cf-aig-", "x-forwarded-", "proxy-"];
+/// These choose who pays, so they pass only with the caller's own key.
+const PAYER: [&str; 3] = ["openai-organization", "openai-project", "x-goog-user-project"];
+
+const TOKEN_PREFIXES: [&str; 4] = [prefixes::CONSUMER_TOKEN, prefixes::OPERATOR_TOKEN, prefixes::JOIN_TOKEN, prefixes::RECOVERY_KEY];
+/// A prefix counts as a token if this many letters and digits follow. Words such as `aes_cbc_mode` do not.
+const TOKEN_CHARACTERS_MIN: usize = 20;
+
+/// Says what happens to credentials in [`KEY_HEADERS`] that are not tokens of ours.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyHeaders {
+    /// They are the caller's own key for the provider.
+    OwnKey,
+    /// They are placeholders, and the provider might prefer them to the stored key.
+    Removed,
+    /// They pass beside the headers of a rule, as a user's sign-in passes beside a service token.
+    Kept,
+}
+
+/// Returns the text that should be the caller's token. Only the edge can say if it is one.
+pub(crate) fn find_token(headers: &HeaderMap) -> Option<&str> {
+    if let Some(value) = headers.get(GATEWAY_AUTHORIZATION) {
+        return read_credential(value);
+    }
+    list_credentials(headers).find(|text| is_ours(text))
+}
+
+/// As at Cloudflare, any key beside `cf-aig-authorization` takes the place of the stored one.
+pub(crate) fn has_own_key(headers: &HeaderMap) -> bool {
+    headers.contains_key(GATEWAY_AUTHORIZATION) && list_credentials(headers).any(|text| !has_token(text.as_bytes()))
+}
+
+fn list_credentials(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    KEY_HEADERS.iter().flat_map(|name| headers.get_all(*name)).filter_map(read_credential)
+}
+
+fn read_credential(value: &HeaderValue) -> Option<&str> {
+    let text = value.to_str().ok()?;
+    let (scheme, rest) = text.split_once(' ').unwrap_or((text, ""));
+    Some(if scheme.eq_ignore_ascii_case("bearer") { rest.trim() } else { text }).filter(|text| !text.is_empty())
+}
+
+fn is_ours(credential: &str) -> bool {
+    TOKEN_PREFIXES.iter().any(|prefix| credential.starts_with(prefix))
+}
+
+/// Tells if a token of ours is anywhere in the text.
+pub(crate) fn has_token(text: &[u8]) -> bool {
+    let is_token = |at: usize| {
+        let (before, after) = text.split_at(at + 1);
+        TOKEN_PREFIXES.iter().any(|prefix| before.ends_with(prefix.as_bytes()))
+            && after.get(..TOKEN_CHARACTERS_MIN).is_some_and(|start| start.iter().all(u8::is_ascii_alphanumeric))
+    };
+    // Each prefix ends with `_`.
+    text.iter().enumerate().any(|(at, byte)| *byte == b'_' && is_token(at))
+}
+
+/// Tells if only the gateway's HTTP client may set this header.
+pub(crate) fn is_for_transport(name: &HeaderName) -> bool {
+    HOP_BY_HOP.contains(&name.as_str()) || [header::HOST, header::CONTENT_LENGTH, header::ACCEPT_ENCODING].contains(name)
+}
+
+pub(crate) fn clean_headers(headers: &mut HeaderMap, keys: KeyHeaders) {
+    remove_hop_headers(headers, |name, value| {
+        name == "host"
+            || NEVER_SENT.contains(&name)
+            || NEVER_SENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            || (keys != KeyHeaders::OwnKey && PAYER.contains(&name))
+            || (keys == KeyHeaders::Removed && KEY_HEADERS.contains(&name))
+            || has_token(name.as_bytes())
+            || has_token(value.as_bytes())
+    });
+    // A compressed answer could hide a key, and could stall a stream.
+    headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+}
+
+/// Removes the headers that describe one connection, and also each header for which `is_unwanted` holds.
+pub(crate) fn remove_hop_headers(headers: &mut HeaderMap, is_unwanted: impl Fn(&str, &HeaderValue) -> bool) {
+    let listed = headers.get_all(header::CONNECTION).iter().filter_map(|value| value.to_str().ok()).flat_map(|text| text.split(','));
+    let listed: Vec<&str> = listed.map(str::trim).collect();
+    // A length beside chunks is not the length of the body.
+    let is_chunked = headers.contains_key(header::TRANSFER_ENCODING);
+    let goes = |name: &str, value| {
+        HOP_BY_HOP.contains(&name)
+            || listed.iter().any(|listed| listed.eq_ignore_ascii_case(name))
+            || (is_chunked && name == "content-length")
+            || is_unwanted(name, value)
+    };
+    let mut kept = HeaderMap::with_capacity(headers.len() + 2);
+    for (name, value) in headers.iter().filter(|(name, value)| !goes(name.as_str(), value)) {
+        kept.append(name, value.clone());
+    }
+    *headers = kept;
+}

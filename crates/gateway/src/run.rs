@@ -1,0 +1,178 @@
+//! Puts the gateway together: its listeners and their connections, the probe behind `/readyz`, reloading and draining.
+
+use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
+
+use futures::{Stream, StreamExt};
+use hyper::{server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use runtime::{
+    RealClock, TokioSpawn,
+    config::ConnectionLimits,
+    follow::{Cause, Follower, Notice},
+    health::{self, Check, Readiness},
+    http::{BUFFER_BYTES_MAX, TrustError, pooled_client},
+    listen::{AcceptLimits, Connection, UnixSocket, accept_plain, accept_unix, bind_unix_for_group},
+    telemetry::Metrics,
+};
+use seams::Spawn;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpListener,
+    runtime::Handle,
+};
+use tokio_util::sync::CancellationToken;
+use wire::PublicError;
+
+use crate::{
+    GatewayConfig,
+    activity::Activity,
+    forward::{Gateway, Origin},
+    upstream::{Socket, Upstreams},
+};
+
+const PROBE_EVERY: Duration = Duration::from_secs(1);
+/// An idle connection is cut this much later than an idle request is refused, so that the caller gets its 504.
+const CUT_LATER: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    #[error("{key}: {message}")]
+    Config { key: &'static str, message: String },
+    #[error("cannot listen on {address} (the key {key})")]
+    Listen { key: &'static str, address: SocketAddr, source: io::Error },
+    #[error("there is no group {group} (the key upstream.group): create it with groupadd")]
+    NoGroup { group: String },
+    #[error(transparent)]
+    Socket(io::Error),
+    #[error(transparent)]
+    Trust(#[from] TrustError),
+}
+
+/// A gateway that answers requests.
+pub struct Running {
+    pub http: SocketAddr,
+    pub health: SocketAddr,
+    gateway: Arc<Gateway>,
+    started: GatewayConfig,
+    tasks: TokioSpawn,
+}
+
+/// Starts the gateway. It does not wait for the edge: until that answers, `/readyz` fails and requests get 503.
+pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, RunError> {
+    let upstreams = Upstreams::new(&config).map_err(|(key, message)| RunError::Config { key, message })?;
+    let client = pooled_client(config.ca_file.as_deref())?;
+    let (http, http_address) = bind_port("listen", config.listen).await?;
+    let (health, health_address) = bind_port("health", config.health).await?;
+    let sockets = upstreams.sockets().map(|socket| Ok((Arc::new(socket.clone()), bind_socket(socket)?)));
+    let sockets = sockets.collect::<Result<Vec<_>, RunError>>()?;
+
+    let gateway = Arc::new(Gateway::new(&config, upstreams, client));
+    let (tasks, readiness) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), Readiness::new());
+    let limits = AcceptLimits::from(&ConnectionLimits { connections_max: config.limits.connections_max as usize, ..Default::default() });
+    serve_listener(&gateway, None, accept_plain(http, &limits, &tasks), &tasks);
+    for (socket, bound) in sockets {
+        serve_listener(&gateway, Some(socket), accept_unix(bound, &limits, &tasks), &tasks);
+    }
+    tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(gateway.clone(), readiness.check("edge"))));
+    tokio::spawn(health::serve(health, readiness, metrics, tasks.token().clone()));
+    Ok(Running { http: http_address, health: health_address, gateway, started: config, tasks })
+}
+
+impl Running {
+    /// Puts the upstreams of a checked configuration in force, from the next request on.
+    pub fn replace_upstreams(&self, config: &GatewayConfig) {
+        // The other keys need a restart. That includes the gateway's name, with which the names of its secrets begin.
+        let upstreams = match Upstreams::new(&GatewayConfig { upstream: config.upstream.clone(), ..self.started.clone() }) {
+            Ok(upstreams) => upstreams,
+            Err((key, message)) => return tracing::error!(key, message, "the new upstreams need a restart; the old ones stay in force"),
+        };
+        let is_bound = |socket: &&Socket| {
+            self.started.upstream.iter().any(|old| old.socket.as_ref() == Some(&socket.path) && old.group.as_ref() == Some(&socket.group))
+        };
+        for socket in upstreams.sockets().filter(|socket| !is_bound(socket)) {
+            tracing::warn!(socket = %socket.path.display(), "a new socket, or one with a new group, answers only after a restart");
+        }
+        *self.gateway.upstreams.write() = upstreams;
+    }
+
+    /// Takes no more requests, and lets the open ones end. After `limits.drain_max`, it cuts the rest.
+    pub async fn shutdown(self) {
+        if self.tasks.drain(self.started.limits.drain_max).await.is_err() {
+            tracing::warn!("cut the requests that were still open after limits.drain_max");
+        }
+    }
+}
+
+async fn bind_port(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), RunError> {
+    let failed = |source| RunError::Listen { key, address, source };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let bound = listener.local_addr().map_err(failed)?;
+    Ok((listener, bound))
+}
+
+fn bind_socket(socket: &Socket) -> Result<UnixSocket, RunError> {
+    let by_name = || nix::unistd::Group::from_name(&socket.group).ok().flatten().map(|group| group.gid.as_raw());
+    let group = socket.group.parse().ok().or_else(by_name).ok_or_else(|| RunError::NoGroup { group: socket.group.clone() })?;
+    bind_unix_for_group(&socket.listen(), Some(group)).map_err(RunError::Socket)
+}
+
+fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+    gateway: &Arc<Gateway>,
+    socket: Option<Arc<Socket>>,
+    mut incoming: impl Stream<Item = io::Result<Connection<S>>> + Unpin + Send + 'static,
+    tasks: &TokioSpawn,
+) {
+    let (gateway, spawner) = (gateway.clone(), tasks.clone());
+    let serving = async move {
+        while let Some(accepted) = incoming.next().await {
+            let Ok(stream) = accepted else { continue };
+            let origin = Origin { socket: socket.clone(), peer: stream.peer().clone(), activity: Activity::default() };
+            spawner.spawn("connection", Box::pin(serve_connection(gateway.clone(), origin, stream, spawner.token().child_token())));
+        }
+    };
+    tasks.spawn("listener", Box::pin(serving));
+}
+
+/// Returning early cuts the connection, and with it the request at the upstream.
+async fn serve_connection(gateway: Arc<Gateway>, origin: Origin, stream: impl AsyncRead + AsyncWrite + Unpin, stop: CancellationToken) {
+    let (gateway, origin) = (&*gateway, &origin);
+    let service = service_fn(move |request| async move { Ok::<_, Infallible>(gateway.answer(origin, request).await) });
+    let mut connection = pin!(http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).serve_connection(TokioIo::new(stream), service));
+    let mut idle = pin!(origin.activity.wait_until_idle(gateway.limits.idle_timeout + CUT_LATER));
+    // An error of the connection is the caller's own, or is in the record of its request.
+    tokio::select! {
+        biased;
+        _ = &mut connection => return,
+        () = &mut idle => return,
+        () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
+    }
+    tokio::select! {
+        _ = connection => {}
+        () = idle => {}
+    }
+}
+
+struct EdgeError(PublicError);
+
+impl Cause for EdgeError {
+    fn is_same_cause(&self, earlier: &Self) -> bool {
+        self.0.kind == earlier.0.kind
+    }
+}
+
+/// Keeps `/readyz` true, and says once in the log when the edge fails and once when it works again.
+async fn probe_edge(gateway: Arc<Gateway>, check: Check) {
+    let mut follower = Follower::new(Arc::new(RealClock::new()), PROBE_EVERY);
+    let tell = |notice: Notice<'_, EdgeError>| match notice {
+        Notice::Lost(EdgeError(error)) => {
+            tracing::warn!(error = error.message, "requests fail, because the edge does not serve the gateway; will try again");
+            check.not_ready(&error.message);
+        }
+        Notice::Regained => tracing::info!("the edge serves the gateway again"),
+    };
+    loop {
+        if follower.try_next(async { gateway.edge.probe().await.map_err(EdgeError) }, &tell).await.is_some() {
+            check.ready();
+        }
+    }
+}

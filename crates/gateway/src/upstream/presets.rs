@@ -1,0 +1,80 @@
+//! The providers that need no more than a name, which is the one that Cloudflare's AI Gateway uses.
+//!
+//! A preset allows inference and the list of models. It leaves out the management of keys, and also files and batches, which all callers
+//! of one key would share.
+
+pub(super) struct Preset {
+    name: &'static str,
+    /// Each customer of Azure has a host of its own, so that preset has no URL.
+    pub(super) url: Option<&'static str>,
+    pub(super) header: (&'static str, &'static str),
+    pub(super) allow: &'static [&'static str],
+}
+
+const BEARER: (&str, &str) = ("authorization", "Bearer {key}");
+
+const LIKE_OPENAI: &[&str] = &[
+    "POST /chat/completions",
+    "POST /completions",
+    "POST /fim/completions",
+    "POST /responses",
+    "POST /embeddings",
+    "POST /moderations",
+    "POST /images/*",
+    "POST /audio/speech",
+    "POST /audio/transcriptions",
+    "POST /audio/translations",
+    "GET /models",
+    "GET /models/*",
+];
+
+static PRESETS: [Preset; 8] = [
+    Preset { name: "openai", url: Some("https://api.openai.com/v1"), header: BEARER, allow: LIKE_OPENAI },
+    Preset {
+        name: "anthropic",
+        url: Some("https://api.anthropic.com"),
+        header: ("x-api-key", "{key}"),
+        allow: &["POST /v1/messages", "POST /v1/messages/count_tokens", "GET /v1/models", "GET /v1/models/*"],
+    },
+    Preset {
+        name: "google-ai-studio",
+        url: Some("https://generativelanguage.googleapis.com"),
+        header: ("x-goog-api-key", "{key}"),
+        allow: &[
+            "POST /v1/models/*",
+            "POST /v1beta/models/*",
+            "GET /v1/models",
+            "GET /v1/models/*",
+            "GET /v1beta/models",
+            "GET /v1beta/models/*",
+        ],
+    },
+    Preset {
+        name: "azure-openai",
+        url: None,
+        header: ("api-key", "{key}"),
+        allow: &["POST /*/chat/completions", "POST /*/completions", "POST /*/embeddings", "POST /*/images/*", "POST /*/audio/*"],
+    },
+    Preset { name: "mistral", url: Some("https://api.mistral.ai/v1"), header: BEARER, allow: LIKE_OPENAI },
+    Preset { name: "groq", url: Some("https://api.groq.com/openai/v1"), header: BEARER, allow: LIKE_OPENAI },
+    Preset { name: "deepseek", url: Some("https://api.deepseek.com/v1"), header: BEARER, allow: LIKE_OPENAI },
+    Preset { name: "openrouter", url: Some("https://openrouter.ai/api/v1"), header: BEARER, allow: LIKE_OPENAI },
+];
+
+impl Preset {
+    pub(super) fn find(name: &str) -> Option<&'static Self> {
+        PRESETS.iter().find(|preset| preset.name == name)
+    }
+
+    pub(super) fn list_names() -> String {
+        PRESETS.each_ref().map(|preset| preset.name).join(", ")
+    }
+
+    /// Returns a first segment that clients may send although the URL has it already: `v1`, or the name of Azure's resource.
+    pub(super) fn optional_segment(&self, host: &str) -> Option<String> {
+        match self.url {
+            Some(url) => url.ends_with("/v1").then(|| "v1".to_owned()),
+            None => host.split('.').next().map(str::to_owned),
+        }
+    }
+}

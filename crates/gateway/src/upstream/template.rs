@@ -1,0 +1,89 @@
+//! The headers that the gateway sets, such as `authorization = "Bearer {key}"`, and the secrets that they need.
+
+use std::collections::BTreeMap;
+
+use hyper::{
+    HeaderMap,
+    header::{HeaderName, HeaderValue, InvalidHeaderValue},
+};
+use runtime::config::Fault;
+use types::SecretName;
+
+use crate::{edge::Key, request::is_for_transport};
+
+/// This placeholder stands for the secret `GATEWAY_UPSTREAM_ALIAS`.
+const KEY: &str = "key";
+const DEFAULT_ALIAS: &str = "default";
+
+pub(crate) struct HeaderRule {
+    templates: Vec<(HeaderName, Vec<Part>)>,
+    /// For each alias, the secrets that the placeholders stand for.
+    secrets: BTreeMap<String, Vec<SecretName>>,
+}
+
+enum Part {
+    Text(String),
+    /// An index into the secrets of an alias.
+    Secret(usize),
+}
+
+impl HeaderRule {
+    /// `prefix` is `GATEWAY_UPSTREAM`.
+    pub(super) fn new(headers: &BTreeMap<String, String>, prefix: &str, aliases: &[String]) -> Result<Self, Fault> {
+        let (mut templates, mut placeholders) = (Vec::new(), Vec::new());
+        for (name, template) in headers {
+            let header = name.parse().ok().filter(|header| !is_for_transport(header));
+            let header = header.ok_or_else(|| ("upstream.headers", format!("{name:?} is not a header that a rule may set")))?;
+            // The template is not repeated, because someone may have put a key into it.
+            let wrong = || ("upstream.headers", format!("{name} must be one line of text, with braces only around the name of a secret"));
+            templates.push((header, parse_template(template, &mut placeholders).ok_or_else(wrong)?));
+        }
+        if !aliases.is_empty() && !placeholders.iter().any(|name| name.as_str() == KEY) {
+            return Err(("upstream.aliases", "this has no effect, because no header has {key}".into()));
+        }
+        let mut secrets = BTreeMap::new();
+        for alias in [DEFAULT_ALIAS].into_iter().chain(aliases.iter().map(String::as_str)) {
+            let key = format!("{prefix}_{alias}");
+            let names = placeholders.iter().map(|name| if name.as_str() == KEY { key.parse() } else { Ok(name.clone()) });
+            let wrong = |error| (if alias == DEFAULT_ALIAS { "name" } else { "upstream.aliases" }, format!("{key} is no name: {error}"));
+            secrets.insert(alias.to_owned(), names.collect::<Result<_, _>>().map_err(wrong)?);
+        }
+        Ok(Self { templates, secrets })
+    }
+
+    /// Returns none if the configuration does not list the alias.
+    pub(crate) fn list_secrets(&self, alias: Option<&HeaderValue>) -> Option<&[SecretName]> {
+        self.secrets.get(alias.map_or(Some(DEFAULT_ALIAS), |alias| alias.to_str().ok())?).map(Vec::as_slice)
+    }
+
+    /// Sets the headers, in place of any that the caller sent. `keys` are the values of [`HeaderRule::list_secrets`], in that order.
+    pub(crate) fn set_headers(&self, keys: &[Key], headers: &mut HeaderMap) -> Result<(), InvalidHeaderValue> {
+        for (name, parts) in &self.templates {
+            let mut text = Vec::new();
+            for part in parts {
+                text.extend_from_slice(match part {
+                    Part::Text(text) => text.as_bytes(),
+                    Part::Secret(index) => keys[*index].expose(),
+                });
+            }
+            let mut value = HeaderValue::try_from(text)?;
+            value.set_sensitive(true);
+            headers.insert(name, value);
+        }
+        Ok(())
+    }
+}
+
+/// Adds the placeholders of the template to `placeholders`.
+fn parse_template(template: &str, placeholders: &mut Vec<SecretName>) -> Option<Vec<Part>> {
+    HeaderValue::from_str(template).ok()?;
+    let keep = |text: &str| (!text.contains('}')).then(|| Part::Text(text.to_owned()));
+    let mut pieces = template.split('{');
+    let mut parts = vec![keep(pieces.next()?)?];
+    for piece in pieces {
+        let (name, text) = piece.split_once('}')?;
+        parts.extend([Part::Secret(placeholders.len()), keep(text)?]);
+        placeholders.push(name.parse().ok()?);
+    }
+    Some(parts)
+}

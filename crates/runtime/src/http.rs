@@ -1,0 +1,155 @@
+//! The HTTP/1.1 clients of the product. Both are hyper's pooled client: one calls the servers of others, and one calls a UNIX socket.
+//!
+//! **Invariants**
+//! 1. A client follows no redirect and uses no proxy. So a credential goes only to the host in the request's URI.
+//! 2. A request that may have reached the server is never sent again.
+//! 3. Only [`pooled_client`] speaks TLS 1.2, because servers of others may need it. Our own programs meet through [`crate::tls`].
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use futures::future::BoxFuture;
+use hyper::{Uri, body::Body};
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::{
+    client::legacy::{
+        Builder, Client,
+        connect::{Connected, Connection, HttpConnector},
+    },
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+};
+use rustls::{
+    ClientConfig, RootCertStore,
+    crypto::aws_lc_rs,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::UnixStream,
+};
+
+/// Calls `http` and `https` URIs. `B` is the body of its requests.
+pub type PooledClient<B> = Client<HttpsConnector<HttpConnector>, B>;
+/// Calls one UNIX socket, whatever host a URI names.
+pub type SocketClient<B> = Client<SocketConnector, B>;
+
+const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+/// Load balancers usually close an idle connection after a minute. One that is closed just as it is used would fail its request.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// Without probes, a NAT forgets a connection on which a slow answer is awaited.
+const PROBE_AFTER: Duration = Duration::from_secs(30);
+/// This bounds the memory of a connection, and with it the head of an answer.
+pub const BUFFER_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub enum TrustError {
+    #[error("cannot read certificates from {}: {reason}", path.display())]
+    File { path: PathBuf, reason: String },
+    #[error("cannot set up TLS")]
+    Tls(#[from] rustls::Error),
+}
+
+/// Creates a client that trusts the certificate authorities in `ca_file`, or those of the system if there is no file.
+pub fn pooled_client<B: Body<Data: Send> + Send>(ca_file: Option<&Path>) -> Result<PooledClient<B>, TrustError> {
+    let roots = ca_file.map_or_else(|| Ok(read_system_roots()), read_roots)?;
+    // Our own provider lacks the key exchanges that older servers need.
+    let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider())).with_safe_default_protocol_versions()?;
+    let tls = tls.with_root_certificates(roots).with_no_client_auth();
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(CONNECT_WITHIN));
+    tcp.set_keepalive(Some(PROBE_AFTER));
+    let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(tcp);
+    Ok(configure_pool(Some(IDLE_MAX)).http1_max_buf_size(BUFFER_BYTES_MAX).build(connector))
+}
+
+/// Creates a client that keeps an unused connection for `idle_max`. Without that, each request has a connection of its own.
+pub fn socket_client<B: Body<Data: Send> + Send>(path: &Path, idle_max: Option<Duration>) -> SocketClient<B> {
+    configure_pool(idle_max).build(SocketConnector(path.into()))
+}
+
+fn configure_pool(idle_max: Option<Duration>) -> Builder {
+    let mut builder = Client::builder(TokioExecutor::new());
+    match idle_max {
+        Some(idle_max) => builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_max),
+        None => builder.pool_max_idle_per_host(0),
+    };
+    builder
+}
+
+fn read_system_roots() -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        tracing::warn!("this system has no certificate authorities, so no https server is trusted: install the package ca-certificates");
+    }
+    roots
+}
+
+fn read_roots(path: &Path) -> Result<RootCertStore, TrustError> {
+    let refuse = |reason: &dyn std::fmt::Display| TrustError::File { path: path.to_owned(), reason: reason.to_string() };
+    let mut roots = RootCertStore::empty();
+    for certificate in CertificateDer::pem_file_iter(path).map_err(|error| refuse(&error))? {
+        roots.add(certificate.map_err(|error| refuse(&error))?).map_err(|error| refuse(&error))?;
+    }
+    if roots.is_empty() { Err(refuse(&"it has none in PEM form")) } else { Ok(roots) }
+}
+
+#[derive(Clone)]
+pub struct SocketConnector(Arc<Path>);
+
+impl tower::Service<Uri> for SocketConnector {
+    type Response = TokioIo<SocketStream>;
+    type Error = io::Error;
+    type Future = BoxFuture<'static, io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        let path = self.0.clone();
+        Box::pin(async move { Ok(TokioIo::new(SocketStream(UnixStream::connect(path).await?))) })
+    }
+}
+
+/// A connection that drops what is written after the server has closed it.
+///
+/// The answer may be waiting to be read, and hyper would give up on it at the failed write. If there is none, the read fails instead.
+pub struct SocketStream(UnixStream);
+
+impl Connection for SocketStream {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+impl AsyncRead for SocketStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for SocketStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes).map(|written| match written {
+            Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => Ok(bytes.len()),
+            written => written,
+        })
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
