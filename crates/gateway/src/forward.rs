@@ -105,7 +105,11 @@ impl Gateway {
         let (name, path) = split_address(head.uri.path(), &self.prefix).ok_or_else(unknown)?;
         let upstream = self.upstreams.read().find(|upstream| &*upstream.name == name).ok_or_else(unknown)?;
         record.upstream = Some(upstream.name.clone());
-        if upstream.admits(&consumer) { Ok(Admitted { caller, upstream, path }) } else { Err(Refusal::CallerNotAllowed) }
+        if upstream.admits(&consumer) {
+            Ok(Admitted { caller, upstream, path })
+        } else {
+            Err(Refusal::CallerNotAllowed { caller: caller.to_string() })
+        }
     }
 
     fn admit_by_socket<'a>(&self, socket: &Socket, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, Refusal> {

@@ -28,8 +28,8 @@ pub(crate) enum Refusal {
     NoUpstream { prefix: String },
     #[error("this socket is no longer in the gateway's configuration")]
     SocketRemoved,
-    #[error("this consumer may not call this upstream: add it to `callers` in the gateway's configuration")]
-    CallerNotAllowed,
+    #[error("{caller} may not call this upstream: add it to `callers` in the gateway's configuration")]
+    CallerNotAllowed { caller: String },
     #[error("the path has a dot segment, a backslash, a control character, or an encoded %, ? or #")]
     BadPath,
     #[error("the address contains a token, which must not reach the upstream: send it in a header only")]
@@ -85,7 +85,7 @@ impl Refusal {
             Self::NoToken => (StatusCode::UNAUTHORIZED, "no_token"),
             Self::BadToken { .. } => (StatusCode::UNAUTHORIZED, "bad_token"),
             Self::NoUpstream { .. } | Self::SocketRemoved => (StatusCode::NOT_FOUND, "no_upstream"),
-            Self::CallerNotAllowed => (StatusCode::FORBIDDEN, "caller_not_allowed"),
+            Self::CallerNotAllowed { .. } => (StatusCode::FORBIDDEN, "caller_not_allowed"),
             Self::BadPath | Self::TokenInAddress => (StatusCode::BAD_REQUEST, "bad_path"),
             Self::PathNotAllowed => (StatusCode::FORBIDDEN, "path_not_allowed"),
             Self::UnknownAlias => (StatusCode::BAD_REQUEST, "unknown_alias"),

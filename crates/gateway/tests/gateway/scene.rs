@@ -1,0 +1,188 @@
+//! The gateway, the stand-in for its edge, and both ends of a request as bytes.
+
+use std::{collections::HashMap, path::Path, sync::Arc, time::Duration};
+
+use gateway::{GatewayConfig, Running};
+use parking_lot::Mutex;
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::{TcpListener, TcpStream, UnixListener, UnixStream},
+    time::timeout,
+};
+use wire::{ErrorKind, PublicError, frames, v1};
+
+pub(crate) const KEY: &str = "sk-Q7vXw2LpZ9rTn4KdH8mB";
+/// The stand-in takes the letters before the zeros for the name of a container.
+pub(crate) const SHOP: &str = "cbc_shop0000000000000000000000";
+pub(crate) const BLOG: &str = "cbc_blog0000000000000000000000";
+pub(crate) const CHAT: &str = "POST /openai/chat/completions";
+pub(crate) const CHUNKED: &str = "transfer-encoding: chunked\r\n";
+const PATIENCE: Duration = Duration::from_secs(60);
+
+type Secrets = Arc<Mutex<HashMap<String, String>>>;
+
+pub(crate) struct Scene {
+    pub(crate) gateway: Running,
+    pub(crate) upstream: TcpListener,
+    pub(crate) folder: TempDir,
+    secrets: Secrets,
+    prefix: String,
+}
+
+impl Scene {
+    /// The preset `openai` leads to the test's upstream. In `more`, `PORT` stands for its port, and `FOLDER` for a temporary folder.
+    pub(crate) async fn start(more: &str) -> Self {
+        Self::start_with(None, more).await
+    }
+
+    pub(crate) async fn start_with(ca_file: Option<&Path>, more: &str) -> Self {
+        let (folder, upstream) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let text = format!(
+            "listen = '127.0.0.1:0'\nhealth = '127.0.0.1:0'\nedge = 'FOLDER/edge'\n\
+             [[upstream]]\nname = 'openai'\nurl = 'http://127.0.0.1:PORT/v1'\ncallers = ['container/*']\naliases = ['team']\n{more}"
+        );
+        let text =
+            text.replace("PORT", &upstream.local_addr().unwrap().port().to_string()).replace("FOLDER", folder.path().to_str().unwrap());
+        let mut config: GatewayConfig = runtime::config::parse("gateway.toml".as_ref(), &text).unwrap();
+        config.ca_file = ca_file.map(Path::to_owned);
+        let secrets = Secrets::new(Mutex::new([("main_openai_default".to_owned(), KEY.to_owned())].into()));
+        tokio::spawn(play_edge(UnixListener::bind(&config.edge).unwrap(), secrets.clone()));
+        let prefix = format!("/v1/{}/main", config.account);
+        let gateway = gateway::run(config, runtime::telemetry::init_metrics().unwrap()).await.unwrap();
+        Self { gateway, upstream, folder, secrets, prefix }
+    }
+
+    pub(crate) fn store(&self, name: &str, value: &str) {
+        self.secrets.lock().insert(name.to_owned(), value.to_owned());
+    }
+
+    /// Sends the head of a request as `container/shop`. The path in `line` begins at the name of the upstream.
+    pub(crate) async fn call(&self, line: &str, headers: &str) -> Wire {
+        self.call_with(line, &format!("authorization: Bearer {SHOP}\r\n{headers}")).await
+    }
+
+    pub(crate) async fn call_with(&self, line: &str, headers: &str) -> Wire {
+        let mut caller = Wire::new(TcpStream::connect(self.gateway.http).await.unwrap());
+        let line = line.replacen(" /", &format!(" {}/", self.prefix), 1).replace("PREFIX", &self.prefix);
+        caller.send(&format!("{line} HTTP/1.1\r\nconnection: close\r\n{headers}\r\n")).await;
+        caller
+    }
+
+    /// Returns the upstream's end of the next request, and the head of that request.
+    pub(crate) async fn accept(&self) -> (Wire, String) {
+        let mut upstream = Wire::new(timeout(PATIENCE, self.upstream.accept()).await.expect("a request").unwrap().0);
+        let head = upstream.read_through("\r\n\r\n").await;
+        (upstream, head)
+    }
+
+    /// Lets the upstream give this answer, and returns all that the caller gets.
+    pub(crate) async fn relay(&self, status: &str, headers: &str, body: &str) -> String {
+        let caller = self.call(CHAT, "").await;
+        let (mut upstream, _) = self.accept().await;
+        upstream.answer(status, &format!("content-length: {}\r\n{headers}", body.len())).await;
+        upstream.send(body).await;
+        caller.read_to_end().await
+    }
+
+    /// Returns the caller's and the upstream's end of a stream that has begun.
+    pub(crate) async fn open_stream(&self) -> (Wire, Wire) {
+        let mut caller = self.call(CHAT, "").await;
+        let (mut upstream, _) = self.accept().await;
+        upstream.answer("200 OK", CHUNKED).await;
+        let head = caller.read_through("\r\n\r\n").await;
+        assert!(head.contains("x-accel-buffering: no") && head.contains(CHUNKED), "{head}");
+        (caller, upstream)
+    }
+
+    /// Checks that no earlier request has reached the upstream, by showing that the next one is the first.
+    pub(crate) async fn assert_upstream_untouched(&self) {
+        let _caller = self.call("GET /openai/models/first", "").await;
+        let (_, head) = self.accept().await;
+        assert!(head.starts_with("GET /v1/models/first "), "{head}");
+    }
+}
+
+trait Duplex: AsyncRead + AsyncWrite + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Unpin> Duplex for T {}
+
+/// One end of a connection.
+pub(crate) struct Wire(Box<dyn Duplex>);
+
+impl Wire {
+    pub(crate) fn new(stream: impl AsyncRead + AsyncWrite + Unpin + 'static) -> Self {
+        Self(Box::new(stream))
+    }
+
+    pub(crate) async fn send(&mut self, text: &str) {
+        self.0.write_all(text.as_bytes()).await.unwrap();
+        self.0.flush().await.unwrap();
+    }
+
+    /// An empty chunk ends the body.
+    pub(crate) async fn send_chunk(&mut self, text: &str) {
+        self.send(&format!("{:x}\r\n{text}\r\n", text.len())).await;
+    }
+
+    /// Sends the head of an answer. The connection is not used again, so that each request has one of its own.
+    pub(crate) async fn answer(&mut self, status: &str, headers: &str) {
+        self.send(&format!("HTTP/1.1 {status}\r\nconnection: close\r\n{headers}\r\n")).await;
+    }
+
+    pub(crate) async fn read_through(&mut self, end: &str) -> String {
+        let mut read = String::new();
+        while !read.ends_with(end) {
+            let byte = timeout(PATIENCE, self.0.read_u8()).await.ok().and_then(Result::ok);
+            read.push(byte.unwrap_or_else(|| panic!("{end:?} did not come after {read:?}")).into());
+        }
+        read
+    }
+
+    /// Waits until the other side has closed or reset the connection.
+    pub(crate) async fn read_to_end(mut self) -> String {
+        let mut read = Vec::new();
+        let _ = timeout(PATIENCE, self.0.read_to_end(&mut read)).await.expect("the connection ends");
+        String::from_utf8(read).unwrap()
+    }
+
+    pub(crate) async fn expect_refusal(self, status: u16, code: &str) -> String {
+        let answer = self.read_to_end().await;
+        assert_refusal(&answer, status, code);
+        answer
+    }
+}
+
+/// Checks that the answer is an error in the form that the SDKs print.
+pub(crate) fn assert_refusal(answer: &str, status: u16, code: &str) {
+    assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{status} {code}: {answer}");
+    let json: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
+    let error = &json["error"];
+    assert!(json["type"] == "error" && error["code"] == code && error["type"].is_string() && error["message"].is_string(), "{answer}");
+}
+
+async fn play_edge(listener: UnixListener, secrets: Secrets) {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    stream.read_exact(&mut [0; 8]).await.unwrap();
+    while let Some(request) = read_frame(&mut stream).await {
+        let mut reply = v1::StreamReply { tag: request.tag, ..Default::default() };
+        if let Some(v1::IdentifyRequest { consumer, token }) = request.identify {
+            let name = token.strip_prefix("cbc_").filter(|name| name.ends_with('0')).map(|name| name.trim_end_matches('0').to_owned());
+            let owner = |name| v1::ConsumerRef { kind: v1::ConsumerKind::Container.into(), name, ..consumer.unwrap() };
+            reply.identity = Some(v1::Identity { consumer: name.map(owner), refusal: "this token is unknown".to_owned() });
+        } else {
+            let value = secrets.lock().get(&request.get.unwrap().wanted.unwrap().secret).cloned();
+            let found = value.map(|value| v1::Found { value: value.into(), version: 1, ..Default::default() });
+            reply.outcome = Some(found.ok_or_else(|| PublicError::new(ErrorKind::Absent, "absent")).into());
+        }
+        let mut bytes = Vec::new();
+        frames::append(&reply, &mut bytes);
+        let _ = stream.write_all(&bytes).await;
+    }
+}
+
+async fn read_frame(stream: &mut UnixStream) -> Option<v1::StreamRequest> {
+    let mut frame = vec![0; stream.read_u32().await.ok()? as usize];
+    assert!(frame.len() <= frames::REQUEST_BYTES_MAX);
+    stream.read_exact(&mut frame).await.ok()?;
+    frames::decode(&frame).ok()
+}

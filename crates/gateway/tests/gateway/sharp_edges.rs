@@ -1,0 +1,207 @@
+//! Each test is a fault that another gateway has had. That no key reaches a log needs a process, so it is in the crate `tests`.
+
+use futures::FutureExt;
+use tokio::net::TcpListener;
+
+use crate::scene::{CHAT, CHUNKED, KEY, SHOP, Scene, assert_refusal};
+
+fn has_piece_of_key(text: &str) -> bool {
+    let (text, key) = (text.to_lowercase(), KEY.to_lowercase());
+    (0..=key.len() - 8).any(|at| text.contains(&key[at..at + 8]))
+}
+
+#[tokio::test]
+async fn key_that_an_error_echoes_is_in_no_body_header_or_reason_phrase() {
+    let scene = Scene::start("").await;
+    let piece = &KEY[5..15];
+    let headers = format!("x-echo: Bearer {KEY}\r\nx-hint: {piece}\r\n{KEY}: 1\r\nset-cookie: session=1\r\nx-request-id: 7\r\n");
+    let answer = scene.relay(&format!("401 {KEY}"), &headers, "wrong key sk-Q...H8mB").await;
+    assert_refusal(&answer, 401, "key_refused");
+    assert!(!has_piece_of_key(&answer) && !answer.contains("H8mB"), "{answer}");
+
+    let answer = scene.relay(&format!("403 {KEY}"), &headers, &format!("{piece} has no credit")).await;
+    assert!(answer.starts_with("HTTP/1.1 403 Forbidden\r\n") && answer.ends_with("\r\n\r\n********** has no credit"), "{answer}");
+    assert!(!has_piece_of_key(&answer) && !answer.contains("set-cookie") && answer.contains("x-request-id: 7"), "{answer}");
+}
+
+#[tokio::test]
+async fn key_that_a_success_echoes_is_masked_across_chunks() {
+    let scene = Scene::start("").await;
+    let stars = "*".repeat(KEY.len());
+    let answer = scene.relay("200 OK", &format!("x-echo: {KEY}\r\n"), &format!("{KEY} begins with sk-")).await;
+    assert!(!has_piece_of_key(&answer) && answer.ends_with(&format!("\r\n\r\n{stars} begins with sk-")), "{answer}");
+
+    let (mut caller, mut upstream) = scene.open_stream().await;
+    upstream.send_chunk(&format!("you sent {}", &KEY[..12])).await;
+    caller.read_through("you sent \r\n").await;
+    upstream.send_chunk(&format!("{}, sk", &KEY[12..])).await;
+    upstream.send(&format!("0\r\nx-trailer: {KEY}\r\n\r\n")).await;
+    assert_eq!(caller.read_to_end().await, format!("19\r\n{stars}, \r\n2\r\nsk\r\n0\r\n\r\n"));
+}
+
+#[tokio::test]
+async fn no_part_of_a_request_chooses_the_host() {
+    let (scene, other) = (Scene::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (own, elsewhere) = (scene.upstream.local_addr().unwrap(), other.local_addr().unwrap());
+    for (line, path) in [
+        (format!("GET http://{elsewhere}PREFIX/openai/models"), "/v1/models".to_owned()),
+        (format!("GET /openai/models/@{elsewhere}"), format!("/v1/models/@{elsewhere}")),
+    ] {
+        let _caller = scene.call(&line, &format!("host: {elsewhere}\r\nx-forwarded-host: {elsewhere}\r\n")).await;
+        let (_, head) = scene.accept().await;
+        let (first, headers) = head.split_once("\r\n").unwrap();
+        assert_eq!(first, format!("GET {path} HTTP/1.1"));
+        assert!(headers.contains(&format!("host: {own}\r\n")) && !headers.contains(&elsewhere.to_string()), "{head}");
+    }
+    scene.call(&format!("GET /openai@{elsewhere}/models"), "").await.expect_refusal(404, "no_upstream").await;
+    assert!(other.accept().now_or_never().is_none());
+}
+
+#[tokio::test]
+async fn redirect_is_neither_followed_nor_passed_on() {
+    let (scene, other) = (Scene::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let location = format!("location: http://{}/?key={KEY}\r\n", other.local_addr().unwrap());
+    let answer = scene.relay("307 Temporary Redirect", &location, "").await;
+    assert_refusal(&answer, 502, "redirected");
+    assert!(!answer.contains("location") && answer.contains("x-should-retry: false"), "{answer}");
+    assert!(other.accept().now_or_never().is_none());
+    assert!(scene.relay("304 Not Modified", "", "").await.starts_with("HTTP/1.1 304 "));
+}
+
+#[tokio::test]
+async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
+    let scene = Scene::start("").await;
+    for escape in
+        ["../keys", "%2e%2E/keys", "a%2f..%2f..%2fkeys", "%252e%252e/keys", "..%5ckeys", "a\\b", "..;/keys", "%c0%ae", "a%00", "%"]
+    {
+        scene.call(&format!("GET /openai/models/{escape}"), "").await.expect_refusal(400, "bad_path").await;
+    }
+    for line in ["GET /openai/organization/admin_api_keys", "DELETE /openai/models/a", "POST /openai/chat%2Fcompletions"] {
+        scene.call(line, "").await.expect_refusal(403, "path_not_allowed").await;
+    }
+    let _caller = scene.call("GET /openai/v1/models/meta%2Fllama:3?a=%2F", "x-http-method-override: DELETE\r\n").await;
+    let (_, head) = scene.accept().await;
+    assert!(head.starts_with("GET /v1/models/meta%2Fllama:3?a=%2F HTTP/1.1\r\n") && !head.contains("DELETE"), "{head}");
+}
+
+#[tokio::test]
+async fn compression_is_not_asked_for_and_not_accepted() {
+    let scene = Scene::start("").await;
+    for encoding in ["content-encoding: gzip\r\n", "transfer-encoding: gzip, chunked\r\n"] {
+        let caller = scene.call(CHAT, "accept-encoding: gzip, br\r\n").await;
+        let (mut upstream, head) = scene.accept().await;
+        assert!(head.contains("accept-encoding: identity\r\n") && !head.contains("gzip"), "{head}");
+        upstream.answer("200 OK", encoding).await;
+        caller.expect_refusal(502, "encoded").await;
+    }
+}
+
+/// Each side sends its next chunk only when the other has the last one, so a buffer would stall the test.
+#[tokio::test]
+async fn chunks_pass_one_by_one_in_both_directions() {
+    let scene = Scene::start("").await;
+    let mut caller = scene.call(CHAT, CHUNKED).await;
+    let (mut upstream, _) = scene.accept().await;
+    upstream.answer("200 OK", CHUNKED).await;
+    for text in ["data: 1\n\n", "data: 2\n\n"] {
+        caller.send_chunk(text).await;
+        upstream.read_through(text).await;
+        upstream.send_chunk(text).await;
+        caller.read_through(text).await;
+    }
+}
+
+#[tokio::test]
+async fn idle_time_has_a_limit_and_total_time_has_none() {
+    let scene = Scene::start("[limits]\nidle_timeout = '1s'").await;
+    let (mut caller, mut upstream) = scene.open_stream().await;
+    let unanswered = scene.call(CHAT, "").await;
+    let mut ticks = tokio::time::interval(std::time::Duration::from_millis(100));
+    for _ in 0..25 {
+        ticks.tick().await;
+        upstream.send_chunk("more\n").await;
+        caller.read_through("more\n\r\n").await;
+    }
+    unanswered.expect_refusal(504, "idle").await;
+    assert_eq!(caller.read_to_end().await, "", "a stalled stream is cut, and does not end");
+}
+
+#[tokio::test]
+async fn upstream_that_breaks_cuts_the_caller_and_the_other_way_round() {
+    let scene = Scene::start("").await;
+    let (caller, mut upstream) = scene.open_stream().await;
+    upstream.send_chunk("data: 1\n\n").await;
+    drop(upstream);
+    assert_eq!(caller.read_to_end().await, "9\r\ndata: 1\n\n\r\n", "the last chunk is missing");
+
+    let mut caller = scene.call(CHAT, CHUNKED).await;
+    let (mut upstream, _) = scene.accept().await;
+    caller.send_chunk("half").await;
+    upstream.read_through("half\r\n").await;
+    drop(caller);
+    assert_eq!(upstream.read_to_end().await, "");
+}
+
+#[tokio::test]
+async fn caller_who_leaves_cancels_the_upstream_before_and_after_the_first_byte() {
+    let scene = Scene::start("").await;
+    let caller = scene.call(CHAT, "").await;
+    let (upstream, _) = scene.accept().await;
+    drop(caller);
+    upstream.read_to_end().await;
+
+    let (caller, upstream) = scene.open_stream().await;
+    drop(caller);
+    upstream.read_to_end().await;
+}
+
+#[tokio::test]
+async fn token_is_read_from_each_key_header_and_reaches_the_upstream_in_none() {
+    let scene = Scene::start("").await;
+    let others = format!(
+        "x-copy: token={SHOP}\r\ncookie: a=1\r\ncf-aig-metadata: 1\r\nx-forwarded-for: 1\r\nopenai-organization: 1\r\nopenai-project: 1\r\n\
+         connection: x-hop\r\nx-hop: 1\r\nx-cipher: aes_cbc_mode\r\n"
+    );
+    for name in ["cf-aig-authorization: Bearer", "authorization: Bearer", "x-api-key:", "x-goog-api-key:", "api-key:"] {
+        let _caller = scene.call_with(CHAT, &format!("{name} {SHOP}\r\n{others}")).await;
+        let (_, head) = scene.accept().await;
+        let mut lines: Vec<_> = head.trim_end().lines().skip(1).filter(|line| !line.starts_with("host: ")).collect();
+        lines.sort_unstable();
+        assert_eq!(lines, ["accept-encoding: identity", &format!("authorization: Bearer {KEY}"), "x-cipher: aes_cbc_mode"], "{name}");
+    }
+}
+
+#[tokio::test]
+async fn token_in_the_address_is_refused_and_no_key_is_put_there() {
+    let scene = Scene::start("").await;
+    for address in [format!("?key={SHOP}"), format!("/{}", SHOP.replace('_', "%5F"))] {
+        let answer = scene.call(&format!("GET /openai/models{address}"), "").await.expect_refusal(400, "bad_path").await;
+        assert!(!answer.contains("shop0"), "{answer}");
+    }
+    scene.assert_upstream_untouched().await;
+}
+
+#[tokio::test]
+async fn stored_key_loses_its_line_break_and_may_have_no_other_control_byte() {
+    let scene = Scene::start("").await;
+    for unusable in [format!("{KEY}\r\nx-more: 1"), format!("{KEY}\0"), "\n".to_owned()] {
+        scene.store("main_openai_default", &unusable);
+        let answer = scene.call(CHAT, "").await.expect_refusal(424, "key_unusable").await;
+        assert!(answer.contains("default/main_openai_default") && !has_piece_of_key(&answer), "{answer}");
+    }
+    scene.store("main_openai_default", &format!("{KEY}\r\n"));
+    let _caller = scene.call(CHAT, "").await;
+    assert!(scene.accept().await.1.contains(&format!("authorization: Bearer {KEY}\r\n")));
+}
+
+#[tokio::test]
+async fn permanent_fault_has_a_status_that_clients_do_not_retry() {
+    let scene = Scene::start("").await;
+    let answer = scene.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_refusal(424, "key_missing").await;
+    assert!(answer.contains("x-should-retry: false") && answer.contains("secret create default/main_openai_team --scope ai_gateway"));
+
+    let caller = scene.call(CHAT, "").await;
+    drop(scene.accept().await);
+    assert!(!caller.expect_refusal(502, "unreachable").await.contains("x-should-retry"), "this fault may pass");
+    scene.assert_upstream_untouched().await;
+}

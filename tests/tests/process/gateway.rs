@@ -1,0 +1,217 @@
+//! `cinnabar gateway run` beside a real edge. The tests of the crate `gateway` have all that needs neither.
+
+use std::{convert::Infallible, fs, net::SocketAddr, path::PathBuf};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty, Full};
+use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use tests::process::{Cli, Cluster, Ports, Server, until};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::{mpsc, oneshot},
+};
+
+const SECRET: &str = "default/main_openai_default";
+const FIRST: &str = "sk-first-Q7vXw2LpZ9rT";
+const SECOND: &str = "sk-second-n4KdH8mBc3Ys";
+
+/// The `authorization` header of a request at the upstream. The upstream echoes it when the sender is dropped.
+type Arrival = (String, oneshot::Sender<()>);
+
+struct Scene {
+    gateway: Server,
+    cli: Cli,
+    file: PathBuf,
+    listen: SocketAddr,
+    arrivals: mpsc::Receiver<Arrival>,
+    _ports: Ports,
+    cluster: Cluster,
+}
+
+impl Scene {
+    /// Starts the gateway before its consumer exists.
+    async fn start() -> Self {
+        let mut cluster = Cluster::prepare(1);
+        cluster.configure_edge(1, |config| config.control.reads_every = "100ms".parse().unwrap());
+        cluster.start_control().await;
+        cluster.start_edge(1).await;
+        let (cli, mut ports) = (cluster.cli().await, Ports::default());
+        let (listen, health, (upstream, arrivals)) = (ports.claim(), ports.claim(), start_upstream().await);
+        let file = cluster.data().join("gateway.toml");
+        let text = format!(
+            "account = '{}'\nlisten = '{listen}'\nhealth = '{health}'\n[log]\nfilter = 'trace'\n\
+             [[upstream]]\nname = 'openai'\nurl = 'http://{upstream}'\ncallers = ['container/shop']\n",
+            cluster.account()
+        );
+        fs::write(&file, text).unwrap();
+        let socket = cluster.edge_config(1).listen.unix.path;
+        let arguments = ["gateway", "run", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
+        let gateway = Server::start("gateway", &arguments, &[], &cluster.logs().join("gateway.log"), Some(health));
+        Self { gateway, cli, file, listen, arrivals, _ports: ports, cluster }
+    }
+
+    /// Stores the first key, and returns the token of `container/shop`.
+    async fn set_up(&self) -> String {
+        assert_eq!(self.cli.pipe(FIRST.as_bytes(), &["secret", "create", SECRET, "--scope", "ai_gateway"]).await.code, 0);
+        self.cli.ok(&["consumer", "create", "gateway/main"]).await;
+        self.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
+        self.cli.ok(&["consumer", "create", "container/shop"]).await;
+        let (_, token) = self.create_token(&[]).await;
+        self.until_readiness(200, "edge ready").await;
+        token
+    }
+
+    async fn create_token(&self, more: &[&str]) -> (String, String) {
+        let json =
+            self.cli.ok(&[&["--format", "json", "consumer", "token", "create", "container/shop", "--wait"], more].concat()).await.json();
+        (json["token_id"].as_str().unwrap().to_owned(), json["token"].as_str().unwrap().to_owned())
+    }
+
+    async fn until_readiness(&self, status: u16, words: &str) {
+        until(words, async || match self.gateway.health("/readyz") {
+            Ok((got, text)) if got == status && text.contains(words) => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+    }
+
+    async fn until_logs(&self, words: &str) {
+        until(words, async || if self.gateway.log().contains(words) { Ok(()) } else { Err("it is not in the log".into()) }).await;
+    }
+
+    /// Sends a request in the background. The task returns the status and the body.
+    fn call(&self, token: &str) -> tokio::task::JoinHandle<(u16, String)> {
+        let request = Request::get(format!("/v1/{}/main/openai/models?user=in-the-query", self.cluster.account()));
+        let (request, listen) = (request.header("x-api-key", token).body(Empty::<Bytes>::new()).unwrap(), self.listen);
+        tokio::spawn(async move {
+            let stream = TokioIo::new(TcpStream::connect(listen).await.unwrap());
+            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+            tokio::spawn(connection);
+            let (head, body) = sender.send_request(request).await.unwrap().into_parts();
+            (head.status.as_u16(), String::from_utf8(body.collect().await.unwrap().to_bytes().into()).unwrap())
+        })
+    }
+
+    async fn expect_refusal(&mut self, token: &str, status: u16, words: &str) {
+        tokio::select! {
+            answer = self.call(token) => assert!(answer.as_ref().is_ok_and(|(got, text)| *got == status && text.contains(words)), "{answer:?}"),
+            _ = self.arrivals.recv() => panic!("the request has reached the upstream"),
+        }
+    }
+
+    async fn expect_key(&mut self, token: &str, key: &str) {
+        let mut call = self.call(token);
+        tokio::select! {
+            answer = &mut call => panic!("the gateway refused: {answer:?}"),
+            arrival = self.arrivals.recv() => assert_eq!(arrival.unwrap().0, format!("Bearer {key}")),
+        }
+        assert_eq!(call.await.unwrap(), (200, format!("Bearer {}", "*".repeat(key.len()))));
+    }
+}
+
+async fn start_upstream() -> (SocketAddr, mpsc::Receiver<Arrival>) {
+    let (listener, (tell, arrivals)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), mpsc::channel(1));
+    let address = listener.local_addr().unwrap();
+    let echo = service_fn(move |request: Request<Incoming>| {
+        let (tell, header) = (tell.clone(), request.headers()["authorization"].to_str().unwrap().to_owned());
+        async move {
+            let (hold, released) = oneshot::channel();
+            tell.send((header.clone(), hold)).await.unwrap();
+            let _ = released.await;
+            Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(header)))
+        }
+    });
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), echo.clone()));
+        }
+    });
+    (address, arrivals)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no_key() {
+    let mut scene = Scene::start().await;
+    scene.until_readiness(503, "gateway/main").await;
+    let token = scene.set_up().await;
+    scene.expect_key(&token, FIRST).await;
+    assert_eq!(scene.cli.pipe(SECOND.as_bytes(), &["secret", "set", SECRET, "--wait"]).await.code, 0);
+    scene.expect_key(&token, SECOND).await;
+
+    let (id, revoked) = scene.create_token(&[]).await;
+    scene.expect_key(&revoked, SECOND).await;
+    scene.cli.ok(&["consumer", "token", "revoke", "container/shop", &id, "--wait"]).await;
+    // One caller's bad tokens cost the others nothing.
+    for _ in 0..200 {
+        scene.expect_refusal(&revoked, 401, "this token is unknown").await;
+    }
+    scene.expect_key(&token, SECOND).await;
+
+    scene.cli.ok(&["account", "create", "other"]).await;
+    scene.cli.ok(&["consumer", "create", "container/shop", "--account", "other"]).await;
+    let (_, foreign) = scene.create_token(&["--account", "other"]).await;
+    scene.expect_refusal(&foreign, 401, "another account").await;
+
+    until("the gateway to be shown as a reader", async || {
+        let rows = scene.cli.ok(&["--format", "json", "secret", "usage", SECRET]).await.json();
+        if rows[0]["consumer"] == "gateway/main" && rows[0]["last_read"].is_string() { Ok(()) } else { Err(rows.to_string()) }
+    })
+    .await;
+    scene.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
+    scene.expect_refusal(&token, 424, "cinnabar bind gateway/main --store default").await;
+
+    let (metrics, log) = (scene.gateway.health("/metrics").unwrap().1, scene.gateway.log());
+    for line in [
+        r#"cinnabar_gateway_requests_total{caller="container/shop",upstream="openai",status="200",outcome="answered"} 4"#,
+        r#"cinnabar_gateway_requests_total{caller="",upstream="",status="401",outcome="bad_token"} 201"#,
+        r#"cinnabar_gateway_open_requests{caller="container/shop"} 0"#,
+        r#"cinnabar_gateway_masked_total{upstream="openai"} 4"#,
+    ] {
+        assert!(metrics.contains(line), "{line}\n{metrics}");
+    }
+    assert!(log.lines().any(|line| line.contains(r#""caller":"container/shop""#) && line.contains(r#""key_version":2"#)), "{log}");
+    for hidden in [FIRST, SECOND, &token, &revoked, "in-the-query"] {
+        assert!(!log.contains(hidden) && !metrics.contains(hidden), "{hidden}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gateway_works_without_the_control_plane_and_outlives_its_edge() {
+    let mut scene = Scene::start().await;
+    let token = scene.set_up().await;
+    scene.cluster.take_control().kill();
+    scene.expect_key(&token, FIRST).await;
+
+    scene.cluster.take_edge(1).kill();
+    scene.expect_refusal(&token, 503, "edge_away").await;
+    scene.until_readiness(503, "cannot reach the edge").await;
+    scene.cluster.start_edge(1).await;
+    scene.expect_key(&token, FIRST).await;
+    scene.until_readiness(200, "edge ready").await;
+
+    // The gateway's connection is open, and loses its right all the same.
+    scene.cluster.configure_edge(1, |config| config.peer.clear());
+    scene.cluster.edge(1).reload();
+    scene.until_readiness(503, "[[peer]]").await;
+    scene.expect_refusal(&token, 424, "[[peer]]").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gateway_reloads_its_upstreams_and_finishes_open_requests_before_it_stops() {
+    let mut scene = Scene::start().await;
+    let token = scene.set_up().await;
+    let open = scene.call(&token);
+    let held = scene.arrivals.recv().await.unwrap();
+
+    fs::write(&scene.file, fs::read_to_string(&scene.file).unwrap().replace("container/shop", "container/blog")).unwrap();
+    scene.gateway.reload();
+    scene.until_logs("reloaded the rules").await;
+    scene.expect_refusal(&token, 403, "caller_not_allowed").await;
+
+    scene.gateway.terminate();
+    until("the port to close", async || TcpStream::connect(scene.listen).await.err().ok_or_else(|| "it is open".to_owned())).await;
+    drop(held);
+    assert_eq!(open.await.unwrap().0, 200);
+    assert!(scene.gateway.ended().await.success());
+}
