@@ -33,6 +33,7 @@ use crate::{
 const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// An idle connection is cut this much later than an idle request is refused, so that the caller gets its 504.
 const CUT_LATER: Duration = Duration::from_secs(1);
+const LINGER: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
@@ -133,23 +134,34 @@ fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     tasks.spawn("listener", Box::pin(serving));
 }
 
-/// Returning early cuts the connection, and with it the request at the upstream.
-async fn serve_connection(gateway: Arc<Gateway>, origin: Origin, stream: impl AsyncRead + AsyncWrite + Unpin, stop: CancellationToken) {
-    let (gateway, origin) = (&*gateway, &origin);
+async fn serve_connection(gateway: Arc<Gateway>, origin: Origin, mut stream: impl AsyncRead + AsyncWrite + Unpin, stop: CancellationToken) {
+    let has_ended_well = tokio::select! {
+        biased;
+        // An error is the caller's own, or is in the record of its request.
+        served = serve_requests(&gateway, &origin, &mut stream, &stop) => served.is_ok(),
+        // Dropping the connection also ends its request at the upstream.
+        () = origin.activity.wait_until_idle(gateway.limits.idle_timeout + CUT_LATER) => false,
+    };
+    if has_ended_well {
+        // The caller may still be sending a body that was refused. Closing now would reset the connection, and hide the refusal.
+        let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+    }
+}
+
+async fn serve_requests(
+    gateway: &Gateway,
+    origin: &Origin,
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    stop: &CancellationToken,
+) -> hyper::Result<()> {
     let service = service_fn(move |request| async move { Ok::<_, Infallible>(gateway.answer(origin, request).await) });
     let mut connection = pin!(http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).serve_connection(TokioIo::new(stream), service));
-    let mut idle = pin!(origin.activity.wait_until_idle(gateway.limits.idle_timeout + CUT_LATER));
-    // An error of the connection is the caller's own, or is in the record of its request.
     tokio::select! {
         biased;
-        _ = &mut connection => return,
-        () = &mut idle => return,
+        served = &mut connection => return served,
         () = stop.cancelled() => connection.as_mut().graceful_shutdown(),
     }
-    tokio::select! {
-        _ = connection => {}
-        () = idle => {}
-    }
+    connection.await
 }
 
 struct EdgeError(PublicError);

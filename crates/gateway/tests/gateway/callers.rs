@@ -99,7 +99,10 @@ async fn requests_in_a_minute_are_limited_for_each_caller() {
 #[tokio::test]
 async fn body_is_limited_whether_its_length_is_announced_or_not() {
     let scene = Scene::start("[limits]\nbody_max = '8B'").await;
-    scene.call(CHAT, "content-length: 9\r\n").await.expect_refusal(413, "too_large").await;
+    // Some clients read nothing before they have sent everything.
+    let mut caller = scene.call(CHAT, "content-length: 16000000\r\n").await;
+    caller.send(&"x".repeat(16_000_000)).await;
+    caller.expect_refusal(413, "too_large").await;
     let mut caller = scene.call(CHAT, CHUNKED).await;
     let (mut upstream, _) = scene.accept().await;
     caller.send_chunk("12345678").await;

@@ -353,6 +353,30 @@ async fn grpc_stream_answers_every_tag_and_does_not_wait_for_one_that_waits() {
 }
 
 #[tokio::test]
+async fn grpc_stream_says_whose_token_it_is_while_the_node_may_serve() {
+    let mut grpc = grpc(vec![], ServiceOptions::default()).await;
+    grpc.world.consumer("container/shop");
+    let token = grpc.world.token("container/shop", None).text().expose().to_owned();
+    grpc.world.publish();
+    let (requests, sent) = tokio::sync::mpsc::channel(1);
+    let request = grpc.with_token(ReceiverStream::new(sent));
+    let mut replies = grpc.client.stream(request).await.unwrap().into_inner();
+    let mut identify = async |token: &str| {
+        let identify = Some(v1::IdentifyRequest { consumer: None, token: token.to_owned() });
+        requests.send(v1::StreamRequest { tag: 1, get: None, identify }).await.unwrap();
+        let v1::StreamReply { identity, outcome, .. } = replies.message().await.unwrap().unwrap();
+        identity.map(|identity| identity.consumer).ok_or_else(|| outcome.unwrap().into_result().unwrap_err().kind)
+    };
+    assert_eq!(identify("cbc_wrong").await, Ok(None));
+    assert_eq!(identify(&token).await, Ok(Some(lookup::world::consumer("container/shop").into())));
+    assert_eq!(identify("").await, Ok(Some(lookup::world::consumer("worker/web").into())));
+    grpc.world.advance(std::time::Duration::from_secs(8 * 86_400));
+    assert_eq!(identify(&token).await, Err(ErrorKind::TooStale));
+    grpc.world.serving.revoke();
+    assert_eq!(identify(&token).await, Err(ErrorKind::Unavailable));
+}
+
+#[tokio::test]
 async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_ended() {
     use tonic::codegen::{Body as _, Service as _, http};
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
