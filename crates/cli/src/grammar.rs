@@ -36,7 +36,7 @@ pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs};
 pub use secrets_store::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs};
 pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
-pub use worker::{WorkerCommand, WorkerRun};
+pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};
 
 /// Keep secrets in a replicated control plane, and read them from an encrypted copy on every edge
 #[derive(Debug, Parser)]
@@ -389,6 +389,16 @@ pub enum StoreCommand {
     Show {
         /// The store, by id or name
         store: String,
+    },
+    /// Compare the names of the secrets in two stores, and show the current version in each. Values are not compared
+    Compare {
+        /// One store, by id or name, such as staging
+        left: String,
+        /// The other store, such as production
+        right: String,
+        /// List only the names that one of the stores lacks
+        #[arg(long)]
+        missing: bool,
     },
     /// Change which kinds of consumer may read the secrets of a store.
     ///

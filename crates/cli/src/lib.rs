@@ -38,7 +38,7 @@ pub use grammar::{
     FromData, GatewayCommand, Global, ImportArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs,
     LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand,
     RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore,
-    SnapshotSave, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRun,
+    SnapshotSave, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

@@ -7,6 +7,7 @@ pub(crate) mod accounts;
 pub(crate) mod audit;
 pub(crate) mod authority;
 pub(crate) mod bindings;
+pub(crate) mod browse;
 pub(crate) mod cluster;
 pub(crate) mod consumers;
 pub(crate) mod deleted;

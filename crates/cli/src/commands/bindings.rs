@@ -50,15 +50,21 @@ pub(super) fn parse_target(
             (name, v1::bind_request::Target::Store(session.store(&store)?))
         }
         (Some(binding), _) => {
-            let (name, secret) = match binding.split_once('=') {
-                Some((name, secret)) => (name.to_owned(), secret.to_owned()),
-                None if binding.contains('/') => (binding.rsplit('/').next().unwrap_or_default().to_owned(), binding),
-                None => (binding.clone(), format!("{USUAL_STORE}/{binding}")),
-            };
-            (name, v1::bind_request::Target::Secret(session.secret(&secret)?))
+            let (name, secret) = parse_binding(session, binding)?;
+            (name, v1::bind_request::Target::Secret(secret))
         }
         (None, None) => return Err(Failure::usage("say what to bind: VAR=STORE/NAME, or --store STORE")),
     })
+}
+
+/// Reads `VAR`, `STORE/VAR` or `VAR=STORE/NAME`.
+pub(super) fn parse_binding(session: &Session, binding: String) -> Result<(String, v1::SecretRef), Failure> {
+    let (name, secret) = match binding.split_once('=') {
+        Some((name, secret)) => (name.to_owned(), secret.to_owned()),
+        None if binding.contains('/') => (binding.rsplit('/').next().unwrap_or_default().to_owned(), binding),
+        None => (binding.clone(), format!("{USUAL_STORE}/{binding}")),
+    };
+    Ok((name, session.secret(&secret)?))
 }
 
 pub(super) async fn bind(

@@ -13,6 +13,15 @@ use crate::{
 
 /// A question names at most this many edges.
 const EDGES_SHOWN: usize = 5;
+/// The largest page that a node gives.
+const COMPARED_AT_ONCE: u32 = 1000;
+
+#[derive(Serialize)]
+struct ComparedRow {
+    name: String,
+    left_version: Option<u64>,
+    right_version: Option<u64>,
+}
 
 #[derive(Serialize)]
 pub(super) struct StoreRow {
@@ -92,6 +101,7 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             })
         }
         StoreCommand::Show { store } => StoreRow::from(fetch::store(&client, session.store(&store)?).await?).print(session),
+        StoreCommand::Compare { left, right, missing } => compare_stores(session, &client, &left, &right, missing).await,
         StoreCommand::Edit { store, scopes, wait } => {
             let store = session.store(&store)?;
             usage::warn_of_store(session, &client, &store, &scopes).await?;
@@ -114,6 +124,28 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             session.wait_if(wait, &client, reply.receipt).await
         }
     }
+}
+
+async fn compare_stores(session: &Session, client: &Client, left: &str, right: &str, only_missing: bool) -> Result<(), Failure> {
+    let (one, other) = (Some(session.store(left)?), Some(session.store(right)?));
+    let request = v1::CompareStoresRequest { left: one, right: other, only_missing, skip: 0, take: COMPARED_AT_ONCE };
+    let mut rows = Vec::new();
+    let last = loop {
+        let mut page = client.compare_stores(v1::CompareStoresRequest { skip: rows.len() as u64, ..request.clone() }).await?;
+        let (is_full, present) = (page.names.len() == COMPARED_AT_ONCE as usize, |version| (version > 0).then_some(version));
+        rows.extend(page.names.drain(..).map(|pair| ComparedRow {
+            name: pair.name,
+            left_version: present(pair.left_version),
+            right_version: present(pair.right_version),
+        }));
+        if !is_full {
+            break page;
+        }
+    };
+    let cell = |version: Option<u64>| version.map_or_else(|| "missing".to_owned(), |version| format!("v{version}"));
+    session.out.rows(&["name", left, right], &rows, |row| vec![row.name.clone(), cell(row.left_version), cell(row.right_version)])?;
+    session.out.say(&format!("{} in both, {} only in {left}, {} only in {right}", last.both, last.only_left, last.only_right));
+    Ok(())
 }
 
 async fn create_store(session: &Session, client: &Client, name: String, domain: Option<String>) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Runs `worker list`, `versions`, `deploy`, `wait`, `unroute`, `delete` and `limits`.
+//! Runs `worker list`, `versions`, `deploy`, `bind`, `unbind`, `wait`, `unroute`, `delete` and `limits`.
 
 use std::time::{Duration, Instant};
 
@@ -7,9 +7,9 @@ use serde::Serialize;
 use types::escape_invisible;
 use wire::v1;
 
-use super::Session;
+use super::{Session, bindings};
 use crate::{
-    Failure, WorkerCommand,
+    Failure, WorkerCommand, WorkerRelease,
     words::{format_time, some_or_dash},
 };
 
@@ -85,6 +85,19 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
         WorkerCommand::Deploy { name, versions, message, force, wait } => {
             let request = v1::DeployWorkerRequest { worker: Some(make_worker_ref(session, name)?), message, force, ..Default::default() };
             deploy(session, &client, request, &versions, wait).await
+        }
+        WorkerCommand::Bind { name, binding, release } => {
+            let (variable, secret) = bindings::parse_binding(session, binding)?;
+            let bindings = vec![v1::WorkerBinding { name: variable, target: Some(v1::worker_binding::Target::Secret(secret)) }];
+            let request =
+                v1::UploadWorkerRequest { script: Some(v1::WorkerScript { bindings, ..Default::default() }), ..Default::default() };
+            patch(session, &client, name, request, release).await
+        }
+        WorkerCommand::Unbind { name, binding, release } => {
+            check_bound(session, &client, &name, &binding).await?;
+            let request =
+                v1::UploadWorkerRequest { script: Some(Default::default()), removed_bindings: vec![binding], ..Default::default() };
+            patch(session, &client, name, request, release).await
         }
         WorkerCommand::Wait { name } => {
             let worker = make_worker_ref(session, name)?;
@@ -233,6 +246,43 @@ async fn deploy(
     if wait {
         session.wait_live(client, None, reply.receipt).await?;
         wait_for_runners(session, client, worker, &shares).await?;
+    }
+    Ok(())
+}
+
+/// An upload may remove a binding that is not there, so a typing mistake would pass for a success.
+async fn check_bound(session: &Session, client: &Client, name: &str, binding: &str) -> Result<(), Failure> {
+    let worker = Some(make_worker_ref(session, name.to_owned())?);
+    let v1::ListWorkerVersionsReply { versions, newest_id } = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await?;
+    let newest = versions.into_iter().find(|version| version.id == newest_id).and_then(|version| version.script).unwrap_or_default();
+    let bound: Vec<_> = newest.bindings.into_iter().map(|binding| binding.name).collect();
+    if bound.iter().any(|known| known == binding) {
+        return Ok(());
+    }
+    let known = if bound.is_empty() { "none".to_owned() } else { escape_invisible(&bound.join(", ")).into_owned() };
+    Err(Failure::failed(format!("the newest version of {name} has no such binding. It has: {known}")))
+}
+
+/// Adds a version that differs from the newest one by the bindings in `request`, and deploys it unless it is only to be saved.
+async fn patch(
+    session: &Session,
+    client: &Client,
+    name: String,
+    request: v1::UploadWorkerRequest,
+    WorkerRelease { save_version, wait }: WorkerRelease,
+) -> Result<(), Failure> {
+    let worker = make_worker_ref(session, name.clone())?;
+    let reply = client
+        .upload_worker(v1::UploadWorkerRequest { worker: Some(worker.clone()), patch: true, deploy: !save_version, ..request })
+        .await?;
+    let v1::WorkerVersion { id, number, .. } = reply.version.unwrap_or_default();
+    session.out.say(&match save_version {
+        true => format!("saved version {number} of {name}. To deploy it: `cinnabar worker deploy {name} {number}`"),
+        false => format!("deployed version {number} of {name}"),
+    });
+    if wait {
+        session.wait_live(client, None, reply.receipt).await?;
+        wait_for_runners(session, client, worker, &[v1::WorkerShare { version_id: id, basis_points: 10_000 }]).await?;
     }
     Ok(())
 }

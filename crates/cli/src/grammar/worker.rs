@@ -34,6 +34,30 @@ pub enum WorkerCommand {
         #[arg(long)]
         wait: bool,
     },
+    /// Let a deployed worker read a secret: add a version with this binding and deploy it, in one step.
+    ///
+    /// A binding of the same name is replaced. Add the binding to wrangler's configuration, too, or the next `wrangler deploy` removes it.
+    Bind {
+        /// The name of the worker
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The name that the script uses, and the secret. VAR alone means VAR=default/VAR, and STORE/VAR means VAR=STORE/VAR
+        #[arg(value_name = "VAR[=STORE/SECRET]")]
+        binding: String,
+        #[command(flatten)]
+        release: WorkerRelease,
+    },
+    /// Remove a binding of a deployed worker: add a version without it and deploy it, in one step
+    Unbind {
+        /// The name of the worker
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// The name of the binding
+        #[arg(value_name = "VAR")]
+        binding: String,
+        #[command(flatten)]
+        release: WorkerRelease,
+    },
     /// Wait until every runner has started what is deployed now, and fail if one cannot. Use it after `wrangler deploy`
     Wait {
         /// The name of the worker
@@ -81,6 +105,16 @@ pub enum WorkerCommand {
         #[arg(long, value_name = "PATH", default_value = "/run/cinnabar/edge.sock")]
         edge: PathBuf,
     },
+}
+
+#[derive(Clone, Copy, Debug, Args)]
+pub struct WorkerRelease {
+    /// Only save the version. It answers no request before `cinnabar worker deploy`
+    #[arg(long)]
+    pub save_version: bool,
+    /// Wait until every runner has started the version, and fail if one cannot
+    #[arg(long, conflicts_with = "save_version")]
+    pub wait: bool,
 }
 
 #[derive(Debug, Args)]

@@ -307,6 +307,9 @@ impl v1::stores_server::Stores for Script {
     async fn list(&self, _: Request<v1::ListStoresRequest>) -> Answer<v1::ListStoresReply> {
         not_here()
     }
+    async fn compare(&self, _: Request<v1::CompareStoresRequest>) -> Answer<v1::CompareStoresReply> {
+        not_here()
+    }
     async fn edit(&self, _: Request<v1::EditStoreRequest>) -> Answer<v1::EditStoreReply> {
         not_here()
     }

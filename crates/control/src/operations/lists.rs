@@ -256,7 +256,7 @@ fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window:
     window.select(all, |(consumer, name, record)| show::binding(state, &consumer, &name, &record))
 }
 
-fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
+pub(super) fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
     let total = state.count_secrets(store).map_err(damaged)?;
     let (skip, take) = (to_usize(window.skip).min(total), to_usize(window.take));
     let (skip, take) = match window.descending {

@@ -6,7 +6,7 @@ use state::{CommandBody, CommandKind, Grant, GrantScope, MemberRef, Right, State
 use types::{AccountId, PrincipalName};
 use wire::{
     ErrorKind, PublicError,
-    parse::{self, AccountTarget, FieldError},
+    parse::{self, AccountTarget, FieldError, IdOrName, StoreTarget},
     reason, v1,
 };
 
@@ -19,6 +19,7 @@ use crate::{
         call::Call,
         caller::Caller,
         operation::{Need, Operation},
+        rpcs::rpcs,
     },
     core::Core,
     error::damaged,
@@ -178,4 +179,37 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let state::ReplyBody::MemberDeleted { tokens } = reply.body else { return Err(crate::error::unexpected()) };
     Ok(v1::DeleteMemberReply { tokens })
+}
+
+pub(crate) static ALLOWED: Operation<v1::ListAllowedRequest, v1::ListAllowedReply> =
+    Operation::read("members.allowed", Need::Known, &allowed).polled();
+
+/// Lists the operations whose declared need the caller meets at a place, or anywhere if the request names none. This needs no majority, so
+/// that the dashboard can still show the fleet when there is none.
+async fn allowed(core: Arc<Core>, call: Call, message: v1::ListAllowedRequest) -> Result<v1::ListAllowedReply, PublicError> {
+    let account = AccountTarget::parse_optional("account", message.account)?;
+    let store = (!message.store.is_empty()).then(|| IdOrName::parse("store", message.store)).transpose()?;
+    let (caller, state) = &core.identify_here(&call).await?;
+    let place = match (account, store) {
+        (account, Some(store)) => Some(resolve::store(state, caller, &StoreTarget { account, store })?.reach()),
+        (Some(account), None) => Some(GrantScope::Account(resolve::account(state, caller, Some(&account))?)),
+        (None, None) => None,
+    };
+    let granted = || caller.grants().iter().map(|grant| grant.scope);
+    let list = |places: &[GrantScope]| {
+        let is_met = |need| match need {
+            Need::Of(right) => places.iter().any(|place| caller.may(right, *place)),
+            Need::OfSeen(see, change) => places.iter().any(|place| caller.may(see, *place) && caller.may(change, *place)),
+            Need::Everywhere(right) => caller.may(right, GrantScope::Cluster),
+            Need::Somewhere(right) => granted().any(|place| caller.may(right, place)),
+            Need::Known | Need::OwnProof => true,
+        };
+        let mut names: Vec<_> =
+            rpcs().filter(|(_, declared)| is_met(declared.need)).map(|(_, declared)| declared.name.to_owned()).collect();
+        names.sort();
+        names
+    };
+    let outer = place.unwrap_or(GrantScope::Cluster);
+    let within = list(&granted().filter(|inner| outer.covers(*inner)).chain([outer]).collect::<Vec<_>>());
+    Ok(v1::ListAllowedReply { operations: place.map_or_else(|| within.clone(), |place| list(&[place])), within })
 }

@@ -24,6 +24,7 @@ pub(crate) use self::{
     together::SET_VALUES,
 };
 pub(crate) use super::{
+    browse::BROWSE,
     deleted::{DESTROY, LIST_DELETED, UNDELETE},
     usage::{PREVIEW_CHANGE, USAGE},
 };

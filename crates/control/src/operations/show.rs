@@ -80,6 +80,7 @@ pub(crate) fn secret(
     let due = reminder.as_ref().and_then(|record| record.due());
     Ok(v1::Secret {
         status: status.into(),
+        changed: (!record.deleting).then(|| core.recent.changed_at(id).max(written).into()),
         last_read_ms: state.readers(record.store, id).map_err(damaged)?.first().map_or(0, |reader| reader.last_read().get()),
         due_ms: due.map_or(0, UnixMillis::get),
         overdue: due.is_some_and(|due| due <= state.last_time()),
@@ -175,7 +176,7 @@ pub(crate) fn created(core: &Core, store: StoreId, new: &RequestedSecret<'_>, wr
         return secret_after(core, store, new.id, written);
     }
     let of_store = state.store_scopes(store).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS);
-    Ok(new.requested(store, of_store, core.now()))
+    Ok(v1::Secret { changed: Some(written.into()), ..new.requested(store, of_store, core.now()) })
 }
 
 /// A secret as its request described it.

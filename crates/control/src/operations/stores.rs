@@ -10,7 +10,7 @@ use wire::{
     v1,
 };
 
-pub(crate) use super::usage::PREVIEW_EDIT;
+pub(crate) use super::{browse::COMPARE, usage::PREVIEW_EDIT};
 use super::{lists, page_token, parse_page, secrets, usage};
 use crate::{
     api::{

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "helpers of tests fail as tests do")]
 mod again;
 mod audit;
+mod browse;
 mod cluster;
 mod deleted;
 mod description;

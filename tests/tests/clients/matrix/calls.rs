@@ -101,6 +101,9 @@ fn accounts() -> Vec<Call> {
         }),
         call("Stores.List", |tenant, _| v1::ListStoresRequest { account: tenant.account.clone(), page: None }.encode_to_vec()),
         call("Stores.Show", |tenant, _| v1::ShowStoreRequest { store: tenant.store() }.encode_to_vec()),
+        call("Stores.Compare", |tenant, _| {
+            v1::CompareStoresRequest { left: tenant.store(), right: tenant.store(), ..Default::default() }.encode_to_vec()
+        }),
         call("Stores.Edit", |tenant, _| {
             v1::EditStoreRequest { store: tenant.store(), scopes: vec!["workers".into()], ..Default::default() }.encode_to_vec()
         }),
@@ -146,6 +149,7 @@ fn secrets() -> Vec<Call> {
         }),
         call("Secrets.Usage", |tenant, _| v1::ListUsageRequest { secret: tenant.secret(), page: None }.encode_to_vec()),
         call("Secrets.List", |tenant, _| v1::ListSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()),
+        call("Secrets.Browse", |tenant, _| v1::BrowseSecretsRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()),
         call("Secrets.Show", |tenant, _| v1::ShowSecretRequest { secret: tenant.secret() }.encode_to_vec()),
         call("Secrets.Versions", |tenant, _| v1::ListVersionsRequest { secret: tenant.secret() }.encode_to_vec()),
         call("Secrets.Readers", |tenant, _| v1::ListReadersRequest { secret: tenant.secret() }.encode_to_vec()),
@@ -245,6 +249,9 @@ fn people() -> Vec<Call> {
             v1::CreateMemberRequest { member: tenant.member(tenant.member), ..Default::default() }.encode_to_vec()
         }),
         call("Members.List", |tenant, _| v1::ListMembersRequest { account: tenant.account.clone(), page: None }.encode_to_vec()),
+        call("Members.Allowed", |tenant, _| {
+            v1::ListAllowedRequest { account: tenant.account.clone(), store: String::new() }.encode_to_vec()
+        }),
         call("Members.Show", |tenant, _| v1::ShowMemberRequest { member: tenant.member(tenant.member) }.encode_to_vec()),
         call("Members.Grant", |tenant, _| {
             let role = Some(grant("reporter", &tenant.account));
