@@ -97,6 +97,29 @@ check_scripts() {
     fi
 }
 
+# Runs ESLint on all JavaScript, and checks the types of the dashboard's script and of the programs that drive the browser. It needs the
+# programs of `scripts/clients`.
+check_javascript() {
+    local clients modules
+    clients=$(target_folder)/clients
+    modules=$clients/node-linters/node_modules
+    NODE_PATH=$modules node "$modules/eslint/bin/eslint.js" --config tests/eslint.config.cjs --max-warnings 0 crates tests || return 1
+    check_types '"types": []' 'crates/dashboard/assets/*.js' || return 1
+    check_types "\"types\": [\"node\"], \"typeRoots\": [\"$modules/@types\"], \"paths\": {\"*\": [\"$clients/node-browser/node_modules/*\"]}" \
+        'tests/browser/*.mjs'
+}
+
+# check_types OPTIONS FILES: checks JavaScript against the types in its comments. Only a file can tell TypeScript where libraries are.
+check_types() {
+    local folder
+    folder=$(target_folder)/clients/node-linters
+    cat >"$folder/tsconfig.json" <<END
+{"include": ["$PWD/$2"], "compilerOptions": {"checkJs": true, "noEmit": true, "strict": true, "skipLibCheck": true, "module": "preserve",
+    "target": "es2023", "lib": ["es2023", "dom"], $1}}
+END
+    node "$folder/node_modules/typescript/bin/tsc" --project "$folder/tsconfig.json"
+}
+
 # stage NAME COMMAND...: runs COMMAND, and prints its name and time. If the command fails, this returns 1, which ends the script.
 stage() {
     local name=$1 start=$SECONDS

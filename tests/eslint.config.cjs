@@ -1,0 +1,13 @@
+// The rules for all JavaScript in the repository. `scripts/test` runs ESLint with this file, and sets NODE_PATH for the two libraries.
+const js = require("@eslint/js");
+const globals = require("globals");
+
+module.exports = [
+    js.configs.recommended,
+    { rules: { eqeqeq: "error", "no-var": "error", "prefer-const": "error", "no-eval": "error" } },
+    { files: ["crates/dashboard/**"], languageOptions: { globals: globals.browser } },
+    { files: ["crates/workers/**"], languageOptions: { globals: globals.serviceworker } },
+    { files: ["tests/**"], languageOptions: { globals: globals.node } },
+    // These programs hand functions to the page, which run there.
+    { files: ["tests/browser/**"], languageOptions: { globals: globals.browser } },
+];
