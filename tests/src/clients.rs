@@ -15,6 +15,6 @@ mod rest;
 
 pub use devices::{SoftHsm, SoftTpm};
 pub use gate::{Gate, Seen};
-pub use programs::{Programs, Wrangler, promtool, redocly, workerd};
+pub use programs::{Programs, Wrangler, installed, promtool, redocly, workerd};
 pub use recipes::Pipeline;
 pub use rest::{Answer, Rest};

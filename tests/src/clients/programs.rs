@@ -117,7 +117,7 @@ impl Programs {
         self.node_with("7.3.0", script).await
     }
 
-    /// Runs a script in Node. `library` is the version of Cloudflare's library that it can import, or `dotenv`.
+    /// Runs a script in Node. `library` is the version of Cloudflare's library that it can import, `dotenv` or `ai`.
     pub async fn node_with(&self, library: &str, script: &str) -> Run {
         let folder = installed(&format!("node-{library}"));
         let file = self.home.join("script.mjs");
@@ -130,7 +130,7 @@ impl Programs {
         run(self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
 
-    /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc` or `parsers`.
+    /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc`, `parsers` or `ai`.
     pub async fn python(&self, library: &str, script: &str) -> Run {
         let folder = installed(&format!("python-{library}"));
         let file = self.home.join(format!("script-{library}.py"));
@@ -139,7 +139,8 @@ impl Programs {
         run(command.env("PYTHONPATH", folder).arg(&file), "python3", b"", &self.home).await
     }
 
-    fn command(&self, program: &Path) -> Command {
+    /// Prepares a program with the user's folder and environment, for tests that keep it running.
+    pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         let environment = self.environment.iter().map(|(name, value)| (name, value));
         command.current_dir(&self.home).env_clear().envs(environment);
@@ -169,7 +170,7 @@ pub fn promtool() -> PathBuf {
 }
 
 /// Returns the folder `target/clients/NAME`, which `scripts/clients` fills. It panics if that has not happened.
-pub(super) fn installed(name: &str) -> PathBuf {
+pub fn installed(name: &str) -> PathBuf {
     let folder = clients().join(name);
     assert!(folder.join("installed").is_file(), "{} is missing: run scripts/clients, then run the test again", folder.display());
     folder

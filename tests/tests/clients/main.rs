@@ -4,6 +4,8 @@ mod alarms;
 mod encodings;
 mod examples;
 mod filters;
+mod gateway;
+mod gateway_page;
 mod ground;
 mod kubernetes;
 mod load;

@@ -1,8 +1,10 @@
 # Does what users of the current version of Cloudflare's Python library do. The exit code is 0 if everything works as they expect.
 import os
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 from cloudflare import (
+    APIStatusError,
     AuthenticationError,
     BadRequestError,
     Cloudflare,
@@ -17,7 +19,7 @@ stores, secrets = client.secrets_store.stores, client.secrets_store.stores.secre
 
 
 @contextmanager
-def refused(kind, status, code):
+def refused(kind: type[APIStatusError], status: int, code: int) -> Iterator[None]:
     try:
         yield
     except kind as error:
@@ -65,7 +67,7 @@ assert client.secrets_store.quota.get(account_id=account).secrets.usage == 49
 
 # If one secret of a batch is refused, none of them is created.
 with refused(ConflictError, 409, 1003):
-    secrets.create(**place, body=[{"name": "NEW", "value": "v", "scopes": ["workers"]}, {"name": "COPY", "value": "v", "scopes": ["workers"]}])
+    secrets.create(**place, body=[{"name": name, "value": "v", "scopes": ["workers"]} for name in ["NEW", "COPY"]])
 with refused(ConflictError, 409, 1003):
     secrets.create(**place, body=[{"name": "NEW", "value": "v", "scopes": ["workers"]}] * 2)
 assert list(secrets.list(**place, search="NEW")) == []

@@ -1,0 +1,168 @@
+//! The official libraries of OpenAI and Anthropic, and a worker, call a stand-in for both providers through `cinnabar gateway run`. The
+//! stand-in, `tests/gateway/provider.py`, answers with the end of the key that it got, and refuses requests that carry a token of ours.
+
+use std::{fs, net::SocketAddr};
+
+use tests::{
+    clients::{Programs, Wrangler, workerd},
+    process::{Extra, Fleet, Ports, Runner, Server, http, until},
+};
+use tokio::process::{Child, Command};
+
+use super::{
+    ground::{Ground, run_wrangler, text},
+    workers::project,
+};
+
+pub(super) const PROVIDER: &str = include_str!("../../gateway/provider.py");
+/// The stand-in refuses this key, and repeats it in its error.
+const WRONG_KEY: &str = "withdrawn-7c1f09b2e4d6a835";
+
+/// A cluster, a gateway and the stand-in. `container/shop` may call both providers.
+struct Scene {
+    _gateway: Server,
+    _provider: Child,
+    provider: SocketAddr,
+    /// The gateway's URL, up to the name of the upstream.
+    base: String,
+    token: String,
+    _ports: Ports,
+    ground: Ground,
+}
+
+impl Scene {
+    async fn new() -> Self {
+        let (uid, account) = (rustix::process::getuid().as_raw(), Fleet::ACCOUNT);
+        let edge = format!("\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"gateway/main\"]\n");
+        let ground = Ground { fleet: Fleet::start_with(1, 1, Extra { edge, ..Extra::default() }).await };
+        let (fleet, mut ports) = (&ground.fleet, Ports::default());
+        let (provider, listen, health) = (ports.claim(), ports.claim(), ports.claim());
+        let child = Command::new("python3").args(["-c", PROVIDER, &provider.port().to_string()]).kill_on_drop(true).spawn().unwrap();
+
+        let mut config = format!("account = \"{account}\"\nlisten = \"{listen}\"\nhealth = \"{health}\"\n");
+        for (name, prefix, key) in [("openai", "/v1", "sk-of-openai-111"), ("anthropic", "", "sk-of-anthropic-222")] {
+            config += &format!("[[upstream]]\nname = \"{name}\"\nurl = \"http://{provider}{prefix}\"\n");
+            config += "callers = [\"container/shop\"]\naliases = [\"missing\", \"wrong\"]\n";
+            store(fleet, &format!("main_{name}_default"), key, "ai_gateway").await;
+            store(fleet, &format!("main_{name}_wrong"), WRONG_KEY, "ai_gateway").await;
+        }
+        fleet.cli.ok(&["consumer", "create", "gateway/main"]).await;
+        fleet.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
+        let token = create_application(fleet, "container/shop").await;
+
+        let (file, socket) = (fleet.folder().join("gateway.toml"), fleet.socket("edge-1"));
+        fs::write(&file, config).unwrap();
+        let arguments = ["gateway", "run", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
+        let gateway = Server::start("gateway", &arguments, &[], &fleet.logs().join("gateway.log"), Some(health));
+        until_answers(provider, "/headers").await;
+        until_answers(health, "/readyz").await;
+        Self {
+            _gateway: gateway,
+            _provider: child,
+            provider,
+            base: format!("http://{listen}/v1/{account}/main"),
+            token,
+            _ports: ports,
+            ground,
+        }
+    }
+}
+
+pub(super) async fn until_answers(address: SocketAddr, path: &str) {
+    until(&format!("{address}{path} to answer"), async || match http(address, path) {
+        Ok((200, _)) => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
+async fn store(fleet: &Fleet, name: &str, value: &str, scope: &str) {
+    let run = fleet.cli.pipe(value.as_bytes(), &["secret", "create", &format!("default/{name}"), "--scope", scope]).await;
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+/// Creates a consumer, and returns its token.
+async fn create_application(fleet: &Fleet, consumer: &str) -> String {
+    fleet.cli.ok(&["consumer", "create", consumer]).await;
+    text(&fleet.cli.ok(&["--format", "json", "consumer", "token", "create", consumer, "--wait"]).await.json(), "token")
+}
+
+/// Checks the lines that `sdks.py` and `sdks.mjs` print.
+fn check_report(report: &str) {
+    for (library, key_end) in [("openai", "111"), ("anthropic", "222")] {
+        let (greeting, secret) = (format!("Hello! Your key ends in {key_end}."), format!("main_{library}_missing"));
+        for (case, words) in [
+            ("whole", &[greeting.as_str()][..]),
+            ("stream", &[&greeting]),
+            ("cut", &["an error after more"]),
+            ("stranger", &["403", "this consumer may not call this upstream"]),
+            ("missing", &["424", &secret]),
+            ("wrong", &["401", "the upstream refused the stored key"]),
+        ] {
+            let line = report.lines().find(|line| line.starts_with(&format!("{library} {case}:"))).unwrap_or_default();
+            assert!(words.iter().all(|word| line.contains(word)), "{library} {case} does not say {words:?}:\n{report}");
+        }
+    }
+    assert!(!report.contains(WRONG_KEY), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn libraries_get_answers_and_streams_print_the_gateways_errors_and_notice_a_cut() {
+    let scene = Scene::new().await;
+    let fleet = &scene.ground.fleet;
+    let user = Programs::new(&fleet.folder().join("application"), "").without("SSL_CERT_FILE").with(&[
+        ("OPENAI_BASE_URL", &format!("{}/openai", scene.base)),
+        ("OPENAI_API_KEY", &scene.token),
+        ("ANTHROPIC_BASE_URL", &format!("{}/anthropic", scene.base)),
+        ("ANTHROPIC_API_KEY", &scene.token),
+        ("STRANGER", &create_application(fleet, "container/stranger").await),
+        ("PROVIDER", &format!("http://{}", scene.provider)),
+    ]);
+    for run in
+        [user.python("ai", include_str!("../../gateway/sdks.py")).await, user.node_with("ai", include_str!("../../gateway/sdks.mjs")).await]
+    {
+        assert_eq!(run.code, 0, "{}{}", run.stdout, run.stderr);
+        check_report(&run.stdout);
+    }
+}
+
+/// Makes the request of the example in Cloudflare's announcement, with `cf-aig-authorization` added. At `/own`, it also sends its own key,
+/// as the example does.
+const WORKER: &str = r#"
+export default {
+  async fetch(request, env) {
+    const headers = { "Content-Type": "application/json", "cf-aig-authorization": `Bearer ${await env.TOKEN.get()}` };
+    if (request.url.endsWith("/own")) headers.Authorization = `Bearer ${await env.open_AI_key.get()}`;
+    const question = { model: "gpt-3.5-turbo", messages: [{ role: "user", content: "A pun, please" }], temperature: 0.8, max_tokens: 100 };
+    const answer = await fetch(`${env.GATEWAY}/openai/chat/completions`, { method: "POST", headers, body: JSON.stringify(question) });
+    const said = await answer.json();
+    return new Response(said.choices?.[0].message.content ?? JSON.stringify(said));
+  },
+};
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_of_the_announcement_gets_an_answer_with_its_own_key_and_without() {
+    let scene = Scene::new().await;
+    let (ground, base) = (&scene.ground, &scene.base);
+    store(&ground.fleet, "OWN_KEY", "sk-of-the-worker-333", "workers").await;
+    store(&ground.fleet, "TOKEN", &scene.token, "workers").await;
+    let user = ground.user("team", &ground.fleet.credentials().1, Some(Fleet::ACCOUNT));
+    let config = format!(
+        r#"
+name = "pun"
+main = "index.js"
+compatibility_date = "2025-09-01"
+vars = {{ GATEWAY = "{base}" }}
+secrets_store_secrets = [
+  {{ binding = "open_AI_key", store_id = "default", secret_name = "OWN_KEY" }},
+  {{ binding = "TOKEN", store_id = "default", secret_name = "TOKEN" }},
+]
+"#
+    );
+    project(&user, &config, &[("index.js", WORKER)]);
+    run_wrangler(Wrangler::New, &user, "", &["deploy"]).await;
+    let runner = Runner::start(&ground.fleet, "edge-1", &workerd(), "network = [\"local\"]\n").await;
+    runner.until_says("pun.localhost", "/own", "Hello! Your key ends in 333.").await;
+    assert_eq!(runner.get("pun.localhost", "/").await, (200, "Hello! Your key ends in 111.".to_owned()));
+}

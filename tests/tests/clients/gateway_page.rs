@@ -1,0 +1,112 @@
+//! Types the quick start of `docs/gateway.md` into one shell, beside `cinnabar dev`. Each `sh` block must succeed, and print the `text`
+//! block that follows it. Only the ports differ from the page, and `scripts/clients` has installed the library in place of `pip`.
+
+use std::{
+    fs::{self, File},
+    io::Write,
+    os::unix::{fs::symlink, process::CommandExt},
+    path::{Path, PathBuf},
+    process::{Child, Stdio},
+};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+use tests::{
+    clients::{Programs, installed},
+    process::{Ports, binary, until},
+};
+
+use super::gateway::{PROVIDER, until_answers};
+use crate::first_minutes::Dev;
+
+/// A bash that ends at the first command that fails. When it is dropped, it is killed together with its jobs.
+struct Shell {
+    child: Child,
+    folder: PathBuf,
+}
+
+impl Shell {
+    fn open(user: &Programs) -> Self {
+        let errors = File::create(user.home().join("stderr")).unwrap();
+        let mut command = user.command(Path::new("bash"));
+        let child = command.arg("-eu").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(errors).process_group(0).spawn().unwrap();
+        Self { child, folder: user.home().to_owned() }
+    }
+
+    /// Runs commands, and returns their standard output.
+    async fn run(&mut self, commands: &str) -> String {
+        let [output, done, errors] = ["stdout", "done", "stderr"].map(|name| self.folder.join(name));
+        writeln!(self.child.stdin.as_ref().unwrap(), "{{\n{commands}\n}} >{output:?} </dev/null\n: >{done:?}").unwrap();
+        until(commands, async || {
+            assert!(self.child.try_wait().unwrap().is_none(), "{commands}\n{}", fs::read_to_string(&errors).unwrap());
+            fs::remove_file(&done).map_err(|_| "it runs".to_owned())
+        })
+        .await;
+        let printed = fs::read_to_string(&output).unwrap();
+        // Jobs keep this file open, so the next commands get a new one.
+        fs::remove_file(output).unwrap();
+        printed
+    }
+}
+
+impl Drop for Shell {
+    fn drop(&mut self) {
+        let _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+        let _ = self.child.wait();
+    }
+}
+
+/// Lays out the files of a checkout that the page uses.
+fn create_checkout(folder: &Path, dev: &Dev) {
+    for name in ["scripts", "tests/gateway", ".cinnabar"] {
+        fs::create_dir_all(folder.join(name)).unwrap();
+    }
+    symlink(binary(), folder.join("scripts/cinnabar")).unwrap();
+    symlink(dev.path("data"), folder.join(".cinnabar/dev")).unwrap();
+    fs::write(folder.join("tests/gateway/provider.py"), PROVIDER).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn quick_start_of_the_gateway_does_as_printed() {
+    let mut dev = Dev::new();
+    dev.serve().await;
+    let (checkout, mut ports) = (tempfile::tempdir().unwrap(), Ports::default());
+    create_checkout(checkout.path(), &dev);
+    let (contexts, library) = (dev.path("contexts.toml"), installed("python-ai"));
+    let environment = [("CINNABAR_CONFIG", contexts.as_str()), ("PYTHONPATH", library.to_str().unwrap())];
+    let mut shell = Shell::open(&Programs::new(checkout.path(), "").without("SSL_CERT_FILE").with(&environment));
+
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/gateway.md")).unwrap();
+    let mut steps = page.split("\n## ").find(|section| section.starts_with("Quick start")).unwrap().to_owned();
+    let [provider, listen, health] = [(); 3].map(|()| ports.claim());
+    // A placeholder comes first, because a new port may contain the digits of another old one.
+    let replaced = [("8789", provider), ("8788", listen), ("7602", health)];
+    for (port, _) in replaced {
+        steps = steps.replace(port, &format!("<{port}>"));
+    }
+    for (port, address) in replaced {
+        steps = steps.replace(&format!("<{port}>"), &address.port().to_string());
+    }
+
+    let (mut printed, mut compared) = (String::new(), 0);
+    for block in steps.split("```").skip(1).step_by(2) {
+        match block.split_once('\n').unwrap() {
+            ("sh", commands) if commands.contains("pip install") => {}
+            ("sh", commands) => {
+                printed = shell.run(commands).await;
+                // A person is slower than these.
+                if commands.contains("gateway run") {
+                    until_answers(provider, "/headers").await;
+                    until_answers(health, "/readyz").await;
+                } else if commands.contains("kill -HUP") {
+                    shell.run("until grep -q reloaded gateway.log; do sleep 0.1; done").await;
+                }
+            }
+            ("text", expected) => {
+                assert_eq!(printed, expected);
+                compared += 1;
+            }
+            (language, _) => panic!("the quick start has a block in {language:?}, which this test cannot run"),
+        }
+    }
+    assert!(compared >= 4, "only {compared} outputs were found");
+}
