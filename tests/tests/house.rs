@@ -45,7 +45,7 @@ const PLAN: &[(&str, &[&str])] = &[
     // Reads keys at an edge as any consumer does, so it needs no crate that holds keys or state.
     ("gateway", &["types", "seams", "wire", "runtime"]),
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
-    ("dashboard", &["types", "wire", "import_file", "runtime"]),
+    ("dashboard", &["types", "seams", "wire", "import_file", "runtime"]),
     ("control", SERVER),
     ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "keeper", "enrol", "feed", "lookup", "doors", "workers"]),
     ("client", &["types", "disk", "wire"]),
@@ -58,7 +58,23 @@ const PLAN: &[(&str, &[&str])] = &[
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
     (
         "launch",
-        &["types", "seams", "seal", "state", "wire", "runtime", "keeper", "enrol", "feed", "control", "edge", "client", "cli", "offline"],
+        &[
+            "types",
+            "seams",
+            "seal",
+            "state",
+            "wire",
+            "runtime",
+            "keeper",
+            "enrol",
+            "feed",
+            "dashboard",
+            "control",
+            "edge",
+            "client",
+            "cli",
+            "offline",
+        ],
     ),
     (
         "bench",

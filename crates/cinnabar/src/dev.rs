@@ -19,6 +19,7 @@ use runtime::{
 };
 use seams::Clock;
 use types::Position;
+use wire::{ErrorKind as CallErrorKind, v1};
 
 use crate::{proof, servers::start_telemetry};
 
@@ -77,6 +78,9 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
 async fn prove_and_stay(cluster: &mut Cluster, clock: &RealClock, out: Output, stays: bool) -> Result<(), Failure> {
     // A run that ends after the proof must not replace the context of another `dev` that may still be running.
     let in_force = if stays { save_context(cluster)? } else { false };
+    if stays {
+        cluster.open_dashboard().await.map_err(failed)?;
+    }
     let proved = proof::prove(cluster, clock, |line| {
         let _ = out.line(&line);
     });
@@ -89,8 +93,11 @@ async fn prove_and_stay(cluster: &mut Cluster, clock: &RealClock, out: Output, s
     let is_new = !proof::exists(cluster, TRIED).await.map_err(failed)?;
     out.line(&your_turn(cluster, in_force, is_new))?;
     let mut keyboard = Keyboard::open();
-    if keyboard.is_some() {
-        out.line("  keys: k kills edge-1   r restarts it   q quits")?;
+    out.line(&describe_sign_in(cluster).await)?;
+    if keyboard.is_none() {
+        out.line(&format!("  for a new link, run `{} dashboard`", name_command(in_force)))?;
+    } else {
+        out.line("  keys: d shows a new link   k kills edge-1   r restarts it   q quits")?;
     }
     watch(cluster, clock, out, &mut keyboard).await
 }
@@ -98,12 +105,32 @@ async fn prove_and_stay(cluster: &mut Cluster, clock: &RealClock, out: Output, s
 /// The suggested commands write this secret. After an earlier run it may exist.
 const TRIED: &str = "API_KEY";
 
-/// Suggests commands to try next. If `dev` is not the current context, each command names it.
-fn your_turn(cluster: &Cluster, in_force: bool, is_new: bool) -> String {
-    let last = cluster.edges.len();
+/// Returns the words with which a suggested command begins. If `dev` is not the current context, they name it.
+fn name_command(in_force: bool) -> String {
     // In the root of a checkout, suggest the script that finds the build. Elsewhere, suggest the installed binary.
     let binary = if Path::new(WRAPPER).is_file() { WRAPPER } else { "cinnabar" };
-    let call = if in_force { binary.to_owned() } else { format!("{binary} -c {CONTEXT}") };
+    if in_force { binary.to_owned() } else { format!("{binary} -c {CONTEXT}") }
+}
+
+/// Makes a link that signs in to the dashboard, or says why there is none. The cluster is of use without it.
+async fn describe_sign_in(cluster: &Cluster) -> String {
+    let made = match cluster.operator(1) {
+        Ok(operator) => operator.create_sign_in_code(v1::CreateSignInCodeRequest {}).await,
+        Err(error) => return format!("No link to the dashboard: {error:#}"),
+    };
+    match made {
+        Ok(made) => format!("The dashboard (this link signs you in once, within a minute):\n  {}", made.url),
+        Err(error) if error.kind() == CallErrorKind::Level => {
+            format!("The dashboard needs a newer feature level: run `{} cluster level raise`", name_command(false))
+        }
+        Err(error) => format!("No link to the dashboard: {error}"),
+    }
+}
+
+/// Suggests commands to try next.
+fn your_turn(cluster: &Cluster, in_force: bool, is_new: bool) -> String {
+    let last = cluster.edges.len();
+    let call = name_command(in_force);
     format!(
         "Your turn (another terminal):\n  \
          printf s3cret | {call} secret {write} {store}/{TRIED} --scope workers --wait\n  \
@@ -155,6 +182,7 @@ async fn watch(cluster: &mut Cluster, clock: &RealClock, out: Output, keyboard: 
         };
         match pressed {
             Some('q') => return Ok(()),
+            Some('d') => out.line(&describe_sign_in(cluster).await)?,
             Some('k') => {
                 let was_up = cluster.stop_edge(0).await;
                 out.line(match (was_up, cluster.edges.len()) {

@@ -38,8 +38,16 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     } else if arguments.recovery_key_file.is_some() {
         tracing::warn!("the recovery key was not needed, because this node's keys were not locked: take it offline again");
     }
+    let listener = match &config.dashboard {
+        Some(wanted) => Some(dashboard::Listener::bind(wanted).await.map_err(failed)?),
+        None => None,
+    };
     let options = ControlOptions { keys: Some(keys), ..ControlOptions::new(config.clone(), metrics) };
     let control = Box::pin(Control::start(options)).await.map_err(failed)?;
+    let dashboard = listener.map(|listener| {
+        let operations = control.open_to_dashboard(listener.origin());
+        listener.serve(operations, &config.connections)
+    });
     process::notify_ready(&format!("serving at {}", control.address()));
     let stopped = loop {
         tokio::select! {
@@ -50,6 +58,9 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
         }
     };
     process::notify_stopping();
+    if let Some(dashboard) = dashboard {
+        dashboard.shutdown().await;
+    }
     let drained = control.shutdown(deadline).await;
     match stopped {
         Some(reason) => Err(Failure::failed(reason)),

@@ -7,6 +7,7 @@ mod bindings;
 mod cluster;
 mod consumers;
 mod contexts;
+mod dashboard;
 mod deletion;
 mod doctor;
 mod domains;
@@ -73,6 +74,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Context(command) => contexts::run(session, command).await,
         Command::Login { token_stdin } => login::run(session, token_stdin).await,
         Command::Whoami => status::whoami(session).await,
+        Command::Dashboard => dashboard::print_link(session).await,
         Command::Status => status::status(session).await,
         Command::Doctor { all } => doctor::run(session, all).await,
         Command::Fleet => fleet::run(session).await,

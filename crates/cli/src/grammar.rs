@@ -162,6 +162,10 @@ pub enum Command {
     },
     /// Show who your token belongs to, its roles and its accounts
     Whoami,
+    /// Print a link that signs you in to the dashboard.
+    ///
+    /// The link works once, within a minute. The session has the rights of your token, and lasts 8 hours at most.
+    Dashboard,
     /// Create and show accounts, which own stores and consumers
     #[command(subcommand)]
     Account(AccountCommand),

@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -53,6 +53,8 @@ pub(crate) struct Core {
     pub(crate) unregistered: Unregistered,
     /// This is set if the configuration makes the node serve lookups.
     pub(crate) lookups: Option<Arc<Lookups>>,
+    /// Browsers reach this node's dashboard at this origin, if it has one.
+    pub(crate) dashboard: OnceLock<String>,
     pub(crate) scripts: Scripts,
     pub(crate) runners: Runners,
     pub(crate) clock: Arc<dyn Clock>,

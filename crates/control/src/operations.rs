@@ -24,6 +24,7 @@ pub(crate) mod resolve;
 pub(crate) mod retries;
 pub(crate) mod search;
 pub(crate) mod secrets;
+pub(crate) mod sessions;
 pub(crate) mod show;
 pub(crate) mod snapshots;
 pub(crate) mod sorted;

@@ -1,6 +1,6 @@
 //! Runs a control node and edges in this process, from the files that `prepare` makes.
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use client::{Client, Config, Tls, Token};
@@ -10,7 +10,7 @@ use enrol::Layout;
 use keeper::KeyStore;
 use runtime::{
     RealClock,
-    config::{self, EdgeConfig},
+    config::{self, ControlConfig, DashboardConfig, EdgeConfig},
     telemetry::Metrics,
 };
 use seal::JoinToken;
@@ -25,6 +25,7 @@ const DRAIN: Duration = Duration::from_secs(10);
 /// The control node must answer this soon after its start. It is asked again after each pause.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
+const DASHBOARD_PORT: u16 = 7443;
 
 /// Hooks with which a bench measures a cluster from within. By default there are none.
 #[derive(Clone, Default)]
@@ -40,6 +41,7 @@ pub struct Cluster {
     prepared: Prepared,
     metrics: Metrics,
     watchers: Watchers,
+    dashboard: Option<dashboard::Server>,
     pub control: Control,
     /// An edge that is down is `None`.
     pub edges: Vec<Option<Edge>>,
@@ -58,7 +60,7 @@ impl Cluster {
         options.observer.clone_from(&watchers.control);
         // The future that starts a node is large and would be part of many others, so it is boxed.
         let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
-        let mut cluster = Self { prepared, metrics, watchers, control, edges: Vec::new() };
+        let mut cluster = Self { prepared, metrics, watchers, dashboard: None, control, edges: Vec::new() };
         cluster.wait_for_control().await?;
         for number in 0..cluster.prepared.edges.len() {
             cluster.edges.push(None);
@@ -94,6 +96,24 @@ impl Cluster {
         runtime::write_secret_file(&file, token.as_bytes())?;
         joining::edge_with_token(config, KeyStore::edge(config), &self.metrics, &JoinToken::parse(&token)?).await?;
         Ok(())
+    }
+
+    /// Serves the dashboard, and returns its origin. Unless the configuration has `[dashboard]`, it is on loopback: at the usual port, or at
+    /// any other if that is taken. Call this only once.
+    pub async fn open_dashboard(&mut self) -> Result<String> {
+        let config: ControlConfig = config::load(&self.prepared.control)?;
+        let bind_plain = async |port| dashboard::Listener::bind(&DashboardConfig::plain((Ipv4Addr::LOCALHOST, port).into())).await;
+        let listener = match &config.dashboard {
+            Some(wanted) => dashboard::Listener::bind(wanted).await?,
+            None if runtime::variable("CINNABAR_ANY_PORT").is_some() => bind_plain(0).await?,
+            None => match bind_plain(DASHBOARD_PORT).await {
+                Ok(listener) => listener,
+                Err(_) => bind_plain(0).await?,
+            },
+        };
+        let origin = listener.origin().to_owned();
+        self.dashboard = Some(listener.serve(self.control.open_to_dashboard(&origin), &config.connections));
+        Ok(origin)
     }
 
     /// The files that the cluster was started from.
@@ -157,8 +177,11 @@ impl Cluster {
         Ok(Client::new(config)?)
     }
 
-    /// Stops the edges, and then the control node.
+    /// Stops the dashboard, the edges, and then the control node.
     pub async fn stop(mut self) {
+        if let Some(dashboard) = self.dashboard.take() {
+            dashboard.shutdown().await;
+        }
         for number in 0..self.edges.len() {
             self.stop_edge(number).await;
         }

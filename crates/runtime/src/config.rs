@@ -14,6 +14,7 @@
 
 mod audit;
 mod control;
+mod dashboard;
 mod edge;
 mod keepers;
 mod peers;
@@ -35,6 +36,7 @@ pub use audit::AuditConfig;
 pub use control::{
     ControlCertificates, ControlConfig, ControlKeys, ControlLimits, ControlListen, NewCluster, Registered, RegisteredRole, Voters,
 };
+pub use dashboard::DashboardConfig;
 pub use edge::{ControlPlane, EdgeCertificates, EdgeConfig, EdgeKeys, EdgeLimits, EdgeListen};
 pub use keepers::{KeeperConfig, KeeperKind};
 pub use peers::{ConsumerPattern, PeerRule, UnitRule, parse_account, show_account};

@@ -25,7 +25,7 @@ mod passed;
 mod slots;
 mod unix;
 
-use std::{io, time::Duration};
+use std::{io, net::SocketAddr, time::Duration};
 
 use rustix::io::Errno;
 use seams::Spawn;
@@ -34,10 +34,10 @@ use tokio::{
     sync::mpsc,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tokio_util::sync::CancellationToken;
+use tokio_util::{either::Either, sync::CancellationToken};
 
 pub use callers::{KeepCallers, KeepingCallers};
-pub use connection::{Connection, Peer, TlsConnection, UnixConnection};
+pub use connection::{BrowserConnection, Connection, Peer, TlsConnection, UnixConnection};
 pub use passed::PassedSockets;
 pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix, bind_unix_for_group};
 
@@ -47,7 +47,11 @@ use self::{
     slots::{Holder, Slot, Slots},
 };
 pub use crate::tls::unix_channel;
-use crate::{TokioSpawn, config::ConnectionLimits, tls::ServerTls};
+use crate::{
+    TokioSpawn,
+    config::ConnectionLimits,
+    tls::{BrowserTls, ServerTls},
+};
 
 #[derive(Clone, Debug)]
 pub struct AcceptLimits {
@@ -96,15 +100,35 @@ pub fn accept_tls(
     limits: AcceptLimits,
     tasks: &TokioSpawn,
 ) -> ReceiverStream<io::Result<TlsConnection>> {
+    accept_tcp(listener, limits, tasks, move |stream, address, slot| handshake(stream, tls.clone(), address, slot))
+}
+
+/// Accepts the connections of browsers, with the same limits. Without `tls` they are plain, which is only for loopback.
+pub fn accept_browsers(
+    listener: TcpListener,
+    tls: Option<BrowserTls>,
+    limits: AcceptLimits,
+    tasks: &TokioSpawn,
+) -> ReceiverStream<io::Result<BrowserConnection>> {
+    accept_tcp(listener, limits, tasks, move |stream, address, slot| greet_browser(stream, tls.clone(), address, slot))
+}
+
+/// Runs the accept loop, and `greet` for each connection in a task of its own.
+fn accept_tcp<C: Send + 'static, F: Future<Output = io::Result<C>> + Send + 'static>(
+    listener: TcpListener,
+    limits: AcceptLimits,
+    tasks: &TokioSpawn,
+    greet: impl Fn(TcpStream, SocketAddr, Slot) -> F + Send + 'static,
+) -> ReceiverStream<io::Result<C>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     let slots = Slots::new(&limits);
     let (cancel, handshakes) = (tasks.token().child_token(), tasks.clone());
     let accepting = async move {
         while let Some((stream, address, slot)) = next_tcp(&listener, &slots, &cancel).await {
-            let (tls, ready, timeout, ending) = (tls.clone(), ready.clone(), limits.handshake_timeout, cancel.clone());
+            let (displaced, ready, timeout, ending) = (slot.cut().clone(), ready.clone(), limits.handshake_timeout, cancel.clone());
+            let greeted = greet(stream, address, slot);
             let greeting = async move {
-                let displaced = slot.cut().clone();
-                let finished = displaced.run_until_cancelled(tokio::time::timeout(timeout, handshake(stream, &tls, address, slot)));
+                let finished = displaced.run_until_cancelled(tokio::time::timeout(timeout, greeted));
                 let finished = tokio::select! {
                     finished = finished => finished,
                     () = ready.closed() => None,
@@ -145,7 +169,7 @@ pub fn accept_plain(listener: TcpListener, limits: &AcceptLimits, tasks: &TokioS
     ReceiverStream::new(taken)
 }
 
-async fn handshake(stream: TcpStream, tls: &ServerTls, address: std::net::SocketAddr, slot: Slot) -> io::Result<TlsConnection> {
+async fn handshake(stream: TcpStream, tls: ServerTls, address: SocketAddr, slot: Slot) -> io::Result<TlsConnection> {
     stream.set_nodelay(true)?;
     stream.readable().await?;
     slot.begin_handshake().await;
@@ -157,6 +181,18 @@ async fn handshake(stream: TcpStream, tls: &ServerTls, address: std::net::Socket
     Ok(Connection::new(stream, Transport::Tcp { address, certificate }, slot, dropped))
 }
 
+async fn greet_browser(stream: TcpStream, tls: Option<BrowserTls>, address: SocketAddr, slot: Slot) -> io::Result<BrowserConnection> {
+    stream.set_nodelay(true)?;
+    stream.readable().await?;
+    slot.begin_handshake().await;
+    let stream = match tls {
+        Some(tls) => Either::Left(tls.acceptor().accept(stream).await?),
+        None => Either::Right(stream),
+    };
+    slot.finish_handshake();
+    Ok(Connection::new(stream, Transport::Tcp { address, certificate: None }, slot, None))
+}
+
 /// Logs refused connections only at debug level, because strangers must not fill the log. The metric is for alarms.
 fn count_refusal(at: &'static str, address: &dyn std::fmt::Display, error: &io::Error) {
     metrics::counter!("cinnabar_connections_refused_total", "at" => at).increment(1);
@@ -164,7 +200,7 @@ fn count_refusal(at: &'static str, address: &dyn std::fmt::Display, error: &io::
 }
 
 /// Returns the next TCP connection for which there is a slot, or `None` when the loop is cancelled.
-async fn next_tcp(listener: &TcpListener, slots: &Slots, cancel: &CancellationToken) -> Option<(TcpStream, std::net::SocketAddr, Slot)> {
+async fn next_tcp(listener: &TcpListener, slots: &Slots, cancel: &CancellationToken) -> Option<(TcpStream, SocketAddr, Slot)> {
     loop {
         let (stream, address) = accept_with_retries(cancel, slots, || listener.accept()).await?;
         // This waits only for the grace of one stranger, so it does not hold up a stop.

@@ -20,6 +20,7 @@
 //!
 //! There are no revocation lists. The replicated node registry, above this layer, decides which nodes are revoked.
 
+mod browsers;
 mod client;
 mod expiry;
 mod identity;
@@ -31,6 +32,7 @@ use std::sync::{Arc, OnceLock};
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
+pub use browsers::BrowserTls;
 pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, unix_channel};
 pub use identity::{CertifiedRole, IdentityError, PeerCertificate, PeerIdentity};
 pub use issue::{

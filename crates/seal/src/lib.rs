@@ -55,7 +55,7 @@ pub use keys::{ArchiveKey, Dek, KEY_BYTES, Kek, LockKey, Plaintext, RootKey};
 pub use recovery::{RecoveryKey, RecoveryPublicKey};
 pub use ring::{KeyRing, MintedDek, UNKEYED, fingerprint_epoch, unkeyed_fingerprint};
 pub use root::{RootProvider, WRAPPED_KEK_BYTES, WrappedKek};
-pub use token::{ConsumerToken, JoinToken, OperatorToken, TokenText};
+pub use token::{ConsumerToken, JoinToken, OperatorToken, SessionToken, SignInCode, TokenText};
 pub use value::{ReadyValue, open_value, seal_value};
 
 #[cfg(test)]

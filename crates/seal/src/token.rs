@@ -7,6 +7,8 @@
 //!           CA (SHA-256 of the certificate's SubjectPublicKeyInfo), the 32-byte hash of the first signer set, and 3 bytes of
 //!           checksum
 //! recovery  "cbr_" and 56 characters: as an operator's
+//! code      "cbl_" and 56 characters: the same
+//! session   "cbs_" and 56 characters: the same
 //! ```
 //!
 //! Base32 is that of RFC 4648 in lower case (`a` to `z`, `2` to `7`). The lengths leave no spare bits and need no padding, so each token
@@ -41,6 +43,8 @@ pub(crate) struct Kind {
 
 const OPERATOR: Kind = Kind { what: "an operator token", prefix: prefixes::OPERATOR_TOKEN, payload: SECRET_BYTES };
 const CONSUMER: Kind = Kind { what: "a consumer token", prefix: prefixes::CONSUMER_TOKEN, payload: SECRET_BYTES };
+const SIGN_IN: Kind = Kind { what: "a sign-in code", prefix: prefixes::SIGN_IN_CODE, payload: SECRET_BYTES };
+const SESSION: Kind = Kind { what: "a session", prefix: prefixes::SESSION, payload: SECRET_BYTES };
 const JOIN: Kind = Kind { what: "a join token", prefix: prefixes::JOIN_TOKEN, payload: JOIN_BYTES };
 pub(crate) const RECOVERY: Kind = Kind { what: "a recovery key", prefix: prefixes::RECOVERY_KEY, payload: SECRET_BYTES };
 
@@ -105,6 +109,12 @@ token!(
 token!(
     /// The token that a service presents to the edge on its machine.
     ConsumerToken, CONSUMER);
+token!(
+    /// The code in a link to the dashboard. It starts one session.
+    SignInCode, SIGN_IN);
+token!(
+    /// The token that a browser presents to the dashboard.
+    SessionToken, SESSION);
 
 /// The token that a new node presents to join. It also lets the node recognise the right cluster.
 pub struct JoinToken {

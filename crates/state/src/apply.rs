@@ -43,6 +43,7 @@ mod root;
 mod rotation;
 mod secret_edits;
 mod secrets;
+mod sessions;
 mod stores;
 mod verdict;
 mod view;
@@ -97,6 +98,7 @@ impl State {
         // Remove some of the expired records. The number is bounded, so that no command takes long.
         requests::sweep(&mut view)?;
         deleted::sweep(&mut view)?;
+        sessions::sweep(&mut view)?;
         let audit = if is_retry { None } else { entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result)? };
 
         // The state changes only from here on, where nothing can fail.
@@ -307,6 +309,9 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::RotateRoot => root::rotate(view),
         CommandBody::RetireRootKey => root::retire_root_key(view),
         CommandBody::NoteArchive { index } => archives::note(view, *index),
+        CommandBody::CreateSignInCode { code } => sessions::create_code(view, identity, *code),
+        CommandBody::StartSession { code, session } => sessions::start(view, identity, *code, *session),
+        CommandBody::EndSession { session } => sessions::end(view, identity, *session),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {
             worker_uploads::upload(view, identity, WorkerRef { account: *account, worker }, *version, content)

@@ -309,6 +309,10 @@ fn collect_records(
             records.insert(key.clone(), None);
         }
     }
+    // The archive may hold sessions that have ended since.
+    for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil] {
+        records.extend(restored.scan_control(&Prefix::keyspace(keyspace)).map(|(key, _)| (key.clone(), None)));
+    }
     let mut totals = restored.totals()?;
     totals.nodes = totals.nodes.saturating_add(u32::try_from(beginning.nodes.len()).unwrap_or(u32::MAX));
     records.insert(TypedKey::Totals.encode(), Some(totals.encode()));

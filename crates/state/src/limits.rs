@@ -113,6 +113,14 @@ pub const DOMAINS_MAX: usize = OPEN_EPOCHS_MAX / 4;
 pub const WRAPS_MAX: usize = 16;
 /// The most expired tokens that one command removes to make room.
 pub const EXPIRED_REMOVED_MAX: usize = 500;
+/// The most sessions of one operator's token, and the most codes. One more ends the oldest.
+pub const SESSIONS_PER_TOKEN_MAX: usize = 16;
+/// The most expired sessions and codes that one command removes. Each command adds at most one.
+pub const SESSIONS_SWEPT_MAX: usize = 4;
+/// A session ends after this time, in log time.
+pub const SESSION_AGE: Duration = Duration::from_secs(8 * 60 * 60);
+/// A code can start a session for this time, in log time.
+pub const SIGN_IN_CODE_AGE: Duration = Duration::from_secs(60);
 /// The most request ids that are remembered. When there are more, the oldest are forgotten.
 pub const REQUESTS_MAX: u32 = 100_000;
 /// The most remembered requests that one command forgets. This bounds the work of a command, and each command adds at most one.

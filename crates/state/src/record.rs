@@ -10,6 +10,7 @@ mod nodes;
 mod readers;
 mod rotation;
 mod secrets;
+mod sessions;
 mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
@@ -29,6 +30,7 @@ pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature,
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use secrets::{AccountRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};
+pub use sessions::{SessionRecord, SessionStage};
 pub use workers::{
     BindingKind, Deployment, ModuleKind, OWN_SECRETS_STORE, ReplacedVersion, VersionShare, WorkerBinding, WorkerContent,
     WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget, WorkerUsageRecord, WorkerVersionRecord,

@@ -146,4 +146,10 @@ pub enum ReplyBody {
     UnusedDeksDeleted { count: u32 },
     /// The state names this archive as the newest, or a newer one.
     ArchiveNoted,
+    /// The code can start a session until this time.
+    SignInCodeCreated { expires: UnixMillis },
+    /// The code is spent, and the session lasts until this time.
+    SessionStarted { expires: UnixMillis },
+    /// The session has ended. It may have ended before.
+    SessionEnded,
 }

@@ -8,3 +8,7 @@ pub const CONSUMER_TOKEN: &str = "cbc_";
 pub const JOIN_TOKEN: &str = "cbj_";
 /// The key that opens archives, and lets operators in again.
 pub const RECOVERY_KEY: &str = "cbr_";
+/// The code in a link that signs in to the dashboard.
+pub const SIGN_IN_CODE: &str = "cbl_";
+/// A session in the dashboard.
+pub const SESSION: &str = "cbs_";

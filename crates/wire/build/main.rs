@@ -13,7 +13,7 @@ use std::{error::Error, fs, io, path::PathBuf};
 include!("../src/carriers.rs");
 
 const PROTO: &str = "../../proto";
-const FILES: [&str; 27] = [
+const FILES: [&str; 28] = [
     "cinnabar/v1/error.proto",
     "cinnabar/v1/common.proto",
     "cinnabar/v1/accounts.proto",
@@ -27,6 +27,7 @@ const FILES: [&str; 27] = [
     "cinnabar/v1/nodes.proto",
     "cinnabar/v1/members.proto",
     "cinnabar/v1/tokens.proto",
+    "cinnabar/v1/sessions.proto",
     "cinnabar/v1/snapshots.proto",
     "cinnabar/v1/doctor.proto",
     "cinnabar/v1/fleet.proto",

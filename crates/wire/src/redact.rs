@@ -33,6 +33,9 @@ redacted_debug! { v1::Found { value as Length, version, position, age_ms, edge, 
 redacted_debug! { v1::IdentifyRequest { consumer, token as Length } }
 redacted_debug! { v1::JoinTokenReply { token_id, token as Length, expires_ms } }
 redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms } }
+redacted_debug! { v1::SignInCode { code as Length, expires_ms, url as Length } }
+redacted_debug! { v1::StartSessionRequest { code as Length } }
+redacted_debug! { v1::StartedSession { session as Length, expires_ms } }
 redacted_debug! { v1::WorkerValue { value as Length } }
 redacted_debug! { internal::JoinRequest {
     token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length, address,
@@ -93,8 +96,9 @@ mod tests {
                     // and names, and a module is code.
                     let open = ["SaveSnapshotReply", "Authority", "AuditEntry", "WorkerModule"].contains(&message.name());
                     let public_bytes = field.r#type() == Type::Bytes && file.package() == "cinnabar.v1" && !open;
+                    let signs_in = file.name().ends_with("sessions.proto") && field.r#type() == Type::String;
                     // The token of a page marks a place in a list, and is no secret.
-                    public_bytes || field.name() == "token" && message.name() != "Page"
+                    public_bytes || signs_in || field.name() == "token" && message.name() != "Page"
                 });
                 if secret {
                     carriers.push(name);

@@ -51,6 +51,7 @@ struct Node {
     health: SocketAddr,
     /// Other nodes are told this address. It is the relay's, or the same as `grpc` if there is no relay.
     relay: SocketAddr,
+    dashboard: Option<SocketAddr>,
     server: Option<Server>,
     frozen: bool,
     /// Set if the data folder lies on a small disk that only this node sees.
@@ -93,6 +94,10 @@ pub struct Extra {
     pub apart: bool,
     /// Holds the sockets of the edges as systemd does, so that callers wait while an edge restarts.
     pub held_sockets: bool,
+    /// Each control node serves the dashboard, with plain HTTP on loopback.
+    pub dashboard: bool,
+    /// All dashboards have this `url`. Without it, each has its own address.
+    pub dashboard_url: Option<String>,
 }
 
 /// Decides which writes survive when a test cuts the power.
@@ -223,7 +228,9 @@ impl Fleet {
         if !direct {
             self.net.relay(name, relay, grpc).await;
         }
-        self.nodes.insert(name.to_owned(), Node { role, grpc, health, relay, server: None, frozen: false, disk: None, sockets: None });
+        let dashboard = (self.extra.dashboard && role == Role::Control).then(|| self.ports.claim());
+        self.nodes
+            .insert(name.to_owned(), Node { role, grpc, health, relay, dashboard, server: None, frozen: false, disk: None, sockets: None });
     }
 
     /// Writes a node's configuration file. A node that is to join needs `token`, the file with its join token.
@@ -244,6 +251,10 @@ impl Fleet {
         }
         if let Some(token) = token {
             text += &format!("\n[join]\ntoken_file = \"{}\"\nendpoints = [{endpoints}]\n", token.display());
+        }
+        if let Some(listen) = node.dashboard {
+            text += &format!("\n[dashboard]\nlisten = \"{listen}\"\n");
+            text.extend(self.extra.dashboard_url.iter().map(|url| format!("url = {url:?}\n")));
         }
         let extra = match node.role {
             Role::Control => &self.extra.control,
@@ -560,6 +571,11 @@ impl Fleet {
     /// The address at which the node itself listens. Clients that use it bypass the relay.
     pub fn address(&self, name: &str) -> SocketAddr {
         self.nodes[name].grpc
+    }
+
+    /// The address at which a control node serves the dashboard. The cluster needs [`Extra::dashboard`].
+    pub fn dashboard(&self, name: &str) -> SocketAddr {
+        self.nodes[name].dashboard.expect("a control node with a dashboard")
     }
 
     /// Returns the certificate of the authority, which a client must trust, and the first operator's token.

@@ -142,6 +142,9 @@ async fn dev_proves_itself_starts_again_after_a_long_sleep_and_obeys_the_command
     // A join that was interrupted leaves a node that is registered, but has no certificate.
     fs::remove_file(dev.path("data/tls/edge-1.pem")).unwrap();
     dev.serve().await;
+    let link = dev.cli().ok(&["dashboard"]).await.stdout;
+    let (page, _) = link.split_once('#').unwrap();
+    assert!(page.starts_with("http://127.0.0.1:") && dev.log().contains(page), "{link}{}", dev.log());
     command_line_writes_binds_and_reads_at_both_edges(&mut dev).await;
 }
 

@@ -21,5 +21,6 @@ mod reloading;
 mod rendering;
 mod restarts;
 mod root_rotation;
+mod sign_in;
 mod supervisor;
 mod times;

@@ -1,12 +1,12 @@
 //! A [`Call`] says who calls, from where, how long the caller waits, and which label the answer gets. All of this is known before any state
 //! is read.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use http::HeaderMap;
 use parking_lot::{Mutex, MutexGuard};
 use runtime::listen::Peer;
-use state::{GrantScope, Origin};
+use state::{GrantScope, Origin, record::SessionStage};
 use types::{NodeId, RequestId};
 use wire::PublicError;
 use zeroize::Zeroizing;
@@ -43,9 +43,18 @@ pub(crate) struct IdempotentRequest {
     pub(crate) holds_value: bool,
 }
 
+/// The sender of a call that came through the dashboard.
+#[derive(Clone, Copy)]
+pub(crate) struct Browser {
+    pub(crate) address: Option<IpAddr>,
+    /// The hash of the session that it has shown. The call's credential is then the token of that session.
+    pub(crate) session: Option<[u8; 32]>,
+}
+
 #[derive(Clone)]
 pub(crate) struct Call {
     pub(crate) credential: Credential,
+    pub(crate) browser: Option<Browser>,
     /// The operation that runs needs this. Before one runs, every check of a right refuses.
     pub(crate) need: Option<Need>,
     /// The audit log keeps this.
@@ -77,6 +86,7 @@ impl Call {
     fn new(credential: Credential, origin: Origin) -> Self {
         Self {
             credential,
+            browser: None,
             need: None,
             origin,
             request_id: None,
@@ -91,6 +101,18 @@ impl Call {
     pub(crate) fn from_grpc(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
         let deadline = read_timeout(headers).map(|within| core.clock.monotonic().saturating_add(within));
         Self { deadline, ..Self::from_headers(core, headers, peer) }
+    }
+
+    /// Reads a call that the dashboard makes for a browser. Only here does a session count, and a certificate never does.
+    pub(crate) fn from_dashboard(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
+        let browser = Browser { address: peer.and_then(Peer::address).map(|address| address.ip()), session: read_session(headers) };
+        let credential = match browser.session {
+            Some(session) => find_session(core, session).map_or(Credential::Malformed, Credential::Token),
+            None => read_token(headers).unwrap_or(Credential::None),
+        };
+        let mut call = Self { credential, browser: Some(browser), ..Self::from_grpc(core, headers, peer) };
+        call.origin.peer += " via dashboard";
+        call
     }
 
     /// Reads the sender of a request from its headers, for any protocol.
@@ -113,6 +135,11 @@ impl Call {
     #[cfg(test)]
     pub(crate) fn for_test(credential: Credential) -> Self {
         Self::new(credential, Origin { peer: "a test".to_owned(), request: "test".to_owned() })
+    }
+
+    /// Returns the hash of the session in which the call is made.
+    pub(crate) fn session(&self) -> Option<[u8; 32]> {
+        self.browser?.session
     }
 
     pub(crate) fn lock_trace(&self) -> MutexGuard<'_, Trace> {
@@ -162,14 +189,27 @@ fn read_credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Cre
 /// together with an e-mail address, which is ignored.
 pub(crate) fn read_token(headers: &HeaderMap) -> Option<Credential> {
     let text = match headers.get(http::header::AUTHORIZATION) {
-        Some(header) => {
-            let bearer = header.to_str().ok().and_then(|text| text.split_once(' '));
-            bearer.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")).map(|(_, token)| token)
-        }
+        Some(header) => read_bearer(header),
         None => headers.get("x-auth-key")?.to_str().ok(),
     };
     let token = text.and_then(|text| seal::OperatorToken::parse(text.trim()).ok());
     Some(token.map_or(Credential::Malformed, |token| Credential::Token(token.hash())))
+}
+
+/// Returns the hash of the session that was sent in place of a token.
+pub(crate) fn read_session(headers: &HeaderMap) -> Option<[u8; 32]> {
+    let text = read_bearer(headers.get(http::header::AUTHORIZATION)?)?;
+    seal::SessionToken::parse(text.trim()).ok().map(|session| session.hash())
+}
+
+/// Returns the hash of a session's token, if this node's state has the session.
+pub(crate) fn find_session(core: &Core, session: [u8; 32]) -> Option<[u8; 32]> {
+    core.consensus.local_state().token_of_session(SessionStage::SignedIn, session, core.now()).ok().flatten()
+}
+
+fn read_bearer(header: &http::HeaderValue) -> Option<&str> {
+    let (scheme, token) = header.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then_some(token)
 }
 
 /// Makes a call for work that this node starts itself.

@@ -9,7 +9,7 @@ use seams::mutation::{self, Mutation};
 use seams::timeout;
 use state::{
     Grant, GrantScope, Operator, Permission, Principal, Right, Rights, State,
-    record::{NodeRole, RequestOwner},
+    record::{NodeRole, RequestOwner, SessionStage},
 };
 use types::{AccountId, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
 use wire::{ErrorKind, PublicError, reason};
@@ -52,6 +52,11 @@ impl Caller {
     /// Finds the caller's token or node in the state. A missing token, an unknown one and an expired one get the same answer.
     pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, PublicError> {
         let (needs, trace) = (call.need.and_then(Need::right), call.trace.clone());
+        if let Some(session) = call.session()
+            && state.token_of_session(SessionStage::SignedIn, session, now).map_err(error::damaged)?.is_none()
+        {
+            return Err(PublicError::new(ErrorKind::Unauthenticated, "the session has ended: sign in again"));
+        }
         match &call.credential {
             Credential::None | Credential::Malformed => Err(Self::unknown()),
             Credential::Expired => Err(Self::expired()),
@@ -240,6 +245,10 @@ impl Core {
         Box::pin(async move {
             require_credential(call)?;
             let on = |state: &State| find(state, &Caller::identify(state, call, self.now())?);
+            // `apply` checks the token again, but it does not know the session. So only the newest state shows a sign-out elsewhere.
+            if call.session().is_some() {
+                return on(&self.newest_state_for(call).await?);
+            }
             match on(&self.consensus.local_state()) {
                 // The local state may be behind, so it refuses only requests that are wrong in themselves. A caller that it does not know
                 // may be known by now. One that it knows may be revoked, and must not learn from the error what this node holds.

@@ -1,6 +1,6 @@
 //! Every request passes the door before its body is read. [`admit`] takes three steps:
 //!
-//! 1. If this node does not know the request's token, it catches up with the cluster.
+//! 1. If this node does not know the request's token or session, it catches up with the cluster.
 //! 2. It refuses a sender to whom the service is not open ([`Access`]).
 //! 3. It limits the time in which the message must arrive.
 
@@ -14,7 +14,7 @@ use axum::{
     response::Response,
 };
 use futures::stream;
-use http::{Extensions, request::Parts};
+use http::{Extensions, HeaderMap, request::Parts};
 use http_body_util::{BodyExt, StreamBody};
 use runtime::listen::Peer;
 use state::record::NodeRole;
@@ -24,7 +24,7 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{
     api::{
-        call::{Call, Credential, read_token},
+        call::{Call, Credential, find_session, read_session, read_token},
         caller::{Caller, token_in_force},
     },
     audit,
@@ -33,12 +33,16 @@ use crate::{
 
 /// These calls may go on sending for as long as they like. They notice a silent caller themselves.
 const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.internal.v1.Raft/Append"];
+/// This call has a code in place of a credential.
+const SIGN_IN: &str = "/cinnabar.v1.Sessions/Start";
 
 /// The senders that the door lets through to a service.
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
     /// Callers with a valid token or a control node's certificate, once this node is up. The request gets a [`Call`].
     Callers,
+    /// Browsers with a valid session or token, and those that sign in, once this node is up. The request gets a [`Call`].
+    Browsers,
     /// Nodes whose key is in the registry, once this node is up. The request gets a [`CallingNode`].
     Nodes,
     /// Everybody, once this node is up. The service identifies its callers itself.
@@ -72,7 +76,7 @@ pub(crate) fn guard_routes(core: &Arc<Core>, access: Access, routes: Router) -> 
 
 async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
-    if let Err(error) = catch_up_for_unknown_token(&core, &head).await {
+    if let Err(error) = catch_up_for_unknown_token(&core, access, &head).await {
         head.extensions.insert(OverLimit(error));
     }
     if let Err(error) = check_access(&core, access, &mut head) {
@@ -88,10 +92,12 @@ async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Reque
 /// bound how often this node catches up for one, and a caller above the limit is told to wait.
 ///
 /// An expired token takes the same path as an unknown one, so that the time until the refusal does not tell them apart.
-async fn catch_up_for_unknown_token(core: &Core, head: &Parts) -> Result<(), PublicError> {
+async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -> Result<(), PublicError> {
     let Some(token) = read_token(&head.headers).filter(|_| core.is_open()) else { return Ok(()) };
-    let is_unknown = || match &token {
-        Credential::Token(hash) => matches!(token_in_force(&core.consensus.local_state(), hash, core.now()), Ok(None)),
+    let session = if matches!(access, Access::Browsers) { read_session(&head.headers) } else { None };
+    let is_unknown = || match (&token, session) {
+        (_, Some(session)) => find_session(core, session).is_none(),
+        (Credential::Token(hash), None) => matches!(token_in_force(&core.consensus.local_state(), hash, core.now()), Ok(None)),
         _ => true,
     };
     if !is_unknown() {
@@ -99,7 +105,7 @@ async fn catch_up_for_unknown_token(core: &Core, head: &Parts) -> Result<(), Pub
     }
     core.limits.count_unknown_token(peer_ip(&head.extensions))?;
     if !core.is_leader()
-        && matches!(token, Credential::Token(_))
+        && (session.is_some() || matches!(token, Credential::Token(_)))
         && let Some(_place) = core.limits.place_to_ask()
     {
         // Ignore an error: the door decides with the state that this node has then.
@@ -113,8 +119,14 @@ async fn catch_up_for_unknown_token(core: &Core, head: &Parts) -> Result<(), Pub
 
 fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), PublicError> {
     match access {
-        Access::Callers => {
-            let call = Call::from_grpc(core, &head.headers, head.extensions.get());
+        Access::Browsers if head.uri.path() == SIGN_IN => {
+            check_open(core)?;
+            let call = Call::from_dashboard(core, &HeaderMap::new(), head.extensions.get());
+            head.extensions.insert(call);
+        }
+        Access::Callers | Access::Browsers => {
+            let read_call = if matches!(access, Access::Browsers) { Call::from_dashboard } else { Call::from_grpc };
+            let call = read_call(core, &head.headers, head.extensions.get());
             check_caller(core, &call, &head.extensions).map_err(|error| error.with_request_id(call.origin.request.clone()))?;
             head.extensions.insert(call);
         }

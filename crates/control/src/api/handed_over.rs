@@ -19,8 +19,8 @@ use crate::{
     core::Core,
 };
 
-/// The origin of a caller may have this many bytes. It is an address and a port, or a user and a process.
-const PEER_BYTES_MAX: usize = 64;
+/// The origin of a caller may have this many bytes. It is an address and a port, or a user and a process, and may name the dashboard.
+const PEER_BYTES_MAX: usize = 80;
 
 /// Runs a request that was handed over. The service in front of this has checked that the sender is a control node.
 pub(crate) async fn take_over(core: &Arc<Core>, request: HandOverRequest) -> Result<HandOverReply, PublicError> {

@@ -54,9 +54,10 @@ mod tests {
         }
     }
 
+    /// Sessions are the exception: every token may sign in and out.
     #[test]
     fn operation_with_a_request_id_or_a_right_to_change_is_declared_as_a_change() {
-        for (retry, operation) in RETRIES {
+        for (retry, operation) in RETRIES.iter().filter(|(_, operation)| !operation.declaration().name.starts_with("sessions.")) {
             let Declaration { name, need, changes } = operation.declaration();
             let may_change = need.right().is_some_and(|right| right.permission() == Permission::Edit);
             assert_eq!(changes, may_change, "{name}");

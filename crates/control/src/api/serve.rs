@@ -63,12 +63,10 @@ async fn set_health(health: &HealthReporter, status: ServingStatus) {
     }
 }
 
-/// Lists the services by the senders to whom they are open.
-fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health: HealthServer<impl Health>) -> Result<Router, BoxError> {
+/// Lists the services of the public API, without a door.
+fn build_public_routes(core: &Arc<Core>) -> Router {
     let services = || Services(core.clone());
-    // `Routes::default` has a fallback of its own, but REST answers all unknown paths.
-    let routes = || Routes::from(Router::new());
-    let for_callers = routes()
+    let usual = routes()
         .add_service(v1::accounts_server::AccountsServer::new(services()))
         .add_service(v1::stores_server::StoresServer::new(services()))
         .add_service(v1::secrets_server::SecretsServer::new(services()).max_decoding_message_size(REQUEST_BYTES_MAX))
@@ -86,11 +84,28 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health
         .add_service(v1::members_server::MembersServer::new(services()))
         .add_service(v1::tokens_server::TokensServer::new(services()))
         .add_service(v1::status_server::StatusServer::new(services()))
-        // The schema is no secret, but strangers get no answers.
-        .add_service(tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(wire::DESCRIPTORS).build_v1()?);
+        .add_service(v1::sessions_server::SessionsServer::new(services()));
     let workers =
         routes().add_service(v1::workers_server::WorkersServer::new(services()).max_decoding_message_size(scripts::MESSAGE_BYTES_MAX));
     let workers = workers.into_axum_router().layer(axum::middleware::from_fn_with_state(core.clone(), super::large::limit_grpc));
+    usual.into_axum_router().merge(workers)
+}
+
+/// Returns the public API for the dashboard, which calls it within this process.
+pub(crate) fn build_dashboard_routes(core: &Arc<Core>) -> Router {
+    guard_routes(core, Access::Browsers, build_public_routes(core))
+}
+
+/// `Routes::default` has a fallback of its own, but REST answers all unknown paths.
+fn routes() -> Routes {
+    Routes::from(Router::new())
+}
+
+/// Lists the services by the senders to whom they are open.
+fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health: HealthServer<impl Health>) -> Result<Router, BoxError> {
+    let services = || Services(core.clone());
+    // The schema is no secret, but strangers get no answers.
+    let schema = tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(wire::DESCRIPTORS).build_v1()?;
     let scripts = ScriptsServer::new(services())
         .max_decoding_message_size(scripts::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(scripts::MESSAGE_BYTES_MAX);
@@ -107,8 +122,8 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health
         .add_service(health.max_decoding_message_size(doors::HEALTH_REQUEST_BYTES_MAX));
     let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());
     Ok(rest::router(core)
-        .merge(guard(Access::Callers, for_callers))
-        .merge(guard_routes(core, Access::Callers, workers))
+        .merge(guard(Access::Callers, routes().add_service(schema)))
+        .merge(guard_routes(core, Access::Callers, build_public_routes(core)))
         .merge(guard(Access::Nodes, for_nodes))
         .merge(guard(Access::AllOnceUp, routes().add_service(feed)))
         .merge(guard(Access::All, for_all)))

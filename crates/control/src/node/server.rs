@@ -1,6 +1,10 @@
 //! Starts, runs and stops a control node.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use consensus::{AuditLog, AuditOptions, Bootstrap, Consensus, Limits, Options, Timing};
@@ -28,7 +32,10 @@ use tokio_util::sync::CancellationToken;
 use types::{ClusterId, NodeId, to_millis};
 
 use crate::{
-    api::{limits, rest, serve::serve},
+    api::{
+        limits, rest,
+        serve::{build_dashboard_routes, serve},
+    },
     audit::{self, Spool, cuts::Cuts, log::Audit},
     cluster::{
         bootstrap, doctor,
@@ -200,6 +207,7 @@ impl Control {
             doctor: doctor::memory::Memory::default(),
             unregistered: Default::default(),
             lookups,
+            dashboard: OnceLock::new(),
             scripts: Scripts::new(script_files),
             runners: runners::Runners::default(),
             limits: limits::RateLimits::new(&config.rates, &clock),
@@ -297,6 +305,13 @@ impl Control {
     pub fn rest(&self) -> impl Fn(http::Request<Bytes>) -> BoxFuture<'static, http::Response<Bytes>> + Send + Sync + use<> {
         let router = rest::router(&self.core);
         move |request| Box::pin(rest::answer_in_memory(router.clone(), request))
+    }
+
+    /// Returns the public gRPC services for a dashboard in this process. They accept sessions and tokens, but no certificate. From now on,
+    /// sign-in links lead to `origin`, such as `https://secrets.example.com`. A node has only one dashboard, so the first origin stays.
+    pub fn open_to_dashboard(&self, origin: &str) -> axum::Router {
+        self.core.dashboard.get_or_init(|| origin.to_owned());
+        build_dashboard_routes(&self.core)
     }
 
     /// Returns the address at which lookups are served over TLS, if they are.

@@ -6,6 +6,7 @@ mod majority;
 mod members;
 mod receipts;
 mod scopes;
+mod sessions;
 mod tokens;
 mod writes;
 

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, NodeName};
 
 use super::{
-    AuditConfig, ByteSize, Checks, ConnectionLimits, DurationOrNever, Fault, HostPort, Join, KeeperConfig, LogConfig, Node, PeerRule,
-    Rates, Shutdown, SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
+    AuditConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever, Fault, HostPort, Join, KeeperConfig, LogConfig,
+    Node, PeerRule, Rates, Shutdown, SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
     keepers::check_keepers,
     sections::{check_names, identity_path, resolve_paths},
     units::duration,
@@ -39,6 +39,8 @@ pub struct ControlConfig {
     pub limits: ControlLimits,
     pub rates: Rates,
     pub lookups: ControlLookups,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dashboard: Option<DashboardConfig>,
     pub audit: AuditConfig,
     pub snapshots: SnapshotsConfig,
     pub log: LogConfig,
@@ -259,6 +261,7 @@ impl Default for ControlConfig {
             limits: ControlLimits::default(),
             rates: Rates::default(),
             lookups: ControlLookups::default(),
+            dashboard: None,
             audit: AuditConfig::default(),
             snapshots: SnapshotsConfig::default(),
             log: LogConfig::default(),
@@ -418,6 +421,9 @@ impl Checks for ControlConfig {
             }
         }
         self.lookups.check(&self.listen, &self.peer)?;
+        if let Some(dashboard) = &self.dashboard {
+            dashboard.check([self.listen.grpc, self.listen.health].into_iter().chain(self.lookups.grpc))?;
+        }
         self.connections.check()?;
         self.rates.check()?;
         self.snapshots.check()?;

@@ -14,13 +14,19 @@ use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpStream, UnixStream},
 };
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tokio_util::{
+    either::Either,
+    sync::{CancellationToken, WaitForCancellationFutureOwned},
+};
 use tonic::transport::server::Connected;
 
 use super::slots::{Slot, SlotHandle};
 use crate::tls::{PeerCertificate, PeerIdentity};
 
 pub type TlsConnection = Connection<tokio_rustls::server::TlsStream<TcpStream>>;
+
+/// The connection of a browser, with TLS or without.
+pub type BrowserConnection = Connection<Either<tokio_rustls::server::TlsStream<TcpStream>, TcpStream>>;
 
 pub type UnixConnection = Connection<UnixStream>;
 

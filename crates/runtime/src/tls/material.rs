@@ -21,6 +21,9 @@ use crate::{SecretFileError, config::TlsFiles, read_checked_file, read_secret_fi
 
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
+    /// A file that the operator has provided cannot be used.
+    #[error("{path} {problem}")]
+    OwnFile { path: PathBuf, problem: &'static str, source: Option<rustls::Error> },
     #[error("cannot read the certificates in {path}")]
     Read { path: PathBuf, source: io::Error },
     /// The file with the private key cannot be used.

@@ -46,6 +46,14 @@ pub(super) fn append_audit_entry(
         let known = detail.unwrap_or_default();
         detail = Some(AuditDetail { member: known.member.or(about.member), rights: Some(about.rights), ..known });
     }
+    // The auditors of an account see when its tokens sign in and out.
+    if let (
+        CommandBody::CreateSignInCode { .. } | CommandBody::StartSession { .. } | CommandBody::EndSession { .. },
+        Some(Identity::Operator(known)),
+    ) = (&command.body, identity)
+    {
+        (target.token, target.account) = (Some(known.token.token_id), own_account(&known.token.grants, known.member()));
+    }
     let entry = AuditEntry {
         sequence: head.sequence + 1,
         previous: head.hash,
@@ -310,6 +318,9 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::DeleteUnusedDeks
         | CommandBody::NoteReads { .. }
         | CommandBody::NoteArchive { .. }
+        | CommandBody::CreateSignInCode { .. }
+        | CommandBody::StartSession { .. }
+        | CommandBody::EndSession { .. }
         | CommandBody::RewrapDeks { .. }
         | CommandBody::KekEpoch { .. }
         | CommandBody::CreateDomain { .. }

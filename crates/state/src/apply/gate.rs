@@ -150,7 +150,10 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantS
 /// Lists the places that a command touches.
 fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>> {
     let reach = match body {
-        CommandBody::InitCluster(_) => return Ok(Vec::new()),
+        CommandBody::InitCluster(_)
+        | CommandBody::CreateSignInCode { .. }
+        | CommandBody::StartSession { .. }
+        | CommandBody::EndSession { .. } => return Ok(Vec::new()),
         CommandBody::DeleteStore { account, store, .. }
         | CommandBody::UndeleteStore { account, store, .. }
         | CommandBody::EditStore { account, store, .. }

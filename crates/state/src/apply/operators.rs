@@ -2,7 +2,7 @@
 
 use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
-use super::{Halt, Verdict, View, limits, members, refuse};
+use super::{Halt, Verdict, View, limits, members, refuse, sessions};
 use crate::{
     Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
@@ -159,6 +159,7 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
     view.update(key::Totals, |totals| totals.operator_tokens = totals.operator_tokens.saturating_sub(1))?;
     view.delete(key::OperatorToken { hash });
     view.delete(key::OperatorTokenId { token });
+    sessions::remove_all(view, token)?;
     if let Some(terms) = terms {
         view.delete(key::TokenTerms { token });
         if let Some(member) = terms.member {

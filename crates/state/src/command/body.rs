@@ -591,6 +591,12 @@ pub enum CommandBody {
     DeleteUnusedDeks,
     /// Records that the state at this index of the log was saved to an archive. A note that succeeds is not in the audit log.
     NoteArchive { index: types::LogIndex },
+    /// Stores the SHA-256 of a code that starts one session of the caller's token.
+    CreateSignInCode { code: [u8; 32] },
+    /// Spends a code of the caller's token, and stores a session. Both are given by their SHA-256.
+    StartSession { code: [u8; 32], session: [u8; 32] },
+    /// Ends a session of the caller's token, if it has not ended yet.
+    EndSession { session: [u8; 32] },
 }
 
 impl fmt::Debug for CommandBody {

@@ -137,6 +137,10 @@ kinds! {
     FinishReseal = 90, "finish-reseal", level 8, needs Housekeep;
     DeleteUnusedDeks = 91, "delete-unused-deks", level 8, needs Housekeep;
     NoteArchive = 92, "note-archive", level 8, needs Housekeep;
+    // These three touch only the caller's own token. They have no reach, so every valid token passes the check of rights.
+    CreateSignInCode = 100, "create-sign-in-code", level 8, needs ReadMetadata;
+    StartSession = 101, "sign-in", level 8, needs ReadMetadata;
+    EndSession = 102, "sign-out", level 8, needs ReadMetadata;
 }
 
 impl CommandKind {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use types::{AccountId, ConsumerRef, KekEpoch, KeyDomain, StoreId, WorkerName};
+use types::{AccountId, ConsumerRef, KekEpoch, KeyDomain, StoreId, TokenId, WorkerName};
 
 use super::{BoundTo, Key, Keyspace, codec::Writer};
 use crate::MemberRef;
@@ -83,6 +83,11 @@ impl Prefix {
     /// All bindings to a secret or store.
     pub fn bound_by(target: BoundTo) -> Self {
         Self(Writer::new(Keyspace::BoundBy).part(&target).end_prefix())
+    }
+
+    /// All sessions and codes of an operator's token, the oldest first.
+    pub fn sessions_of(token: TokenId) -> Self {
+        Self(Writer::new(Keyspace::SessionOf).part(&token).end_prefix())
     }
 
     /// All members of an account, by name. `None` stands for the members of the cluster.

@@ -254,6 +254,12 @@ keyspaces! {
     0xb8 => RootKeyRetired: record::RootKeyRetiredRecord,
     /// The newest archive that was saved, one record.
     0xc0 => LastArchive: record::LastArchiveRecord,
+    /// Sessions in the dashboard and their codes, by hash.
+    0xc8 => Session { hash: [u8; 32] }: record::SessionRecord,
+    /// Hashes of the sessions and codes of a token, by age.
+    0xc9 => SessionOf { token: TokenId, made: LogIndex }: [u8; 32],
+    /// Sessions and codes by the time at which they expire.
+    0xca => SessionUntil { until: UnixMillis, hash: [u8; 32] }: (),
 }
 
 impl Keyspace {

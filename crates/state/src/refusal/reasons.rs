@@ -191,6 +191,8 @@ reasons! {
         "the member {member} can have roles and tokens only in its own account, and not for account {account}";
     417 StoreBeyondHome { member: MemberRef, store: StoreId }: InvalidArgument,
         "the member {member} can have roles and tokens only in its own account, and not for store {store}";
+    418 SessionNeedsToken: Denied, "only the holder of an operator's token can sign in to the dashboard";
+    419 SignInCodeInvalid: Unauthenticated, "the sign-in link is not valid: it works only once, and only for a minute";
 
     // The cluster, its nodes and its signers.
     500 ClusterExists: AlreadyExists, "the cluster is set up already";

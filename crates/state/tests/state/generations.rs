@@ -7,7 +7,7 @@ use state::{
 };
 use types::{Generation, KekEpoch, KeyDomain, NodeId, Position, Revision, UnixMillis};
 
-use crate::world::{World, account, new_node, operator};
+use crate::world::{World, account, count_session_records, hash, new_node, operator};
 
 const NEW: NodeId = NodeId::new(9);
 
@@ -146,4 +146,17 @@ fn statement_of_a_generation_round_trips_and_no_byte_of_it_can_be_changed_unseen
     let mut other = bytes.to_vec();
     other[1] = 1;
     assert_eq!(SignedGeneration::decode(&other), Err(StatementError::Type { got: 1, expected: 4 }));
+}
+
+#[test]
+fn generation_has_no_sessions_and_no_codes() {
+    let (mut world, mut init) = (World::empty(), crate::world::init());
+    init.settings.feature_level = state::FEATURE_LEVEL_MAX;
+    world.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+    for code in ["spent", "open"] {
+        world.root(CommandBody::CreateSignInCode { code: hash(code) }).result.unwrap();
+    }
+    world.root(CommandBody::StartSession { code: hash("spent"), session: hash("session") }).result.unwrap();
+    let begun = begin_generation(&world.state, &beginning(), signature).unwrap();
+    assert_eq!([&world.state, &begun.state].map(count_session_records), [6, 0]);
 }

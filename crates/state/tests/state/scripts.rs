@@ -62,6 +62,7 @@ scripts! {
     data_keys;
     key_domains;
     archives;
+    sessions;
     kek_epochs;
     root;
     rotation;
@@ -323,6 +324,9 @@ impl Script {
             "keys" => self.rotation_body(args)?,
             "rotate-root" => CommandBody::RotateRoot,
             "note-archive" => CommandBody::NoteArchive { index: types::LogIndex::new(args.parse()?) },
+            "create-code" => CommandBody::CreateSignInCode { code: hash(&args.next()?) },
+            "sign-in" => CommandBody::StartSession { code: hash(&args.next()?), session: hash(&args.next()?) },
+            "sign-out" => CommandBody::EndSession { session: hash(&args.next()?) },
             "retire-root-key" => CommandBody::RetireRootKey,
             "note-reads" => {
                 let store = store(&args.next()?);

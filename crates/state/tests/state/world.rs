@@ -46,6 +46,12 @@ pub(crate) fn dek(name: &str) -> DekId {
     DekId::from_bytes(id(name))
 }
 
+/// A session or a code has three records.
+pub(crate) fn count_session_records(state: &state::State) -> usize {
+    use state::Keyspace::{Session, SessionOf, SessionUntil};
+    state.records().filter(|(key, _)| matches!(key.keyspace(), Some(Session | SessionOf | SessionUntil))).count()
+}
+
 pub(crate) fn operator(name: &str) -> Principal {
     Principal::Operator { token: hash(name) }
 }

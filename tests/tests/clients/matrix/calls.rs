@@ -310,6 +310,10 @@ fn cluster() -> Vec<Call> {
         call("Nodes.RevokeJoinToken", |_, _| v1::RevokeJoinTokenRequest { token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()),
         call("Nodes.Revoke", |_, _| v1::RevokeNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
         call("Nodes.Exposure", |_, _| v1::ExposureRequest { node: NONE.into(), page: None }.encode_to_vec()),
+        call("Sessions.CreateCode", |_, _| v1::CreateSignInCodeRequest {}.encode_to_vec()),
+        // These two work only through the dashboard.
+        call("Sessions.Start", |_, _| v1::StartSessionRequest { code: NONE.into() }.encode_to_vec()),
+        call("Sessions.End", |_, _| v1::EndSessionRequest {}.encode_to_vec()),
         call("Snapshots.Save", |_, _| v1::SaveSnapshotRequest {}.encode_to_vec()),
     ]
 }

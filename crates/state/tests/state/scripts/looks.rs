@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 
 use goldenscript::Command as Line;
-use state::{Grant, MemberRef, SealingDek};
+use state::{Grant, MemberRef, SealingDek, record::SessionStage};
 use types::{NodeId, SecretScopes, UnixMillis, Version};
 
 use super::{Args, Failure, Script, holder};
-use crate::world::{account, dek, hash, secret, store};
+use crate::world::{account, count_session_records, dek, hash, secret, store};
 
 impl Script {
     /// Runs a line that only shows something. Returns `None` for any other line.
@@ -216,6 +216,12 @@ impl Script {
                     }
                 }
                 format!("{held:?}")
+            }
+            "sessions" => {
+                let now = UnixMillis::new(self.world.clock);
+                let mut valid = args.rest();
+                valid.retain(|name| matches!(state.token_of_session(SessionStage::SignedIn, hash(name), now), Ok(Some(_))));
+                format!("valid: [{}], {} records", valid.join(" "), count_session_records(state))
             }
             "last-archive" => format!("{:?}", state.last_archive()?.map(|archive| archive.index.get())),
             "settings" => {

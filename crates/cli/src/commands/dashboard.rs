@@ -1,0 +1,50 @@
+//! Runs `dashboard`.
+
+use std::time::Duration;
+
+use serde::Serialize;
+use wire::{ErrorKind, v1};
+
+use super::Session;
+use crate::{Failure, words::format_time};
+
+/// Each further control node gets this long to answer.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+
+#[derive(Serialize)]
+struct LinkRow {
+    url: String,
+    expires: String,
+}
+
+pub(super) async fn print_link(session: &Session) -> Result<(), Failure> {
+    let code = find_link(session).await?;
+    if session.out.is_json() {
+        return session.out.json(&LinkRow { url: code.url, expires: format_time(code.expires_ms) });
+    }
+    session.out.line(&code.url)?;
+    session.out.say("open this link within a minute; it signs you in once");
+    Ok(())
+}
+
+/// Asks the control nodes in turn, because only some of them may serve the dashboard.
+async fn find_link(session: &Session) -> Result<v1::SignInCode, Failure> {
+    let first = session.control()?.create_sign_in_code(v1::CreateSignInCodeRequest {}).await?;
+    if !first.url.is_empty() {
+        return Ok(first);
+    }
+    let (nodes, mut silent) = (session.each_control(ANSWERS_WITHIN)?, Vec::new());
+    for (address, client) in nodes.iter().filter(|_| nodes.len() > 1) {
+        match client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await {
+            Ok(code) if !code.url.is_empty() => return Ok(code),
+            Ok(_) => {}
+            Err(_) => silent.push(address.as_str()),
+        }
+    }
+    let except = if silent.is_empty() { String::new() } else { format!(" (no answer from {})", silent.join(", ")) };
+    let message = format!(
+        "no control node that this context knows serves the dashboard{except}. To turn it on, add [dashboard] with `listen`, `url`, `cert` \
+         and `key` to a control node's configuration, as in the sample control.toml, and restart that node"
+    );
+    Err(Failure::with_kind(ErrorKind::Precondition, message))
+}

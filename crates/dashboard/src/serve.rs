@@ -1,0 +1,143 @@
+//! The dashboard's listener. It has a port and a certificate of its own, because browsers cannot use those of the API.
+//!
+//! It speaks HTTP/1.1, and has the limits of `[connections]`. A browser keeps its slot once an operation has succeeded for it, so strangers
+//! cannot push out people who are signed in. Each request has the connection's [`Peer`](runtime::listen::Peer) in its extensions.
+
+use std::{io, net::SocketAddr, pin::pin, time::Duration};
+
+use axum::{BoxError, Router, body::Body};
+use futures::{StreamExt, stream};
+use hyper::{body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use runtime::{
+    TokioSpawn,
+    config::{ConnectionLimits, DashboardConfig},
+    listen::{AcceptLimits, BrowserConnection, KeepCallers, accept_browsers},
+    tls::{BrowserTls, TlsError},
+};
+use seams::Spawn;
+use tokio::{
+    net::TcpListener,
+    time::{Instant, timeout, timeout_at},
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tower::ServiceExt;
+
+/// A connection reads at most this much ahead, so the head of a request cannot be larger.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// When the dashboard stops, open requests get this long. Some wait for edges much longer, and must not hold up the node.
+const STOPS_WITHIN: Duration = Duration::from_secs(2);
+/// The certificate's file is read this often.
+const LOOK_EVERY: Duration = Duration::from_secs(5);
+
+#[derive(Debug, thiserror::Error)]
+pub enum ListenError {
+    #[error("cannot listen at {address} (dashboard.listen)")]
+    Bind { address: SocketAddr, source: io::Error },
+    #[error("cannot use dashboard.cert and dashboard.key")]
+    Tls(#[from] TlsError),
+    #[error("{key}: {problem}")]
+    Config { key: &'static str, problem: String },
+}
+
+/// A dashboard that has its port and its certificate, but does not answer yet. So a mistake in either is found before the node starts.
+pub struct Listener {
+    socket: TcpListener,
+    address: SocketAddr,
+    origin: String,
+    tls: Option<BrowserTls>,
+}
+
+/// A running dashboard. It also stops when it is dropped.
+pub struct Server {
+    tasks: TokioSpawn,
+    _stop: DropGuard,
+}
+
+impl Listener {
+    pub async fn bind(config: &DashboardConfig) -> Result<Self, ListenError> {
+        let tls = config.cert.as_deref().zip(config.key.as_deref()).map(|(cert, key)| BrowserTls::load(cert, key)).transpose()?;
+        let unbound = |source| ListenError::Bind { address: config.listen, source };
+        let socket = TcpListener::bind(config.listen).await.map_err(unbound)?;
+        let address = socket.local_addr().map_err(unbound)?;
+        let origin = config.origin(address).map_err(|(key, problem)| ListenError::Config { key, problem })?;
+        Ok(Self { socket, address, origin, tls })
+    }
+
+    /// Returns the address that people see, such as `https://secrets.example.com`.
+    pub fn origin(&self) -> &str {
+        &self.origin
+    }
+
+    /// Serves the pages. `operations` are the gRPC services of a control node.
+    pub fn serve(self, operations: Router, limits: &ConnectionLimits) -> Server {
+        let stop = CancellationToken::new();
+        let tasks = TokioSpawn::new(tokio::runtime::Handle::current(), stop.clone());
+        let keep_callers = KeepCallers { connection_age_max: limits.connection_age_max, stop: stop.clone() };
+        let pages = crate::router(&self.origin, operations.layer(keep_callers));
+        if let Some(tls) = self.tls.clone() {
+            tasks.spawn("follow the certificate", Box::pin(follow_certificate(tls, stop.clone())));
+        }
+        let mut connections = accept_browsers(self.socket, self.tls, AcceptLimits::from(limits), &tasks);
+        let (spawner, limits) = (tasks.clone(), limits.clone());
+        let accepting = async move {
+            while let Some(Some(Ok(connection))) = spawner.token().run_until_cancelled(connections.next()).await {
+                spawner.spawn("browser", Box::pin(serve_browser(connection, pages.clone(), limits.clone(), spawner.token().clone())));
+            }
+        };
+        tasks.spawn("dashboard", Box::pin(accepting));
+        tracing::info!(address = %self.address, url = self.origin, "the dashboard is serving");
+        Server { tasks, _stop: stop.drop_guard() }
+    }
+}
+
+impl Server {
+    /// Closes the port and lets open requests end. A change that was accepted goes on in the control node, even if its request is cut.
+    pub async fn shutdown(self) {
+        if let Err(undrained) = self.tasks.drain(STOPS_WITHIN).await {
+            tracing::debug!(%undrained, "the dashboard has cut open requests");
+        }
+    }
+}
+
+async fn serve_browser(connection: BrowserConnection, pages: Router, limits: ConnectionLimits, stop: CancellationToken) {
+    let (peer, within) = (connection.peer().clone(), limits.request_timeout);
+    let answer = service_fn(move |mut request: http::Request<Incoming>| {
+        request.extensions_mut().insert(peer.clone());
+        pages.clone().oneshot(request.map(|body| limit_arrival(Body::new(body), within)))
+    });
+    let mut builder = http1::Builder::new();
+    // The time for the head also ends a connection that stays idle.
+    builder.timer(TokioTimer::new()).header_read_timeout(within).max_buf_size(BUFFER_BYTES_MAX);
+    let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), answer));
+    // Errors are not logged: browsers hang up all the time, and strangers must not fill the log.
+    if !matches!(stop.run_until_cancelled(timeout(limits.connection_age_max, &mut serving)).await, Some(Ok(_))) {
+        serving.as_mut().graceful_shutdown();
+        let _ = timeout(within, serving).await;
+    }
+}
+
+/// A body that comes too slowly ends with an error, so that it is never taken for a complete one.
+fn limit_arrival(body: Body, within: Duration) -> Body {
+    let end = Instant::now() + within;
+    Body::from_stream(stream::try_unfold(body.into_data_stream(), move |mut rest| async move {
+        let part = timeout_at(end, rest.next()).await?.transpose()?;
+        Ok::<_, BoxError>(part.map(|part| (part, rest)))
+    }))
+}
+
+/// Loads the certificate when it is renewed. Its key may be written a moment later, so a failure is tried again.
+async fn follow_certificate(tls: BrowserTls, stop: CancellationToken) {
+    let mut was_failing = false;
+    while timeout(LOOK_EVERY, stop.cancelled()).await.is_err() {
+        let loaded = tls.reload_if_renewed();
+        match &loaded {
+            Ok(is_renewed) if *is_renewed || was_failing => tracing::info!("the dashboard uses the certificate in dashboard.cert"),
+            Err(error) if !was_failing => {
+                tracing::error!(error = types::with_causes(error), "cannot load the dashboard's certificate; the old one stays in use");
+            }
+            _ => {}
+        }
+        was_failing = loaded.is_err();
+    }
+}

@@ -1,0 +1,162 @@
+//! `[dashboard]`: the web pages of a control node.
+
+use std::{
+    net::{IpAddr, Ipv6Addr, SocketAddr},
+    path::PathBuf,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Fault, units::is_host};
+
+/// The node serves the dashboard only if this section is there. Browsers do not trust the cluster's CA, and must not be made to, so the
+/// dashboard needs a certificate of your own. `[connections]` limits this listener, too.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DashboardConfig {
+    /// The address for browsers. Without `cert`, it speaks plain HTTP and must be on loopback, for a proxy or for `ssh -L`.
+    ///
+    /// Example: `"0.0.0.0:7443"`
+    pub listen: SocketAddr,
+    /// The address that people see in the browser, without a path. Requests for any other are refused. Give all control nodes the same one,
+    /// and a session goes on when a node fails. Browsers send its cookie to every port of the host, so use a name that serves nothing else.
+    /// Only a plain listener can do without it: it is then `http://` and `listen`.
+    ///
+    /// Example: `"https://secrets.example.com:7443"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub url: Option<String>,
+    /// The certificate for the host of `url` in PEM form, followed by its chain. A renewed one takes effect within seconds.
+    ///
+    /// Example: `"/etc/cinnabar/dashboard.pem"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cert: Option<PathBuf>,
+    /// The certificate's private key in PEM form: RSA, ECDSA or Ed25519, without a password. It must have mode 0600.
+    ///
+    /// Example: `"/etc/cinnabar/dashboard.key"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<PathBuf>,
+}
+
+impl DashboardConfig {
+    /// Serves plain HTTP at an address on loopback.
+    pub const fn plain(listen: SocketAddr) -> Self {
+        Self { listen, url: None, cert: None, key: None }
+    }
+
+    /// Returns `url` as browsers write it in `Origin`. `bound` is `listen`, with the port that the system has chosen.
+    pub fn origin(&self, bound: SocketAddr) -> Result<String, Fault> {
+        let url = self.url.clone().unwrap_or_else(|| format!("http://{bound}"));
+        let refuse = |problem: &str| ("dashboard.url", problem.to_owned());
+        let url = WebOrigin::parse(&url).ok_or_else(|| {
+            refuse("must be https://HOST or https://HOST:PORT without a path, such as \"https://secrets.example.com:7443\"")
+        })?;
+        match (url.is_https, self.cert.is_some()) {
+            (false, true) => Err(refuse("must begin with https://, because dashboard.cert is set")),
+            (false, false) if !url.is_loopback => {
+                Err(refuse("may begin with http:// only for localhost or a loopback address; for a proxy, give its https:// address"))
+            }
+            _ => Ok(url.text),
+        }
+    }
+
+    /// `taken` are the node's other addresses.
+    pub(super) fn check(&self, taken: impl IntoIterator<Item = SocketAddr>) -> Result<(), Fault> {
+        let overlaps =
+            |other: SocketAddr| other.ip() == self.listen.ip() || other.ip().is_unspecified() || self.listen.ip().is_unspecified();
+        if taken.into_iter().any(|other| other.port() != 0 && other.port() == self.listen.port() && overlaps(other)) {
+            return Err(("dashboard.listen", "is the address of listen.grpc, listen.health or lookups.grpc; give it another port".into()));
+        }
+        let (key, problem) = match (&self.cert, &self.key) {
+            (Some(_), None) => ("dashboard.key", "is missing: give the private key of dashboard.cert"),
+            (None, Some(_)) => ("dashboard.cert", "is missing: give the certificate for dashboard.key"),
+            (Some(cert), _) if !cert.is_absolute() => ("dashboard.cert", "must be an absolute path"),
+            (_, Some(key)) if !key.is_absolute() => ("dashboard.key", "must be an absolute path"),
+            (Some(_), _) if self.url.is_none() => ("dashboard.url", "is missing: give the https:// address that the certificate is for"),
+            (None, None) if !self.listen.ip().is_loopback() => {
+                ("dashboard.listen", "is not on loopback, so it needs TLS: give dashboard.cert and dashboard.key, or listen at 127.0.0.1")
+            }
+            // The port is not known yet, and only a port of 0 could be refused.
+            _ => return self.origin(SocketAddr::new(self.listen.ip(), 1)).map(drop),
+        };
+        Err((key, problem.into()))
+    }
+}
+
+struct WebOrigin {
+    /// It is in lower case, and has neither a default port nor a path.
+    text: String,
+    is_https: bool,
+    is_loopback: bool,
+}
+
+impl WebOrigin {
+    fn parse(url: &str) -> Option<Self> {
+        let url = url.to_ascii_lowercase();
+        let (scheme, rest) = url.strip_suffix('/').unwrap_or(&url).split_once("://")?;
+        let usual_port = match scheme {
+            "https" => 443,
+            "http" => 80,
+            _ => return None,
+        };
+        let (host, port) = match rest.rsplit_once(':').filter(|_| !rest.ends_with(']')) {
+            Some((host, port)) => (host, port.parse::<u16>().ok().filter(|port| *port != 0)?),
+            None => (rest, usual_port),
+        };
+        let (host, is_loopback) = match host.strip_prefix('[') {
+            Some(inside) => inside.strip_suffix(']')?.parse::<Ipv6Addr>().ok().map(|ip| (format!("[{ip}]"), ip.is_loopback()))?,
+            None if host.contains(':') || !is_host(host) => return None,
+            None => {
+                let is_local_name = host == "localhost" || host.ends_with(".localhost");
+                (host.to_owned(), is_local_name || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()))
+            }
+        };
+        let text = if port == usual_port { format!("{scheme}://{host}") } else { format!("{scheme}://{host}:{port}") };
+        Some(Self { text, is_https: scheme == "https", is_loopback })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOCAL: &str = "listen = '127.0.0.1:7443'\n";
+    const TLS: &str = "listen = '0.0.0.0:7443'\ncert = '/a.pem'\nkey = '/a.key'\n";
+
+    /// Returns the origin, or the key that is refused.
+    fn judge(text: &str) -> String {
+        let config: DashboardConfig = toml::from_str(text).unwrap();
+        let checked = config.check(["127.0.0.1:7400".parse().unwrap()]).and_then(|()| config.origin(config.listen));
+        checked.unwrap_or_else(|(key, _)| key.to_owned())
+    }
+
+    #[test]
+    fn url_becomes_the_origin_that_browsers_send() {
+        assert_eq!(judge(LOCAL), "http://127.0.0.1:7443");
+        for (start, url, origin) in [
+            (TLS, "HTTPS://Secrets.Example.com:443/", "https://secrets.example.com"),
+            (TLS, "https://[2001:DB8:0::1]:7443", "https://[2001:db8::1]:7443"),
+            (LOCAL, "https://proxy.example", "https://proxy.example"),
+            (LOCAL, "http://localhost:9000", "http://localhost:9000"),
+            (LOCAL, "http://[::1]", "http://[::1]"),
+        ] {
+            assert_eq!(judge(&format!("{start}url = '{url}'")), origin);
+        }
+    }
+
+    #[test]
+    fn dashboard_that_is_unsafe_or_incomplete_is_refused_by_key() {
+        for url in ["a.example", "ftp://a", "https://", "https://a/b", "https://a?b", "https://u@a", "https://a:0", "http://a.example"] {
+            assert_eq!(judge(&format!("{LOCAL}url = '{url}'")), "dashboard.url", "{url}");
+        }
+        for (text, key) in [
+            (TLS.to_owned(), "dashboard.url"),
+            (format!("{TLS}url = 'http://localhost'"), "dashboard.url"),
+            (format!("{LOCAL}cert = '/a.pem'"), "dashboard.key"),
+            (format!("{LOCAL}key = '/a.key'"), "dashboard.cert"),
+            ("listen = '0.0.0.0:7443'".to_owned(), "dashboard.listen"),
+            ("listen = '127.0.0.1:7400'".to_owned(), "dashboard.listen"),
+        ] {
+            assert_eq!(judge(&text), key, "{text}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! TLS for browsers. The certificate is the operator's own, so it names no identity in the cluster. No client is asked for a certificate,
+//! because a browser may answer that with a dialog.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use arc_swap::ArcSwap;
+use rustls::{
+    ServerConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    server::{ClientHello, NoServerSessionStorage, ResolvesServerCert},
+    sign::CertifiedKey,
+};
+use tokio_rustls::TlsAcceptor;
+use zeroize::Zeroizing;
+
+use super::{TlsError, material::load_certificates, provider};
+use crate::read_secret_file;
+
+/// The configuration of a TLS listener for browsers. Clones share the certificate, even after it was reloaded.
+#[derive(Clone, Debug)]
+pub struct BrowserTls {
+    files: Arc<Files>,
+    config: Arc<ServerConfig>,
+}
+
+#[derive(Debug)]
+struct Files {
+    cert: PathBuf,
+    key: PathBuf,
+    loaded: ArcSwap<CertifiedKey>,
+}
+
+impl BrowserTls {
+    /// Reads a certificate with its chain, and checks that the key belongs to it.
+    pub fn load(cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        let loaded = ArcSwap::from_pointee(add_key(read_chain(cert)?, key)?);
+        let files = Arc::new(Files { cert: cert.to_owned(), key: key.to_owned(), loaded });
+        let builder = ServerConfig::builder_with_provider(provider());
+        let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(cert))?;
+        let mut config = builder.with_no_client_auth().with_cert_resolver(files.clone());
+        config.alpn_protocols = vec![b"http/1.1".to_vec()];
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Self { files, config: Arc::new(config) })
+    }
+
+    /// Reads both files again if the certificate has changed, and returns true if it has. After an error, the old one stays in use.
+    pub fn reload_if_renewed(&self) -> Result<bool, TlsError> {
+        let chain = read_chain(&self.files.cert)?;
+        if chain == self.files.loaded.load().cert {
+            return Ok(false);
+        }
+        self.files.loaded.store(Arc::new(add_key(chain, &self.files.key)?));
+        Ok(true)
+    }
+
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
+        TlsAcceptor::from(self.config.clone())
+    }
+}
+
+impl ResolvesServerCert for Files {
+    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.loaded.load_full())
+    }
+}
+
+fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    load_certificates(path).map_err(|error| match error {
+        TlsError::NoPem { path, .. } => TlsError::OwnFile { path, problem: "holds no certificate in PEM form", source: None },
+        other => other,
+    })
+}
+
+fn add_key(chain: Vec<CertificateDer<'static>>, path: &Path) -> Result<CertifiedKey, TlsError> {
+    let refuse = |problem, source| TlsError::OwnFile { path: path.to_owned(), problem, source };
+    let pem = Zeroizing::new(read_secret_file(path)?);
+    let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| refuse("holds no private key in PEM form, or one with a password", None))?;
+    CertifiedKey::from_der(chain, key, &provider())
+        .map_err(|error| refuse("is not a usable key for the first certificate of the chain", Some(error)))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SignatureAlgorithm};
+    use rustls::{ClientConfig, RootCertStore};
+    use tokio_rustls::TlsConnector;
+
+    use super::*;
+    use crate::write_secret_file;
+
+    const HOST: &str = "secrets.example";
+
+    /// Returns a root's certificate, a chain below it with one intermediate, and the key.
+    fn issue(algorithm: &'static SignatureAlgorithm) -> (CertificateDer<'static>, String, String) {
+        let authority = |name: &str| {
+            let mut params = CertificateParams::default();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.distinguished_name.push(rcgen::DnType::CommonName, name);
+            params
+        };
+        let root = CertifiedIssuer::self_signed(authority("root"), KeyPair::generate().unwrap()).unwrap();
+        let between = CertifiedIssuer::signed_by(authority("between"), KeyPair::generate().unwrap(), &root).unwrap();
+        let key = KeyPair::generate_for(algorithm).unwrap();
+        let leaf = CertificateParams::new([HOST.to_owned()]).unwrap().signed_by(&key, &between).unwrap();
+        (root.der().clone(), leaf.pem() + &between.pem(), key.serialize_pem())
+    }
+
+    async fn is_accepted(tls: &BrowserTls, root: &CertificateDer<'static>) -> bool {
+        let mut roots = RootCertStore::empty();
+        roots.add(root.clone()).unwrap();
+        let builder = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+        let browser = TlsConnector::from(Arc::new(builder.with_root_certificates(roots).with_no_client_auth()));
+        let (near, far) = tokio::io::duplex(1 << 16);
+        let (connected, accepted) = tokio::join!(browser.connect(HOST.try_into().unwrap(), near), tls.acceptor().accept(far));
+        connected.is_ok() && accepted.is_ok()
+    }
+
+    #[tokio::test]
+    async fn browser_gets_the_chain_and_a_renewed_one_once_its_key_is_there() {
+        let folder = tempfile::tempdir().unwrap();
+        let (cert, key) = (folder.path().join("a.pem"), folder.path().join("a.key"));
+        let write = |path: &Path, text: &str| write_secret_file(path, text.as_bytes()).unwrap();
+        let (old_root, chain, private) = issue(&rcgen::PKCS_RSA_SHA256);
+        write(&cert, &chain);
+        write(&key, &private);
+        let tls = BrowserTls::load(&cert, &key).unwrap();
+        assert!(!tls.reload_if_renewed().unwrap());
+
+        let (new_root, chain, private) = issue(&rcgen::PKCS_ECDSA_P256_SHA256);
+        write(&cert, &chain);
+        assert!(matches!(tls.reload_if_renewed(), Err(TlsError::OwnFile { path, .. }) if path == key));
+        assert!(is_accepted(&tls, &old_root).await);
+        write(&key, &private);
+        assert!(tls.reload_if_renewed().unwrap());
+        assert!(is_accepted(&tls, &new_root).await);
+    }
+}
