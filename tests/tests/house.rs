@@ -29,6 +29,8 @@ const PLAN: &[(&str, &[&str])] = &[
     ("wire", &["types"]),
     ("import_file", &["types", "wire"]),
     ("runtime", &["types", "seams", "disk"]),
+    // The command line and the dashboard show the same things, in the same words.
+    ("words", &["types", "wire", "runtime"]),
     // Owns a node's private keys. Its ciphers come from `seal`.
     ("keeper", &["types", "seams", "seal", "runtime"]),
     // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
@@ -45,15 +47,30 @@ const PLAN: &[(&str, &[&str])] = &[
     // Reads keys at an edge as any consumer does, so it needs no crate that holds keys or state.
     ("gateway", &["types", "seams", "wire", "runtime"]),
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
-    ("dashboard", &["types", "seams", "wire", "import_file", "runtime"]),
+    ("dashboard", &["types", "seams", "wire", "import_file", "runtime", "words"]),
     ("control", SERVER),
     ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "keeper", "enrol", "feed", "lookup", "doors", "workers"]),
     ("client", &["types", "disk", "wire"]),
-    ("cli", &["types", "disk", "wire", "import_file", "runtime", "client"]),
+    ("cli", &["types", "disk", "wire", "import_file", "runtime", "words", "client"]),
     // Commands that need keys or the formats of the state, which `cli` must not have.
     (
         "offline",
-        &["types", "seams", "seal", "state", "wire", "runtime", "keeper", "enrol", "feed", "consensus", "archive", "control", "cli"],
+        &[
+            "types",
+            "seams",
+            "seal",
+            "state",
+            "wire",
+            "runtime",
+            "keeper",
+            "enrol",
+            "feed",
+            "consensus",
+            "archive",
+            "control",
+            "words",
+            "cli",
+        ],
     ),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
     (
@@ -138,6 +155,7 @@ const EVERYTHING: &[&str] = &[
     "consensus",
     "archive",
     "workers",
+    "words",
     "gateway",
     "dashboard",
     "control",

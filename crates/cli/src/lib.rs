@@ -13,7 +13,6 @@
 
 mod advice;
 mod arguments;
-pub mod audit_file;
 mod commands;
 mod context;
 mod destination;
@@ -24,7 +23,8 @@ mod keyboard;
 mod output;
 mod overview;
 pub mod value;
-mod words;
+
+extern crate words;
 
 pub use arguments::explain_unreadable;
 pub use commands::{SavedArchive, choose_archive_destination, read_command_line, recover_access, run};

@@ -9,7 +9,6 @@ use std::{
 };
 
 use import_file::locked;
-use runtime::OsEntropy;
 use types::{CURLY_QUOTES, describe_invisible, is_visible, prefixes};
 use zeroize::Zeroizing;
 
@@ -19,9 +18,6 @@ use crate::{Failure, SourceArgs, arguments::explain_unreadable};
 /// never cut.
 const READ_BYTES_MAX: usize = types::VALUE_BYTES_MAX + 3;
 
-/// `--generate` makes values of these characters, which pass through shells, URLs and files as they are.
-const GENERATED: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
-
 /// Reads or generates the value of a secret, as the arguments ask. `say` receives messages for the person.
 pub(crate) fn read_or_generate(
     arguments: &SourceArgs,
@@ -30,24 +26,13 @@ pub(crate) fn read_or_generate(
     say: impl Fn(&str),
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
     match arguments.generate {
-        Some(length) => Ok(generate_value(length.into())),
+        Some(length) => Ok(words::generate_value(length.into())),
         None => read_secret(arguments.file.as_deref(), arguments.raw, prompt, timeout, &say).inspect(|value| {
             if let Some(tool) = locked::find_tool(value) {
                 say(&format!("the value seems to be still {}. It is stored as it is", tool.state));
             }
         }),
     }
-}
-
-fn generate_value(length: usize) -> Zeroizing<Vec<u8>> {
-    let mut value = Zeroizing::new(Vec::with_capacity(length));
-    while value.len() < length {
-        let [byte] = OsEntropy::bytes();
-        // Six bits choose one of 62 characters. Two of the 64 numbers choose none, and the loop draws again, so that all characters are
-        // equally likely.
-        value.extend(GENERATED.get(usize::from(byte >> 2)));
-    }
-    value
 }
 
 /// Reads the value of a secret. A file is taken byte for byte. Text from stdin loses the line break that `echo` adds, unless `raw` is set.

@@ -3,8 +3,6 @@
 //! All control nodes of the context are asked at once, because the first one may be the one that is cut off. If none gives a diagnosis,
 //! their refusals and their silence are the findings. That happens after the lease, when a node without a majority accepts no token.
 
-mod remedies;
-
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use client::ClientError;
@@ -12,8 +10,8 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Serialize;
 use types::{escape_invisible, join_first, roughly};
 use wire::{ErrorKind, reason, v1};
+use words::remedies::{self, find_remedy};
 
-use self::remedies::find_remedy;
 use super::{Session, fetch};
 use crate::{Failure, words::non_empty};
 

@@ -5,14 +5,11 @@
 use std::{ops::Range, path::Path};
 
 use bytes::Bytes;
-use cli::{
-    AuditExport, Destination, Failure, Global, Output,
-    audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditLine, AuditSignerLine},
-    failed,
-};
+use cli::{AuditExport, Destination, Failure, Global, Output, failed};
 use consensus::{AuditCut, AuditLog, audit_head_signing_bytes};
 use state::AuditEntry;
 use types::{Hash, to_hex};
+use words::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditLine, AuditSignerLine};
 
 use crate::stopped::StoppedNode;
 

@@ -7,7 +7,7 @@ use runtime::date_in_millis;
 use serde::{Deserialize, Serialize};
 use wire::v1;
 
-use crate::words::non_empty;
+use crate::non_empty;
 
 /// The first line of an export has this format number.
 pub const AUDIT_EXPORT_FORMAT: u32 = 1;

@@ -3,12 +3,12 @@
 use wire::v1::FindingKind;
 
 /// The command line makes these two findings itself if no control node gives a diagnosis. Each has a kind, causes and a remedy.
-pub(super) const NOT_SERVING: (&str, &str, &str) = (
+pub const NOT_SERVING: (&str, &str, &str) = (
     "control_not_serving",
     "It has been without a majority for longer than the lease, or since its start. Or it is behind, or is no member. Edges serve what they have.",
     "On it, `curl -s 127.0.0.1:7401/readyz` names the missing voters. Start them with their disks. If these are lost, stop a survivor, and restore from `cinnabar snapshot save ARCHIVE --from-data DIR --config FILE`",
 );
-pub(super) const UNREACHABLE: (&str, &str, &str) = (
+pub const UNREACHABLE: (&str, &str, &str) = (
     "control_unreachable",
     "Its process is stopped or frozen, its disk fails or is damaged, it waits for its keeper, its machine is down, or the network from here to it fails.",
     "On it, read `journalctl -u cinnabar-control -n 20` and start it. `cinnabar context list` shows the addresses that were asked.",
@@ -16,7 +16,7 @@ pub(super) const UNREACHABLE: (&str, &str, &str) = (
 
 /// Returns the remedy. NODE stands for the node of a case.
 #[rustfmt::skip]
-pub(super) const fn find_remedy(kind: FindingKind) -> &'static str {
+pub const fn find_remedy(kind: FindingKind) -> &'static str {
     match kind {
         FindingKind::Unspecified => "This program does not know this kind of finding: update it.",
         FindingKind::NoMajority => "Start the missing voters with their disks, or repair the network. If their disks are lost, stop a survivor, and restore from `cinnabar snapshot save ARCHIVE --from-data DIR --config FILE`",

@@ -1,0 +1,91 @@
+//! Converts between the fields of messages and the words that people and programs read and write. The command line and the
+//! dashboard share this, so that they say the same.
+
+pub mod audit;
+pub mod audit_file;
+pub mod remedies;
+
+use std::time::Duration;
+
+use runtime::OsEntropy;
+use wire::{parse::SCOPES_NONE, v1};
+use zeroize::Zeroizing;
+
+/// Generated values have these characters, which pass through shells, URLs and files as they are.
+const GENERATED: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
+
+/// Formats a time for people, in UTC.
+pub fn format_time(millis: u64) -> String {
+    if millis == 0 {
+        return "-".into();
+    }
+    runtime::date(millis)
+}
+
+/// Formats a time for programs. 0 means that there is none.
+pub fn time_or_none(millis: u64) -> Option<String> {
+    (millis != 0).then(|| format_time(millis))
+}
+
+/// Formats a duration for people, such as `30d`.
+pub fn format_duration(millis: u64) -> String {
+    const DAY: u64 = 86_400_000;
+    // The library would write 90 days as months and a remainder.
+    if millis > 0 && millis.is_multiple_of(DAY) {
+        return format!("{}d", millis / DAY);
+    }
+    humantime::format_duration(Duration::from_millis(millis)).to_string()
+}
+
+/// Formats scopes for people, and says if a secret takes them from its store.
+pub fn format_scopes(scopes: &[String], of_store: bool) -> String {
+    let names = if scopes.is_empty() { SCOPES_NONE.to_owned() } else { scopes.join(", ") };
+    if of_store { format!("{names} (of its store)") } else { names }
+}
+
+/// Returns the consumer as people write it, such as `worker/web`.
+pub fn format_consumer(kind: i32, name: &str) -> String {
+    let kind = wire::parse::consumer_kind("kind", kind).map_or("unknown", types::ConsumerKind::name);
+    format!("{kind}/{name}")
+}
+
+pub fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-".into() } else { text.into() }
+}
+
+pub fn some_or_dash(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+pub fn non_empty(text: String) -> Option<String> {
+    (!text.is_empty()).then_some(text)
+}
+
+pub fn yes_or_no(is_so: bool) -> String {
+    if is_so { "yes" } else { "no" }.to_owned()
+}
+
+pub fn format_position(position: Option<v1::Position>) -> String {
+    some_or_dash(position.map(types::Position::from))
+}
+
+pub fn role_name(role: v1::NodeRole) -> &'static str {
+    match role {
+        v1::NodeRole::Control => "control",
+        v1::NodeRole::Edge => "edge",
+        v1::NodeRole::Relay => "relay",
+        v1::NodeRole::Unspecified => "unknown",
+    }
+}
+
+/// Makes a random value of letters and digits.
+pub fn generate_value(length: usize) -> Zeroizing<Vec<u8>> {
+    let mut value = Zeroizing::new(Vec::with_capacity(length));
+    while value.len() < length {
+        let [byte] = OsEntropy::bytes();
+        // Six bits choose one of 62 characters. Two of the 64 numbers choose none, and the loop draws again, so that all characters are
+        // equally likely.
+        value.extend(GENERATED.get(usize::from(byte >> 2)));
+    }
+    value
+}
