@@ -1,0 +1,252 @@
+// Sends forms in the background, keeps values out of the browser's memory of a page, and renews what changes by itself. The server renders
+// everything that people read, so this script only moves parts of pages around.
+
+/** A poll that finds nothing new waits longer each time, between these bounds in milliseconds. */
+const POLL_LEAST = 150;
+const POLL_MOST = 3000;
+const RENEW_EVERY = 1000;
+/** The node answers or refuses every request well within this time. */
+const ANSWER_WITHIN = 45_000;
+
+/**
+ * Sends a request, and parses the answer as a page. Unlike `DOMParser`, this needs no exception from the policy on trusted types.
+ * @param {string} url
+ * @param {FormData} [form]
+ * @returns {Promise<XMLHttpRequest>} Its status is 0 if no answer came.
+ */
+function send(url, form) {
+  return new Promise((resolve) => {
+    const request = new XMLHttpRequest();
+    request.open(form ? "POST" : "GET", url);
+    request.setRequestHeader("X-Cinnabar-Script", "yes");
+    request.responseType = "document";
+    request.timeout = ANSWER_WITHIN;
+    request.onloadend = () => resolve(request);
+    request.send(form);
+  });
+}
+
+/**
+ * Returns the part of an answer that is meant for this page, or else a message that there was none.
+ * @param {XMLHttpRequest} answer
+ * @returns {Element[]}
+ */
+function liftPart(answer) {
+  const part = answer.responseXML?.getElementById("part");
+  if (part) return [...part.children];
+  const message = document.createElement("p");
+  message.className = "callout bad";
+  message.setAttribute("role", "alert");
+  message.textContent = "The dashboard does not answer. What you typed is still here, and it is safe to try again.";
+  return [message];
+}
+
+/** @param {number} milliseconds */
+async function pauseAndWaitUntilVisible(milliseconds) {
+  await new Promise((resolve) => setTimeout(resolve, milliseconds));
+  while (document.hidden) await new Promise((resolve) => document.addEventListener("visibilitychange", resolve, { once: true }));
+}
+
+/**
+ * @param {ParentNode} parent
+ * @param {string} selector
+ */
+function findAll(parent, selector) {
+  return /** @type {HTMLElement[]} */ ([...parent.querySelectorAll(selector)]);
+}
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {string} name
+ */
+function findField(form, name) {
+  return /** @type {HTMLInputElement | null} */ (form.querySelector(`[name="${CSS.escape(name)}"]`));
+}
+
+/** @param {HTMLFormElement} form */
+function renewRequestId(form) {
+  const field = findField(form, "request_id");
+  if (field) field.value = [...crypto.getRandomValues(new Uint8Array(16))].map((byte) => byte.toString(16).padStart(2, "0")).join("");
+}
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {HTMLElement | null} button
+ */
+async function submit(form, button) {
+  if (form.ariaBusy) return;
+  const fields = new FormData(form);
+  if (button instanceof HTMLButtonElement && button.name) fields.append(button.name, button.value);
+  // A value that was typed and then left for another source stays in the browser.
+  for (const field of findAll(form, "[data-value]")) if (!field.offsetParent) fields.delete(field.getAttribute("name") ?? "");
+  form.ariaBusy = "true";
+  const answer = await send(form.getAttribute("action") ?? "", fields);
+  const next = answer.getResponseHeader("Location");
+  if (answer.status === 204 && next) return location.assign(next);
+  form.ariaBusy = null;
+  showOutcome(form, liftPart(answer));
+}
+
+/**
+ * @param {HTMLFormElement} form
+ * @param {Element[]} parts
+ */
+function showOutcome(form, parts) {
+  const outcome = form.querySelector(".outcome");
+  outcome?.replaceChildren(...parts);
+  outcome?.scrollIntoView({ block: "nearest" });
+  for (const field of findAll(form, "[aria-invalid]")) field.ariaInvalid = null;
+  // The cluster remembers a refusal under its request id. If the outcome is unknown, the id must stay, so that a retry changes nothing twice.
+  if (form.querySelector("[data-refused]")) renewRequestId(form);
+  const wrong = findField(form, findAll(form, "[data-field]")[0]?.dataset.field ?? "");
+  if (wrong) wrong.ariaInvalid = "true";
+  (wrong ?? findAll(form, ".outcome button, .outcome [type=checkbox]")[0])?.focus();
+}
+
+/** @param {HTMLTextAreaElement} area */
+function describeValue(area) {
+  const text = area.value;
+  const [bytes, lines] = [new Blob([text]).size, text.replace(/\n$/, "").split("\n").length];
+  const facts = [`${bytes.toLocaleString("en")} ${bytes === 1 ? "byte" : "bytes"}`];
+  if (lines > 1) facts.push(`${lines} lines`);
+  if (/^\s/.test(text)) facts.push("begins with a blank");
+  if (/\s$/.test(text)) facts.push(text.endsWith("\n") ? "ends with a line break" : "ends with a blank");
+  const field = area.parentElement ?? area;
+  for (const size of findAll(field, "[data-size]")) size.textContent = text ? facts.join(", ") : "";
+  for (const trim of findAll(field, "[data-trim]")) trim.hidden = text === text.trim();
+}
+
+/** Back would show typed values and new tokens again, whatever the headers say. */
+function wipe() {
+  for (const field of findAll(document, "[data-value], [type=password], [data-name] input")) {
+    if (field instanceof HTMLInputElement || field instanceof HTMLTextAreaElement) field.value = "";
+  }
+  for (const shown of findAll(document, "[data-once]")) shown.remove();
+}
+
+/** @param {HTMLFormElement} form */
+async function searchChoices(form) {
+  const [choices] = findAll(form, "[data-choices]");
+  if (!choices) return;
+  const query = new URLSearchParams({ store: findField(form, "store")?.value ?? "", search: findField(form, "search")?.value ?? "" });
+  const url = `${choices.dataset.choices}&${query}`;
+  choices.dataset.asked = url;
+  const parts = liftPart(await send(url));
+  if (choices.dataset.asked === url) choices.replaceChildren(...parts);
+}
+
+/**
+ * Asks how far a change has come, until it is everywhere.
+ * @param {HTMLElement} shown
+ */
+async function poll(shown) {
+  for (let pause = 0; shown.dataset.poll; pause = Math.min(Math.max(pause * 1.3, POLL_LEAST), POLL_MOST)) {
+    await pauseAndWaitUntilVisible(pause);
+    const answer = await send(shown.dataset.poll);
+    const [part] = liftPart(answer);
+    shown.classList.toggle("stale", answer.status !== 200);
+    if (answer.status >= 400 && answer.status < 429) return;
+    if (answer.status !== 200 || !(part instanceof HTMLElement) || part.isEqualNode(shown)) continue;
+    shown.replaceWith(part);
+    shown = part;
+  }
+}
+
+/** Loads this page again and again, and takes over the regions that change. It leaves alone what the visitor is using. */
+async function renewRegions() {
+  for (;;) {
+    await pauseAndWaitUntilVisible(RENEW_EVERY);
+    const answer = await send(location.pathname + location.search);
+    if (answer.status === 401) return location.reload();
+    for (const region of findAll(document, "[data-renewed]")) {
+      const fresh = answer.status === 200 ? answer.responseXML?.getElementById(region.id) : null;
+      region.classList.toggle("stale", !fresh);
+      const selection = getSelection();
+      if (!fresh || region.querySelector(":focus-visible, :active") || (!selection?.isCollapsed && selection?.containsNode(region, true))) continue;
+      for (const details of fresh.querySelectorAll("details")) {
+        const before = document.getElementById(details.id);
+        if (before instanceof HTMLDetailsElement) details.open = before.open;
+      }
+      if (!fresh.isEqualNode(region)) region.replaceWith(fresh);
+    }
+  }
+}
+
+/** Moves the code of a sign-in link from the address into the form. */
+function takeCode() {
+  const field = document.querySelector("[data-link] [name=code]");
+  if (!(field instanceof HTMLInputElement) || !location.hash) return;
+  field.value = location.hash.slice(1);
+  history.replaceState(null, "", location.pathname);
+  for (const way of findAll(document, "[data-link], [data-no-link]")) way.hidden = !way.matches("[data-link]");
+  findAll(document, "[data-link] .outcome")[0]?.replaceChildren();
+  findAll(document, "[data-link] button")[0]?.focus();
+}
+
+/** @param {HTMLButtonElement} button */
+async function copy(button) {
+  const code = button.previousElementSibling;
+  if (!code) return;
+  try {
+    await navigator.clipboard.writeText(code.textContent ?? "");
+    button.textContent = "Copied";
+    setTimeout(() => (button.textContent = "Copy"), 1500);
+  } catch {
+    getSelection()?.selectAllChildren(code);
+  }
+}
+
+document.addEventListener("submit", (event) => {
+  if (!(event.target instanceof HTMLFormElement) || event.target.getAttribute("method") !== "post") return;
+  event.preventDefault();
+  if (!event.target.querySelector("[data-once]")) void submit(event.target, event.submitter);
+});
+
+document.addEventListener("click", ({ target }) => {
+  const button = target instanceof Element ? target.closest("button") : null;
+  if (!button) return;
+  const area = button.closest(".masked")?.querySelector("textarea");
+  const dialog = document.getElementById(button.getAttribute("commandfor") ?? "");
+  if (button.matches("[data-copy]")) void copy(button);
+  if (button.matches("[data-confirm]") && button.form) void submit(button.form, button);
+  if (button.matches("[data-reveal]")) button.ariaPressed = String(button.ariaPressed !== "true");
+  if (button.matches("[data-trim]") && area) {
+    area.value = area.value.trim();
+    area.dispatchEvent(new Event("input", { bubbles: true }));
+    area.focus();
+  }
+  // Newer browsers open and close dialogs by themselves.
+  if (dialog instanceof HTMLDialogElement && !Reflect.has(button, "commandForElement")) {
+    if (dialog.open) dialog.close();
+    else dialog.showModal();
+  }
+});
+
+document.addEventListener("input", ({ target }) => {
+  if (!(target instanceof HTMLInputElement || target instanceof HTMLTextAreaElement || target instanceof HTMLSelectElement) || !target.form) return;
+  if (target instanceof HTMLTextAreaElement) describeValue(target);
+  if (target.matches("[data-submit]")) target.form.submit();
+  if (target.name === "store") void searchChoices(target.form);
+  if (target.matches("[data-name] input")) for (const hint of findAll(target.form, "[data-pasted]")) hint.hidden = !target.value.includes("=");
+  // A preview is of the text as it was.
+  target.form.querySelector("[data-preview]")?.remove();
+});
+
+document.addEventListener("keydown", (event) => {
+  const { target } = event;
+  if (event.key !== "Enter" || !(target instanceof HTMLInputElement) || target.type !== "search" || target.form?.method !== "post") return;
+  event.preventDefault();
+  void searchChoices(target.form);
+});
+
+// The list behind the dialog does not have the new token yet.
+document.addEventListener("close", ({ target }) => target instanceof Element && target.querySelector("[data-once]") && location.reload(), true);
+
+addEventListener("pagehide", wipe);
+// A page from the browser's memory may be of a session that has ended, and its forms have been sent.
+addEventListener("pageshow", (event) => event.persisted && location.reload());
+addEventListener("hashchange", takeCode);
+
+takeCode();
+for (const shown of findAll(document, "[data-poll]")) void poll(shown);
+if (document.querySelector("[data-renewed]")) void renewRegions();

@@ -1,0 +1,100 @@
+//! Calls the public operations of the node in this process.
+
+use axum::{Router, body::Body};
+use bytes::Bytes;
+use http::{HeaderValue, header};
+use http_body_util::BodyExt;
+use prost::Message;
+use runtime::listen::Peer;
+use tonic::{Code, Status, Streaming, metadata::MetadataMap};
+use tower::ServiceExt;
+use wire::{ErrorKind, PublicError, v1};
+
+/// A gRPC message follows one byte for compression, and four for its length.
+const PREFIX_BYTES: usize = 5;
+
+/// The request of a unary call. It knows its call and the type of the reply.
+pub(crate) trait Rpc: Message {
+    const PATH: &'static str;
+    type Reply: Message + Default;
+}
+
+macro_rules! declare_rpcs {
+    ($($service:ident $_module:ident $_server:ident $_client:path {
+        $($_doc:literal $_retry:ident $_method:ident = $rpc:ident $_function:ident $_operation:ident($request:ident) -> $reply:ident;)*
+    } streams $_streams:tt)*) => {
+        $($(impl Rpc for v1::$request {
+            const PATH: &'static str = concat!("/cinnabar.v1.", stringify!($service), "/", stringify!($rpc));
+            type Reply = v1::$reply;
+        })*)*
+    };
+}
+
+wire::with_services!(declare_rpcs);
+
+/// The node's operations, as one visitor calls them.
+#[derive(Clone)]
+pub(crate) struct Api {
+    operations: Router,
+    /// The audit log and the rate limits use the browser's address.
+    peer: Option<Peer>,
+    authorization: Option<HeaderValue>,
+}
+
+impl Api {
+    pub(crate) const fn new(operations: Router, peer: Option<Peer>) -> Self {
+        Self { operations, peer, authorization: None }
+    }
+
+    /// Calls in the name of a session or a token. The node refuses a text that is neither.
+    pub(crate) fn with_credential(&self, credential: &str) -> Self {
+        let mut bearer = HeaderValue::try_from(format!("Bearer {credential}")).unwrap_or(HeaderValue::from_static("Bearer -"));
+        bearer.set_sensitive(true);
+        Self { authorization: Some(bearer), ..self.clone() }
+    }
+
+    pub(crate) async fn call<M: Rpc>(&self, message: M) -> Result<M::Reply, PublicError> {
+        let mut frame = Vec::with_capacity(PREFIX_BYTES + message.encoded_len());
+        frame.push(0);
+        frame.extend(u32::try_from(message.encoded_len()).map_err(broken)?.to_be_bytes());
+        message.encode(&mut frame).map_err(broken)?;
+        M::Reply::decode(self.send(M::PATH, frame).await?).map_err(broken)
+    }
+
+    /// This part is the same for all messages, so it is compiled once.
+    async fn send(&self, path: &str, frame: Vec<u8>) -> Result<Bytes, PublicError> {
+        let mut request = http::Request::post(path).header(header::CONTENT_TYPE, "application/grpc").body(Body::from(frame)).map_err(broken)?;
+        request.headers_mut().extend(self.authorization.clone().map(|bearer| (header::AUTHORIZATION, bearer)));
+        *request.extensions_mut() = self.make_extensions();
+        let Ok(response) = self.operations.clone().oneshot(request).await;
+        let (head, body) = response.into_parts();
+        let body = body.collect().await.map_err(broken)?;
+        match Status::from_header_map(body.trailers().unwrap_or(&head.headers)) {
+            Some(status) if status.code() == Code::Ok => {
+                let frame = body.to_bytes();
+                Ok(frame.slice(PREFIX_BYTES.min(frame.len())..))
+            }
+            Some(status) => Err(PublicError::from_status(&status)),
+            None => Err(broken(head.status)),
+        }
+    }
+
+    pub(crate) async fn export_audit(&self, message: v1::ExportAuditRequest) -> Result<Streaming<v1::ExportAuditReply>, PublicError> {
+        let headers = self.authorization.clone().map(|bearer| (header::AUTHORIZATION, bearer)).into_iter().collect();
+        let request = tonic::Request::from_parts(MetadataMap::from_headers(headers), self.make_extensions(), message);
+        let reply = v1::audit_client::AuditClient::new(self.operations.clone()).export(request).await;
+        reply.map(tonic::Response::into_inner).map_err(|status| PublicError::from_status(&status))
+    }
+
+    fn make_extensions(&self) -> http::Extensions {
+        let mut extensions = http::Extensions::new();
+        if let Some(peer) = &self.peer {
+            extensions.insert(peer.clone());
+        }
+        extensions
+    }
+}
+
+fn broken(cause: impl std::fmt::Display) -> PublicError {
+    PublicError::new(ErrorKind::Internal, format!("the dashboard cannot call its node: {cause}"))
+}

@@ -1,0 +1,120 @@
+//! The fields of a query or a form.
+
+use std::{borrow::Cow, time::Duration};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{HeaderMap, header};
+use wire::ErrorKind;
+use zeroize::Zeroizing;
+
+use crate::problem::Problem;
+
+/// No form of ours has this many fields.
+const FIELDS_MAX: usize = 64;
+/// A browser has this long to send a form.
+const ARRIVE_WITHIN: Duration = Duration::from_secs(30);
+
+/// Any field may hold a value, so all are wiped on drop.
+#[derive(Default)]
+pub(crate) struct Fields(Vec<(String, Zeroizing<Vec<u8>>)>);
+
+impl Fields {
+    pub(crate) fn from_query(text: &[u8]) -> Self {
+        Self::from_pairs(form_urlencoded::parse(text).take(FIELDS_MAX))
+    }
+
+    pub(crate) fn from_pairs(pairs: impl Iterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
+        Self(pairs.map(|(name, value)| (name.into(), Zeroizing::new(value.into().into_bytes()))).collect())
+    }
+
+    /// Reads a form in either of the encodings that browsers use.
+    pub(crate) async fn from_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<Self, Problem> {
+        let late = |_| Problem::new(ErrorKind::DeadlineExceeded, "The form did not arrive in time, so nothing was done.");
+        let large = |_| Problem::new(ErrorKind::TooLarge, format!("The form is larger than {} KiB, so nothing was done.", bytes_max >> 10));
+        let bytes = tokio::time::timeout(ARRIVE_WITHIN, axum::body::to_bytes(body, bytes_max)).await.map_err(late)?.map_err(large)?;
+        let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+        match multer::parse_boundary(kind) {
+            // The library's errors may quote the form.
+            Ok(boundary) => Self::from_parts(bytes, boundary).await.map_err(|_| Problem::invalid("", "The form cannot be read.")),
+            Err(_) => Ok(Self::from_query(&bytes)),
+        }
+    }
+
+    async fn from_parts(bytes: Bytes, boundary: String) -> multer::Result<Self> {
+        let mut parts = multer::Multipart::new(futures::stream::iter([Ok::<_, std::io::Error>(bytes)]), boundary);
+        let mut fields = Vec::new();
+        while fields.len() < FIELDS_MAX
+            && let Some(part) = parts.next_field().await?
+        {
+            fields.push((part.name().unwrap_or_default().to_owned(), Zeroizing::new(part.bytes().await?.into())));
+        }
+        Ok(Self(fields))
+    }
+
+    /// Returns the last field of this name, so that a later one can override a hidden default.
+    pub(crate) fn bytes(&self, name: &str) -> &[u8] {
+        self.0.iter().rfind(|(key, _)| key == name).map_or(&[], |(_, value)| value)
+    }
+
+    /// Returns a line of text without the blanks around it. Never read a value with this.
+    pub(crate) fn text(&self, name: &str) -> String {
+        String::from_utf8_lossy(self.bytes(name)).trim().to_owned()
+    }
+
+    /// Returns the text of a textarea as it was typed. Browsers send each of its line breaks as CRLF.
+    pub(crate) fn lines(&self, name: &str) -> Vec<u8> {
+        let sent = self.bytes(name);
+        let is_added = |place: usize| sent[place..].starts_with(b"\r\n");
+        sent.iter().enumerate().filter(|(place, _)| !is_added(*place)).map(|(_, byte)| *byte).collect()
+    }
+
+    pub(crate) fn all(&self, name: &str) -> Vec<String> {
+        self.pairs().filter(|(key, _)| *key == name).map(|(_, value)| value.into_owned()).collect()
+    }
+
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, Cow<'_, str>)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), String::from_utf8_lossy(value)))
+    }
+
+    pub(crate) fn has(&self, name: &str) -> bool {
+        !self.bytes(name).is_empty()
+    }
+
+    /// Returns `None` for an empty field.
+    pub(crate) fn number<N: std::str::FromStr>(&self, name: &'static str) -> Result<Option<N>, Problem> {
+        let parse = |text: String| text.parse().map_err(|_| Problem::invalid(name, "Enter a whole number."));
+        words::non_empty(self.text(name)).map(parse).transpose()
+    }
+
+    pub(crate) fn required_number<N: std::str::FromStr>(&self, name: &'static str) -> Result<N, Problem> {
+        self.number(name)?.ok_or_else(|| Problem::invalid(name, "Enter a whole number."))
+    }
+
+    /// Reads a duration such as `90d`, in milliseconds. An empty field gives 0.
+    pub(crate) fn duration(&self, name: &'static str) -> Result<u64, Problem> {
+        let Some(text) = words::non_empty(self.text(name)) else { return Ok(0) };
+        humantime::parse_duration(&text).map(types::to_millis).map_err(|_| Problem::invalid(name, "Enter a duration such as 90d or 12h."))
+    }
+
+    pub(crate) fn request_id(&self) -> String {
+        self.text("request_id")
+    }
+
+    /// Returns another request id for the second change of one form. It too is the same each time that the form is sent.
+    pub(crate) fn second_request_id(&self) -> String {
+        let first: Vec<u8> = types::from_hex(&self.request_id()).unwrap_or_default();
+        types::to_hex(&first.iter().map(|byte| !byte).collect::<Vec<_>>())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn textarea_loses_only_the_carriage_returns_that_the_browser_added() {
+        let fields = Fields::from_query(b"value=+a%0D%0Ab%0Dc%0D%0A");
+        assert_eq!(fields.lines("value"), b" a\nb\rc\n");
+    }
+}

@@ -1,0 +1,27 @@
+//! The pages and their forms. A function that shows a page calls operations and renders their replies. One that takes a form makes a
+//! request of its fields, and sends the visitor on.
+
+pub(crate) mod accounts;
+pub(crate) mod audit;
+pub(crate) mod binding;
+pub(crate) mod compare;
+pub(crate) mod consumers;
+pub(crate) mod deletion;
+pub(crate) mod fleet;
+pub(crate) mod import;
+pub(crate) mod live;
+pub(crate) mod members;
+pub(crate) mod quota;
+pub(crate) mod secret;
+pub(crate) mod secret_forms;
+pub(crate) mod secrets;
+pub(crate) mod services;
+pub(crate) mod sign_in;
+pub(crate) mod stores;
+pub(crate) mod tokens;
+pub(crate) mod workers;
+
+/// Asks for as many entries as one reply can have.
+fn whole_page() -> Option<wire::v1::Page> {
+    Some(wire::v1::Page { size: wire::PAGE_MAX as u32, token: String::new() })
+}

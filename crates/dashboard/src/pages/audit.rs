@@ -1,0 +1,145 @@
+//! The audit log with its filters, and its export in the format that `cinnabar audit verify` checks.
+
+use axum::{BoxError, body::Body, response::IntoResponse};
+use http::header;
+use maud::{Markup, html};
+use tonic::Streaming;
+use wire::v1::{self, export_audit_reply::Part};
+use words::{
+    audit::{describe_caller, describe_target, find_shared_names, parse_past_time},
+    audit_file::{AuditEntryLine, AuditLine},
+};
+
+use super::accounts;
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{input, select},
+        frame::{Page, Section},
+    },
+    visit::{Answer, ROWS, Visit, quote},
+};
+
+/// The fields of the filter. The command line has an option of the same name for each.
+const FILTERS: [&str; 8] = ["account", "store", "secret", "action", "principal", "outcome", "since", "before"];
+/// Each call looks at a limited part of the log. A page makes at most this many to get full.
+const CALLS_MAX: usize = 8;
+
+fn read_filter(visit: &Visit) -> Result<v1::AuditFilter, Problem> {
+    let text = |name| visit.query.text(name);
+    let time = |name: &'static str| {
+        let parsed = words::non_empty(text(name)).map_or(Ok(0), |text| parse_past_time(&text));
+        parsed.map_err(|problem| Problem::invalid(name, format!("{} {problem}.", ui::capitalise(name))))
+    };
+    let (store, secret) = text("secret").split_once('/').map_or_else(|| (text("store"), text("secret")), |(store, name)| (store.into(), name.into()));
+    Ok(v1::AuditFilter {
+        since_ms: time("since")?,
+        before_ms: time("before")?,
+        actions: words::non_empty(text("action")).into_iter().collect(),
+        principal: text("principal"),
+        account: text("account"),
+        store,
+        secret,
+        outcome: text("outcome"),
+        ..Default::default()
+    })
+}
+
+async fn fetch_page(visit: &Visit) -> Result<v1::ListAuditReply, Problem> {
+    let filter = Some(read_filter(visit)?);
+    let mut page = v1::ListAuditReply { next_cursor: visit.query.text("after"), ..Default::default() };
+    for _ in 0..CALLS_MAX {
+        let (cursor, limit) = (std::mem::take(&mut page.next_cursor), ROWS - page.entries.len() as u32);
+        let reply = visit.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
+        page.entries.extend(reply.entries);
+        page.missing.extend(reply.missing);
+        (page.next_cursor, page.held_from) = (reply.next_cursor, reply.held_from);
+        if page.next_cursor.is_empty() || page.entries.len() >= ROWS as usize {
+            break;
+        }
+    }
+    Ok(page)
+}
+
+pub(crate) async fn list(visit: &Visit) -> Answer {
+    let (found, accounts) = futures::join!(fetch_page(visit), accounts::fetch_all(visit));
+    let accounts = accounts.unwrap_or_default();
+    let field = |label, name, example| input(label, name).value(visit.query.text(name)).example(example);
+    let places = std::iter::once(("", "All")).chain(accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())));
+    let outcomes = [("", "All"), ("done", "Done"), ("refused", "Refused"), ("noted", "Noted reads")];
+    let filters = html! {
+        form.filters action=(visit.path) autocomplete="off" {
+            (select("Account", "account", places, &visit.query.text("account")))
+            (field("Store", "store", "production")) (field("Secret", "secret", "STORE/NAME")) (field("Action", "action", "set-value"))
+            (field("Who", "principal", "a token's name"))
+            (select("Outcome", "outcome", outcomes, &visit.query.text("outcome")))
+            (field("Since", "since", "2h or 2030-01-31")) (field("Before", "before", "2h or 2030-01-31"))
+            div.actions { button { "Filter" } a.button.quiet href=(visit.path) { "Clear" } }
+        }
+    };
+    let given = FILTERS.iter().filter(|name| visit.query.has(name));
+    let options: String = given.map(|name| format!(" --{name} {}", quote(&visit.query.text(name)))).collect();
+    let export = html! { a.button href=(visit.other_url_with(&visit.url("/audit/export"), &[("after", "")])) { "Export" } };
+    let lead = html! { "Every change and every refusal, newest first. No entry holds a value." };
+    Page::new(visit, Section::Audit, "Audit").lead(lead).actions(export).command(format!("cinnabar audit list{options}")).show(html! {
+        div.card {
+            (filters)
+            // A refused filter stays in its fields.
+            @match found { Ok(page) => (render_entries(visit, page)), Err(problem) => div.fields { (problem.render()) } }
+        }
+    })
+}
+
+fn render_entries(visit: &Visit, page: v1::ListAuditReply) -> Markup {
+    let times: Vec<_> = page.entries.iter().map(|entry| entry.time_ms).collect();
+    let entries: Vec<_> = page.entries.into_iter().map(AuditEntryLine::from).collect();
+    let shared = find_shared_names(&entries);
+    let rows = html! {
+        @for (entry, time) in entries.iter().zip(times) {
+            tr {
+                td.wide.faint { (entry.sequence) }
+                td.main {
+                    span.name { (entry.action) } " "
+                    @if let Some(refusal) = &entry.refusal { (ui::badge(Tone::Bad, format!("Refused: {refusal}"))) }
+                    small { (ui::user_text(&describe_target(entry, &shared))) }
+                }
+                td { (ui::user_text(&describe_caller(&entry.principal, &shared))) }
+                td.wide.faint { (ui::user_text(&entry.peer)) }
+                td { (ui::when(time)) }
+            }
+        }
+    };
+    let is_at_end = page.next_cursor.is_empty();
+    html! {
+        @if !entries.is_empty() {
+            (ui::table(&["~Entry", "Action", "Who", "~From", "When"], rows))
+        } @else if is_at_end {
+            (ui::empty("No entries", "Nothing matches these filters. Clear one of them.", html! {}))
+        } @else {
+            (ui::empty("No entries so far", "Nothing in this part of the log matches. Next searches the older entries.", html! {}))
+        }
+        @for gap in &page.missing { p.pager { "This node lacks the entries " (gap.first) " to " (gap.last) ". Another control node may have them." } }
+        @if is_at_end && page.held_from > 1 { p.pager { "This node has no entries before " (page.held_from) "." } }
+        (ui::next_page(visit, &page.next_cursor))
+    }
+}
+
+pub(crate) async fn export(visit: &Visit) -> Answer {
+    let parts = visit.api.export_audit(v1::ExportAuditRequest { filter: Some(read_filter(visit)?) }).await?;
+    let headers = [(header::CONTENT_TYPE, "application/jsonl"), (header::CONTENT_DISPOSITION, "attachment; filename=\"audit.jsonl\"")];
+    Ok((headers, Body::from_stream(futures::stream::try_unfold(Some(parts), write_next_line))).into_response())
+}
+
+type Parts = Option<Streaming<v1::ExportAuditReply>>;
+
+/// An export that stops before its last line fails, so that the browser does not take it for a whole file.
+async fn write_next_line(parts: Parts) -> Result<Option<(String, Parts)>, BoxError> {
+    let Some(mut parts) = parts else { return Ok(None) };
+    let (line, rest) = match parts.message().await?.and_then(|reply| reply.part).ok_or("the export ended too early")? {
+        Part::Begin(begin) => (AuditLine::Begin(begin.into()), Some(parts)),
+        Part::Entry(entry) => (AuditLine::Entry(entry.into()), Some(parts)),
+        Part::End(end) => (AuditLine::End(end.into()), None),
+    };
+    Ok(Some((serde_json::to_string(&line)? + "\n", rest)))
+}

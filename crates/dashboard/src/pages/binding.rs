@@ -1,0 +1,150 @@
+//! The form that adds a binding to a consumer or a deployed worker. It takes an existing secret, or creates one first.
+
+use maud::{Markup, html};
+use types::{BindingName, ConsumerKind, Scope};
+use wire::{
+    ErrorKind,
+    v1::{self, bind_request, worker_binding},
+};
+
+use super::{
+    consumers, secret_forms,
+    services::{begin_page, make_url},
+    stores, workers,
+};
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{Form, checkbox, input, select, submit, switch},
+        frame::show_part,
+        value::value_fields,
+    },
+    visit::{Answer, Visit, add_query, finish},
+};
+
+/// The picker shows this many secrets. A search finds the others.
+const CHOICES: u32 = 8;
+
+fn is_worker(visit: &Visit) -> bool {
+    visit.params.has("worker")
+}
+
+/// Returns the scope that the service in the path needs.
+fn find_scope(visit: &Visit) -> &'static str {
+    Scope::of_kind(visit.params.text("kind").parse().unwrap_or(ConsumerKind::Worker)).name()
+}
+
+pub(crate) async fn show(visit: &Visit) -> Answer {
+    let (service, back, command, buttons, note) = if is_worker(visit) {
+        let (worker, versions) = workers::fetch(visit).await?;
+        let command = format!("worker bind {} VARIABLE=STORE/NAME", worker.name);
+        let note = workers::warn_if_undeployed(&worker, &versions);
+        (worker.name, make_url(visit, "/settings"), command, workers::render_deploy_buttons(), note)
+    } else {
+        let name = consumers::name(visit);
+        (name.clone(), make_url(visit, ""), format!("bind {} VARIABLE=STORE/NAME", crate::visit::quote(&name)), submit("Add binding"), html! {})
+    };
+    let page = begin_page(visit, "Add binding").below(service, back.clone()).lead(html! { "Bind a secret from the Secrets Store." });
+    let stores = stores::fetch_all(visit).await?;
+    let Some(first) = stores.iter().find(|store| store.name == visit.query.text("store")).or(stores.first()) else {
+        let action = html! { a.button href=(visit.account_url("/stores")) { "Go to Stores" } };
+        return page.show(html! { div.card { (ui::empty("No stores yet", "Secrets live in stores. Create one first.", action)) } });
+    };
+    let choices = render_choices(visit, &first.name, &visit.query.text("search"), find_scope(visit)).await?;
+    let existing = html! {
+        input type="search" name="search" value=(visit.query.text("search")) placeholder="Search, then press Enter" aria-label="Search secrets";
+        div data-choices=(add_query(&visit.account_url("/choices"), &[("scope", find_scope(visit))])) aria-live="polite" { (choices) }
+    };
+    let new = html! {
+        (input("Name", "name").example("STRIPE_KEY"))
+        (value_fields())
+        (input("Comment", "comment").hint(&format!("The secret gets the permission scope {}.", find_scope(visit))))
+    };
+    let mut ways = vec![("existing", "Existing secret", existing)];
+    ways.extend(visit.may_within("secrets.create").then_some(("new", "Create secret", new)));
+    let fields = html! {
+        (note)
+        div.pair {
+            (input("Variable name", "variable").value(visit.query.text("variable")).example("API_KEY").hint("The program reads the secret by this name.").required().first())
+            (select("Store", "store", stores.iter().map(|store| (&store.name, &store.name)), &first.name))
+        }
+        (switch("Secret name", "target", "existing", &ways))
+    };
+    page.show(Form::new(make_url(visit, "/bind"), visit.command(command)).card(fields, buttons, &back))
+}
+
+pub(crate) async fn show_choices(visit: &Visit) -> Answer {
+    let query = &visit.query;
+    show_part(render_choices(visit, &query.text("store"), &query.text("search"), &query.text("scope")).await?)
+}
+
+async fn render_choices(visit: &Visit, store: &str, search: &str, scope: &str) -> Result<Markup, Problem> {
+    let store = Some(v1::StoreRef { account: visit.account_id(), store: store.to_owned() });
+    let filter = Some(v1::SecretFilter { search: search.to_owned(), unused_for_ms: None });
+    let (found, exact) = futures::try_join!(
+        visit.call(v1::BrowseSecretsRequest { store: store.clone(), take: CHOICES, filter, ..Default::default() }),
+        // The secret with exactly this name must be offered, however many others contain it.
+        visit.call(v1::BrowseSecretsRequest { store, take: 1, names: vec![search.to_owned()], ..Default::default() }),
+    )?;
+    let is_other = |secret: &&v1::Secret| exact.secrets.iter().all(|exact| exact.id != secret.id);
+    let secrets: Vec<_> = exact.secrets.iter().chain(found.secrets.iter().filter(is_other)).collect();
+    Ok(html! {
+        @if secrets.is_empty() {
+            p.hint { @if search.is_empty() { "This store has no secrets yet." } @else { "No secret of this store matches." } }
+        } @else {
+            div.choices role="radiogroup" aria-label="Secrets" {
+                @for secret in &secrets {
+                    label {
+                        input type="radio" name="secret" value=(secret.name) checked[secrets.len() == 1 || secret.name == search];
+                        span.name.mono { (secret.name) }
+                        @if secret.scopes.iter().all(|name| name != scope) { (ui::badge(Tone::Warn, format!("Lacks the scope {scope}"))) }
+                    }
+                }
+            }
+        }
+        @if found.total > secrets.len() as u64 { p.hint { (ui::number(found.total - secrets.len() as u64)) " more. Search to find them." } }
+    })
+}
+
+pub(crate) async fn add(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    // Check what can be checked now, so that a mistake leaves no secret behind.
+    let variable = BindingName::new(form.text("variable")).map_err(|error| Problem::invalid("variable", ui::capitalise(&format!("{error}."))))?;
+    if is_worker(visit) {
+        workers::check_before_binding(visit, variable.as_str()).await?;
+    }
+    let (account, store, creates) = (visit.account_id(), form.text("store"), form.text("target") == "new");
+    let secret = form.text(if creates { "name" } else { "secret" });
+    if creates {
+        let place = v1::StoreRef { account: account.clone(), store: store.clone() };
+        secret_forms::create_in(visit, place, vec![find_scope(visit).to_owned()]).await?;
+    } else if secret.is_empty() {
+        return Err(Problem::invalid("secret", "Choose a secret."));
+    }
+    let again = add_query(&make_url(visit, "/bind"), &[("variable", variable.as_str()), ("store", &store), ("search", &secret)]);
+    bind(visit, variable.as_str().to_owned(), v1::SecretRef { account, store, secret }).await.map_err(|problem| {
+        if !creates {
+            return problem;
+        }
+        let offer = html! { p { a href=(again) { "Bind the new secret" } " when that is mended." } };
+        problem.after("The secret is created, but it is not bound.").with_offer(offer)
+    })
+}
+
+async fn bind(visit: &Visit, name: String, secret: v1::SecretRef) -> Answer {
+    let request_id = visit.form.second_request_id();
+    if is_worker(visit) {
+        let binding = v1::WorkerBinding { name, target: Some(worker_binding::Target::Secret(secret)) };
+        return workers::patch(visit, vec![binding], Vec::new(), request_id).await;
+    }
+    let (consumer, target, replace) = (consumers::refer(visit)?, Some(bind_request::Target::Secret(secret)), visit.form.has("replace"));
+    match visit.call(v1::BindRequest { consumer, name, target, request_id, replace }).await {
+        Err(problem) if problem.kind == ErrorKind::AlreadyExists => Err(offer_to_replace(problem)),
+        reply => finish(&make_url(visit, ""), "bound", reply?.receipt),
+    }
+}
+
+pub(crate) fn offer_to_replace(problem: Problem) -> Problem {
+    problem.at_field("variable").with_offer(checkbox("Replace that binding", "replace", "yes", false))
+}

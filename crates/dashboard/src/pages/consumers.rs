@@ -1,0 +1,127 @@
+//! The page of a consumer: its bindings and its tokens.
+
+use maud::{Markup, html};
+use wire::v1;
+
+use super::services::{begin_page, make_url, refer_to_consumer};
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{Form, input, show_token, submit},
+        frame::show_outcome,
+    },
+    visit::{Answer, Visit, finish, quote},
+};
+
+/// Returns the consumer in the path.
+pub(crate) fn refer(visit: &Visit) -> Result<Option<v1::ConsumerRef>, Problem> {
+    refer_to_consumer(visit, &visit.params.text("kind"), visit.params.text("name")).map(Some)
+}
+
+pub(crate) fn name(visit: &Visit) -> String {
+    format!("{}/{}", visit.params.text("kind"), visit.params.text("name"))
+}
+
+pub(crate) async fn show(visit: &Visit) -> Answer {
+    let (consumer, name) = (refer(visit)?, name(visit));
+    let (bindings, tokens) = futures::join!(
+        visit.call(v1::ListBindingsRequest { account: visit.account_id(), consumer: consumer.clone(), page: visit.select_page() }),
+        visit.call(v1::ListConsumerTokensRequest { consumer })
+    );
+    let bindings = bindings?;
+    // A role for one store lets its holder see bindings, but not tokens.
+    let tokens = if visit.may("consumers.list_tokens") { Some(tokens?.tokens) } else { None };
+    let add = html! { @if visit.may_within("bindings.bind") { a.button.small.primary href=(make_url(visit, "/bind")) { "Add" } } };
+    let delete = html! {
+        @if visit.may("consumers.delete") {
+            @let form = Form::new(make_url(visit, "/delete"), visit.command(format!("consumer delete {name}")));
+            @let text = html! { p { "Its bindings and tokens go with it, and it can read nothing afterwards. This cannot be undone." } };
+            (form.dialog(("Delete", "quiet"), &format!("Delete {name}?"), text, html! { button.danger { "Delete" } }))
+        }
+    };
+    begin_page(visit, &name).actions(delete).command(visit.command(format!("binding list {name}"))).show(html! {
+        (ui::card("Bindings", add, render_bindings(visit, &bindings)))
+        @if let Some(tokens) = tokens { (ui::card("Tokens", render_new_token(visit), render_tokens(visit, &tokens))) }
+    })
+}
+
+fn render_bindings(visit: &Visit, reply: &v1::ListBindingsReply) -> Markup {
+    if reply.bindings.is_empty() {
+        return ui::empty("No bindings yet", "Add one, to give this service a secret under a variable name.", html! {});
+    }
+    let rows = html! {
+        @for binding in &reply.bindings {
+            tr {
+                td { span.name.mono { (binding.name) } }
+                td.main {
+                    @if binding.target_deleted {
+                        (binding.store_name) "/" (binding.secret_name) " " (ui::badge(Tone::Bad, "Deleted"))
+                    } @else if binding.secret_id.is_empty() {
+                        a href=(visit.account_url(&format!("/stores/{}", binding.store_name))) { (binding.store_name) } span.faint { " (whole store)" }
+                    } @else {
+                        a href=(visit.url_of_secret(&binding.store_name, &binding.secret_name)) { (binding.store_name) "/" (binding.secret_name) }
+                    }
+                }
+                td.wide { (ui::when(binding.created_ms)) }
+                td.buttons {
+                    @if visit.may_within("bindings.unbind") {
+                        @let form = Form::new(make_url(visit, "/unbind"), visit.command(format!("unbind {} {}", name(visit), quote(&binding.name))));
+                        (form.with("variable", &binding.name).confirm("Remove", &format!("Remove {}?", binding.name), "The service can no longer read it."))
+                    }
+                }
+            }
+        }
+    };
+    html! { (ui::table(&["Variable name", "Secret name", "~Added", ""], rows)) (ui::next_page(visit, &reply.next_page)) }
+}
+
+fn render_new_token(visit: &Visit) -> Markup {
+    let form = Form::new(make_url(visit, "/tokens"), visit.command(format!("consumer token create {}", name(visit))));
+    let lifetime = html! { (input("Expires in", "lifetime").example("90d").hint("Leave this empty for a token that never expires.").first()) };
+    html! { @if visit.may("consumers.create_token") { (form.dialog(("Create token", "small"), "Create token", lifetime, submit("Create"))) } }
+}
+
+fn render_tokens(visit: &Visit, tokens: &[v1::ConsumerToken]) -> Markup {
+    if tokens.is_empty() {
+        return ui::empty("No tokens", "Create one, unless the edge knows this service by its user id.", html! {});
+    }
+    let rows = html! {
+        @for v1::ConsumerToken { token_id, created_ms, expires_ms } in tokens {
+            tr {
+                td { code title=(token_id) { (ui::short_id(token_id)) } }
+                td.wide { (ui::when(*created_ms)) }
+                td { (ui::when(*expires_ms)) }
+                td.buttons {
+                    @if visit.may("consumers.revoke_token") {
+                        @let form = Form::new(make_url(visit, "/revoke"), visit.command(format!("consumer token revoke {} {token_id}", name(visit))));
+                        (form.with("token", token_id).confirm("Revoke", "Revoke this token?", "Every edge will refuse it."))
+                    }
+                }
+            }
+        }
+    };
+    ui::table(&["Id", "~Created", "Expires", ""], rows)
+}
+
+pub(crate) async fn unbind(visit: &Visit) -> Answer {
+    let request = v1::UnbindRequest { consumer: refer(visit)?, name: visit.form.text("variable"), request_id: visit.form.request_id() };
+    finish(&make_url(visit, ""), "unbound", visit.call(request).await?.receipt)
+}
+
+pub(crate) async fn create_token(visit: &Visit) -> Answer {
+    let (lifetime_ms, request_id) = (visit.form.duration("lifetime")?, visit.form.request_id());
+    let reply = visit.call(v1::CreateConsumerTokenRequest { consumer: refer(visit)?, lifetime_ms, request_id }).await?;
+    show_outcome(visit, "New token", show_token(&reply.token))
+}
+
+pub(crate) async fn revoke_token(visit: &Visit) -> Answer {
+    let (token_id, request_id) = (visit.form.text("token"), visit.form.request_id());
+    let reply = visit.call(v1::RevokeConsumerTokenRequest { consumer: refer(visit)?, token_id, request_id }).await?;
+    finish(&make_url(visit, ""), "revoked", reply.receipt)
+}
+
+pub(crate) async fn delete(visit: &Visit) -> Answer {
+    let reply = visit.call(v1::DeleteConsumerRequest { consumer: refer(visit)?, request_id: visit.form.request_id() }).await?;
+    finish(&visit.account_url("/services"), "service-deleted", reply.receipt)
+}

@@ -1,0 +1,71 @@
+//! Deleting a secret, bringing it back, and destroying it or one of its versions.
+
+use maud::html;
+use wire::v1;
+
+use super::secret::render_usage;
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{Form, checkbox, input},
+        frame::Page,
+    },
+    visit::{Answer, Visit, add_query, finish},
+};
+
+pub(crate) async fn show(visit: &Visit) -> Answer {
+    let (secret, preview, usage) = futures::try_join!(
+        visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }),
+        visit.call(v1::PreviewDeleteRequest { store: Some(visit.store()), secrets: vec![visit.secret().secret] }),
+        visit.call(v1::ListUsageRequest { secret: Some(visit.secret()), page: visit.select_page() }),
+    )?;
+    let dependents = preview.dependents.unwrap_or_default();
+    let force = if dependents.bound { " --force" } else { "" };
+    // The form names the id, so that it cannot delete a later secret of this name. It forces only if the visitor has seen bindings.
+    let form = Form::new(visit.secret_url("/delete"), visit.command(format!("secret delete {}{force}", visit.secret_path())));
+    let form = form.with("id", &secret.id).with("force", force).with("undo", if preview.kept > 0 { "yes" } else { "" });
+    let fields = html! {
+        @if dependents.count == 0 {
+            (ui::callout(Tone::Good, html! { p { "No service can read this secret, so none will be cut off." } }))
+        } @else {
+            (ui::callout(Tone::Warn, html! { p { "This cuts off " (ui::count(dependents.count, "service")) " at once." } }))
+            div.inset { (render_usage(visit, &usage, &[])) }
+        }
+        p {
+            @if preview.kept > 0 { "You can undo this for a while." } @else { strong { "This cannot be undone, because the account keeps no deleted secrets." } }
+            @if preview.displaced > 0 { " To make room, it destroys " (ui::count(preview.displaced, "secret")) " that you deleted earlier." }
+        }
+        (input(&format!("Type {} to confirm", secret.name), "name").required().first())
+    };
+    let page = Page::in_store(visit, format!("Delete {}", secret.name)).below(&secret.name, visit.secret_url(""));
+    page.show(form.card(fields, html! { button.danger { "Delete" } }, &visit.secret_url("")))
+}
+
+pub(crate) async fn delete(visit: &Visit) -> Answer {
+    let (form, name) = (&visit.form, visit.secret().secret);
+    if form.text("name") != name {
+        return Err(Problem::invalid("name", "That is not the name of this secret. Nothing was deleted."));
+    }
+    let id = words::non_empty(form.text("id")).unwrap_or(name);
+    let (secrets, force, request_id) = (vec![id.clone()], form.has("force"), form.request_id());
+    let reply = visit.call(v1::DeleteSecretsRequest { store: Some(visit.store()), secrets, force, request_id }).await?;
+    finish(&add_query(&visit.store_url(""), &[("undo", if form.has("undo") { &id } else { "" })]), "deleted", reply.receipt)
+}
+
+pub(crate) async fn undelete(visit: &Visit) -> Answer {
+    let reply = visit.call(v1::UndeleteSecretRequest { secret: Some(visit.secret()), request_id: visit.form.request_id() }).await?;
+    finish(&visit.url_of_secret(&visit.store().store, &reply.secret.unwrap_or_default().name), "restored", None)
+}
+
+pub(crate) async fn destroy(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    let (version, force, request_id) = (form.number("version")?.unwrap_or(0), form.has("force"), form.request_id());
+    let destroyed = visit.api.call(v1::DestroySecretRequest { secret: Some(visit.secret()), version, request_id, force }).await;
+    let reply = destroyed.map_err(|error| match error.reason.as_str() {
+        "secret_in_use" => Problem::from(error).with_offer(checkbox("Destroy it all the same", "force", "yes", false)),
+        _ => error.into(),
+    })?;
+    let next = if version == 0 { visit.store_url("?view=deleted") } else { visit.secret_url("") };
+    finish(&next, "destroyed", reply.receipt)
+}

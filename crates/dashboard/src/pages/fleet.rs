@@ -1,0 +1,226 @@
+//! The fleet: how far each node is, what the doctor finds, and the state of the keys. The page renews itself while it is visible.
+
+use maud::{Markup, html};
+use runtime::RealClock;
+use wire::v1::{self, NodeRole};
+use words::remedies::find_remedy;
+
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        frame::{Page, Section},
+    },
+    visit::{Answer, ROWS, Visit},
+};
+
+/// The wall has a tile for at most this many edges. Those with trouble come first.
+const TILES_MAX: usize = 1000;
+const CASES_SHOWN: usize = 5;
+/// Control nodes hear each other several times a second.
+const SILENT_AFTER_MS: u64 = 10_000;
+
+fn frame(visit: &Visit, is_keys: bool) -> (Page<'_>, Markup) {
+    let tabs = ui::tabs("Fleet", &[("Nodes", visit.url("/fleet"), !is_keys), ("Keys", visit.url("/fleet/keys"), is_keys)]);
+    (Page::new(visit, Section::Fleet, "Fleet"), if visit.may("keys.status") { tabs } else { html! {} })
+}
+
+async fn fetch_nodes(visit: &Visit) -> Result<(Vec<v1::FleetNode>, Option<v1::Position>), Problem> {
+    let (mut nodes, mut newest, mut page) = (Vec::new(), None, super::whole_page());
+    while let Some(v1::Page { size, .. }) = page {
+        let reply = visit.call(v1::ListFleetRequest { page }).await?;
+        nodes.extend(reply.nodes);
+        newest = reply.position;
+        page = words::non_empty(reply.next_page).map(|token| v1::Page { size, token });
+    }
+    Ok((nodes, newest))
+}
+
+fn judge(node: &v1::FleetNode) -> (Tone, &'static str) {
+    let is_silent = match node.role() {
+        NodeRole::Control => RealClock::wall_millis().saturating_sub(node.seen_ms) > SILENT_AFTER_MS,
+        _ => node.connected_to.is_empty(),
+    };
+    match node.lag_revisions {
+        _ if is_silent => (Tone::Bad, "Silent"),
+        Some(0) => (Tone::Good, "Up to date"),
+        _ => (Tone::Warn, "Behind"),
+    }
+}
+
+pub(crate) async fn show(visit: &Visit) -> Answer {
+    let diagnosis = async { if visit.may("doctor.diagnose") { visit.call(v1::DiagnoseRequest {}).await.map(Some) } else { Ok(None) } };
+    let ((mut nodes, newest), diagnosis) = futures::try_join!(fetch_nodes(visit), diagnosis)?;
+    let search = visit.query.text("search").to_lowercase();
+    nodes.sort_by_cached_key(|node| (node.role() != NodeRole::Control, judge(node).0 != Tone::Bad, node.node_name.len(), node.node_name.clone()));
+    let matching: Vec<_> = nodes.iter().filter(|node| node.node_name.contains(&search)).collect();
+    let rows = html! {
+        @for node in matching.iter().skip(visit.count_skipped() as usize).take(ROWS as usize) {
+            @let (tone, state) = judge(node);
+            tr {
+                td { span.name { (node.node_name) } }
+                td.wide { (words::role_name(node.role())) @if node.role() == NodeRole::Control && !node.connected_to.is_empty() { ", leads" } }
+                td.wide { @if node.role() != NodeRole::Control { (node.connected_to) } }
+                td.wide { (words::format_position(node.durable)) }
+                td { (words::some_or_dash(node.lag_revisions.map(ui::number))) }
+                td.wide { (ui::user_text(&words::or_dash(&node.version))) }
+                td.wide { (ui::when(node.seen_ms)) }
+                td { (ui::badge(tone, state)) }
+            }
+        }
+    };
+    let (page, tabs) = frame(visit, false);
+    let find = html! {
+        form.search role="search" action=(visit.path) { input type="search" name="search" value=(search) placeholder="Search nodes" aria-label="Search nodes"; }
+    };
+    let list = html! {
+        div #nodes data-renewed {
+            @if matching.is_empty() {
+                (ui::empty("No node matches", "Try a shorter part of its name.", html! {}))
+            } @else {
+                (ui::table(&["Node", "~Role", "~Follows", "~Position", "Lag", "~Version", "~Seen", "Status"], rows))
+            }
+            (ui::numbered_pages(visit, matching.len() as u64))
+        }
+    };
+    page.command("cinnabar fleet".to_owned()).show(html! {
+        (tabs)
+        div #summary data-renewed {
+            @if let Some(diagnosis) = &diagnosis { (render_summary(diagnosis)) }
+            (render_wall(&nodes, newest))
+        }
+        @if let Some(diagnosis) = &diagnosis { div #findings data-renewed { (render_findings(diagnosis)) } }
+        (ui::card("Nodes", find, list))
+    })
+}
+
+fn render_summary(diagnosis: &v1::DiagnoseReply) -> Markup {
+    let summary = diagnosis.summary.clone().unwrap_or_default();
+    let faults = diagnosis.findings.iter().filter(|finding| finding.fault).count() as u64;
+    let warnings = ui::count(diagnosis.findings.len() as u64 - faults, "warning");
+    let tile = |name, figure: String, tone: Tone, note: String| html! { div.card.(tone.class()) { p.faint { (name) } p.figure { (figure) } p.faint { (note) } } };
+    let short_of = |have, want| if have < want { Tone::Bad } else { Tone::Plain };
+    let leader = if summary.leader.is_empty() { "No leader".to_owned() } else { format!("{} leads", summary.leader) };
+    let v1::ClusterSummary { voters, voters_up_to_date, voters_to_spare, feature_level, .. } = summary;
+    let archive = summary.archive_age_ms.map_or_else(|| "None".to_owned(), |age| format!("{} ago", ui::span_of_time(age)));
+    html! {
+        div.tiles {
+            @if faults == 0 { (tile("Health", "No fault".to_owned(), Tone::Good, warnings)) } @else { (tile("Health", ui::count(faults, "fault"), Tone::Bad, warnings)) }
+            (tile("Voters", format!("{voters_up_to_date} of {voters}"), short_of(voters_up_to_date, voters), format!("{leader}; can lose {voters_to_spare}")))
+            (tile("Versions in use", summary.versions.len().to_string(), Tone::Plain, format!("Feature level {feature_level}")))
+            (tile("Last archive", archive, Tone::Plain, format!("Keepers on {}", ui::count(summary.nodes_with_keeper.into(), "node"))))
+        }
+    }
+}
+
+/// Shows one tile for each edge, which turns green when the newest change reaches it.
+fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup {
+    let edges: Vec<_> = nodes.iter().filter(|node| node.role() != NodeRole::Control).collect();
+    if edges.is_empty() {
+        let advice = ui::with_code("Services read at edges. `cinnabar node token create edge` lets the first one join.");
+        return html! { div.card { (ui::empty("No edges yet", advice, html! {})) } };
+    }
+    let (live, all) = (edges.iter().filter(|edge| edge.lag_revisions == Some(0)).count() as u64, edges.len() as u64);
+    html! {
+        div.card {
+            div.hero {
+                p.figure { "Change " (words::format_position(newest)) }
+                div.live.(if live == all { Tone::Good } else { Tone::Warn }.class()) {
+                    progress value=(live) max=(all) aria-label="Edges that have the newest change" {}
+                    span { "The newest change is live on " (ui::number(live)) " of " (ui::count(all, "edge")) }
+                }
+            }
+            div.wall aria-hidden="true" { @for edge in edges.iter().take(TILES_MAX) { i class=(judge(edge).0.class()) title=(edge.node_name) {} } }
+        }
+    }
+}
+
+fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {
+    let list = html! {
+        @for finding in &diagnosis.findings {
+            @let only_node = if let [case] = &finding.cases[..] { case.node.as_str() } else { "NODE" };
+            details.finding id=(finding.name) open[finding.fault] {
+                summary {
+                    @if finding.fault { (ui::badge(Tone::Bad, "Fault")) } @else { (ui::badge(Tone::Warn, "Warning")) }
+                    span.name { (ui::capitalise(&finding.name.replace('_', " "))) }
+                    span.faint { (types::join_first(&finding.cases.iter().filter_map(|case| words::non_empty(case.node.clone())).collect::<Vec<_>>(), 3)) }
+                }
+                ul {
+                    @for case in finding.cases.iter().take(CASES_SHOWN) { li { strong { (case.node) } " " (ui::user_text(&case.seen)) } }
+                    @if finding.count as usize > CASES_SHOWN { li { "and " (ui::number(u64::from(finding.count) - CASES_SHOWN as u64)) " more" } }
+                }
+                p.faint { (ui::with_code(&finding.causes)) }
+                p { (ui::with_code(&find_remedy(finding.kind()).replace("NODE", only_node))) }
+            }
+        }
+        @if diagnosis.findings.is_empty() { (ui::empty("Nothing to mend", "The doctor finds no fault, and has no warning.", html! {})) }
+    };
+    ui::card("Findings", html! { span.faint { code { "cinnabar doctor" } " at " (diagnosis.node) } }, list)
+}
+
+pub(crate) async fn show_keys(visit: &Visit) -> Answer {
+    let status = visit.call(v1::KeyStatusRequest::default()).await?;
+    let (rotation, root, keepers) = (status.rotation.unwrap_or_default(), status.root.unwrap_or_default(), status.keepers.unwrap_or_default());
+    let epochs = html! {
+        @for domain in &status.domains {
+            @for epoch in &domain.epochs {
+                tr {
+                    td { span.name { (domain.name) } }
+                    td { (epoch.epoch) }
+                    td.wide { (ui::when(epoch.created_ms)) }
+                    td.wide { (ui::number(epoch.data_keys)) }
+                    td.wide { (ui::number(epoch.nodes.into())) }
+                    td {
+                        @match epoch.state() {
+                            v1::EpochState::Active => (ui::badge(Tone::Good, "Active")),
+                            v1::EpochState::Announced => (ui::badge(Tone::Warn, "Announced")),
+                            _ => (ui::badge(Tone::Plain, "Retired")),
+                        }
+                    }
+                }
+            }
+        }
+    };
+    let facts = ui::facts(&[
+        ("Next KEK rotation", ui::when(rotation.next_rotation_ms)),
+        ("Last root rotation", ui::when(root.rotation_ms)),
+        ("Nodes with a keeper", html! { (keepers.total.saturating_sub(keepers.clear + keepers.unreported)) " of " (keepers.total) }),
+        ("Failing keepers", html! { (keepers.failing) }),
+    ]);
+    let progress = |what: &str, done: u64, all: u64, noun| {
+        html! { div.hero { p.name { (what) } div.live.warn { progress value=(done) max=(all.max(1)) aria-label=(what) {} span { (ui::number(done)) " of " (ui::count(all, noun)) } } } }
+    };
+    let (page, tabs) = frame(visit, true);
+    page.command("cinnabar key status".to_owned()).show(html! {
+        (tabs)
+        div.card {
+            @if let Some(running) = &rotation.in_progress { (progress("KEK rotation", running.data_keys_done, running.data_keys, "data key")) }
+            @for reseal in rotation.reseals.iter().filter(|reseal| reseal.ended_ms == 0) { (progress("Reseal", reseal.secrets_done, reseal.secrets, "secret")) }
+            (facts)
+        }
+        (ui::card("Key epochs", html! {}, ui::table(&["Domain", "Epoch", "~Created", "~Data keys", "~Nodes", "State"], epochs)))
+        (ui::card("Keepers", html! {}, render_keepers(&keepers)))
+    })
+}
+
+fn render_keepers(keepers: &v1::KeeperOverview) -> Markup {
+    let rows = html! {
+        @for node in &keepers.nodes {
+            tr {
+                td.main { span.name { (node.node_name) } @if !node.problem.is_empty() { small { (ui::user_text(&node.problem)) } } }
+                td.wide { (ui::chips(&node.keepers, "none")) }
+                td {
+                    @match () {
+                        () if !node.reported => (ui::badge(Tone::Plain, "No report")),
+                        () if !node.problem.is_empty() => (ui::badge(Tone::Bad, "Fails")),
+                        () if node.keepers.is_empty() => (ui::badge(Tone::Warn, "Keys in the clear")),
+                        () if node.lags => (ui::badge(Tone::Warn, "On the old root")),
+                        () => (ui::badge(Tone::Good, "Locked")),
+                    }
+                }
+            }
+        }
+    };
+    let rest = u64::from(keepers.total).saturating_sub(keepers.nodes.len() as u64);
+    html! { (ui::table(&["Node", "~Keepers", "Status"], rows)) @if rest > 0 { p.pager { "and " (ui::count(rest, "more edge")) } } }
+}

@@ -1,0 +1,142 @@
+//! Imports a `.env` or JSON file in two steps. The first one shows names only. For the second, the browser sends the text again, so the
+//! node keeps no value in between.
+
+use std::collections::BTreeMap;
+
+use import_file::{Entry, Fault, FileForm, ReadOptions, locked};
+use maud::{Markup, html};
+use wire::v1;
+
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{Form, checkbox, select, switch},
+        frame::{Page, show_outcome},
+        value::{file, masked_text, read_text_or_file},
+    },
+    visit::{Answer, Visit, finish},
+};
+
+/// One change holds this many secrets.
+const SECRETS_MAX: usize = 1000;
+const FAULTS_SHOWN: usize = 50;
+
+const FORMATS: [(&str, &str, Option<FileForm>); 5] = [
+    ("", "Detect: .env or JSON", None),
+    ("env", ".env or .dev.vars", Some(FileForm::Env)),
+    ("json", "JSON", Some(FileForm::Json)),
+    ("export", "Shell lines with export", Some(FileForm::Export)),
+    ("docker", "Docker's --env-file", Some(FileForm::Docker)),
+];
+
+pub(crate) async fn show(visit: &Visit) -> Answer {
+    let store = visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?;
+    let ways = [
+        ("text", "Paste", masked_text("Lines to import", "NAME=value")),
+        ("file", "File", file("File to import", "A .env, .dev.vars or JSON file.")),
+    ];
+    let fields = html! {
+        (switch("Secrets", "source", "text", &ways))
+        (select("Format", "format", FORMATS.map(|(key, label, _)| (key, label)), ""))
+        div.checks {
+            (checkbox("Give existing secrets the new value", "update", "yes", false))
+            (checkbox("Leave out names without a value", "skip_empty", "yes", false))
+        }
+    };
+    let form = Form::new(visit.store_url("/import"), visit.command(format!("secret import {} .env", store.name)));
+    let lead = html! { "You see the names before anything is written. All secrets then arrive in one change." };
+    Page::in_store(visit, "Import").lead(lead).show(form.card(fields, html! { button { "Preview" } }, &visit.store_url("")))
+}
+
+pub(crate) async fn send(visit: &Visit) -> Answer {
+    let entries = parse(visit)?;
+    if visit.form.has("confirm") { write(visit, entries).await } else { preview(visit, &entries).await }
+}
+
+fn parse(visit: &Visit) -> Result<Vec<Entry>, Problem> {
+    let (text, format) = (read_text_or_file(&visit.form)?, visit.form.text("format"));
+    let form = FORMATS.iter().find(|(key, ..)| *key == format).and_then(|(.., form)| *form);
+    let entries = import_file::parse(&text, ReadOptions { form, skip_empty: visit.form.has("skip_empty") }).map_err(|faults| {
+        let message = locked::explain_locked_file(&text).unwrap_or_else(|| "The text is refused, and nothing was written.".to_owned());
+        Problem::invalid("value", message).with_offer(render_faults(&faults))
+    })?;
+    if entries.len() > SECRETS_MAX {
+        return Err(Problem::invalid("value", "One change holds 1,000 secrets. Split the file, or use the command below."));
+    }
+    Ok(entries)
+}
+
+fn render_faults(faults: &[Fault]) -> Markup {
+    html! {
+        ul {
+            @for Fault { line, what } in faults.iter().take(FAULTS_SHOWN) {
+                @let what = what.replace("add --skip-empty to leave it out", "tick \"Leave out names without a value\"");
+                li { @if *line > 0 { "Line " (line) ": " } (ui::with_code(&types::escape_invisible(&what))) }
+            }
+            @if faults.len() > FAULTS_SHOWN { li { "and " (faults.len() - FAULTS_SHOWN) " more" } }
+        }
+    }
+}
+
+async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
+    let names = entries.iter().map(|entry| entry.name.clone()).collect();
+    let found = visit.call(v1::BrowseSecretsRequest { store: Some(visit.store()), take: SECRETS_MAX as u32, names, ..Default::default() });
+    let existing: BTreeMap<_, _> = found.await?.secrets.into_iter().map(|secret| (secret.name, secret.current_version)).collect();
+    let updates = visit.form.has("update");
+    let written = entries.len() - if updates { 0 } else { existing.len() };
+    let rows = html! {
+        @for Entry { name, line, .. } in entries {
+            tr {
+                td.faint { (line) }
+                td.main { span.name.mono { (name) } }
+                td {
+                    @match existing.get(name) {
+                        None => (ui::badge(Tone::Good, "New")),
+                        Some(version) if updates => (ui::badge(Tone::Warn, format!("Replaces v{version}"))),
+                        Some(_) => (ui::badge(Tone::Plain, "Exists, left alone")),
+                    }
+                }
+            }
+        }
+    };
+    let one_credential = "This looks like one credential that a service reads as a whole. If so, use Create secret with the file.";
+    let warning = locked::explain_locked_values(entries).or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
+    let seen: Vec<_> = existing.iter().map(|(name, version)| format!("{name}={version}")).collect();
+    let outcome = html! {
+        div.preview data-preview {
+            @if let Some(warning) = warning { (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } })) }
+            div.inset { (ui::table(&["Line", "Name", "Result"], rows)) }
+            input type="hidden" name="seen" value=(seen.join(" "));
+            @if written == 0 {
+                p { "All of these exist. Tick \"Give existing secrets the new value\" to replace them." }
+            } @else {
+                div { button.primary type="button" data-confirm name="confirm" value="yes" { "Import " (ui::count(written as u64, "secret")) } }
+            }
+        }
+    };
+    show_outcome(visit, "Import", outcome)
+}
+
+/// Does exactly what the preview showed. The node refuses it all if a secret was created or changed since.
+async fn write(visit: &Visit, entries: Vec<Entry>) -> Answer {
+    let seen = visit.form.text("seen");
+    let seen: BTreeMap<&str, u64> = seen.split(' ').filter_map(|pair| pair.split_once('=')).filter_map(|(name, version)| Some((name, version.parse().ok()?))).collect();
+    let mut request = v1::SetValuesRequest { store: Some(visit.store()), request_id: visit.form.request_id(), ..Default::default() };
+    for Entry { name, value, scopes, comment, .. } in entries {
+        // In a request for a new secret, no scopes at all would mean those of the store.
+        let scopes = scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
+        match seen.get(name.as_str()) {
+            None => {
+                let (scopes, comment) = (scopes.unwrap_or_default(), comment.unwrap_or_default());
+                request.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment });
+            }
+            Some(&version) if visit.form.has("update") => {
+                let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
+                request.values.push(v1::NewValue { secret: name, value: value.to_vec(), expect_version: Some(version), comment, scopes });
+            }
+            Some(_) => {}
+        }
+    }
+    finish(&visit.store_url(""), "imported", visit.call(request).await?.receipt)
+}

@@ -1,0 +1,60 @@
+//! Shows a change arriving at the edges. The script asks again until it is everywhere. It polls, because a browser has only six
+//! connections for streams of events, and the seventh tab would hang.
+
+use maud::{Markup, html};
+use types::{Position, join_first};
+use wire::v1;
+
+use crate::{
+    problem::Problem,
+    ui::{self, Tone, frame::show_part},
+    visit::{Answer, Visit, add_query},
+};
+
+/// The node answers a poll as soon as the change is everywhere, or after this time.
+const WAIT_MS: u64 = 400;
+const NAMES_SHOWN: usize = 3;
+
+/// Takes the place of the answer until the script has asked for it.
+pub(crate) fn placeholder(visit: &Visit, position: Position) -> Markup {
+    let store = Some(visit.store()).filter(|store| !store.store.is_empty());
+    html! { div.live data-poll=(make_url(visit, position, store)) {} }
+}
+
+fn make_url(visit: &Visit, position: Position, store: Option<v1::StoreRef>) -> String {
+    let v1::StoreRef { account, store } = store.unwrap_or_default();
+    add_query(&visit.url("/live"), &[("at", &position.to_string()), ("account", &account), ("store", &store)])
+}
+
+pub(crate) async fn show(visit: &Visit) -> Answer {
+    let position = visit.query.text("at").parse().map_err(|_| Problem::invalid("", "The address names no position."))?;
+    let store = words::non_empty(visit.query.text("store")).map(|store| v1::StoreRef { account: visit.query.text("account"), store });
+    show_part(describe(visit, position, store, WAIT_MS).await?)
+}
+
+/// With a store, only the edges that hold its key domain count.
+pub(crate) async fn describe(visit: &Visit, position: Position, store: Option<v1::StoreRef>, deadline_ms: u64) -> Result<Markup, Problem> {
+    let reply = visit.call(v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() }).await?;
+    let v1::WaitLiveReply { edges_live, edges_known, controls_unheard, .. } = reply;
+    let is_done = reply.is_everywhere() && edges_known > 0;
+    let lagging = edges_known.saturating_sub(edges_live) as usize;
+    let names = match reply.behind.len() {
+        0 => String::new(),
+        _ if lagging > NAMES_SHOWN => format!("{} and {} more", reply.behind[..NAMES_SHOWN.min(reply.behind.len())].join(", "), lagging - NAMES_SHOWN),
+        _ => join_first(&reply.behind, NAMES_SHOWN),
+    };
+    Ok(html! {
+        div.live.(if is_done { Tone::Good } else { Tone::Warn }.class()) data-poll=[(!is_done).then(|| make_url(visit, position, store))] {
+            @if edges_known > 0 { progress value=(edges_live) max=(edges_known) aria-label="Edges that have the change" {} }
+            span title="An edge that has been silent for 10 minutes is not counted." {
+                @if edges_known == 0 {
+                    "No edge has been heard in the last 10 minutes."
+                } @else {
+                    "Live on " (ui::number(edges_live.into())) " of " (ui::count(edges_known.into(), "edge"))
+                    @if !names.is_empty() { "; " strong { (names) } @if lagging == 1 { " is behind" } @else { " are behind" } }
+                    @if controls_unheard > 0 { "; the edges of " (ui::count(controls_unheard.into(), "control node")) " are not known here" }
+                }
+            }
+        }
+    })
+}

@@ -1,0 +1,159 @@
+//! Members and their roles.
+
+use maud::{Markup, html};
+use wire::{ErrorKind, v1};
+
+use super::accounts;
+use crate::{
+    fields::Fields,
+    ui::{
+        self,
+        form::{Form, input, select, submit},
+        frame::{Page, Section},
+    },
+    visit::{Answer, Visit, finish, quote},
+};
+
+const ROLES: [(&str, &str); 5] = [
+    ("reporter", "Reporter: sees names and versions"),
+    ("admin", "Admin: writes secrets"),
+    ("deployer", "Deployer: binds secrets, deploys workers"),
+    ("backup", "Backup: saves archives"),
+    ("super-administrator", "Super Administrator: everything"),
+];
+
+/// Begins one of the pages below Access.
+pub(crate) fn frame<'a>(visit: &'a Visit, current: &str) -> (Page<'a>, Markup) {
+    let quota = if visit.account.is_some() { visit.account_url("/quota") } else { visit.url("/quota") };
+    let views = [("Members", visit.url("/members"), "members.list"), ("Tokens", visit.url("/tokens"), "tokens.list"), ("Quota", quota, "accounts.show_quota")];
+    let views: Vec<_> = views.into_iter().filter(|(.., needs)| visit.may_anywhere(needs)).map(|(label, url, _)| (label, url, label == current)).collect();
+    (Page::new(visit, Section::Access, "Access"), ui::tabs("Access", &views))
+}
+
+/// Writes a role as the command line does: `ROLE[@ACCOUNT[/STORE]]`.
+pub(crate) fn describe_grant(grant: &v1::TokenGrant) -> String {
+    format!("{}{}", grant.role, describe_place("@", [(&grant.account_name, &grant.account), (&grant.store_name, &grant.store)]))
+}
+
+/// `parts` has the name and the id of an account and of a store.
+pub(crate) fn describe_place(prefix: &str, parts: [(&String, &String); 2]) -> String {
+    let shown = parts.map(|(name, id)| types::escape_invisible(if name.is_empty() { id } else { name }).into_owned());
+    shown.iter().zip([prefix, "/"]).filter(|(part, _)| !part.is_empty()).map(|(part, before)| format!("{before}{part}")).collect()
+}
+
+/// Offers the whole cluster last, and only to those who may give it away.
+pub(crate) fn select_account(visit: &Visit, label: &str, name: &str, accounts: &[v1::Account], chosen: &str) -> Markup {
+    let cluster = visit.who.all_accounts.then_some(("", "The whole cluster"));
+    select(label, name, accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())).chain(cluster), chosen)
+}
+
+pub(crate) fn role_fields(visit: &Visit, accounts: &[v1::Account]) -> Markup {
+    let usual = accounts.iter().find(|account| account.id == visit.last_account).or(accounts.first()).map_or("", |account| &account.id);
+    html! {
+        (select("Role", "role", ROLES, "reporter"))
+        div.pair { (select_account(visit, "Applies to", "account", accounts, usual)) (input("Only the store", "store").example("all stores")) }
+    }
+}
+
+pub(crate) fn read_role(form: &Fields) -> v1::TokenGrant {
+    v1::TokenGrant { role: form.text("role"), account: form.text("account"), store: form.text("store"), ..Default::default() }
+}
+
+fn refer(form: &Fields) -> Option<v1::MemberRef> {
+    Some(v1::MemberRef { account: form.text("home"), name: form.text("member") })
+}
+
+/// The command line takes a member's home from `--account`.
+fn describe_command(member: &v1::RoleMember, verb: &str, role: &str) -> String {
+    let home = if member.account_id.is_empty() { String::new() } else { format!(" --account {}", member.account_id) };
+    format!("cinnabar role {verb} {}{role}{home}", quote(&member.name))
+}
+
+pub(crate) async fn list(visit: &Visit) -> Answer {
+    let request = v1::ListMembersRequest { account: String::new(), page: visit.select_page() };
+    let (reply, accounts) = futures::try_join!(visit.call(request), accounts::fetch_all(visit))?;
+    let form = |member: &v1::RoleMember, action: &str, role: &str| {
+        Form::new(visit.url(action), describe_command(member, "revoke", role)).with("home", &member.account_id).with("member", &member.name)
+    };
+    let rows = html! {
+        @for member in &reply.members {
+            tr {
+                td.main { span.name { (ui::user_text(&member.name)) } @if !member.account_id.is_empty() { small { "of " (ui::user_text(&member.account_name)) } } }
+                td {
+                    div.chips {
+                        @for grant in &member.roles {
+                            @let role = describe_grant(grant);
+                            div.chip {
+                                (role)
+                                @if visit.may("members.revoke") {
+                                    @let form = form(member, "/members/revoke", &format!(" {}", quote(&role)));
+                                    @let form = form.with("role", &grant.role).with("account", &grant.account).with("store", &grant.store);
+                                    (form.confirm("Remove", &format!("Remove {role}?"), "The member's tokens lose this role at once."))
+                                }
+                            }
+                        }
+                        @if member.roles.is_empty() { span.faint { "none" } }
+                    }
+                }
+                td.wide { (member.token_ids.len()) }
+                td.buttons {
+                    @if visit.may("members.delete") {
+                        @let consequence = format!("This also revokes {}.", ui::count(member.token_ids.len() as u64, "token"));
+                        (form(member, "/members/delete", "").confirm("Delete", &format!("Delete {}?", types::escape_invisible(&member.name)), consequence))
+                    }
+                }
+            }
+        }
+    };
+    let grant = html! {
+        @if visit.may("members.grant") {
+            @let fields = html! {
+                (input("Member", "member").example("ana@example.com").hint("A person or a pipeline. A new name makes a new member.").required().first())
+                (role_fields(visit, &accounts))
+            };
+            @let form = Form::new(visit.url("/members/grant"), "cinnabar role grant MEMBER ROLE@ACCOUNT");
+            (form.dialog(("Grant role", "primary"), "Grant role", fields, submit("Grant")))
+        }
+    };
+    let (page, tabs) = frame(visit, "Members");
+    page.actions(grant).command("cinnabar role list".to_owned()).show(html! {
+        (tabs)
+        div.card {
+            @if reply.members.is_empty() {
+                (ui::empty("No members yet", "Grant a role to a person or a pipeline, and then create a token for them.", html! {}))
+            } @else {
+                (ui::table(&["Member", "Roles", "~Tokens", ""], rows))
+            }
+            (ui::next_page(visit, &reply.next_page))
+        }
+    })
+}
+
+/// Finds the member among those of the role's account, and then among those of the cluster. A new member's home is the cluster, or the
+/// role's account if the visitor administers only accounts.
+pub(crate) async fn grant(visit: &Visit) -> Answer {
+    let (form, role) = (&visit.form, read_role(&visit.form));
+    let at = |home: &str| Some(v1::MemberRef { account: home.to_owned(), name: form.text("member") });
+    let usual_home = if visit.who.all_accounts { "" } else { &role.account };
+    for member in [at(&role.account), at(usual_home)] {
+        match visit.call(v1::ShowMemberRequest { member: member.clone() }).await {
+            Err(problem) if problem.kind == ErrorKind::NotFound => continue,
+            found => found?,
+        };
+        visit.call(v1::GrantRoleRequest { member, role: Some(role), request_id: form.request_id() }).await?;
+        return finish(&visit.url("/members"), "granted", None);
+    }
+    visit.call(v1::CreateMemberRequest { member: at(usual_home), roles: vec![role], request_id: form.second_request_id() }).await?;
+    finish(&visit.url("/members"), "granted", None)
+}
+
+pub(crate) async fn revoke(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    visit.call(v1::RevokeRoleRequest { member: refer(form), role: Some(read_role(form)), request_id: form.request_id() }).await?;
+    finish(&visit.url("/members"), "role-revoked", None)
+}
+
+pub(crate) async fn delete(visit: &Visit) -> Answer {
+    visit.call(v1::DeleteMemberRequest { member: refer(&visit.form), request_id: visit.form.request_id() }).await?;
+    finish(&visit.url("/members"), "member-deleted", None)
+}

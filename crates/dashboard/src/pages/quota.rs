@@ -1,0 +1,69 @@
+//! The limits of an account, and how much of them it uses.
+
+use maud::html;
+use wire::v1;
+
+use super::members::frame;
+use crate::{
+    ui::{
+        self, Tone,
+        form::{Form, input, submit},
+    },
+    visit::{Answer, Visit, finish},
+};
+
+pub(crate) async fn show(visit: &Visit) -> Answer {
+    let quota = visit.call(v1::ShowQuotaRequest { account: visit.account_id() }).await?;
+    let uses = [
+        ("Secrets", quota.secrets, quota.secrets_max),
+        ("Stores", quota.stores, quota.stores_max),
+        ("Tokens", quota.tokens, quota.tokens_max),
+        ("Deleted secrets", quota.deleted_secrets, quota.undelete_secrets_max),
+    ];
+    let limits = [
+        ("Secrets", "secrets_max", quota.secrets_max),
+        ("Stores", "stores_max", quota.stores_max),
+        ("Tokens", "tokens_max", quota.tokens_max),
+        ("Bytes of a value", "value_bytes_max", quota.value_bytes_max),
+    ];
+    let change = html! {
+        @if visit.may("accounts.set_quota") {
+            // The fields begin empty, so that a limit that the visitor leaves alone is not written.
+            @let fields = html! { div.pair { @for (label, name, now) in limits { (input(label, name).kind("number").example(&now.to_string())) } } };
+            @let form = Form::new(visit.account_url("/quota"), visit.command("quota set --secrets 1000"));
+            (form.dialog(("Change quota", "primary"), "Change quota", html! { p { "A field that you leave empty keeps its limit." } (fields) }, submit("Save")))
+        }
+    };
+    let body = html! {
+        @for (label, used, most) in uses {
+            div.hero {
+                p.name { (label) }
+                div.live.(if used.saturating_mul(10) >= most.saturating_mul(9) { Tone::Warn } else { Tone::Plain }.class()) {
+                    progress value=(used) max=(most.max(1)) aria-label=(label) {}
+                    span { (ui::number(used)) " of " (ui::number(most)) }
+                }
+            }
+        }
+        (ui::facts(&[
+            ("Longest value", html! { (ui::count(quota.value_bytes_max, "byte")) }),
+            ("Deleted secrets are kept for", html! { (ui::span_of_time(quota.undelete_window_ms)) }),
+        ]))
+    };
+    let (page, tabs) = frame(visit, "Quota");
+    page.actions(change).command(visit.command("quota show")).show(html! { (tabs) (ui::card(&format!("Quota of {}", visit.account_name()), html! {}, body)) })
+}
+
+pub(crate) async fn change(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    let request = v1::SetQuotaRequest {
+        account: visit.account_id(),
+        secrets_max: form.number("secrets_max")?,
+        stores_max: form.number("stores_max")?,
+        tokens_max: form.number("tokens_max")?,
+        value_bytes_max: form.number("value_bytes_max")?,
+        request_id: form.request_id(),
+        ..Default::default()
+    };
+    visit.call(request).await?;
+    finish(&visit.account_url("/quota"), "saved", None)
+}

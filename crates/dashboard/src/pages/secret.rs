@@ -1,0 +1,142 @@
+//! The page of one secret: where it is live, its versions, and who reads it.
+
+use maud::{Markup, html};
+use wire::v1;
+
+use super::{live, secrets::render_status, services::link_consumer};
+use crate::{
+    ui::{
+        self, Tone,
+        form::{Form, input, submit},
+        frame::Page,
+        value::{read_scopes, scope_fields},
+    },
+    visit::{Answer, Visit, finish},
+};
+
+pub(crate) async fn show(visit: &Visit) -> Answer {
+    let named = || Some(visit.secret());
+    let (secret, store, versions, usage, readers) = futures::try_join!(
+        visit.call(v1::ShowSecretRequest { secret: named() }),
+        visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }),
+        visit.call(v1::ListVersionsRequest { secret: named() }),
+        visit.call(v1::ListUsageRequest { secret: named(), page: visit.select_page() }),
+        visit.call(v1::ListReadersRequest { secret: named() }),
+    )?;
+    let live = live::describe(visit, secret.changed.unwrap_or_default().into(), Some(visit.store()), 0).await?;
+    let actions = html! {
+        @if visit.may("secrets.delete") { a.button.quiet href=(visit.secret_url("/delete")) { "Delete" } }
+        @if visit.may("secrets.duplicate") { (render_duplicate(visit, &secret, &store)) }
+        @if visit.may("secrets.change") { a.button href=(visit.secret_url("/edit")) { "Edit" } }
+        @if visit.may("secrets.set_value") { a.button.primary href=(visit.secret_url("/value")) { "New value" } }
+    };
+    let mut facts = vec![
+        ("Permission scope", html! { (ui::chips(&secret.scopes, "none")) @if secret.scopes_of_store { span.faint { " as the store" } } }),
+        ("Changed", ui::when(secret.modified_ms)),
+        ("Last read", ui::day_of_read(secret.last_read_ms)),
+    ];
+    facts.extend((secret.expires_ms != 0).then(|| ("Expires", ui::when(secret.expires_ms))));
+    facts.extend((secret.rotate_every_ms != 0).then(|| ("Rotate every", html! { (ui::span_of_time(secret.rotate_every_ms)) })));
+    facts.push(("Status", render_status(&secret)));
+    let lead = html! { @if !secret.comment.is_empty() { (ui::user_text(&secret.comment)) } };
+    let history = html! {
+        @if visit.may("audit.list") {
+            a.button.small.quiet href=(visit.url(&format!("/audit?account={}&secret={}", store.account_id, secret.id))) { "Audit log" }
+        }
+    };
+    Page::in_store(visit, &secret.name).lead(lead).actions(actions).command(visit.command(format!("secret show {}", visit.secret_path()))).show(html! {
+        div.card {
+            div.hero { p.figure { "Version " (secret.current_version) } (live) }
+            (ui::facts(&facts))
+        }
+        (ui::card("Used by", html! {}, render_usage(visit, &usage, &readers.readers)))
+        (ui::card("Versions", history, render_versions(visit, &versions.versions)))
+    })
+}
+
+fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Markup {
+    let command = visit.command(format!("secret copy {} {}/NEW_NAME", visit.secret_path(), store.name));
+    let fields = html! {
+        (input("Name", "name").hint("The copy gets the current value, in the same store.").required().first())
+        (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
+        (input("Comment", "comment"))
+    };
+    Form::new(visit.secret_url("/duplicate"), command).dialog(("Duplicate", ""), &format!("Duplicate {}", secret.name), fields, submit("Save"))
+}
+
+fn render_versions(visit: &Visit, versions: &[v1::SecretVersion]) -> Markup {
+    let path = visit.secret_path();
+    let rows = html! {
+        @for v1::SecretVersion { version, created_ms, current, previous, candidate, .. } in versions {
+            tr {
+                td {
+                    span.name { "v" (version) } " "
+                    @if *current { (ui::badge(Tone::Good, "Current")) }
+                    @if *previous { (ui::badge(Tone::Plain, "Previous")) }
+                    @if *candidate { (ui::badge(Tone::Warn, "Candidate")) }
+                }
+                td.wide { (ui::when(*created_ms)) }
+                td.buttons {
+                    @if !current && !candidate && visit.may("secrets.move_pointer") {
+                        @let form = Form::new(visit.secret_url("/rollback"), visit.command(format!("secret rollback {path} {version}")));
+                        @let text = html! { p { "Every edge will serve the value of this version. The current one is kept." } };
+                        (form.with("version", version).dialog(("Roll back", "small"), &format!("Roll back to version {version}?"), text, submit("Roll back")))
+                    }
+                    @if !current && visit.may("secrets.destroy") {
+                        @let form = Form::new(visit.secret_url("/destroy"), visit.command(format!("secret destroy {path} --exact {version}")));
+                        (form.with("version", version).confirm("Destroy", &format!("Destroy version {version}?"), "Nobody can go back to it after this."))
+                    }
+                }
+            }
+        }
+    };
+    ui::table(&["Version", "~Written", ""], rows)
+}
+
+/// Lists the bindings, and then those who have read the secret and have no binding any more.
+pub(crate) fn render_usage(visit: &Visit, usage: &v1::ListUsageReply, readers: &[v1::SecretReader]) -> Markup {
+    let is_whole = usage.next_page.is_empty() && !visit.query.has("after");
+    let is_bound = |reader: &v1::SecretReader| {
+        usage.uses.iter().any(|used| (used.consumer_kind, &used.consumer_name) == (reader.consumer_kind, &reader.consumer_name))
+    };
+    let former: Vec<_> = readers.iter().filter(|reader| is_whole && !is_bound(reader)).collect();
+    if usage.uses.is_empty() && former.is_empty() {
+        let services = html! { a.button href=(visit.account_url("/services")) { "Go to Services" } };
+        return ui::empty("No service can read this secret", "Open a service, and add a binding to the secret.", services);
+    }
+    let rows = html! {
+        @for used in &usage.uses {
+            tr {
+                td { (link_consumer(visit, used.consumer_kind, &used.consumer_name)) }
+                td {
+                    code { (used.binding) } @if used.via_store { span.faint { " (whole store)" } }
+                    @if !used.allowed { " " (ui::badge(Tone::Bad, format!("Needs the scope {}", used.scope))) }
+                }
+                td { (ui::day_of_read(used.last_read_ms)) }
+                td.wide { (used.nodes.join(", ")) }
+            }
+        }
+        @for reader in former {
+            tr {
+                td { (words::format_consumer(reader.consumer_kind, &reader.consumer_name)) }
+                td.faint { "no longer bound" }
+                td { (ui::day_of_read(reader.last_read_ms)) }
+                td.wide { (reader.nodes.join(", ")) }
+            }
+        }
+    };
+    html! { (ui::table(&["Service", "Variable name", "Last read", "~At"], rows)) (ui::next_page(visit, &usage.next_page)) }
+}
+
+pub(crate) async fn duplicate(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    let (name, scopes, comment, request_id) = (form.text("name"), read_scopes(form), form.text("comment"), form.request_id());
+    let reply = visit.call(v1::DuplicateSecretRequest { source: Some(visit.secret()), name, scopes, comment, request_id }).await?;
+    finish(&visit.url_of_secret(&visit.store().store, &reply.secret.unwrap_or_default().name), "duplicated", None)
+}
+
+pub(crate) async fn roll_back(visit: &Visit) -> Answer {
+    let (version, request_id) = (visit.form.required_number("version")?, visit.form.request_id());
+    visit.call(v1::MovePointerRequest { secret: Some(visit.secret()), r#move: v1::PointerMove::Rollback.into(), version, request_id }).await?;
+    finish(&visit.secret_url(""), "rolled-back", None)
+}

@@ -1,0 +1,153 @@
+//! The forms that create a secret, give it a new value, and edit it.
+
+use maud::{Markup, html};
+use wire::{
+    parse::SCOPES_OF_STORE,
+    v1::{self, secret_edit::Edit},
+};
+
+use super::services::link_consumer;
+use crate::{
+    fields::Fields,
+    problem::Problem,
+    ui::{
+        self,
+        form::{Form, checkbox, input, submit},
+        frame::Page,
+        value::{read_scopes, read_value, scope_fields, value_fields},
+    },
+    visit::{Answer, Visit, finish},
+};
+
+pub(crate) async fn show_create(visit: &Visit) -> Answer {
+    let store = visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?;
+    let name = input("Name", "name").value(visit.query.text("name")).example("STRIPE_KEY").required().first();
+    let fields = html! {
+        div data-name {
+            (name.hint("Letters, digits, - and _. It cannot be changed later."))
+            p.hint data-pasted hidden { "This looks like a line of a .env file. " a href=(visit.store_url("/import")) { "Import" } " reads those." }
+        }
+        (value_fields())
+        (scope_fields(&store.scopes, None))
+        (input("Comment", "comment").hint("Optional. It is not encrypted, and everybody with a role here sees it."))
+    };
+    let buttons = html! { (submit("Save")) button name="again" value="yes" { "Save and add another" } };
+    let form = Form::new(visit.store_url("/new"), visit.command(format!("secret create {}/NAME", store.name)));
+    Page::in_store(visit, "Create secret").show(form.card(fields, buttons, &visit.store_url("")))
+}
+
+/// Creates the secret that a form describes.
+pub(crate) async fn create_in(visit: &Visit, store: v1::StoreRef, scopes: Vec<String>) -> Result<v1::CreateSecretsReply, Problem> {
+    let form = &visit.form;
+    let secret = v1::NewSecret { name: form.text("name"), value: read_value(form)?, scopes, comment: form.text("comment") };
+    visit.call(v1::CreateSecretsRequest { store: Some(store), secrets: vec![secret], request_id: form.request_id(), reminder: None }).await
+}
+
+pub(crate) async fn create(visit: &Visit) -> Answer {
+    let reply = create_in(visit, visit.store(), read_scopes(&visit.form)).await?;
+    if visit.form.has("again") {
+        return finish(&visit.store_url("/new"), "created", reply.receipt);
+    }
+    finish(&visit.url_of_secret(&visit.store().store, &visit.form.text("name")), "created", None)
+}
+
+pub(crate) async fn show_value(visit: &Visit) -> Answer {
+    let current = visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }).await?.current_version;
+    let command = visit.command(format!("secret set {} --cas {current}", visit.secret_path()));
+    let form = Form::new(visit.secret_url("/value"), command).with("expect_version", current);
+    let lead = html! { "It replaces version " (current) " at every edge. You can roll back afterwards." };
+    let page = Page::in_store(visit, "New value").below(visit.secret().secret, visit.secret_url("")).lead(lead);
+    page.show(form.card(value_fields(), submit("Save"), &visit.secret_url("")))
+}
+
+pub(crate) async fn set_value(visit: &Visit) -> Answer {
+    let (secret, form) = (Some(visit.secret()), &visit.form);
+    let (value, expect_version, request_id) = (read_value(form)?, form.number("expect_version")?, form.request_id());
+    match visit.api.call(v1::SetValueRequest { secret: secret.clone(), value, expect_version, request_id, ..Default::default() }).await {
+        Ok(_) => finish(&visit.secret_url(""), "value", None),
+        Err(error) if error.reason == "version_not_expected" => {
+            let current = visit.call(v1::ShowSecretRequest { secret }).await?.current_version;
+            let message = format!("Somebody else has made version {current} current since you opened this page. Your value is not saved.");
+            let offer = checkbox(format!("Replace version {current} all the same"), "expect_version", current, false);
+            Err(Problem::new(error.kind, message).with_offer(offer))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The form also sends what it showed at first. Only fields that differ from that become edits, so two people who edit different things
+/// at once both succeed.
+pub(crate) async fn show_edit(visit: &Visit) -> Answer {
+    let (secret, store) = futures::try_join!(
+        visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }),
+        visit.call(v1::ShowStoreRequest { store: Some(visit.store()) })
+    )?;
+    let comment = secret.comment.replace(['\r', '\n'], " ");
+    let expires = words::time_or_none(secret.expires_ms).and_then(|time| Some(time.split_once('T')?.0.to_owned())).unwrap_or_default();
+    let rotate = if secret.rotate_every_ms == 0 { String::new() } else { words::format_duration(secret.rotate_every_ms) };
+    let scopes = if secret.scopes_of_store { SCOPES_OF_STORE.to_owned() } else { secret.scopes.join(",") };
+    let fields = html! {
+        (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
+        (input("Comment", "comment").value(&comment))
+        div.pair {
+            (input("Expires", "expires").kind("date").value(&expires).hint("A reminder. Nothing happens on that day."))
+            (input("Rotate every", "rotate").value(&rotate).example("90d").hint("A reminder to give it a new value."))
+        }
+    };
+    let form = Form::new(visit.secret_url("/edit"), visit.command(format!("secret edit {} --comment TEXT", visit.secret_path())));
+    let form = form.with("old_scopes", scopes).with("old_comment", comment).with("old_expires", expires).with("old_rotate", rotate);
+    Page::in_store(visit, "Edit").below(secret.name, visit.secret_url("")).show(form.card(fields, submit("Save"), &visit.secret_url("")))
+}
+
+pub(crate) async fn edit(visit: &Visit) -> Answer {
+    let secret = Some(visit.secret());
+    let edits: Vec<_> = list_edits(&visit.form)?.into_iter().map(|edit| v1::SecretEdit { edit: Some(edit) }).collect();
+    if edits.is_empty() {
+        return finish(&visit.secret_url(""), "", None);
+    }
+    let lost = visit.call(v1::PreviewSecretChangeRequest { secret: secret.clone(), edits: edits.clone() }).await?;
+    if lost.count > 0 && !visit.form.has("cut_off") {
+        let message = format!("These scopes would cut off {}. Nothing is saved yet.", ui::count(lost.count, "binding"));
+        return Err(Problem::invalid("", message).with_offer(render_lost(visit, &lost)));
+    }
+    visit.call(v1::ChangeSecretRequest { secret, edits, request_id: visit.form.request_id() }).await?;
+    finish(&visit.secret_url(""), "saved", None)
+}
+
+fn render_lost(visit: &Visit, lost: &v1::LostAccess) -> Markup {
+    html! {
+        ul { @for used in &lost.first { li { (link_consumer(visit, used.consumer_kind, &used.consumer_name)) " as " code { (used.binding) } } } }
+        (checkbox("Cut them off", "cut_off", "yes", false))
+    }
+}
+
+fn list_edits(form: &Fields) -> Result<Vec<Edit>, Problem> {
+    let is_changed = |name: &str| form.text(name) != form.text(&format!("old_{name}"));
+    let mut edits = list_scope_edits(form);
+    if is_changed("comment") {
+        edits.push(Edit::Comment(form.text("comment")));
+    }
+    if is_changed("expires") {
+        let time = words::non_empty(form.text("expires")).map(|text| runtime::parse_time(&text)).transpose();
+        let time = time.map_err(|error| Problem::invalid("expires", format!("The expiry date {error}.")))?;
+        edits.push(Edit::ExpiresMs(time.map_or(0, |time| time.get().max(1))));
+    }
+    if is_changed("rotate") {
+        edits.push(Edit::RotateEveryMs(form.duration("rotate")?));
+    }
+    Ok(edits)
+}
+
+fn list_scope_edits(form: &Fields) -> Vec<Edit> {
+    let old: Vec<_> = form.text("old_scopes").split_terminator(',').map(str::to_owned).collect();
+    let (followed, follows) = (old == [SCOPES_OF_STORE], form.text("scoping") != "own");
+    if followed || follows {
+        return (followed != follows).then(|| Edit::Scopes(v1::ScopeList { scopes: read_scopes(form) })).into_iter().collect();
+    }
+    let new = form.all("scopes");
+    let only_in = |these: &[String], those: &[String]| {
+        let scopes: Vec<_> = these.iter().filter(|scope| !those.contains(scope)).cloned().collect();
+        (!scopes.is_empty()).then_some(v1::ScopeList { scopes })
+    };
+    [only_in(&new, &old).map(Edit::AddScopes), only_in(&old, &new).map(Edit::RemoveScopes)].into_iter().flatten().collect()
+}

@@ -1,0 +1,198 @@
+//! The secrets of a store: all of them, or those that are due, unused or deleted.
+
+use maud::{Markup, html};
+use wire::{ErrorKind, v1};
+
+use crate::{
+    problem::Problem,
+    ui::{
+        self, DAY_MS, Tone,
+        form::Form,
+        frame::{Page, Section},
+    },
+    visit::{Answer, ROWS, Visit, quote},
+};
+
+/// A secret counts as due from this many days before its time.
+const DUE_WITHIN_DAYS: u64 = 14;
+/// The visitor chooses after how many days a secret counts as unused.
+const UNUSED_DAYS: [u64; 3] = [30, 7, 90];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum View {
+    All,
+    Due,
+    Unused { days: u64 },
+    Deleted,
+}
+
+impl View {
+    fn from_query(visit: &Visit) -> Result<Self, Problem> {
+        Ok(match visit.query.text("view").as_str() {
+            "due" => Self::Due,
+            "unused" => Self::Unused { days: visit.query.number::<u16>("days")?.map_or(UNUSED_DAYS[0], u64::from) },
+            "deleted" => Self::Deleted,
+            _ => Self::All,
+        })
+    }
+
+    const fn key(self) -> &'static str {
+        match self {
+            Self::All => "",
+            Self::Due => "due",
+            Self::Unused { .. } => "unused",
+            Self::Deleted => "deleted",
+        }
+    }
+}
+
+pub(crate) async fn list(visit: &Visit) -> Answer {
+    let (view, search) = (View::from_query(visit)?, visit.query.text("search"));
+    let unused_for_ms = if let View::Unused { days } = view { Some(days * DAY_MS) } else { None };
+    let request = v1::BrowseSecretsRequest {
+        store: Some(visit.store()),
+        skip: visit.count_skipped(),
+        take: ROWS,
+        filter: Some(v1::SecretFilter { search: search.clone(), unused_for_ms }),
+        due_within_ms: (view == View::Due).then_some(DUE_WITHIN_DAYS * DAY_MS),
+        deleted: view == View::Deleted,
+        names: Vec::new(),
+    };
+    let (store, found, quota) = futures::join!(
+        visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }),
+        visit.call(request),
+        visit.call(v1::ShowQuotaRequest { account: visit.account_id() })
+    );
+    let store = store?;
+    let body = match found {
+        Ok(found) if found.total == 0 => render_empty(visit, view, &search),
+        Ok(found) if view == View::Deleted => html! { (render_deleted(visit, &found.secrets)) (ui::numbered_pages(visit, found.total)) },
+        Ok(found) => html! { (render_present(visit, view, &found.secrets)) (ui::numbered_pages(visit, found.total)) },
+        // The filter is refused, for example because reads have not been recorded for that long. The visitor can choose another.
+        Err(problem) if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) => {
+            ui::empty("This cannot be listed", problem.message(), html! {})
+        }
+        Err(problem) => return Err(problem),
+    };
+    let lead = html! {
+        span { "Store id " code { (store.id) } (ui::copy_button("the store's id")) }
+        @if let Ok(quota) = quota { span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) } }
+    };
+    let actions = html! {
+        @if visit.may("secrets.set_values") { a.button href=(visit.store_url("/import")) { "Import" } }
+        @if visit.may("secrets.create") { a.button.primary href=(visit.store_url("/new")) { "Create secret" } }
+    };
+    let page = Page::new(visit, Section::Secrets, &store.name).below("Stores", visit.account_url("/stores")).lead(lead).actions(actions);
+    page.command(describe_command(visit, &store.name, view, &search)).show(html! { div.card { (render_toolbar(visit, view, &search)) (body) } })
+}
+
+fn describe_command(visit: &Visit, store: &str, view: View, search: &str) -> String {
+    let search = if search.is_empty() { String::new() } else { format!(" --search {}", quote(search)) };
+    let option = match view {
+        View::Unused { days } => format!(" --unused-for {days}d"),
+        View::Deleted => " --deleted".to_owned(),
+        View::All | View::Due => String::new(),
+    };
+    visit.command(format!("secret list {store}{search}{option}"))
+}
+
+fn render_toolbar(visit: &Visit, view: View, search: &str) -> Markup {
+    let tab = |label, key| (label, visit.url_with(&[("view", key), ("page", ""), ("days", "")]), view.key() == key);
+    html! {
+        div.toolbar {
+            (ui::tabs("Views", &[tab("All", ""), tab("Due", "due"), tab("Unused", "unused"), tab("Deleted", "deleted")]))
+            form.search role="search" action=(visit.path) {
+                @if view != View::All { input type="hidden" name="view" value=(view.key()); }
+                @if let View::Unused { days } = view {
+                    select name="days" aria-label="Unused for" data-submit {
+                        @for choice in UNUSED_DAYS { option value=(choice) selected[choice == days] { "for " (choice) " days" } }
+                    }
+                }
+                input type="search" name="search" value=(search) placeholder="Search names and comments" aria-label="Search" autocomplete="off";
+            }
+        }
+    }
+}
+
+fn render_present(visit: &Visit, view: View, secrets: &[v1::Secret]) -> Markup {
+    let rows = html! {
+        @for secret in secrets {
+            tr {
+                td.main {
+                    a.name.mono href=(visit.url_of_secret(&secret.store_name, &secret.name)) { (secret.name) }
+                    @if !secret.comment.is_empty() { small { (ui::user_text(&shorten(&secret.comment))) } }
+                }
+                td.wide { "v" (secret.current_version) }
+                td.wide { (ui::chips(&secret.scopes, "none")) }
+                td.wide { (ui::when(if view == View::Due { secret.due_ms } else { secret.modified_ms })) }
+                td.wide { (ui::day_of_read(secret.last_read_ms)) }
+                td { (render_status(secret)) }
+            }
+        }
+    };
+    ui::table(&["Name", "~Version", "~Scopes", if view == View::Due { "~Due" } else { "~Changed" }, "~Last read", "Status"], rows)
+}
+
+/// A row has room for one line of a comment.
+fn shorten(comment: &str) -> String {
+    match comment.char_indices().nth(80) {
+        Some((end, _)) => format!("{}…", &comment[..end]),
+        None => comment.to_owned(),
+    }
+}
+
+pub(crate) fn render_status(secret: &v1::Secret) -> Markup {
+    let is_due = secret.due_ms != 0 && secret.due_ms <= runtime::RealClock::wall_millis() + DUE_WITHIN_DAYS * DAY_MS;
+    match secret.status() {
+        _ if secret.overdue => ui::badge(Tone::Bad, "Overdue"),
+        v1::SecretStatus::Pending => ui::badge(Tone::Warn, "Pending"),
+        _ if is_due => ui::badge(Tone::Warn, "Due soon"),
+        _ => ui::badge(Tone::Good, "Active"),
+    }
+}
+
+fn render_deleted(visit: &Visit, secrets: &[v1::Secret]) -> Markup {
+    // Several deleted secrets may have had one name, so these forms go by the id.
+    let form = |secret: &v1::Secret, action: &str| {
+        let command = visit.command(format!("secret {action} {}/{}", secret.store_name, secret.id));
+        Form::new(visit.store_url(&format!("/secrets/{}/{action}", secret.id)), command)
+    };
+    let rows = html! {
+        @for secret in secrets {
+            tr {
+                td.main { span.name.mono { (secret.name) } }
+                td.wide { (ui::when(secret.deleted_ms)) }
+                td.wide { (ui::when(secret.undelete_until_ms)) }
+                td.buttons {
+                    @if visit.may("secrets.undelete") {
+                        @let text = html! { p { "It comes back with its versions, and its bindings work again." } };
+                        (form(secret, "undelete").dialog(("Restore", "small"), &format!("Restore {}?", secret.name), text, ui::form::submit("Restore")))
+                    }
+                    @if visit.may("secrets.destroy") {
+                        (form(secret, "destroy").confirm("Destroy", &format!("Destroy {}?", secret.name), "Nobody can bring it back after this."))
+                    }
+                }
+            }
+        }
+    };
+    ui::table(&["Name", "~Deleted", "~Gone for good", ""], rows)
+}
+
+fn render_empty(visit: &Visit, view: View, search: &str) -> Markup {
+    let (title, advice) = match view {
+        _ if !search.is_empty() => ("Nothing matches", "Try a shorter part of a name or a comment."),
+        View::Due => ("Nothing is due", "Edit a secret to give it an expiry date or a rotation interval. It shows here two weeks ahead."),
+        View::Unused { .. } => ("Nothing is unused", "Every secret was read or changed in this time."),
+        View::Deleted => ("No deleted secrets", "A secret that you delete waits here for a while, so that you can bring it back."),
+        View::All if visit.may("secrets.create") => ("No secrets yet", "Create the first one, or import a .env file."),
+        View::All => ("No secrets yet", "Ask an Admin of this store to create one."),
+    };
+    let store = visit.store().store;
+    let action = html! {
+        @if view == View::All && search.is_empty() && visit.may("stores.delete") {
+            @let form = Form::new(visit.store_url("/delete"), visit.command(format!("store delete {store}")));
+            (form.confirm("Delete the store", &format!("Delete {store}?"), "Roles and bindings for this store stop working."))
+        }
+    };
+    ui::empty(title, advice, action)
+}

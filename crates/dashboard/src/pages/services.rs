@@ -1,0 +1,108 @@
+//! The services of an account: deployed workers, and the consumers that read at an edge.
+
+use maud::{Markup, html};
+use types::{ConsumerKind, WorkerVersionId};
+use wire::v1;
+
+use super::workers;
+use crate::{
+    problem::Problem,
+    ui::{
+        self,
+        form::{Form, input, select, submit},
+        frame::{Page, Section},
+    },
+    visit::{Answer, Visit, encode, finish},
+};
+
+pub(crate) async fn list(visit: &Visit) -> Answer {
+    let (deployed, listed) = futures::try_join!(
+        visit.call(v1::ListWorkersRequest { account: visit.account_id() }),
+        visit.call(v1::ListConsumersRequest { account: visit.account_id(), page: visit.select_page() })
+    )?;
+    let worker_rows = html! {
+        @for worker in &deployed.workers {
+            tr {
+                td.main {
+                    a.name href=(visit.account_url(&format!("/workers/{}", worker.name))) { (worker.name) }
+                    @if let Some(route) = worker.routes.first() { small { (route) @if worker.routes.len() > 1 { " and " (worker.routes.len() - 1) " more" } } }
+                }
+                td.wide { (ui::when(worker.deployments.first().map_or(0, |deployment| deployment.created_ms))) }
+                td { (workers::render_state(worker)) }
+            }
+        }
+    };
+    let consumers: Vec<_> = listed.consumers.iter().filter(|consumer| split_version(consumer.kind, &consumer.name).is_none()).collect();
+    let consumer_rows = html! {
+        @for consumer in &consumers { tr { td { (link_consumer(visit, consumer.kind, &consumer.name)) } td { (ui::when(consumer.created_ms)) } } }
+    };
+    let create = html! {
+        @if visit.may("consumers.create") {
+            @let fields = html! {
+                (select("Kind", "kind", ConsumerKind::all().map(|kind| (kind.name(), kind.name())), "worker"))
+                (input("Name", "name").hint("It can read only secrets that have the scope of its kind.").required().first())
+            };
+            @let form = Form::new(visit.account_url("/services"), visit.command("consumer create KIND/NAME"));
+            (form.dialog(("Create service", "primary"), "Create service", fields, submit("Create")))
+        }
+    };
+    let consumer_list = html! {
+        @if consumers.is_empty() {
+            (ui::empty("No consumers yet", "Create a service for each program that reads secrets at an edge.", html! {}))
+        } @else {
+            (ui::table(&["Name", "Created"], consumer_rows))
+        }
+        (ui::next_page(visit, &listed.next_page))
+    };
+    let worker_list = if deployed.workers.is_empty() {
+        ui::empty("No workers yet", ui::with_code("Point wrangler at this cluster, and run `wrangler deploy`."), html! {})
+    } else {
+        ui::table(&["Name", "~Deployed", "Status"], worker_rows)
+    };
+    let lead = html! { "A service reads only the secrets that are bound to it." };
+    Page::new(visit, Section::Services, "Services").lead(lead).actions(create).command(visit.command("consumer list")).show(html! {
+        @if !visit.query.has("after") { (ui::card("Workers", html! {}, worker_list)) }
+        (ui::card("Consumers", html! {}, consumer_list))
+    })
+}
+
+pub(crate) async fn create(visit: &Visit) -> Answer {
+    let (kind, name) = (visit.form.text("kind"), visit.form.text("name"));
+    let consumer = Some(refer_to_consumer(visit, &kind, name.clone())?);
+    visit.call(v1::CreateConsumerRequest { consumer, request_id: visit.form.request_id() }).await?;
+    finish(&visit.account_url(&format!("/consumers/{}/{}", encode(&kind), encode(&name))), "service-created", None)
+}
+
+pub(crate) fn refer_to_consumer(visit: &Visit, kind: &str, name: String) -> Result<v1::ConsumerRef, Problem> {
+    let kind: ConsumerKind = kind.parse().map_err(|_| Problem::invalid("kind", "There is no such kind of service."))?;
+    Ok(v1::ConsumerRef { account: visit.account_id(), kind: v1::ConsumerKind::from(kind).into(), name })
+}
+
+/// Each version of a deployed worker reads as a consumer of its own. Returns the worker and the version's id for such a one.
+fn split_version(kind: i32, name: &str) -> Option<(&str, &str)> {
+    name.split_once('.').filter(|(_, version)| kind == i32::from(v1::ConsumerKind::Worker) && version.parse::<WorkerVersionId>().is_ok())
+}
+
+pub(crate) fn link_consumer(visit: &Visit, kind: i32, name: &str) -> Markup {
+    html! {
+        @if let Some((worker, version)) = split_version(kind, name) {
+            a.name href=(visit.account_url(&format!("/workers/{worker}/settings"))) { (worker) }
+            span.faint { " version " (ui::short_id(version)) }
+        } @else {
+            @let consumer = words::format_consumer(kind, name);
+            a.name href=(visit.account_url(&format!("/consumers/{consumer}"))) { (consumer) }
+        }
+    }
+}
+
+/// Begins a page about one service.
+pub(crate) fn begin_page(visit: &Visit, title: impl Into<String>) -> Page<'_> {
+    Page::new(visit, Section::Services, title).below("Services", visit.account_url("/services"))
+}
+
+/// Returns the address of the worker or consumer in the path.
+pub(crate) fn make_url(visit: &Visit, rest: &str) -> String {
+    let part = |name| encode(&visit.params.text(name));
+    let path = if visit.params.has("worker") { format!("/workers/{}", part("worker")) } else { format!("/consumers/{}/{}", part("kind"), part("name")) };
+    visit.account_url(&(path + rest))
+}

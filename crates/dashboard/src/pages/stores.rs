@@ -1,0 +1,89 @@
+//! The stores of an account.
+
+use axum::response::{IntoResponse, Redirect};
+use maud::html;
+use wire::v1;
+
+use crate::{
+    problem::Problem,
+    ui::{
+        self,
+        form::{Form, input, submit},
+        frame::{Page, Section},
+    },
+    visit::{Answer, ROWS, Visit, finish},
+};
+
+/// Returns the stores that the visitor may see, by name.
+pub(crate) async fn fetch_all(visit: &Visit) -> Result<Vec<v1::Store>, Problem> {
+    let (mut stores, mut page) = (Vec::new(), super::whole_page());
+    while let Some(v1::Page { size, .. }) = page {
+        let reply = visit.call(v1::ListStoresRequest { account: visit.account_id(), page }).await?;
+        stores.extend(reply.stores);
+        page = words::non_empty(reply.next_page).map(|token| v1::Page { size, token });
+    }
+    stores.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(stores)
+}
+
+/// Leads into the store if there is only one.
+pub(crate) async fn open(visit: &Visit) -> Answer {
+    let path = match &fetch_all(visit).await?[..] {
+        [only] => format!("/stores/{}", only.name),
+        _ => "/stores".to_owned(),
+    };
+    Ok(Redirect::to(&visit.account_url(&path)).into_response())
+}
+
+pub(crate) async fn list(visit: &Visit) -> Answer {
+    let stores = fetch_all(visit).await?;
+    let shown: Vec<_> = stores.iter().skip(visit.count_skipped() as usize).take(ROWS as usize).collect();
+    let counts = futures::future::try_join_all(shown.iter().map(|store| {
+        let store = Some(v1::StoreRef { account: visit.account_id(), store: store.id.clone() });
+        visit.call(v1::BrowseSecretsRequest { store, ..Default::default() })
+    }));
+    let counts = counts.await?;
+    let rows = html! {
+        @for (store, counted) in shown.iter().zip(counts) {
+            tr {
+                td { a.name href=(visit.account_url(&format!("/stores/{}", store.name))) { (store.name) } }
+                td { (ui::number(counted.total)) }
+                td.wide { (ui::chips(&store.scopes, "none")) }
+                td.wide { (store.domain) }
+                td { (ui::when(store.created_ms)) }
+            }
+        }
+    };
+    let actions = html! {
+        @if stores.len() > 1 { a.button href=(visit.account_url("/compare")) { "Compare stores" } }
+        @if visit.may("stores.create") {
+            @let name = html! { (input("Name", "name").example("production").required().first()) };
+            @let form = Form::new(visit.account_url("/stores"), visit.command("store create NAME"));
+            (form.dialog(("Create store", "primary"), "Create store", name, submit("Create")))
+        }
+    };
+    let advice = if visit.may("stores.create") { "Create one first, such as production." } else { "Ask an Admin to create one." };
+    let lead = html! { "A store groups secrets, such as those of one environment." };
+    Page::new(visit, Section::Secrets, "Stores").lead(lead).actions(actions).command(visit.command("store list")).show(html! {
+        div.card {
+            @if stores.is_empty() {
+                (ui::empty("No stores yet", advice, html! {}))
+            } @else {
+                (ui::table(&["Name", "Secrets", "~Default scopes", "~Key domain", "Created"], rows))
+            }
+            (ui::numbered_pages(visit, stores.len() as u64))
+        }
+    })
+}
+
+pub(crate) async fn create(visit: &Visit) -> Answer {
+    let (account, name, request_id) = (visit.account_id(), visit.form.text("name"), visit.form.request_id());
+    let store = visit.call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() }).await?.store.unwrap_or_default();
+    finish(&visit.account_url(&format!("/stores/{}", store.name)), "store-created", None)
+}
+
+/// The node refuses this if the store has secrets.
+pub(crate) async fn delete(visit: &Visit) -> Answer {
+    visit.call(v1::DeleteStoreRequest { store: Some(visit.store()), force: false, request_id: visit.form.request_id() }).await?;
+    finish(&visit.account_url("/stores"), "store-deleted", None)
+}

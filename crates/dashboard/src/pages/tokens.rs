@@ -1,0 +1,112 @@
+//! The tokens of people and pipelines.
+
+use maud::{Markup, html};
+use runtime::RealClock;
+use wire::v1;
+
+use super::{
+    accounts,
+    members::{describe_grant, describe_place, frame, read_role, role_fields},
+};
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{Form, checkbox, input, select, show_token, submit, switch},
+        frame::show_outcome,
+    },
+    visit::{Answer, Visit, finish},
+};
+
+pub(crate) async fn list(visit: &Visit) -> Answer {
+    let reply = visit.call(v1::ListTokensRequest { page: visit.select_page() }).await?;
+    let create = if visit.may("tokens.create") { render_create(visit).await? } else { html! {} };
+    let rows = html! {
+        @for token in &reply.tokens {
+            tr {
+                td.main {
+                    span.name { (ui::user_text(&token.name)) }
+                    small {
+                        code { (ui::short_id(&token.token_id)) } @if token.member.is_some() { ", a member's" }
+                        @if token.permission == "read" { ", read only" }
+                        @for place in &token.reach { (describe_place(", within ", [(&place.account_name, &place.account), (&place.store_name, &place.store)])) }
+                    }
+                }
+                td.wide { (ui::chips(&token.grants.iter().map(describe_grant).collect::<Vec<_>>(), "none")) }
+                td.wide { (ui::when(token.created_ms)) }
+                td.wide { @if (1..RealClock::wall_millis()).contains(&token.expires_ms) { (ui::badge(Tone::Bad, "Expired")) } @else { (ui::when(token.expires_ms)) } }
+                td.buttons { (render_buttons(visit, token)) }
+            }
+        }
+    };
+    let (page, tabs) = frame(visit, "Tokens");
+    page.actions(create).command("cinnabar token list".to_owned()).show(html! {
+        (tabs)
+        div.card {
+            @if reply.tokens.is_empty() {
+                (ui::empty("No tokens here", "Create one for each person and pipeline.", html! {}))
+            } @else {
+                (ui::table(&["Name", "~Roles", "~Created", "~Expires", ""], rows))
+            }
+            (ui::next_page(visit, &reply.next_page))
+        }
+    })
+}
+
+fn render_buttons(visit: &Visit, token: &v1::OperatorToken) -> Markup {
+    let (id, name) = (&token.token_id, types::escape_invisible(&token.name));
+    let form = |verb| Form::new(visit.url(&format!("/tokens/{verb}")), format!("cinnabar token {verb} {id}")).with("token", id);
+    let grace = input("The old one still works for", "grace").value("1h").hint("If this is empty, it stops at once, and its sessions end.");
+    let own = if token.name == visit.who.name { " If you signed in with it, your session ends too." } else { "" };
+    html! {
+        @if visit.may("tokens.roll") {
+            (form("roll").dialog(("Roll", "small quiet"), &format!("Replace the token of {name}"), html! { (grace) }, submit("Roll")))
+        }
+        @if visit.may("tokens.revoke") {
+            (form("revoke").confirm("Revoke", &format!("Revoke the token of {name}?"), format!("It stops working at once.{own}")))
+        }
+    }
+}
+
+async fn render_create(visit: &Visit) -> Result<Markup, Problem> {
+    let request = v1::ListMembersRequest { account: String::new(), page: super::whole_page() };
+    let (members, accounts) = futures::try_join!(visit.call(request), accounts::fetch_all(visit))?;
+    // An account's id has no slash, so the first one ends it.
+    let options = members.members.iter().map(|member| {
+        let home = if member.account_id.is_empty() { String::new() } else { format!(" of {}", member.account_name) };
+        (format!("{}/{}", member.account_id, member.name), format!("{}{home}", member.name))
+    });
+    let mut ways = vec![("own", "A role of its own", html! { (input("Name", "name").example("deploy-pipeline")) (role_fields(visit, &accounts)) })];
+    if !members.members.is_empty() {
+        ways.insert(0, ("member", "A member's roles", select("Member", "member", options, "")));
+    }
+    let fields = html! {
+        (switch("Rights", "holder", ways[0].0, &ways))
+        (input("Expires in", "lifetime").value("90d").hint("Leave this empty for a token that never expires."))
+        (checkbox("It may only read", "read_only", "yes", false))
+    };
+    let form = Form::new(visit.url("/tokens"), "cinnabar token create --member MEMBER --expires-in 90d");
+    Ok(form.dialog(("Create token", "primary"), "Create token", fields, submit("Create")))
+}
+
+pub(crate) async fn create(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    let permission = if form.has("read_only") { "read" } else { "edit" }.to_owned();
+    let mut request = v1::CreateTokenRequest { expires_in_ms: form.duration("lifetime")?, request_id: form.request_id(), permission, ..Default::default() };
+    match form.text("member").split_once('/').filter(|_| form.text("holder") == "member") {
+        Some((home, name)) => request.member = Some(v1::MemberRef { account: home.to_owned(), name: name.to_owned() }),
+        None => (request.name, request.grants) = (form.text("name"), vec![read_role(form)]),
+    }
+    show_outcome(visit, "New token", show_token(&visit.call(request).await?.token))
+}
+
+pub(crate) async fn roll(visit: &Visit) -> Answer {
+    let (token_id, grace_ms, request_id) = (visit.form.text("token"), visit.form.duration("grace")?, visit.form.request_id());
+    let reply = visit.call(v1::RollTokenRequest { token_id, grace_ms, request_id, ..Default::default() }).await?;
+    show_outcome(visit, "New token", show_token(&reply.token))
+}
+
+pub(crate) async fn revoke(visit: &Visit) -> Answer {
+    visit.call(v1::RevokeTokenRequest { token_id: visit.form.text("token"), request_id: visit.form.request_id() }).await?;
+    finish(&visit.url("/tokens"), "revoked", None)
+}

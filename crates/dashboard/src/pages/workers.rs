@@ -1,0 +1,269 @@
+//! The pages of a deployed worker: its deployments and versions, and its settings with the bindings.
+
+use maud::{Markup, html};
+use wire::{
+    ErrorKind,
+    v1::{self, worker_binding::Target},
+};
+
+use super::{
+    binding::offer_to_replace,
+    services::{begin_page, make_url},
+};
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{Form, checkbox, input, select, submit},
+        frame::Page,
+    },
+    visit::{Answer, Visit, finish, quote},
+};
+
+/// The shares of a deployment add up to this many hundredths of a percent.
+const ALL_REQUESTS: u32 = 10_000;
+
+type Versions = v1::ListWorkerVersionsReply;
+
+fn refer(visit: &Visit) -> Option<v1::WorkerRef> {
+    Some(v1::WorkerRef { account: visit.account_id(), name: visit.params.text("worker") })
+}
+
+pub(crate) async fn fetch(visit: &Visit) -> Result<(v1::Worker, Versions), Problem> {
+    futures::try_join!(visit.call(v1::ShowWorkerRequest { worker: refer(visit) }), visit.call(v1::ListWorkerVersionsRequest { worker: refer(visit) }))
+}
+
+fn list_shares(worker: &v1::Worker) -> &[v1::WorkerShare] {
+    worker.deployments.first().map_or(&[], |deployment| &deployment.shares)
+}
+
+fn find_version<'a>(versions: &'a Versions, id: &str) -> Option<&'a v1::WorkerVersion> {
+    versions.versions.iter().find(|version| version.id == id)
+}
+
+fn list_newest_bindings(versions: &Versions) -> &[v1::WorkerBinding] {
+    find_version(versions, &versions.newest_id).and_then(|version| version.script.as_ref()).map_or(&[], |script| &script.bindings)
+}
+
+fn is_newest_deployed(worker: &v1::Worker, versions: &Versions) -> bool {
+    matches!(list_shares(worker), [only] if only.version_id == versions.newest_id)
+}
+
+fn name_version(versions: &Versions, id: &str) -> String {
+    find_version(versions, id).map_or_else(|| format!("Version {}", ui::short_id(id)), |version| format!("Version {}", version.number))
+}
+
+fn format_share(basis_points: u32) -> String {
+    format!("{}%", f64::from(basis_points) / 100.0)
+}
+
+pub(crate) fn render_state(worker: &v1::Worker) -> Markup {
+    match worker.runs.iter().map(|run| run.running).max().unwrap_or(0) {
+        _ if worker.deployments.is_empty() => ui::badge(Tone::Plain, "Not deployed"),
+        _ if worker.runs.iter().any(|run| run.failed > 0) => ui::badge(Tone::Bad, "Does not start"),
+        _ if worker.runners == 0 => ui::badge(Tone::Plain, "No runner"),
+        running if running < worker.runners => ui::badge(Tone::Warn, format!("Starting: {running} of {}", worker.runners)),
+        _ => ui::badge(Tone::Good, "Running"),
+    }
+}
+
+fn frame<'a>(visit: &'a Visit, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {
+    let lead = html! { (render_state(worker)) @for route in &worker.routes { span { (route) } } };
+    let tabs = ui::tabs("Worker", &[("Deployments", make_url(visit, ""), !is_settings), ("Settings", make_url(visit, "/settings"), is_settings)]);
+    (begin_page(visit, &worker.name).lead(lead).command(visit.command(format!("worker versions {}", worker.name))), tabs)
+}
+
+pub(crate) async fn show_deployments(visit: &Visit) -> Answer {
+    let (worker, versions) = fetch(visit).await?;
+    let (page, tabs) = frame(visit, &worker, false);
+    let active = html! {
+        @for share in list_shares(&worker) {
+            div.hero {
+                p.figure { (name_version(&versions, &share.version_id)) }
+                div.live.good {
+                    progress value=(share.basis_points) max=(ALL_REQUESTS) aria-label="Share of the requests" {}
+                    span { (format_share(share.basis_points)) " of the requests" }
+                }
+            }
+        }
+        @for run in worker.runs.iter().filter(|run| run.failed > 0) {
+            @let text = html! { p { (name_version(&versions, &run.version_id)) " does not start at " (run.failed_at) ": " (ui::user_text(&run.reason)) } };
+            div.fields { (ui::callout(Tone::Bad, text)) }
+        }
+        @if worker.deployments.is_empty() { (ui::empty("Nothing is deployed", "Deploy one of the versions below.", html! {})) }
+    };
+    let history = html! {
+        @for deployment in &worker.deployments {
+            tr {
+                td.main {
+                    @let describe = |share: &v1::WorkerShare| format!("{} ({})", name_version(&versions, &share.version_id), format_share(share.basis_points));
+                    (deployment.shares.iter().map(describe).collect::<Vec<_>>().join(", "))
+                    @if !deployment.message.is_empty() { small { (ui::user_text(&deployment.message)) } }
+                }
+                td.wide { (ui::user_text(&deployment.author)) }
+                td { (ui::when(deployment.created_ms)) }
+            }
+        }
+    };
+    page.show(html! {
+        (tabs)
+        (ui::card("Active deployment", render_split(visit, &worker, &versions), active))
+        (ui::card("Versions", html! {}, render_versions(visit, &worker, &versions)))
+        @if !worker.deployments.is_empty() { (ui::card("History", html! {}, ui::table(&["Deployment", "~By", "Made"], history))) }
+    })
+}
+
+fn render_split(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> Markup {
+    let ([newest, older, ..], true) = (&versions.versions[..], visit.may("workers.deploy")) else { return html! {} };
+    let (first, second, share) = match list_shares(worker) {
+        [first, second] => (&first.version_id, &second.version_id, first.basis_points),
+        [only] if only.version_id != newest.id => (&newest.id, &only.version_id, ALL_REQUESTS / 10),
+        _ => (&newest.id, &older.id, ALL_REQUESTS / 10),
+    };
+    let options = || versions.versions.iter().map(|version| (&version.id, format!("Version {}", version.number)));
+    let fields = html! {
+        div.pair { (select("Version", "version", options(), first)) (input("Share in percent", "share").value(f64::from(share) / 100.0).required()) }
+        (select("The rest goes to", "rest", options(), second))
+        (input("Message", "message"))
+    };
+    let form = Form::new(make_url(visit, "/deploy"), visit.command(format!("worker deploy {} {}=10 {}=90", worker.name, newest.number, older.number)));
+    form.dialog(("Split traffic", "small"), "Split traffic", fields, submit("Deploy"))
+}
+
+fn render_versions(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> Markup {
+    let shares = list_shares(worker);
+    let deployed = shares.iter().filter_map(|share| find_version(versions, &share.version_id)).map(|version| version.number).max().unwrap_or(0);
+    let rows = html! {
+        @for version in &versions.versions {
+            @let share = shares.iter().find(|share| share.version_id == version.id).map_or(0, |share| share.basis_points);
+            tr {
+                td.main {
+                    span.name { "Version " (version.number) } " " @if share > 0 { (ui::badge(Tone::Good, format_share(share))) }
+                    @if let Some(message) = version.script.as_ref().and_then(|script| script.annotations.get("workers/message")) { small { (ui::user_text(message)) } }
+                }
+                td.wide { code { (ui::short_id(&version.id)) } }
+                td.wide { (ui::user_text(&version.author)) }
+                td.wide { (ui::when(version.created_ms)) }
+                td.buttons {
+                    @if share < ALL_REQUESTS && visit.may("workers.deploy") {
+                        @let (label, title) = if version.number < deployed { ("Roll back", "Roll back to") } else { ("Deploy", "Deploy") };
+                        @let form = Form::new(make_url(visit, "/deploy"), visit.command(format!("worker deploy {} {}", worker.name, version.number)));
+                        @let fields = html! { p { "This version will answer all requests, with its own code and bindings." } (input("Message", "message")) };
+                        (form.with("version", &version.id).dialog((label, "small"), &format!("{title} version {}?", version.number), fields, submit(label)))
+                    }
+                }
+            }
+        }
+    };
+    ui::table(&["Version", "~Id", "~By", "~Saved", ""], rows)
+}
+
+pub(crate) async fn deploy(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    let percent = words::non_empty(form.text("share")).map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
+    let percent = percent.ok().filter(|percent| (0.0..=100.0).contains(percent));
+    let share = (percent.ok_or_else(|| Problem::invalid("share", "Enter a share from 0 to 100."))? * 100.0).round() as u32;
+    let shares = [(form.text("version"), share), (form.text("rest"), ALL_REQUESTS - share)].into_iter().filter(|(_, share)| *share > 0);
+    let shares = shares.map(|(version_id, basis_points)| v1::WorkerShare { version_id, basis_points }).collect();
+    let (message, request_id, force) = (form.text("message"), form.request_id(), form.has("force"));
+    match visit.api.call(v1::DeployWorkerRequest { worker: refer(visit), shares, message, request_id, force }).await {
+        Err(error) if error.reason == "secrets_changed" => {
+            Err(Problem::from(error).with_offer(checkbox("Go back to the old values of these secrets too", "force", "yes", false)))
+        }
+        reply => finish(&make_url(visit, ""), "deployed", reply?.receipt),
+    }
+}
+
+pub(crate) async fn show_settings(visit: &Visit) -> Answer {
+    let (worker, versions) = fetch(visit).await?;
+    let (stores, bindings) = (super::stores::fetch_all(visit).await?, list_newest_bindings(&versions));
+    let (page, tabs) = frame(visit, &worker, true);
+    let (mut rows, mut lines) = (Vec::new(), Vec::new());
+    for v1::WorkerBinding { name, target } in bindings {
+        let (kind, shown) = match target {
+            Some(Target::Secret(bound)) => {
+                let secret = visit.call(v1::ShowSecretRequest { secret: Some(bound.clone()) }).await;
+                let store = stores.iter().find(|store| store.id == bound.store || store.name == bound.store);
+                if let (Ok(secret), Some(store)) = (&secret, store) {
+                    lines.push(format!("[[secrets_store_secrets]]\nbinding = \"{name}\"\nstore_id = \"{}\"\nsecret_name = \"{}\"", store.id, secret.name));
+                }
+                ("Secrets Store", render_secret(visit, secret)?)
+            }
+            Some(Target::OwnSecret(_)) => ("Secret", html! { span.faint { "value encrypted" } }),
+            Some(Target::Text(text) | Target::Json(text)) => ("Variable", html! { small { code { (ui::user_text(text)) } } }),
+            Some(Target::Worker(other)) => ("Service", html! { a href=(visit.account_url(&format!("/workers/{}", other.name))) { (other.name) } }),
+            _ => ("Version metadata", html! {}),
+        };
+        let is_removable = matches!(target, Some(Target::Secret(_))) && visit.may("workers.upload");
+        rows.push(html! {
+            tr { td { span.name.mono { (name) } } td.wide { (kind) } td.main { (shown) } td.buttons { @if is_removable { (render_unbind(visit, &worker, name)) } } }
+        });
+    }
+    let add = html! { @if visit.may("workers.upload") { a.button.small.primary href=(make_url(visit, "/bind")) { "Add" } } };
+    let list = if rows.is_empty() {
+        ui::empty("No bindings yet", ui::with_code("Add one, and the worker finds the secret in `env`."), html! {})
+    } else {
+        ui::table(&["Variable name", "~Type", "Bound to", ""], html! { @for row in rows { (row) } })
+    };
+    let for_wrangler = html! {
+        div.fields {
+            p { (ui::with_code("`wrangler deploy` keeps only the bindings that its configuration names. Put these lines into `wrangler.toml`.")) }
+            div.command.lines { code { (lines.join("\n\n")) } (ui::copy_button("the lines")) }
+        }
+    };
+    page.show(html! {
+        (tabs)
+        (warn_if_undeployed(&worker, &versions))
+        (ui::card("Bindings", add, list))
+        @if !lines.is_empty() { (ui::card("Keep them at the next deploy", html! {}, for_wrangler)) }
+    })
+}
+
+fn render_secret(visit: &Visit, secret: Result<v1::Secret, Problem>) -> Result<Markup, Problem> {
+    match secret {
+        Ok(v1::Secret { store_name, name, .. }) => Ok(html! { a href=(visit.url_of_secret(&store_name, &name)) { (store_name) "/" (name) } }),
+        Err(problem) if matches!(problem.kind, ErrorKind::NotFound | ErrorKind::Denied) => Ok(ui::badge(Tone::Bad, "Deleted, or hidden from you")),
+        Err(problem) => Err(problem),
+    }
+}
+
+fn render_unbind(visit: &Visit, worker: &v1::Worker, variable: &str) -> Markup {
+    let form = Form::new(make_url(visit, "/unbind"), visit.command(format!("worker unbind {} {}", worker.name, quote(variable))));
+    let text = html! { p { "This makes a new version of the worker, which cannot read the secret." } };
+    form.with("variable", variable).dialog(("Remove", "small quiet"), &format!("Remove {variable}?"), text, render_deploy_buttons())
+}
+
+pub(crate) fn render_deploy_buttons() -> Markup {
+    html! { (submit("Deploy")) button name="save_version" value="yes" { "Save version" } }
+}
+
+pub(crate) fn warn_if_undeployed(worker: &v1::Worker, versions: &Versions) -> Markup {
+    let text = html! {
+        p {
+            (name_version(versions, &versions.newest_id)) " is the newest, and does not answer all requests. A change of the bindings builds on it, so use "
+            strong { "Save version" } " and deploy the result yourself."
+        }
+    };
+    html! { @if !is_newest_deployed(worker, versions) { (ui::callout(Tone::Warn, text)) } }
+}
+
+/// An upload replaces a binding of the same name without a word, so ask first.
+pub(crate) async fn check_before_binding(visit: &Visit, variable: &str) -> Result<(), Problem> {
+    let versions = visit.call(v1::ListWorkerVersionsRequest { worker: refer(visit) }).await?;
+    if !visit.form.has("replace") && list_newest_bindings(&versions).iter().any(|binding| binding.name == variable) {
+        return Err(offer_to_replace(Problem::new(ErrorKind::AlreadyExists, format!("The worker has a binding {variable} already."))));
+    }
+    Ok(())
+}
+
+pub(crate) async fn unbind(visit: &Visit) -> Answer {
+    patch(visit, Vec::new(), vec![visit.form.text("variable")], visit.form.request_id()).await
+}
+
+/// Sends only the difference. The cluster applies it to the version that is the newest then, so two people at once lose nothing.
+pub(crate) async fn patch(visit: &Visit, bindings: Vec<v1::WorkerBinding>, removed_bindings: Vec<String>, request_id: String) -> Answer {
+    let (script, deploy) = (Some(v1::WorkerScript { bindings, ..Default::default() }), !visit.form.has("save_version"));
+    let request = v1::UploadWorkerRequest { worker: refer(visit), script, request_id, patch: true, removed_bindings, deploy, ..Default::default() };
+    let receipt = visit.call(request).await?.receipt;
+    if deploy { finish(&make_url(visit, "/settings"), "deployed", receipt) } else { finish(&make_url(visit, "/settings"), "version-saved", None) }
+}

@@ -1,0 +1,89 @@
+//! A [`Problem`] is an error as a visitor sees it.
+
+use http::StatusCode;
+use maud::{Markup, html};
+use wire::{ErrorKind, PublicError};
+
+use crate::ui;
+
+pub(crate) struct Problem {
+    pub(crate) kind: ErrorKind,
+    message: String,
+    /// The script marks the form's field of this name.
+    field: String,
+    request: String,
+    /// This follows the message inside the form, so it may have a checkbox that lets the next attempt pass.
+    offer: Markup,
+}
+
+impl Problem {
+    pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into(), field: String::new(), request: String::new(), offer: Markup::default() }
+    }
+
+    pub(crate) fn invalid(field: &str, message: impl Into<String>) -> Self {
+        Self::new(ErrorKind::InvalidArgument, message).at_field(field)
+    }
+
+    pub(crate) fn at_field(self, field: &str) -> Self {
+        Self { field: field.to_owned(), ..self }
+    }
+
+    pub(crate) fn after(self, sentence: &str) -> Self {
+        Self { message: format!("{sentence} {}", self.message), ..self }
+    }
+
+    pub(crate) fn with_offer(self, offer: Markup) -> Self {
+        Self { offer, ..self }
+    }
+
+    pub(crate) fn message(&self) -> &str {
+        &self.message
+    }
+
+    pub(crate) fn status(&self) -> StatusCode {
+        StatusCode::from_u16(self.kind.http_status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
+    }
+
+    pub(crate) const fn title(&self) -> &'static str {
+        match self.kind {
+            ErrorKind::NotFound => "Not found",
+            ErrorKind::Denied => "Not allowed",
+            ErrorKind::Unavailable | ErrorKind::NotLeader | ErrorKind::DeadlineExceeded => "The cluster does not answer",
+            _ => "That did not work",
+        }
+    }
+
+    pub(crate) fn render(&self) -> Markup {
+        // A change may have been made although no answer came. The script then keeps the form's request id, so a retry is safe.
+        let is_undecided = self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal);
+        html! {
+            div.callout.bad role="alert" data-field=(self.field) data-refused[!is_undecided] {
+                (ui::icon("warning"))
+                div {
+                    p { (self.message) @if is_undecided { " It is safe to try again." } }
+                    (self.offer)
+                    @if is_undecided && !self.request.is_empty() { p.faint { "The node's log has this as request " (self.request) "." } }
+                }
+            }
+        }
+    }
+}
+
+impl From<PublicError> for Problem {
+    fn from(error: PublicError) -> Self {
+        // People see the fields of a form, and not those of a message such as `secrets[0].name`.
+        let field = error.argument("field").and_then(|path| path.rsplit('.').next()).unwrap_or_default();
+        let message = match (error.kind, error.argument("problem").filter(|_| !field.is_empty())) {
+            (ErrorKind::RequestReused, _) => "This form was sent before. Check whether that change was made before you send it again".to_owned(),
+            (_, Some(problem)) => format!("{}: {problem}", ui::capitalise(&field.replace('_', " "))),
+            // The message may begin with a name, whose case must stay.
+            (_, None) => match error.message.split_once(' ') {
+                Some(("a" | "an" | "the" | "this" | "no" | "there" | "only", _)) => ui::capitalise(&error.message),
+                _ => error.message.clone(),
+            },
+        };
+        let message = format!("{}.", types::escape_invisible(message.trim_end_matches('.')));
+        Self { field: field.to_owned(), request: error.request_id.clone(), ..Self::new(error.kind, message) }
+    }
+}

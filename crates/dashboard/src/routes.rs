@@ -1,0 +1,112 @@
+//! Lists every page and form behind the sign-in.
+
+use futures::future::BoxFuture;
+use http::Method;
+
+use crate::{
+    pages::{
+        accounts, audit, binding, compare, consumers, deletion, fleet, import, live, members, quota, secret, secret_forms, secrets,
+        services, sign_in, stores, tokens, workers,
+    },
+    visit::{Answer, Visit},
+};
+
+/// A form has room for the longest value twice over, since a text and a file may both be sent.
+const FORM_BYTES_MAX: usize = 512 << 10;
+/// One change holds 4 MiB of values.
+const IMPORT_BYTES_MAX: usize = 4 << 20;
+
+/// One address of the dashboard.
+pub struct Route {
+    pub method: Method,
+    /// Names in braces stand for one segment each.
+    pub path: &'static str,
+    /// Only visitors whom the node allows this operation get the page. `None` admits every session.
+    pub needs: Option<&'static str>,
+    pub(crate) bytes_max: usize,
+    pub(crate) page: for<'a> fn(&'a Visit) -> BoxFuture<'a, Answer>,
+}
+
+/// Lists all addresses that need a session.
+pub fn routes() -> &'static [Route] {
+    ROUTES
+}
+
+macro_rules! list_routes {
+    ($($method:ident $path:literal $(needs $needs:literal)? $(takes $bytes:ident)? => $page:path;)*) => {
+        &[$(Route {
+            method: Method::$method,
+            path: $path,
+            needs: list_routes!(@or None $(, Some($needs))?),
+            bytes_max: list_routes!(@or FORM_BYTES_MAX $(, $bytes)?),
+            page: |visit| Box::pin($page(visit)),
+        }),*]
+    };
+    (@or $usual:expr) => { $usual };
+    (@or $usual:expr, $given:expr) => { $given };
+}
+
+static ROUTES: &[Route] = list_routes! {
+    GET "/" => accounts::open_secrets;
+    GET "/services" => accounts::open_services;
+    GET "/quota" => accounts::open_quota;
+    GET "/live" => live::show;
+    POST "/sign-out" => sign_in::end;
+    GET "/accounts" => accounts::list;
+    POST "/accounts" needs "accounts.create" => accounts::create;
+
+    GET "/accounts/{account}" needs "stores.list" => stores::open;
+    GET "/accounts/{account}/stores" needs "stores.list" => stores::list;
+    POST "/accounts/{account}/stores" needs "stores.create" => stores::create;
+    GET "/accounts/{account}/compare" needs "stores.compare" => compare::show;
+    GET "/accounts/{account}/stores/{store}" needs "secrets.browse" => secrets::list;
+    POST "/accounts/{account}/stores/{store}/delete" needs "stores.delete" => stores::delete;
+    GET "/accounts/{account}/stores/{store}/new" needs "secrets.create" => secret_forms::show_create;
+    POST "/accounts/{account}/stores/{store}/new" needs "secrets.create" => secret_forms::create;
+    GET "/accounts/{account}/stores/{store}/import" needs "secrets.set_values" => import::show;
+    POST "/accounts/{account}/stores/{store}/import" needs "secrets.set_values" takes IMPORT_BYTES_MAX => import::send;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}" needs "secrets.show" => secret::show;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs "secrets.set_value" => secret_forms::show_value;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/value" needs "secrets.set_value" => secret_forms::set_value;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs "secrets.change" => secret_forms::show_edit;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/edit" needs "secrets.change" => secret_forms::edit;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/duplicate" needs "secrets.duplicate" => secret::duplicate;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollback" needs "secrets.move_pointer" => secret::roll_back;
+    GET "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs "secrets.delete" => deletion::show;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs "secrets.delete" => deletion::delete;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/undelete" needs "secrets.undelete" => deletion::undelete;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/destroy" needs "secrets.destroy" => deletion::destroy;
+
+    GET "/accounts/{account}/services" needs "consumers.list" => services::list;
+    POST "/accounts/{account}/services" needs "consumers.create" => services::create;
+    GET "/accounts/{account}/choices" needs "secrets.browse" => binding::show_choices;
+    GET "/accounts/{account}/consumers/{kind}/{name}" needs "consumers.list_tokens" => consumers::show;
+    GET "/accounts/{account}/consumers/{kind}/{name}/bind" needs "bindings.bind" => binding::show;
+    POST "/accounts/{account}/consumers/{kind}/{name}/bind" needs "bindings.bind" => binding::add;
+    POST "/accounts/{account}/consumers/{kind}/{name}/unbind" needs "bindings.unbind" => consumers::unbind;
+    POST "/accounts/{account}/consumers/{kind}/{name}/tokens" needs "consumers.create_token" => consumers::create_token;
+    POST "/accounts/{account}/consumers/{kind}/{name}/revoke" needs "consumers.revoke_token" => consumers::revoke_token;
+    POST "/accounts/{account}/consumers/{kind}/{name}/delete" needs "consumers.delete" => consumers::delete;
+    GET "/accounts/{account}/workers/{worker}" needs "workers.show" => workers::show_deployments;
+    GET "/accounts/{account}/workers/{worker}/settings" needs "workers.show" => workers::show_settings;
+    GET "/accounts/{account}/workers/{worker}/bind" needs "workers.upload" => binding::show;
+    POST "/accounts/{account}/workers/{worker}/bind" needs "workers.upload" => binding::add;
+    POST "/accounts/{account}/workers/{worker}/unbind" needs "workers.upload" => workers::unbind;
+    POST "/accounts/{account}/workers/{worker}/deploy" needs "workers.deploy" => workers::deploy;
+
+    GET "/fleet" needs "fleet.list" => fleet::show;
+    GET "/fleet/keys" needs "keys.status" => fleet::show_keys;
+    GET "/audit" needs "audit.list" => audit::list;
+    GET "/audit/export" needs "audit.export" => audit::export;
+
+    GET "/members" needs "members.list" => members::list;
+    POST "/members/grant" needs "members.grant" => members::grant;
+    POST "/members/revoke" needs "members.revoke" => members::revoke;
+    POST "/members/delete" needs "members.delete" => members::delete;
+    GET "/tokens" needs "tokens.list" => tokens::list;
+    POST "/tokens" needs "tokens.create" => tokens::create;
+    POST "/tokens/roll" needs "tokens.roll" => tokens::roll;
+    POST "/tokens/revoke" needs "tokens.revoke" => tokens::revoke;
+    GET "/accounts/{account}/quota" needs "accounts.show_quota" => quota::show;
+    POST "/accounts/{account}/quota" needs "accounts.set_quota" => quota::change;
+};

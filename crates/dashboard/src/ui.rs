@@ -1,0 +1,206 @@
+//! The parts that pages are made of. `assets/style.css` gives them their looks, and `assets/script.js` acts on their `data-` attributes.
+
+pub(crate) mod form;
+pub(crate) mod frame;
+pub(crate) mod value;
+
+use maud::{Markup, Render, html};
+use runtime::RealClock;
+
+use crate::visit::{ROWS, Visit};
+
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+pub(crate) const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// The colour of a status. A word always says the same.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tone {
+    Bad,
+    Warn,
+    Good,
+    Plain,
+}
+
+impl Tone {
+    pub(crate) const fn class(self) -> &'static str {
+        match self {
+            Self::Bad => "bad",
+            Self::Warn => "warn",
+            Self::Good => "good",
+            Self::Plain => "plain",
+        }
+    }
+}
+
+pub(crate) fn icon(name: &str) -> Markup {
+    let path = match name {
+        "Secrets" => "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3M12 14.5v2",
+        "Services" => "M12 3l8 4.5v9L12 21l-8-4.5v-9zM4 7.5l8 4.5 8-4.5M12 12v9",
+        "Fleet" => "M4 4h16v7H4zM4 13h16v7H4zM7.5 7.5h1M7.5 16.5h1",
+        "Audit" => "M6 3h9l4 4v14H6zM9.5 11h6M9.5 14h6M9.5 17h3",
+        "Access" => "M12 12a4 4 0 1 0 0-8 4 4 0 0 0 0 8zM4.5 20.5c.8-3.6 3.7-5.5 7.5-5.5s6.7 1.9 7.5 5.5",
+        "warning" => "M12 4l9 16H3zM12 10v4.5M12 17.2v.1",
+        "check" => "M5 12.5l4.5 4.5L19 7.5",
+        "info" => "M12 21a9 9 0 1 0 0-18 9 9 0 0 0 0 18zM12 11v5.5M12 7.7v.1",
+        _ => "M8 9.5l4-4 4 4M8 14.5l4 4 4-4",
+    };
+    html! { svg.icon viewBox="0 0 24 24" aria-hidden="true" { path d=(path) {} } }
+}
+
+pub(crate) fn badge(tone: Tone, text: impl Render) -> Markup {
+    html! { span.badge.(tone.class()) { (text) } }
+}
+
+pub(crate) fn callout(tone: Tone, body: Markup) -> Markup {
+    let name = match tone {
+        Tone::Good => "check",
+        Tone::Plain => "info",
+        Tone::Bad | Tone::Warn => "warning",
+    };
+    html! { div.callout.(tone.class()) { (icon(name)) div { (body) } } }
+}
+
+pub(crate) fn card(title: &str, actions: Markup, body: Markup) -> Markup {
+    html! { section.card { header { h2 { (title) } div.actions { (actions) } } (body) } }
+}
+
+/// A heading that begins with `~` belongs to a column that narrow screens leave out, and its cells have the class `wide`. An empty one
+/// belongs to the buttons of a row.
+pub(crate) fn table(headings: &[&str], rows: Markup) -> Markup {
+    html! {
+        table {
+            thead { tr {
+                @for heading in headings {
+                    th.wide[heading.starts_with('~')] scope="col" {
+                        @if heading.is_empty() { span.unseen { "Actions" } } @else { (heading.trim_start_matches('~')) }
+                    }
+                }
+            } }
+            tbody { (rows) }
+        }
+    }
+}
+
+/// Stands in for a list without rows, and says what to do first.
+pub(crate) fn empty(title: &str, advice: impl Render, action: Markup) -> Markup {
+    html! { div.empty { p.title { (title) } p { (advice) } div.actions { (action) } } }
+}
+
+pub(crate) fn facts(rows: &[(&str, Markup)]) -> Markup {
+    html! { dl.facts { @for (name, value) in rows { div { dt { (name) } dd { (value) } } } } }
+}
+
+/// Shows links to the views of one page. Each has a label, an address, and whether it is the current one.
+pub(crate) fn tabs(name: &str, views: &[(&str, String, bool)]) -> Markup {
+    html! {
+        nav.tabs aria-label=(name) {
+            @for (label, url, is_current) in views { a href=(url) aria-current=[is_current.then_some("page")] { (label) } }
+        }
+    }
+}
+
+pub(crate) fn copy_button(what: &str) -> Markup {
+    html! { button.small.quiet type="button" data-copy aria-label={ "Copy " (what) } { "Copy" } }
+}
+
+/// Shows the command that does the same as a page or a form.
+pub(crate) fn command(line: &str) -> Markup {
+    html! { div.command { code { (line) } (copy_button("the command")) } }
+}
+
+/// Shows a user's text. Characters that could hide or turn the text around it are spelled out.
+pub(crate) fn user_text(text: &str) -> Markup {
+    html! { bdi { @for (index, line) in text.lines().enumerate() { @if index > 0 { " " } (types::escape_invisible(line)) } } }
+}
+
+/// Sets the parts between backticks as code.
+pub(crate) fn with_code(text: &str) -> Markup {
+    html! { @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } } }
+}
+
+pub(crate) fn chips(names: &[String], if_none: &str) -> Markup {
+    html! { span.chips { @for name in names { span.chip { (name) } " " } @if names.is_empty() { span.faint { (if_none) } } } }
+}
+
+/// Links to the pages before and after this one, in a list with `total` rows.
+pub(crate) fn numbered_pages(visit: &Visit, total: u64) -> Markup {
+    let (skipped, rows) = (visit.count_skipped(), u64::from(ROWS));
+    let (page, last) = (skipped / rows + 1, total.div_ceil(rows).max(1));
+    let link = |label, page: u64| html! { a.button.small href=(visit.url_with(&[("page", &page.to_string())])) { (label) } };
+    html! {
+        @if last > 1 || page > 1 {
+            nav.pager aria-label="Pages" {
+                span { "Page " (number(page)) " of " (number(last)) ", " (number(total)) " in all" }
+                @if page > 1 { (link("Previous", (page - 1).min(last))) }
+                @if page < last { (link("Next", page + 1)) }
+            }
+        }
+    }
+}
+
+/// Links to the first and the next page of a list that goes by tokens.
+pub(crate) fn next_page(visit: &Visit, next: &str) -> Markup {
+    html! {
+        @if !next.is_empty() || visit.query.has("after") {
+            nav.pager aria-label="Pages" {
+                span {}
+                @if visit.query.has("after") { a.button.small href=(visit.url_with(&[("after", "")])) { "First page" } }
+                @if !next.is_empty() { a.button.small href=(visit.url_with(&[("after", next)])) { "Next" } }
+            }
+        }
+    }
+}
+
+/// Writes a number with commas between thousands.
+pub(crate) fn number(count: u64) -> String {
+    if count < 1000 { count.to_string() } else { format!("{},{:03}", number(count / 1000), count % 1000) }
+}
+
+pub(crate) fn count(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
+}
+
+pub(crate) fn capitalise(text: &str) -> String {
+    let mut letters = text.chars();
+    letters.next().map(|first| first.to_uppercase().chain(letters).collect()).unwrap_or_default()
+}
+
+pub(crate) fn span_of_time(millis: u64) -> String {
+    match millis {
+        ..MINUTE_MS => count(millis / 1000, "second"),
+        MINUTE_MS..HOUR_MS => count(millis / MINUTE_MS, "minute"),
+        HOUR_MS..DAY_MS => count(millis / HOUR_MS, "hour"),
+        _ => count((millis + DAY_MS / 2) / DAY_MS, "day"),
+    }
+}
+
+/// Says how far away a time is. Its tooltip has the exact time. 0 stands for never.
+pub(crate) fn when(millis: u64) -> Markup {
+    let now = RealClock::wall_millis();
+    let text = match now.abs_diff(millis) {
+        _ if millis == 0 => return html! { span.faint { "never" } },
+        ..10_000 => "just now".to_owned(),
+        distance if millis > now => format!("in {}", span_of_time(distance)),
+        distance => format!("{} ago", span_of_time(distance)),
+    };
+    let exact = runtime::date(millis);
+    html! { time datetime=(exact) title=(exact) { (text) } }
+}
+
+/// Reads are recorded by the day, in UTC.
+pub(crate) fn day_of_read(millis: u64) -> Markup {
+    html! {
+        @match (RealClock::wall_millis() / DAY_MS).saturating_sub(millis / DAY_MS) {
+            _ if millis == 0 => span.faint { "not read" },
+            0 => "today",
+            1 => "yesterday",
+            days => { (count(days, "day")) " ago" }
+        }
+    }
+}
+
+/// People tell ids apart by their beginnings.
+pub(crate) fn short_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}

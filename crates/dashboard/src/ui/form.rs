@@ -1,0 +1,179 @@
+//! Forms, their fields, and the dialogs that hold small forms.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use maud::{Markup, Render, html};
+use runtime::OsEntropy;
+
+/// Returns an id that no other element of the page has.
+pub(crate) fn make_id() -> String {
+    static MADE: AtomicU32 = AtomicU32::new(0);
+    format!("e{}", MADE.fetch_add(1, Ordering::Relaxed))
+}
+
+/// A form that changes something.
+pub(crate) struct Form {
+    action: String,
+    command: String,
+    hidden: Vec<(&'static str, String)>,
+}
+
+impl Form {
+    /// `command` does the same as the form.
+    pub(crate) fn new(action: String, command: impl Into<String>) -> Self {
+        Self { action, command: command.into(), hidden: vec![("request_id", types::to_hex(&OsEntropy::bytes::<16>()))] }
+    }
+
+    pub(crate) fn with(mut self, name: &'static str, value: impl ToString) -> Self {
+        self.hidden.push((name, value.to_string()));
+        self
+    }
+
+    fn wrap(&self, body: &Markup) -> Markup {
+        // Without `autocomplete="off"`, Chromium writes what was typed into its session files.
+        html! {
+            form method="post" action=(self.action) enctype="multipart/form-data" autocomplete="off" {
+                @for (name, value) in &self.hidden { input type="hidden" name=(name) value=(value); }
+                (body)
+            }
+        }
+    }
+
+    /// Renders a form that is only a button.
+    pub(crate) fn bare(&self, button: Markup) -> Markup {
+        self.wrap(&html! { (button) div.outcome {} })
+    }
+
+    pub(crate) fn render(&self, fields: Markup, buttons: Markup) -> Markup {
+        self.wrap(&html! {
+            div.fields { (fields) div.outcome {} }
+            footer { div.actions { (buttons) } @if !self.command.is_empty() { (super::command(&self.command)) } }
+        })
+    }
+
+    /// Renders a form that fills its page. Enter presses the first of `buttons`.
+    pub(crate) fn card(&self, fields: Markup, buttons: Markup, cancel: &str) -> Markup {
+        html! { div.card.sheet { (self.render(fields, html! { (buttons) a.button.quiet href=(cancel) { "Cancel" } })) } }
+    }
+
+    /// Renders a button with this label and these classes, which opens the form in a dialog.
+    pub(crate) fn dialog(&self, (label, class): (&str, &str), title: &str, fields: Markup, buttons: Markup) -> Markup {
+        let id = make_id();
+        let buttons = html! { (buttons) button.quiet type="button" commandfor=(id) command="close" { "Close" } };
+        html! {
+            button class=(class) type="button" commandfor=(id) command="show-modal" { (label) }
+            dialog id=(id) aria-label=(title) { h2 { (title) } (self.render(fields, buttons)) }
+        }
+    }
+
+    /// Renders the button of a row, which asks before it takes something away.
+    pub(crate) fn confirm(&self, label: &str, question: &str, consequence: impl Render) -> Markup {
+        self.dialog((label, "small quiet"), question, html! { p { (consequence) } }, html! { button.danger { (label) } })
+    }
+}
+
+pub(crate) fn submit(label: &str) -> Markup {
+    html! { button.primary { (label) } }
+}
+
+/// A labelled field with one line.
+pub(crate) struct Input<'a> {
+    label: &'a str,
+    name: &'a str,
+    kind: &'a str,
+    value: String,
+    hint: &'a str,
+    example: Option<&'a str>,
+    is_required: bool,
+    is_first: bool,
+}
+
+pub(crate) const fn input<'a>(label: &'a str, name: &'a str) -> Input<'a> {
+    Input { label, name, kind: "text", value: String::new(), hint: "", example: None, is_required: false, is_first: false }
+}
+
+impl<'a> Input<'a> {
+    pub(crate) fn kind(self, kind: &'a str) -> Self {
+        Self { kind, ..self }
+    }
+
+    pub(crate) fn value(self, value: impl ToString) -> Self {
+        Self { value: value.to_string(), ..self }
+    }
+
+    pub(crate) fn hint(self, hint: &'a str) -> Self {
+        Self { hint, ..self }
+    }
+
+    pub(crate) fn example(self, example: &'a str) -> Self {
+        Self { example: Some(example), ..self }
+    }
+
+    pub(crate) fn required(self) -> Self {
+        Self { is_required: true, ..self }
+    }
+
+    /// The field has the focus when its page or dialog opens.
+    pub(crate) fn first(self) -> Self {
+        Self { is_first: true, ..self }
+    }
+}
+
+impl Render for Input<'_> {
+    fn render(&self) -> Markup {
+        let id = make_id();
+        let hint = (!self.hint.is_empty()).then(|| format!("{id}-hint"));
+        html! {
+            div.field {
+                label for=(id) { (self.label) }
+                input id=(id) type=(self.kind) name=(self.name) value=(self.value) placeholder=[self.example] aria-describedby=[&hint]
+                    required[self.is_required] autofocus[self.is_first] spellcheck="false" autocapitalize="off" data-1p-ignore;
+                @if let Some(id) = &hint { p.hint id=(id) { (self.hint) } }
+            }
+        }
+    }
+}
+
+/// Each option has a value and a label.
+pub(crate) fn select<V: AsRef<str>, L: Render>(label: &str, name: &str, options: impl IntoIterator<Item = (V, L)>, chosen: &str) -> Markup {
+    let id = make_id();
+    html! {
+        div.field {
+            label for=(id) { (label) }
+            select id=(id) name=(name) {
+                @for (value, label) in options { option value=(value.as_ref()) selected[value.as_ref() == chosen] { (label) } }
+            }
+        }
+    }
+}
+
+pub(crate) fn checkbox(label: impl Render, name: &str, value: impl Render, is_checked: bool) -> Markup {
+    html! { label.check { input type="checkbox" name=(name) value=(value) checked[is_checked]; span { (label) } } }
+}
+
+/// Lets the visitor choose one of several ways, and shows only the fields of the chosen one. Each way has a value, a label and its fields.
+pub(crate) fn switch(legend: &str, name: &str, chosen: &str, ways: &[(&str, &str, Markup)]) -> Markup {
+    html! {
+        fieldset.switch {
+            legend { (legend) }
+            div.ways {
+                @for (value, label, _) in ways { label { input type="radio" name=(name) value=(value) checked[*value == chosen]; (label) } }
+            }
+            @for (.., fields) in ways { div.way { (fields) } }
+        }
+    }
+}
+
+/// Shows a new token. The script removes it when the visitor leaves.
+pub(crate) fn show_token(token: &str) -> Markup {
+    if token.is_empty() {
+        let text = "This form was sent before, and the token was shown then. If you do not have it, revoke it and create another.";
+        return html! { div data-once { (super::callout(super::Tone::Warn, html! { p { (text) } })) } };
+    }
+    html! {
+        div data-once role="status" {
+            (super::callout(super::Tone::Good, html! { p { "Copy the token now. It will not be shown again." } }))
+            div.command.token { code { (token) } (super::copy_button("the token")) }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The frame around a page: navigation, heading, and the notice about the last change.
+
+use axum::response::{Html, IntoResponse, Response};
+use maud::{DOCTYPE, Markup, html};
+
+use super::{Tone, callout, form::Form, icon, user_text};
+use crate::{
+    pages::live,
+    problem::Problem,
+    visit::{Answer, Visit, encode},
+};
+
+/// The address names a notice by its key, so a link cannot make the dashboard say anything else.
+const NOTICES: &[(&str, &str)] = &[
+    ("account-created", "The account is created."),
+    ("store-created", "The store is created."),
+    ("store-deleted", "The store is deleted."),
+    ("created", "The secret is saved. Its value will not be shown again."),
+    ("value", "The new value is saved. It will not be shown again."),
+    ("saved", "Your changes are saved."),
+    ("duplicated", "The copy is created."),
+    ("rolled-back", "The earlier version is current again."),
+    ("deleted", "The secret is deleted."),
+    ("restored", "The secret is back, with its versions and bindings."),
+    ("destroyed", "It is destroyed for good."),
+    ("imported", "The secrets are imported."),
+    ("service-created", "The service is created. Bind a secret to it next."),
+    ("service-deleted", "The service is deleted."),
+    ("bound", "The binding is added."),
+    ("unbound", "The binding is removed."),
+    ("deployed", "The deployment is made."),
+    ("version-saved", "The version is saved. It answers no request until you deploy it."),
+    ("granted", "The role is granted."),
+    ("role-revoked", "The role is removed."),
+    ("member-deleted", "The member is deleted, and its tokens are revoked."),
+    ("revoked", "The token is revoked."),
+];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Section {
+    Secrets,
+    Services,
+    Fleet,
+    Audit,
+    Access,
+    None,
+}
+
+pub(crate) struct Page<'a> {
+    visit: &'a Visit,
+    section: Section,
+    title: String,
+    /// The labels and addresses of the pages above this one.
+    trail: Vec<(String, String)>,
+    lead: Markup,
+    actions: Markup,
+    command: String,
+}
+
+impl<'a> Page<'a> {
+    pub(crate) fn new(visit: &'a Visit, section: Section, title: impl Into<String>) -> Self {
+        let (trail, lead, actions, command) = Default::default();
+        Self { visit, section, title: title.into(), trail, lead, actions, command }
+    }
+
+    /// Begins a page about the store in the path, or about something in it.
+    pub(crate) fn in_store(visit: &'a Visit, title: impl Into<String>) -> Self {
+        Self::new(visit, Section::Secrets, title).below("Stores", visit.account_url("/stores")).below(visit.store().store, visit.store_url(""))
+    }
+
+    pub(crate) fn below(mut self, label: impl Into<String>, url: String) -> Self {
+        self.trail.push((label.into(), url));
+        self
+    }
+
+    /// Sets the line below the heading.
+    pub(crate) fn lead(self, lead: Markup) -> Self {
+        Self { lead, ..self }
+    }
+
+    pub(crate) fn actions(self, actions: Markup) -> Self {
+        Self { actions, ..self }
+    }
+
+    /// Sets the command that shows the same as this page.
+    pub(crate) fn command(self, command: String) -> Self {
+        Self { command, ..self }
+    }
+
+    pub(crate) fn show(self, body: Markup) -> Answer {
+        Ok(self.render(&body).into_response())
+    }
+
+    fn render(&self, body: &Markup) -> Html<String> {
+        let page = html! {
+            a.skip href="#main" { "Skip to the content" }
+            (self.render_sidebar())
+            main #main {
+                @if !self.trail.is_empty() {
+                    nav.trail aria-label="Breadcrumb" { @for (label, url) in &self.trail { a href=(url) { (label) } } }
+                }
+                div.heading {
+                    div { h1 { (self.title) } @if !self.lead.0.is_empty() { div.lead { (self.lead) } } }
+                    div.actions { (self.actions) }
+                }
+                (render_notice(self.visit))
+                (body)
+                @if !self.command.is_empty() { (super::command(&self.command)) }
+            }
+        };
+        document(&self.title, "app", &page)
+    }
+
+    fn render_sidebar(&self) -> Markup {
+        let visit = self.visit;
+        let access = if visit.may_anywhere("members.list") { "/members" } else { "/quota" };
+        let links = [
+            (Section::Secrets, "Secrets", "/", "stores.list"),
+            (Section::Services, "Services", "/services", "consumers.list"),
+            (Section::Fleet, "Fleet", "/fleet", "fleet.list"),
+            (Section::Audit, "Audit", "/audit", "audit.list"),
+            (Section::Access, "Access", access, "accounts.show_quota"),
+        ];
+        // Another tab may be in another account, so a page that has one does not rely on the cookie.
+        let find_url = |path: &str| match path {
+            "/" | "/services" | "/quota" if visit.account.is_some() => visit.account_url(path.trim_end_matches('/')),
+            _ => visit.url(path),
+        };
+        html! {
+            header.sidebar {
+                a.brand href=(visit.url("/")) { (brand()) }
+                a.account href=(visit.url("/accounts")) {
+                    span { small { "Account" } " " (user_text(visit.account.as_ref().map_or("All accounts", |account| &account.name))) }
+                    (icon("switch"))
+                }
+                nav aria-label="Sections" {
+                    @for (section, label, path, _) in links.iter().filter(|(.., needs)| visit.may_anywhere(needs)) {
+                        a href=(find_url(path)) aria-current=[(*section == self.section).then_some("page")] { (icon(label)) (label) }
+                    }
+                }
+                div.visitor {
+                    span { (user_text(&visit.who.name)) " " small { (visit.who.roles.join(", ")) @if visit.who.permission == "read" { ", read only" } } }
+                    (Form::new(visit.url("/sign-out"), "").bare(html! { button.small.quiet { "Sign out" } }))
+                }
+            }
+        }
+    }
+}
+
+fn render_notice(visit: &Visit) -> Markup {
+    let done = visit.query.text("done");
+    let Some((_, text)) = NOTICES.iter().find(|(key, _)| *key == done) else { return Markup::default() };
+    let body = html! {
+        div.notice role="status" {
+            p { (text) }
+            @if let Ok(position) = visit.query.text("at").parse::<types::Position>() { (live::placeholder(visit, position)) }
+            @if visit.query.has("undo") && visit.may("secrets.undelete") {
+                @let action = visit.store_url(&format!("/secrets/{}/undelete", encode(&visit.query.text("undo"))));
+                (Form::new(action, "").bare(html! { button.small { "Undo" } }))
+            }
+        }
+    };
+    callout(Tone::Good, body)
+}
+
+fn brand() -> Markup {
+    html! { img src="/assets/icon.svg" alt="" width="24" height="24"; "Cinnabar" }
+}
+
+fn document(title: &str, class: &str, body: &Markup) -> Html<String> {
+    let page = html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) " · Cinnabar" }
+                link rel="icon" href="/assets/icon.svg";
+                link rel="stylesheet" href="/assets/style.css";
+                script type="module" src="/assets/script.js" {}
+            }
+            body class=(class) { (body) }
+        }
+    };
+    Html(page.into_string())
+}
+
+/// Renders a page without navigation, for somebody who is not signed in.
+pub(crate) fn show_to_stranger(title: &str, body: &Markup) -> Html<String> {
+    document(title, "gate", &html! { main { p.brand { (brand()) } div.card { h1 { (title) } (body) } } })
+}
+
+/// Answers a form with something to read. The script lifts it out of the page, and puts it into the form.
+pub(crate) fn show_outcome(visit: &Visit, title: &str, outcome: Markup) -> Answer {
+    Page::new(visit, Section::None, title).show(html! { div #part { (outcome) } })
+}
+
+/// Answers the script with a part of a page.
+pub(crate) fn show_part(part: Markup) -> Answer {
+    Ok(Html(html! { div #part { (part) } }.into_string()).into_response())
+}
+
+pub(crate) fn refuse(visit: &Visit, problem: &Problem) -> Response {
+    let body = html! { div #part { (problem.render()) } p { a.button href=(visit.url("/")) { "Go to the start" } } };
+    (problem.status(), Page::new(visit, Section::None, problem.title()).render(&body)).into_response()
+}
+
+pub(crate) fn refuse_stranger(problem: &Problem) -> Response {
+    let body = html! { div #part { (problem.render()) } p { a.button href="/" { "Go to the start" } } };
+    (problem.status(), show_to_stranger(problem.title(), &body)).into_response()
+}

@@ -1,0 +1,92 @@
+//! The fields for a secret's value and scopes, and how to read them.
+
+use maud::{Markup, html};
+use types::Scope;
+use wire::parse::{SCOPES_NONE, SCOPES_OF_STORE};
+
+use super::form::{checkbox, input, make_id, switch};
+use crate::{fields::Fields, problem::Problem};
+
+/// A generated value may have these lengths, as on the command line.
+const LENGTHS: std::ops::RangeInclusive<usize> = 16..=4096;
+
+/// A password field would destroy line breaks, so this is a textarea that the stylesheet masks. Its attributes keep spell checkers and
+/// password managers away.
+pub(crate) fn masked_text(label: &str, example: &str) -> Markup {
+    let id = make_id();
+    html! {
+        div.field.masked {
+            label.unseen for=(id) { (label) }
+            textarea id=(id) name="value" rows="4" placeholder=(example) data-value autocomplete="off" spellcheck="false" autocapitalize="off"
+                data-1p-ignore data-lpignore="true" data-bwignore data-gramm="false" aria-describedby={ (id) "-size" } {}
+            div.hint {
+                span id={ (id) "-size" } data-size {}
+                button.small.quiet type="button" data-trim hidden { "Remove it" }
+                button.small.quiet type="button" data-reveal aria-pressed="false" { "Show" }
+            }
+        }
+    }
+}
+
+pub(crate) fn file(label: &str, hint: &str) -> Markup {
+    html! { div.field { input type="file" name="file" aria-label=(label) data-value; p.hint { (hint) } } }
+}
+
+pub(crate) fn value_fields() -> Markup {
+    let generator = input("Length", "length").kind("number").value(40).hint("Random letters and digits. Only services will see the value.");
+    let ways = [
+        ("text", "Text", masked_text("Value as text", "")),
+        ("file", "File", file("Value from a file", "Every byte is kept, up to 65,536.")),
+        ("generate", "Generate", html! { (generator) }),
+    ];
+    switch("Value", "source", "text", &ways)
+}
+
+/// A value is never trimmed: an SSH key, for example, needs its last line break.
+pub(crate) fn read_value(form: &Fields) -> Result<Vec<u8>, Problem> {
+    match form.text("source").as_str() {
+        "generate" => match form.required_number("length")? {
+            length if LENGTHS.contains(&length) => Ok(words::generate_value(length).to_vec()),
+            _ => Err(Problem::invalid("length", format!("Choose a length from {} to {}.", LENGTHS.start(), LENGTHS.end()))),
+        },
+        _ => read_text_or_file(form),
+    }
+}
+
+pub(crate) fn read_text_or_file(form: &Fields) -> Result<Vec<u8>, Problem> {
+    match form.text("source").as_str() {
+        "file" if form.has("file") => Ok(form.bytes("file").to_vec()),
+        "file" => Err(Problem::invalid("file", "Choose a file that is not empty.")),
+        _ if form.has("value") => Ok(form.lines("value")),
+        _ => Err(Problem::invalid("value", "Enter a value.")),
+    }
+}
+
+/// Returns the name that Cloudflare's dashboard has for a scope.
+fn label_scope(scope: Scope) -> String {
+    match scope.name() {
+        "ai_gateway" => "AI Gateway".to_owned(),
+        "dex" => "DEX".to_owned(),
+        name => super::capitalise(name),
+    }
+}
+
+/// `own` has the secret's own scopes, or is `None` if it follows its store.
+pub(crate) fn scope_fields(of_store: &[String], own: Option<&[String]>) -> Markup {
+    let is_checked = |scope: Scope| own.unwrap_or(of_store).iter().any(|name| name == scope.name());
+    let boxes = html! {
+        div.checks { @for scope in Scope::all() { (checkbox(label_scope(scope), "scopes", scope.name(), is_checked(scope))) } }
+        p.hint { "Only services of these kinds can be bound to the secret." }
+    };
+    let follows = html! { p.hint { "The secret follows its store, which allows " (super::chips(of_store, "no service")) } };
+    let ways = [("store", "As the store", follows), ("own", "Choose", boxes)];
+    switch("Permission scope", "scoping", if own.is_some() { "own" } else { "store" }, &ways)
+}
+
+pub(crate) fn read_scopes(form: &Fields) -> Vec<String> {
+    match form.all("scopes") {
+        _ if form.text("scoping") != "own" => vec![SCOPES_OF_STORE.to_owned()],
+        chosen if chosen.is_empty() => vec![SCOPES_NONE.to_owned()],
+        chosen => chosen,
+    }
+}
