@@ -63,7 +63,8 @@ impl Api {
 
     /// This part is the same for all messages, so it is compiled once.
     async fn send(&self, path: &str, frame: Vec<u8>) -> Result<Bytes, PublicError> {
-        let mut request = http::Request::post(path).header(header::CONTENT_TYPE, "application/grpc").body(Body::from(frame)).map_err(broken)?;
+        let mut request =
+            http::Request::post(path).header(header::CONTENT_TYPE, "application/grpc").body(Body::from(frame)).map_err(broken)?;
         request.headers_mut().extend(self.authorization.clone().map(|bearer| (header::AUTHORIZATION, bearer)));
         *request.extensions_mut() = self.make_extensions();
         let Ok(response) = self.operations.clone().oneshot(request).await;

@@ -75,7 +75,9 @@ impl From<PublicError> for Problem {
         // People see the fields of a form, and not those of a message such as `secrets[0].name`.
         let field = error.argument("field").and_then(|path| path.rsplit('.').next()).unwrap_or_default();
         let message = match (error.kind, error.argument("problem").filter(|_| !field.is_empty())) {
-            (ErrorKind::RequestReused, _) => "This form was sent before. Check whether that change was made before you send it again".to_owned(),
+            (ErrorKind::RequestReused, _) => {
+                "This form was sent before. Check whether that change was made before you send it again".to_owned()
+            }
             (_, Some(problem)) => format!("{}: {problem}", ui::capitalise(&field.replace('_', " "))),
             // The message may begin with a name, whose case must stay.
             (_, None) => match error.message.split_once(' ') {

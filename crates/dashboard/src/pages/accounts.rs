@@ -35,7 +35,8 @@ async fn open(visit: &Visit, rest: &str) -> Answer {
         accounts => accounts?,
     };
     let chosen = accounts.iter().find(|account| account.id == visit.last_account).or(accounts.first());
-    let path = chosen.filter(|_| visit.may("stores.list")).map_or("/accounts".to_owned(), |account| format!("/accounts/{}{rest}", account.id));
+    let path =
+        chosen.filter(|_| visit.may("stores.list")).map_or("/accounts".to_owned(), |account| format!("/accounts/{}{rest}", account.id));
     Ok(Redirect::to(&visit.url(&path)).into_response())
 }
 
@@ -50,7 +51,11 @@ pub(crate) async fn fetch_all(visit: &Visit) -> Result<Vec<v1::Account>, Problem
 }
 
 pub(crate) async fn list(visit: &Visit) -> Answer {
-    let reply = if visit.may("stores.list") { visit.call(v1::ListAccountsRequest { page: visit.select_page() }).await? } else { Default::default() };
+    let reply = if visit.may("stores.list") {
+        visit.call(v1::ListAccountsRequest { page: visit.select_page() }).await?
+    } else {
+        Default::default()
+    };
     let create = html! {
         @if visit.may("accounts.create") {
             @let name = html! { (input("Name", "name").required().first()) };

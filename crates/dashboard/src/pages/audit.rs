@@ -32,7 +32,8 @@ fn read_filter(visit: &Visit) -> Result<v1::AuditFilter, Problem> {
         let parsed = words::non_empty(text(name)).map_or(Ok(0), |text| parse_past_time(&text));
         parsed.map_err(|problem| Problem::invalid(name, format!("{} {problem}.", ui::capitalise(name))))
     };
-    let (store, secret) = text("secret").split_once('/').map_or_else(|| (text("store"), text("secret")), |(store, name)| (store.into(), name.into()));
+    let (store, secret) =
+        text("secret").split_once('/').map_or_else(|| (text("store"), text("secret")), |(store, name)| (store.into(), name.into()));
     Ok(v1::AuditFilter {
         since_ms: time("since")?,
         before_ms: time("before")?,

@@ -43,7 +43,13 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         (worker.name, make_url(visit, "/settings"), command, workers::render_deploy_buttons(), note)
     } else {
         let name = consumers::name(visit);
-        (name.clone(), make_url(visit, ""), format!("bind {} VARIABLE=STORE/NAME", crate::visit::quote(&name)), submit("Add binding"), html! {})
+        (
+            name.clone(),
+            make_url(visit, ""),
+            format!("bind {} VARIABLE=STORE/NAME", crate::visit::quote(&name)),
+            submit("Add binding"),
+            html! {},
+        )
     };
     let page = begin_page(visit, "Add binding").below(service, back.clone()).lead(html! { "Bind a secret from the Secrets Store." });
     let stores = stores::fetch_all(visit).await?;
@@ -110,7 +116,8 @@ async fn render_choices(visit: &Visit, store: &str, search: &str, scope: &str) -
 pub(crate) async fn add(visit: &Visit) -> Answer {
     let form = &visit.form;
     // Check what can be checked now, so that a mistake leaves no secret behind.
-    let variable = BindingName::new(form.text("variable")).map_err(|error| Problem::invalid("variable", ui::capitalise(&format!("{error}."))))?;
+    let variable =
+        BindingName::new(form.text("variable")).map_err(|error| Problem::invalid("variable", ui::capitalise(&format!("{error}."))))?;
     if is_worker(visit) {
         workers::check_before_binding(visit, variable.as_str()).await?;
     }

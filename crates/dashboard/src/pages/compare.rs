@@ -22,7 +22,8 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     let choose = |side, usual: &v1::Store| words::non_empty(visit.query.text(side)).unwrap_or_else(|| usual.name.clone());
     let (left, right, only_missing) = (choose("left", first), choose("right", second), visit.query.has("missing"));
     let refer = |store: &str| Some(v1::StoreRef { account: visit.account_id(), store: store.to_owned() });
-    let request = v1::CompareStoresRequest { left: refer(&left), right: refer(&right), only_missing, skip: visit.count_skipped(), take: ROWS };
+    let request =
+        v1::CompareStoresRequest { left: refer(&left), right: refer(&right), only_missing, skip: visit.count_skipped(), take: ROWS };
     let reply = visit.call(request).await?;
     let rows = html! {
         @for v1::ComparedName { name, left_version, right_version } in &reply.names {

@@ -78,7 +78,8 @@ fn render_bindings(visit: &Visit, reply: &v1::ListBindingsReply) -> Markup {
 
 fn render_new_token(visit: &Visit) -> Markup {
     let form = Form::new(make_url(visit, "/tokens"), visit.command(format!("consumer token create {}", name(visit))));
-    let lifetime = html! { (input("Expires in", "lifetime").example("90d").hint("Leave this empty for a token that never expires.").first()) };
+    let lifetime =
+        html! { (input("Expires in", "lifetime").example("90d").hint("Leave this empty for a token that never expires.").first()) };
     html! { @if visit.may("consumers.create_token") { (form.dialog(("Create token", "small"), "Create token", lifetime, submit("Create"))) } }
 }
 

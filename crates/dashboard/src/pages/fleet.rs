@@ -22,7 +22,14 @@ const SILENT_AFTER_MS: u64 = 10_000;
 
 fn frame(visit: &Visit, is_keys: bool) -> (Page<'_>, Markup) {
     let tabs = ui::tabs("Fleet", &[("Nodes", visit.url("/fleet"), !is_keys), ("Keys", visit.url("/fleet/keys"), is_keys)]);
-    (Page::new(visit, Section::Fleet, "Fleet"), if visit.may("keys.status") { tabs } else { html! {} })
+    (
+        Page::new(visit, Section::Fleet, "Fleet"),
+        if visit.may("keys.status") {
+            tabs
+        } else {
+            html! {}
+        },
+    )
 }
 
 async fn fetch_nodes(visit: &Visit) -> Result<(Vec<v1::FleetNode>, Option<v1::Position>), Problem> {
@@ -52,7 +59,9 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     let diagnosis = async { if visit.may("doctor.diagnose") { visit.call(v1::DiagnoseRequest {}).await.map(Some) } else { Ok(None) } };
     let ((mut nodes, newest), diagnosis) = futures::try_join!(fetch_nodes(visit), diagnosis)?;
     let search = visit.query.text("search").to_lowercase();
-    nodes.sort_by_cached_key(|node| (node.role() != NodeRole::Control, judge(node).0 != Tone::Bad, node.node_name.len(), node.node_name.clone()));
+    nodes.sort_by_cached_key(|node| {
+        (node.role() != NodeRole::Control, judge(node).0 != Tone::Bad, node.node_name.len(), node.node_name.clone())
+    });
     let matching: Vec<_> = nodes.iter().filter(|node| node.node_name.contains(&search)).collect();
     let rows = html! {
         @for node in matching.iter().skip(visit.count_skipped() as usize).take(ROWS as usize) {
@@ -160,7 +169,8 @@ fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {
 
 pub(crate) async fn show_keys(visit: &Visit) -> Answer {
     let status = visit.call(v1::KeyStatusRequest::default()).await?;
-    let (rotation, root, keepers) = (status.rotation.unwrap_or_default(), status.root.unwrap_or_default(), status.keepers.unwrap_or_default());
+    let (rotation, root, keepers) =
+        (status.rotation.unwrap_or_default(), status.root.unwrap_or_default(), status.keepers.unwrap_or_default());
     let epochs = html! {
         @for domain in &status.domains {
             @for epoch in &domain.epochs {

@@ -101,7 +101,8 @@ async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
         }
     };
     let one_credential = "This looks like one credential that a service reads as a whole. If so, use Create secret with the file.";
-    let warning = locked::explain_locked_values(entries).or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
+    let warning =
+        locked::explain_locked_values(entries).or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
     let seen: Vec<_> = existing.iter().map(|(name, version)| format!("{name}={version}")).collect();
     let outcome = html! {
         div.preview data-preview {
@@ -121,7 +122,8 @@ async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
 /// Does exactly what the preview showed. The node refuses it all if a secret was created or changed since.
 async fn write(visit: &Visit, entries: Vec<Entry>) -> Answer {
     let seen = visit.form.text("seen");
-    let seen: BTreeMap<&str, u64> = seen.split(' ').filter_map(|pair| pair.split_once('=')).filter_map(|(name, version)| Some((name, version.parse().ok()?))).collect();
+    let seen: BTreeMap<&str, u64> =
+        seen.split(' ').filter_map(|pair| pair.split_once('=')).filter_map(|(name, version)| Some((name, version.parse().ok()?))).collect();
     let mut request = v1::SetValuesRequest { store: Some(visit.store()), request_id: visit.form.request_id(), ..Default::default() };
     for Entry { name, value, scopes, comment, .. } in entries {
         // In a request for a new secret, no scopes at all would mean those of the store.

@@ -40,7 +40,9 @@ pub(crate) async fn describe(visit: &Visit, position: Position, store: Option<v1
     let lagging = edges_known.saturating_sub(edges_live) as usize;
     let names = match reply.behind.len() {
         0 => String::new(),
-        _ if lagging > NAMES_SHOWN => format!("{} and {} more", reply.behind[..NAMES_SHOWN.min(reply.behind.len())].join(", "), lagging - NAMES_SHOWN),
+        _ if lagging > NAMES_SHOWN => {
+            format!("{} and {} more", reply.behind[..NAMES_SHOWN.min(reply.behind.len())].join(", "), lagging - NAMES_SHOWN)
+        }
         _ => join_first(&reply.behind, NAMES_SHOWN),
     };
     Ok(html! {

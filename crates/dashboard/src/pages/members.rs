@@ -25,8 +25,13 @@ const ROLES: [(&str, &str); 5] = [
 /// Begins one of the pages below Access.
 pub(crate) fn frame<'a>(visit: &'a Visit, current: &str) -> (Page<'a>, Markup) {
     let quota = if visit.account.is_some() { visit.account_url("/quota") } else { visit.url("/quota") };
-    let views = [("Members", visit.url("/members"), "members.list"), ("Tokens", visit.url("/tokens"), "tokens.list"), ("Quota", quota, "accounts.show_quota")];
-    let views: Vec<_> = views.into_iter().filter(|(.., needs)| visit.may_anywhere(needs)).map(|(label, url, _)| (label, url, label == current)).collect();
+    let views = [
+        ("Members", visit.url("/members"), "members.list"),
+        ("Tokens", visit.url("/tokens"), "tokens.list"),
+        ("Quota", quota, "accounts.show_quota"),
+    ];
+    let views: Vec<_> =
+        views.into_iter().filter(|(.., needs)| visit.may_anywhere(needs)).map(|(label, url, _)| (label, url, label == current)).collect();
     (Page::new(visit, Section::Access, "Access"), ui::tabs("Access", &views))
 }
 

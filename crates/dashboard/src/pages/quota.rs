@@ -50,7 +50,9 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         ]))
     };
     let (page, tabs) = frame(visit, "Quota");
-    page.actions(change).command(visit.command("quota show")).show(html! { (tabs) (ui::card(&format!("Quota of {}", visit.account_name()), html! {}, body)) })
+    page.actions(change)
+        .command(visit.command("quota show"))
+        .show(html! { (tabs) (ui::card(&format!("Quota of {}", visit.account_name()), html! {}, body)) })
 }
 
 pub(crate) async fn change(visit: &Visit) -> Answer {

@@ -44,14 +44,18 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             a.button.small.quiet href=(visit.url(&format!("/audit?account={}&secret={}", store.account_id, secret.id))) { "Audit log" }
         }
     };
-    Page::in_store(visit, &secret.name).lead(lead).actions(actions).command(visit.command(format!("secret show {}", visit.secret_path()))).show(html! {
-        div.card {
-            div.hero { p.figure { "Version " (secret.current_version) } (live) }
-            (ui::facts(&facts))
-        }
-        (ui::card("Used by", html! {}, render_usage(visit, &usage, &readers.readers)))
-        (ui::card("Versions", history, render_versions(visit, &versions.versions)))
-    })
+    Page::in_store(visit, &secret.name)
+        .lead(lead)
+        .actions(actions)
+        .command(visit.command(format!("secret show {}", visit.secret_path())))
+        .show(html! {
+            div.card {
+                div.hero { p.figure { "Version " (secret.current_version) } (live) }
+                (ui::facts(&facts))
+            }
+            (ui::card("Used by", html! {}, render_usage(visit, &usage, &readers.readers)))
+            (ui::card("Versions", history, render_versions(visit, &versions.versions)))
+        })
 }
 
 fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Markup {
@@ -61,7 +65,12 @@ fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Ma
         (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
         (input("Comment", "comment"))
     };
-    Form::new(visit.secret_url("/duplicate"), command).dialog(("Duplicate", ""), &format!("Duplicate {}", secret.name), fields, submit("Save"))
+    Form::new(visit.secret_url("/duplicate"), command).dialog(
+        ("Duplicate", ""),
+        &format!("Duplicate {}", secret.name),
+        fields,
+        submit("Save"),
+    )
 }
 
 fn render_versions(visit: &Visit, versions: &[v1::SecretVersion]) -> Markup {
@@ -137,6 +146,8 @@ pub(crate) async fn duplicate(visit: &Visit) -> Answer {
 
 pub(crate) async fn roll_back(visit: &Visit) -> Answer {
     let (version, request_id) = (visit.form.required_number("version")?, visit.form.request_id());
-    visit.call(v1::MovePointerRequest { secret: Some(visit.secret()), r#move: v1::PointerMove::Rollback.into(), version, request_id }).await?;
+    visit
+        .call(v1::MovePointerRequest { secret: Some(visit.secret()), r#move: v1::PointerMove::Rollback.into(), version, request_id })
+        .await?;
     finish(&visit.secret_url(""), "rolled-back", None)
 }

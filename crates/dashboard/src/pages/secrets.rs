@@ -83,7 +83,8 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         @if visit.may("secrets.create") { a.button.primary href=(visit.store_url("/new")) { "Create secret" } }
     };
     let page = Page::new(visit, Section::Secrets, &store.name).below("Stores", visit.account_url("/stores")).lead(lead).actions(actions);
-    page.command(describe_command(visit, &store.name, view, &search)).show(html! { div.card { (render_toolbar(visit, view, &search)) (body) } })
+    page.command(describe_command(visit, &store.name, view, &search))
+        .show(html! { div.card { (render_toolbar(visit, view, &search)) (body) } })
 }
 
 fn describe_command(visit: &Visit, store: &str, view: View, search: &str) -> String {

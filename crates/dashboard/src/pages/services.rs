@@ -103,6 +103,10 @@ pub(crate) fn begin_page(visit: &Visit, title: impl Into<String>) -> Page<'_> {
 /// Returns the address of the worker or consumer in the path.
 pub(crate) fn make_url(visit: &Visit, rest: &str) -> String {
     let part = |name| encode(&visit.params.text(name));
-    let path = if visit.params.has("worker") { format!("/workers/{}", part("worker")) } else { format!("/consumers/{}/{}", part("kind"), part("name")) };
+    let path = if visit.params.has("worker") {
+        format!("/workers/{}", part("worker"))
+    } else {
+        format!("/consumers/{}/{}", part("kind"), part("name"))
+    };
     visit.account_url(&(path + rest))
 }

@@ -20,7 +20,11 @@ use crate::{
 
 pub(crate) async fn list(visit: &Visit) -> Answer {
     let reply = visit.call(v1::ListTokensRequest { page: visit.select_page() }).await?;
-    let create = if visit.may("tokens.create") { render_create(visit).await? } else { html! {} };
+    let create = if visit.may("tokens.create") {
+        render_create(visit).await?
+    } else {
+        html! {}
+    };
     let rows = html! {
         @for token in &reply.tokens {
             tr {
@@ -76,7 +80,8 @@ async fn render_create(visit: &Visit) -> Result<Markup, Problem> {
         let home = if member.account_id.is_empty() { String::new() } else { format!(" of {}", member.account_name) };
         (format!("{}/{}", member.account_id, member.name), format!("{}{home}", member.name))
     });
-    let mut ways = vec![("own", "A role of its own", html! { (input("Name", "name").example("deploy-pipeline")) (role_fields(visit, &accounts)) })];
+    let mut ways =
+        vec![("own", "A role of its own", html! { (input("Name", "name").example("deploy-pipeline")) (role_fields(visit, &accounts)) })];
     if !members.members.is_empty() {
         ways.insert(0, ("member", "A member's roles", select("Member", "member", options, "")));
     }
@@ -92,7 +97,12 @@ async fn render_create(visit: &Visit) -> Result<Markup, Problem> {
 pub(crate) async fn create(visit: &Visit) -> Answer {
     let form = &visit.form;
     let permission = if form.has("read_only") { "read" } else { "edit" }.to_owned();
-    let mut request = v1::CreateTokenRequest { expires_in_ms: form.duration("lifetime")?, request_id: form.request_id(), permission, ..Default::default() };
+    let mut request = v1::CreateTokenRequest {
+        expires_in_ms: form.duration("lifetime")?,
+        request_id: form.request_id(),
+        permission,
+        ..Default::default()
+    };
     match form.text("member").split_once('/').filter(|_| form.text("holder") == "member") {
         Some((home, name)) => request.member = Some(v1::MemberRef { account: home.to_owned(), name: name.to_owned() }),
         None => (request.name, request.grants) = (form.text("name"), vec![read_role(form)]),

@@ -30,7 +30,10 @@ fn refer(visit: &Visit) -> Option<v1::WorkerRef> {
 }
 
 pub(crate) async fn fetch(visit: &Visit) -> Result<(v1::Worker, Versions), Problem> {
-    futures::try_join!(visit.call(v1::ShowWorkerRequest { worker: refer(visit) }), visit.call(v1::ListWorkerVersionsRequest { worker: refer(visit) }))
+    futures::try_join!(
+        visit.call(v1::ShowWorkerRequest { worker: refer(visit) }),
+        visit.call(v1::ListWorkerVersionsRequest { worker: refer(visit) })
+    )
 }
 
 fn list_shares(worker: &v1::Worker) -> &[v1::WorkerShare] {
@@ -69,7 +72,8 @@ pub(crate) fn render_state(worker: &v1::Worker) -> Markup {
 
 fn frame<'a>(visit: &'a Visit, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {
     let lead = html! { (render_state(worker)) @for route in &worker.routes { span { (route) } } };
-    let tabs = ui::tabs("Worker", &[("Deployments", make_url(visit, ""), !is_settings), ("Settings", make_url(visit, "/settings"), is_settings)]);
+    let tabs =
+        ui::tabs("Worker", &[("Deployments", make_url(visit, ""), !is_settings), ("Settings", make_url(visit, "/settings"), is_settings)]);
     (begin_page(visit, &worker.name).lead(lead).command(visit.command(format!("worker versions {}", worker.name))), tabs)
 }
 
@@ -126,13 +130,17 @@ fn render_split(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> Mark
         (select("The rest goes to", "rest", options(), second))
         (input("Message", "message"))
     };
-    let form = Form::new(make_url(visit, "/deploy"), visit.command(format!("worker deploy {} {}=10 {}=90", worker.name, newest.number, older.number)));
+    let form = Form::new(
+        make_url(visit, "/deploy"),
+        visit.command(format!("worker deploy {} {}=10 {}=90", worker.name, newest.number, older.number)),
+    );
     form.dialog(("Split traffic", "small"), "Split traffic", fields, submit("Deploy"))
 }
 
 fn render_versions(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> Markup {
     let shares = list_shares(worker);
-    let deployed = shares.iter().filter_map(|share| find_version(versions, &share.version_id)).map(|version| version.number).max().unwrap_or(0);
+    let deployed =
+        shares.iter().filter_map(|share| find_version(versions, &share.version_id)).map(|version| version.number).max().unwrap_or(0);
     let rows = html! {
         @for version in &versions.versions {
             @let share = shares.iter().find(|share| share.version_id == version.id).map_or(0, |share| share.basis_points);
@@ -160,7 +168,8 @@ fn render_versions(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> M
 
 pub(crate) async fn deploy(visit: &Visit) -> Answer {
     let form = &visit.form;
-    let percent = words::non_empty(form.text("share")).map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
+    let percent =
+        words::non_empty(form.text("share")).map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
     let percent = percent.ok().filter(|percent| (0.0..=100.0).contains(percent));
     let share = (percent.ok_or_else(|| Problem::invalid("share", "Enter a share from 0 to 100."))? * 100.0).round() as u32;
     let shares = [(form.text("version"), share), (form.text("rest"), ALL_REQUESTS - share)].into_iter().filter(|(_, share)| *share > 0);
@@ -185,13 +194,18 @@ pub(crate) async fn show_settings(visit: &Visit) -> Answer {
                 let secret = visit.call(v1::ShowSecretRequest { secret: Some(bound.clone()) }).await;
                 let store = stores.iter().find(|store| store.id == bound.store || store.name == bound.store);
                 if let (Ok(secret), Some(store)) = (&secret, store) {
-                    lines.push(format!("[[secrets_store_secrets]]\nbinding = \"{name}\"\nstore_id = \"{}\"\nsecret_name = \"{}\"", store.id, secret.name));
+                    lines.push(format!(
+                        "[[secrets_store_secrets]]\nbinding = \"{name}\"\nstore_id = \"{}\"\nsecret_name = \"{}\"",
+                        store.id, secret.name
+                    ));
                 }
                 ("Secrets Store", render_secret(visit, secret)?)
             }
             Some(Target::OwnSecret(_)) => ("Secret", html! { span.faint { "value encrypted" } }),
             Some(Target::Text(text) | Target::Json(text)) => ("Variable", html! { small { code { (ui::user_text(text)) } } }),
-            Some(Target::Worker(other)) => ("Service", html! { a href=(visit.account_url(&format!("/workers/{}", other.name))) { (other.name) } }),
+            Some(Target::Worker(other)) => {
+                ("Service", html! { a href=(visit.account_url(&format!("/workers/{}", other.name))) { (other.name) } })
+            }
             _ => ("Version metadata", html! {}),
         };
         let is_removable = matches!(target, Some(Target::Secret(_))) && visit.may("workers.upload");
@@ -221,8 +235,12 @@ pub(crate) async fn show_settings(visit: &Visit) -> Answer {
 
 fn render_secret(visit: &Visit, secret: Result<v1::Secret, Problem>) -> Result<Markup, Problem> {
     match secret {
-        Ok(v1::Secret { store_name, name, .. }) => Ok(html! { a href=(visit.url_of_secret(&store_name, &name)) { (store_name) "/" (name) } }),
-        Err(problem) if matches!(problem.kind, ErrorKind::NotFound | ErrorKind::Denied) => Ok(ui::badge(Tone::Bad, "Deleted, or hidden from you")),
+        Ok(v1::Secret { store_name, name, .. }) => {
+            Ok(html! { a href=(visit.url_of_secret(&store_name, &name)) { (store_name) "/" (name) } })
+        }
+        Err(problem) if matches!(problem.kind, ErrorKind::NotFound | ErrorKind::Denied) => {
+            Ok(ui::badge(Tone::Bad, "Deleted, or hidden from you"))
+        }
         Err(problem) => Err(problem),
     }
 }
@@ -263,7 +281,12 @@ pub(crate) async fn unbind(visit: &Visit) -> Answer {
 /// Sends only the difference. The cluster applies it to the version that is the newest then, so two people at once lose nothing.
 pub(crate) async fn patch(visit: &Visit, bindings: Vec<v1::WorkerBinding>, removed_bindings: Vec<String>, request_id: String) -> Answer {
     let (script, deploy) = (Some(v1::WorkerScript { bindings, ..Default::default() }), !visit.form.has("save_version"));
-    let request = v1::UploadWorkerRequest { worker: refer(visit), script, request_id, patch: true, removed_bindings, deploy, ..Default::default() };
+    let request =
+        v1::UploadWorkerRequest { worker: refer(visit), script, request_id, patch: true, removed_bindings, deploy, ..Default::default() };
     let receipt = visit.call(request).await?.receipt;
-    if deploy { finish(&make_url(visit, "/settings"), "deployed", receipt) } else { finish(&make_url(visit, "/settings"), "version-saved", None) }
+    if deploy {
+        finish(&make_url(visit, "/settings"), "deployed", receipt)
+    } else {
+        finish(&make_url(visit, "/settings"), "version-saved", None)
+    }
 }

@@ -65,7 +65,9 @@ impl<'a> Page<'a> {
 
     /// Begins a page about the store in the path, or about something in it.
     pub(crate) fn in_store(visit: &'a Visit, title: impl Into<String>) -> Self {
-        Self::new(visit, Section::Secrets, title).below("Stores", visit.account_url("/stores")).below(visit.store().store, visit.store_url(""))
+        Self::new(visit, Section::Secrets, title)
+            .below("Stores", visit.account_url("/stores"))
+            .below(visit.store().store, visit.store_url(""))
     }
 
     pub(crate) fn below(mut self, label: impl Into<String>, url: String) -> Self {
