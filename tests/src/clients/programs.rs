@@ -130,6 +130,14 @@ impl Programs {
         run(self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
 
+    /// Runs a program of `tests/browser`, which drives Chromium.
+    pub async fn browser(&self, file: &str, arguments: &[&str]) -> Run {
+        installed("browser");
+        let mut command = self.command(Path::new("node"));
+        command.env("CINNABAR_CLIENTS", clients()).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("browser").join(file)).args(arguments);
+        run(&mut command, file, b"", &self.home).await
+    }
+
     /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc`, `parsers` or `ai`.
     pub async fn python(&self, library: &str, script: &str) -> Run {
         let folder = installed(&format!("python-{library}"));

@@ -9,7 +9,7 @@ use rustls::{
 };
 use serde_json::Value;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream},
+    io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream},
     net::TcpStream,
     time::timeout,
 };
@@ -18,7 +18,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use crate::canary::hear;
 
 /// An answer may take this long, because a failover may come in between.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
 /// A longer answer is an error.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
@@ -33,6 +33,10 @@ pub struct Answer {
 impl Answer {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.as_str())
+    }
+
+    pub fn text(&self) -> String {
+        String::from_utf8_lossy(&self.body).into_owned()
     }
 
     /// Returns the envelope of the answer. It panics if the body is no valid envelope, or contradicts the status.
@@ -169,7 +173,7 @@ impl Rest {
 }
 
 /// Reads the head and the body of an answer. With `bare` there is no body, whatever the head says.
-async fn read_answer(stream: &mut BufStream<TlsStream<TcpStream>>, bare: bool) -> io::Result<Answer> {
+pub(super) async fn read_answer(stream: &mut (impl AsyncBufRead + Unpin), bare: bool) -> io::Result<Answer> {
     let broken = |what: &str| io::Error::other(what.to_owned());
     let line = read_line(stream).await?;
     let status = line.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(|| broken(&format!("no answer: {line:?}")))?;
@@ -201,7 +205,7 @@ async fn read_answer(stream: &mut BufStream<TlsStream<TcpStream>>, bare: bool) -
     Ok(answer)
 }
 
-async fn read_exactly(stream: &mut BufStream<TlsStream<TcpStream>>, length: u64, into: &mut Vec<u8>) -> io::Result<()> {
+async fn read_exactly(stream: &mut (impl AsyncBufRead + Unpin), length: u64, into: &mut Vec<u8>) -> io::Result<()> {
     if length > ANSWER_BYTES_MAX {
         return Err(io::Error::other(format!("an answer of {length} bytes")));
     }
@@ -209,7 +213,7 @@ async fn read_exactly(stream: &mut BufStream<TlsStream<TcpStream>>, length: u64,
     if read as u64 == length { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
-async fn read_line(stream: &mut BufStream<TlsStream<TcpStream>>) -> io::Result<String> {
+async fn read_line(stream: &mut (impl AsyncBufRead + Unpin)) -> io::Result<String> {
     let mut line = Vec::new();
     stream.take(64 << 10).read_until(b'\n', &mut line).await?;
     if line.pop() != Some(b'\n') {

@@ -1,0 +1,228 @@
+// Does in Chromium what people do at the dashboard: `node walks.mjs WALK LINK`. The exit code is 0 if all goes as they expect.
+// `tests/tests/clients/dashboard/browser.rs` starts the cluster, puts the values into the current folder, and reads them back at an edge.
+import assert from "node:assert/strict";
+import { readFileSync, readdirSync, writeFileSync } from "node:fs";
+import { join, resolve } from "node:path";
+
+import { findViolations, openBrowser, signIn } from "./browser.mjs";
+
+/** @typedef {import("playwright-core").Locator} Locator */
+
+const [walk, signInLink] = process.argv.slice(2);
+const browserFolder = resolve("chromium");
+/** @type {string[]} */
+const problems = [];
+const { context, page } = await openBrowser(browserFolder, problems);
+
+const link = (/** @type {string} */ name) => page.getByRole("link", { name, exact: true }).first();
+const button = (/** @type {string} */ name) => page.getByRole("button", { name, exact: true }).first();
+const radio = (/** @type {string} */ name) => page.getByRole("radio", { name, exact: true });
+const field = (/** @type {string} */ name) => page.getByLabel(name, { exact: true });
+const see = (/** @type {string | RegExp} */ text) => page.getByText(text).filter({ visible: true }).first().waitFor();
+
+async function checkAccessibility() {
+    problems.push(...(await findViolations(page)).map((violation) => `${page.url()}: ${violation}`));
+}
+
+/**
+ * Does something that leads to another page, and waits until that has loaded.
+ * @param {() => Promise<unknown>} action
+ */
+async function leave(action) {
+    await Promise.all([page.waitForEvent("load"), action()]);
+}
+
+/** @param {Locator[]} targets */
+async function follow(...targets) {
+    for (const target of targets) await leave(() => target.click());
+}
+
+/**
+ * Presses Tab until the target has the focus.
+ * @param {Locator} target
+ */
+async function tabTo(target) {
+    const element = await target.elementHandle();
+    for (let presses = 0; !(await element?.evaluate((wanted) => wanted === document.activeElement)); presses++) {
+        assert(presses < 60, `the keyboard does not reach ${target}`);
+        await page.keyboard.press("Tab");
+    }
+}
+
+/** @param {Locator[]} targets */
+async function enter(...targets) {
+    for (const target of targets) {
+        await tabTo(target);
+        await leave(() => page.keyboard.press("Enter"));
+    }
+}
+
+/**
+ * @param {Locator} target
+ * @param {string} text
+ */
+async function type(target, text) {
+    await tabTo(target);
+    await page.keyboard.type(text);
+}
+
+/** The guide's three workflows, with no other input than keys. */
+async function keyboard() {
+    await page.goto(signInLink);
+    await enter(button("Sign in"), link("Create secret"));
+    await type(field("Name"), "ONE");
+    await type(field("Value as text"), " two\nlines ");
+    await tabTo(radio("As the store"));
+    await page.keyboard.press("ArrowRight");
+    await tabTo(field("Workers"));
+    assert(await field("Workers").isChecked());
+    await type(field("Comment"), "typed");
+    await enter(button("Save"));
+    await see("The secret is saved");
+
+    await enter(link("Services"), link("shop"), link("Settings"), link("Add"));
+    await type(field("Variable name"), "TYPED_ONE");
+    await type(field("Search secrets"), "ONE\n");
+    await radio("ONE").and(page.locator(":checked")).waitFor();
+    await enter(button("Deploy"), link("Add"));
+
+    await type(field("Variable name"), "TYPED_TWO");
+    await tabTo(radio("Existing secret"));
+    await page.keyboard.press("ArrowRight");
+    await type(field("Name"), "TWO");
+    await type(field("Value as text"), "grün");
+    await enter(button("Deploy"));
+    await see("Live on 1 of 1 edge");
+}
+
+/** The same workflows with the mouse. The last one saves a version, which is deployed afterwards. */
+async function mouse() {
+    const comment = "<script>document.title = 'ran'</script><img src=x>";
+    await signIn(page, signInLink);
+    await checkAccessibility();
+    await follow(link("Create secret"));
+    await field("Name").fill("PEM");
+    await field("Value as text").fill(readFileSync("PEM", "utf8"));
+    await see("4 lines, ends with a line break");
+    await radio("Choose").check();
+    await field("Workers").check();
+    await field("Comment").fill(comment);
+    await checkAccessibility();
+    await follow(button("Save"));
+    await see("Live on 1 of 1 edge");
+    await see(comment);
+    await checkAccessibility();
+    await follow(link("default"));
+    await see(comment);
+    assert.equal(await page.locator("main script, main img").count(), 0);
+
+    await page.emulateMedia({ colorScheme: "dark" });
+    await follow(link("Services"), link("shop"), link("Settings"), link("Add"));
+    await field("Variable name").fill("CERTIFICATE");
+    await radio("PEM").check();
+    await checkAccessibility();
+    await follow(button("Deploy"));
+    await see('binding = "CERTIFICATE"');
+    await checkAccessibility();
+
+    await follow(link("Add"));
+    await field("Variable name").fill("LOGIN");
+    await radio("Create secret").check();
+    await field("Name").fill("CRLF");
+    await radio("File").check();
+    await field("Value from a file").setInputFiles("CRLF");
+    await follow(button("Save version"));
+    await see("It answers no request until you deploy it");
+    await follow(link("Deployments"));
+    await button("Deploy").click();
+    await follow(page.getByRole("dialog").getByRole("button", { name: "Deploy" }));
+    await see("The deployment is made");
+}
+
+/** Values that a careless form would damage, and the pages that no workflow passes. */
+async function values() {
+    await signIn(page, signInLink);
+    await follow(link("Create secret"));
+    await field("Name").fill("BINARY");
+    await radio("File").check();
+    await field("Value from a file").setInputFiles("BINARY");
+    await follow(button("Save and add another"));
+    await field("Name").fill("LONGEST");
+    // Chromium takes very long to type thousands of lines, so they are put into the field at once.
+    await field("Value as text").evaluate((area, text) => {
+        Object.assign(area, { value: text }).dispatchEvent(new Event("input", { bubbles: true }));
+    }, readFileSync("LONGEST", "utf8"));
+    await see("65,536 bytes");
+    await follow(button("Save"));
+    await see("The secret is saved");
+    for (const section of ["Services", "Fleet", "Audit", "Access"]) {
+        await follow(link(section));
+        await checkAccessibility();
+    }
+}
+
+/** Goes back to a form, which must be empty by then. */
+async function goBackToEmptyForm() {
+    await page.evaluate(() => history.back());
+    await page.waitForFunction(() => document.readyState === "complete" && document.querySelector("textarea"));
+    assert.equal(await page.locator("textarea").inputValue(), "");
+}
+
+/** Types a marked value, makes mistakes with it, and writes down every address and answer. */
+async function marker() {
+    const marked = process.env.MARKER ?? assert.fail("MARKER is not set");
+    /** @type {Promise<string>[]} */
+    const answers = [];
+    // An answer has no body if it is a redirect, or if the browser has left its page.
+    const readBody = (/** @type {import("playwright-core").Response} */ answer) => answer.text().catch(() => "");
+    context.on("response", (answer) => answers.push(readBody(answer).then((body) => `${answer.url()} ${JSON.stringify(answer.headers())} ${body}`)));
+    await signIn(page, signInLink);
+    await follow(link("Create secret"));
+    await field("Value as text").fill(marked);
+    // People paste a whole line of a .env file into the name.
+    for (const [name, said] of [[`KEY=${marked}`, /Name/], ["TAKEN", /TAKEN/]]) {
+        await field("Name").fill(String(name));
+        await button("Save").click();
+        await page.getByRole("alert").filter({ hasText: said }).waitFor();
+        assert.equal(await field("Value as text").inputValue(), marked, "a refused form keeps what was typed");
+    }
+    // The browser logs each refusal as an error.
+    assert.equal(problems.splice(0).filter((problem) => !/status of 4\d\d/.test(problem)).join("\n"), "");
+    await checkAccessibility();
+    await field("Name").fill("MARKED");
+    await follow(button("Save"));
+    await goBackToEmptyForm();
+    await field("Value as text").fill(marked);
+    await follow(link("Cancel"));
+    await goBackToEmptyForm();
+
+    await follow(link("Cancel"), link("Import"));
+    await field("Lines to import").fill(`IMPORTED=${marked}\nTAKEN="${marked}"\n`);
+    await button("Preview").click();
+    await page.getByRole("row", { name: /IMPORTED New/ }).waitFor();
+    await page.getByRole("row", { name: /TAKEN Exists/ }).waitFor();
+    await checkAccessibility();
+    await follow(button("Import 1 secret"));
+    await see("The secrets are imported");
+    await goBackToEmptyForm();
+
+    // A browser saves its open pages when it closes.
+    await field("Lines to import").fill(marked);
+    writeFileSync("answers.txt", (await Promise.all(answers)).join("\n"));
+    await context.close();
+    // The caller searches the profile for many forms of the value, but cannot search for this one.
+    for (const file of readdirSync(browserFolder, { recursive: true, withFileTypes: true }).filter((entry) => entry.isFile())) {
+        assert(!readFileSync(join(file.parentPath, file.name)).includes(marked, 0, "utf16le"), `${file.name} has the value`);
+    }
+}
+
+const chosen = [keyboard, mouse, values, marker].find(({ name }) => name === walk) ?? assert.fail("there is no such walk");
+try {
+    await chosen();
+    assert.deepEqual(problems, []);
+} catch (error) {
+    if (!page.isClosed()) console.error(`At ${page.url()}, after ${JSON.stringify(problems)}:\n${await page.locator("body").ariaSnapshot()}`);
+    throw error;
+} finally {
+    await context.close();
+}

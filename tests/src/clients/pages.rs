@@ -1,0 +1,72 @@
+//! Asks the dashboard for pages and sends its forms over plain HTTP, as a browser without scripts would.
+
+use std::net::SocketAddr;
+
+use tokio::{
+    io::{AsyncWriteExt, BufStream},
+    net::TcpStream,
+    time::timeout,
+};
+
+use super::rest::{ANSWERS_WITHIN, Answer, read_answer};
+
+/// A session at the dashboard. Each request has a connection of its own.
+#[derive(Clone)]
+pub struct Pages {
+    address: SocketAddr,
+    /// The dashboard's `url`. Behind a proxy, it differs from `address`.
+    pub origin: String,
+    /// The paths of the session begin with this.
+    pub base: String,
+    cookie: String,
+}
+
+impl Pages {
+    pub fn stranger(address: SocketAddr, origin: &str) -> Self {
+        Self { address, origin: origin.to_owned(), base: String::new(), cookie: String::new() }
+    }
+
+    /// Pastes a token into the form for signing in.
+    pub async fn sign_in(address: SocketAddr, origin: &str, token: &str) -> Self {
+        let stranger = Self::stranger(address, origin);
+        let answer = stranger.post("/sign-in", &[("token", token)]).await;
+        assert_eq!(answer.status, 303, "{}", answer.text());
+        let cookie = answer.header("set-cookie").and_then(|line| line.split(';').next()).expect("a cookie").to_owned();
+        Self { base: answer.header("location").expect("a first page").trim_end_matches('/').to_owned(), cookie, ..stranger }
+    }
+
+    /// Returns the same session at another node.
+    #[must_use]
+    pub fn at(&self, address: SocketAddr) -> Self {
+        Self { address, ..self.clone() }
+    }
+
+    pub async fn get(&self, path: &str) -> Answer {
+        self.send("GET", path, &[("Host", self.host())], &[]).await
+    }
+
+    pub async fn post(&self, path: &str, fields: &[(&str, &str)]) -> Answer {
+        self.send("POST", path, &[("Host", self.host()), ("Origin", &self.origin)], fields).await
+    }
+
+    pub fn host(&self) -> &str {
+        self.origin.split_once("://").expect("an origin has a scheme").1
+    }
+
+    /// Sends the session's cookie and a form, and no other headers than these.
+    pub async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], fields: &[(&str, &str)]) -> Answer {
+        let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
+        let body = fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect::<Vec<_>>().join("&");
+        let length = body.len().to_string();
+        let own = [("Cookie", &*self.cookie), ("Content-Type", "application/x-www-form-urlencoded"), ("Content-Length", &*length)];
+        let head = headers.iter().chain(&own).map(|(name, value)| format!("{name}: {value}\r\n")).collect::<Vec<_>>().concat();
+        let request = format!("{method} {}{path} HTTP/1.1\r\n{head}\r\n{body}", self.base);
+        let exchange = async {
+            let mut stream = BufStream::new(TcpStream::connect(self.address).await?);
+            stream.write_all(request.as_bytes()).await?;
+            stream.flush().await?;
+            read_answer(&mut stream, false).await
+        };
+        timeout(ANSWERS_WITHIN, exchange).await.expect("an answer in time").unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+    }
+}

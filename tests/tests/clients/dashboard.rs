@@ -1,0 +1,144 @@
+//! The dashboard of real control nodes. These tests speak plain HTTP; `browser` uses Chromium, and `roles` tries every address.
+
+mod browser;
+mod roles;
+
+use futures::future::join_all;
+use tests::{
+    clients::Pages,
+    process::{Extra, Fleet, until},
+};
+use wire::v1;
+
+/// A worker that is deployed in every test.
+const WORKER: &str = "shop";
+/// A secret that exists in every test.
+const TAKEN: &str = "TAKEN";
+
+/// With `url`, all control nodes serve the dashboard under that one address, as behind a proxy.
+async fn start(controls: usize, edges: usize, url: Option<&str>) -> Fleet {
+    let extra = Extra { dashboard: true, dashboard_url: url.map(str::to_owned), direct: true, ..Default::default() };
+    let fleet = Fleet::start_with(controls, edges, extra).await;
+    let operator = fleet.operator();
+    operator.create_bound(TAKEN, b"taken").await;
+    let module =
+        v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: "export default {}".into(), ..Default::default() };
+    let script = Some(v1::WorkerScript { main_module: module.name.clone(), modules: vec![module], ..Default::default() });
+    operator.client.upload_worker(v1::UploadWorkerRequest { worker: worker(), script, deploy: true, ..Default::default() }).await.unwrap();
+    fleet
+}
+
+fn worker() -> Option<v1::WorkerRef> {
+    Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: WORKER.into() })
+}
+
+async fn sign_in(fleet: &Fleet, token: &str) -> Pages {
+    let address = fleet.dashboard("control-1");
+    Pages::sign_in(address, &format!("http://{address}"), token).await
+}
+
+fn in_account(rest: &str) -> String {
+    format!("/accounts/{}{rest}", Fleet::ACCOUNT)
+}
+
+/// Returns the worker's newest version, and whether it answers all requests.
+async fn fetch_newest(fleet: &Fleet) -> (v1::WorkerVersion, bool) {
+    let client = fleet.operator().client;
+    let newest = client.list_worker_versions(v1::ListWorkerVersionsRequest { worker: worker() }).await.unwrap().versions.remove(0);
+    let shares = client.show_worker(v1::ShowWorkerRequest { worker: worker() }).await.unwrap().deployments.remove(0).shares;
+    let is_deployed = shares.iter().all(|share| share.version_id == newest.id);
+    (newest, is_deployed)
+}
+
+async fn count_versions(fleet: &Fleet) -> usize {
+    let operator = fleet.operator();
+    operator.client.list_versions(v1::ListVersionsRequest { secret: Some(operator.secret(TAKEN)) }).await.unwrap().versions.len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_once() {
+    let fleet = start(1, 0, None).await;
+    let (address, pages) = (fleet.dashboard("control-1"), sign_in(&fleet, &fleet.credentials().1).await);
+    let (stranger, path) = (Pages::stranger(address, &pages.origin), in_account("/stores/default/secrets/TAKEN/value"));
+    let form = [("source", "generate"), ("length", "40"), ("request_id", "0123456789abcdef0123456789abcdef")];
+    let mut answers = vec![
+        (200, stranger.get("/sign-in").await),
+        (200, stranger.get("/assets/script.js").await),
+        (404, stranger.get("/nothing").await),
+        (200, pages.get(&path).await),
+        (404, pages.get(&in_account("/stores/nothing")).await),
+        (403, pages.send("GET", &path, &[("Host", &format!("localhost:{}", address.port()))], &[]).await),
+        (403, pages.send("POST", &path, &[("Host", pages.host())], &form).await),
+    ];
+    let (other_port, longer) = (format!("http://{}", fleet.address("control-1")), format!("{}.example", pages.origin));
+    for origin in [other_port.as_str(), &longer, &format!("https://{address}"), "http://other.example", "null", ""] {
+        let headers = [("Host", pages.host()), ("Origin", origin)];
+        answers.push((403, pages.send("POST", &path, &headers, &form).await));
+        answers.push((403, stranger.send("POST", "/sign-in", &headers, &[("token", &fleet.credentials().1)]).await));
+    }
+    assert_eq!(count_versions(&fleet).await, 1, "a refused form was obeyed");
+
+    // A generated value differs each time, so the node must not write a second one, whatever it answers to the repetition.
+    answers.push((303, pages.post(&path, &form).await));
+    pages.post(&path, &form).await;
+    let typed = [("value", "typed"), ("expect_version", "2"), ("request_id", "fedcba9876543210fedcba9876543210")];
+    answers.extend(join_all([pages.post(&path, &typed), pages.post(&path, &typed)]).await.into_iter().map(|answer| (303, answer)));
+    assert_eq!(count_versions(&fleet).await, 3, "two forms were sent twice each");
+
+    for (place, (status, answer)) in answers.iter().enumerate() {
+        assert_eq!(answer.status, *status, "answer {place}: {}", answer.text());
+        let header = |name| answer.header(name).unwrap_or_default();
+        assert_eq!(["cache-control", "x-content-type-options", "referrer-policy"].map(header), ["no-store", "nosniff", "same-origin"]);
+        let policy = header("content-security-policy");
+        assert!(
+            policy.contains("default-src 'none'") && policy.contains("frame-ancestors 'none'") && !policy.contains("unsafe"),
+            "{policy}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_with_a_node() {
+    const URL: &str = "https://secrets.example";
+    let mut fleet = start(3, 0, Some(URL)).await;
+    let client = fleet.operator().client;
+    let grants = vec![v1::TokenGrant { role: "super-administrator".into(), ..Default::default() }];
+    let token = client.create_token(v1::CreateTokenRequest { name: "ana".into(), grants, ..Default::default() }).await.unwrap();
+    let nodes = ["control-1", "control-2", "control-3"].map(|name| fleet.dashboard(name));
+
+    let code = client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await.unwrap().code;
+    let first = Pages::stranger(nodes[0], URL).post("/sign-in", &[("code", &code)]).await;
+    let cookie = first.header("set-cookie").unwrap();
+    assert!(cookie.starts_with("__Host-") && ["; Secure", "; HttpOnly", "; SameSite=Lax"].iter().all(|part| cookie.contains(part)));
+    assert_eq!(Pages::stranger(nodes[1], URL).post("/sign-in", &[("code", &code)]).await.status, 401, "a link works once");
+
+    let (pages, path) = (Pages::sign_in(nodes[0], URL, &token.token).await, in_account("/workers/shop/bind"));
+    let mut expected = Vec::new();
+    for (prefix, save_version) in [("DEPLOYED", ""), ("SAVED", "yes")] {
+        let variables = [0, 1, 2].map(|number| format!("{prefix}_{number}"));
+        let bind = async |(node, variable): (_, &String)| {
+            let form = [("variable", variable.as_str()), ("store", "default"), ("secret", TAKEN), ("save_version", save_version)];
+            let answer = pages.at(node).post(&path, &form).await;
+            assert_eq!(answer.status, 303, "{}", answer.text());
+        };
+        join_all(nodes.into_iter().zip(&variables).map(bind)).await;
+        expected.extend(variables);
+        let (newest, is_deployed) = fetch_newest(&fleet).await;
+        let bound: Vec<_> = newest.script.unwrap().bindings.into_iter().map(|binding| binding.name).collect();
+        assert_eq!((&bound, is_deployed), (&expected, save_version.is_empty()));
+    }
+    let refused = pages.post(&path, &[("variable", "LATE"), ("store", "default"), ("secret", TAKEN)]).await;
+    assert!(refused.status >= 400 && !fetch_newest(&fleet).await.1, "Deploy would have shipped versions that were only saved");
+
+    fleet.kill("control-1");
+    let (pages, path) = (pages.at(nodes[1]), in_account("/stores/default/secrets/TAKEN/value"));
+    until("the session to go on at another node", async || {
+        let answer = pages.post(&path, &[("value", "new"), ("request_id", "0123456789abcdef0123456789abcdef")]).await;
+        assert_ne!(answer.status, 401, "the session has ended");
+        if answer.status == 303 { Ok(()) } else { Err(answer.text()) }
+    })
+    .await;
+    assert_eq!(count_versions(&fleet).await, 2);
+    client.revoke_token(v1::RevokeTokenRequest { token_id: token.token_id, ..Default::default() }).await.unwrap();
+    assert_eq!(pages.at(nodes[2]).get(&path).await.header("location"), Some("/sign-in"), "a session ends with its token");
+}
