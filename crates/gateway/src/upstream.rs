@@ -120,7 +120,7 @@ impl Upstream {
 
     /// Builds the URI from its parts, so that no text of a request can become part of the host.
     pub(crate) fn locate(&self, path: &SafePath<'_>, query: Option<&str>) -> Result<Uri, hyper::http::Error> {
-        let target = [&self.base, path.raw(), query.map_or("", |_| "?"), query.unwrap_or_default()].concat();
+        let target = [self.base.as_str(), path.raw(), query.map_or("", |_| "?"), query.unwrap_or_default()].concat();
         Uri::builder().scheme(self.scheme.clone()).authority(self.authority.clone()).path_and_query(target).build()
     }
 }
