@@ -11,7 +11,7 @@ use runtime::{
     follow::{Cause, Follower, Notice},
     health::{self, Check, Readiness},
     http::{BUFFER_BYTES_MAX, TrustError, pooled_client},
-    listen::{AcceptLimits, Connection, UnixSocket, accept_plain, accept_unix, bind_unix_for_group},
+    listen::{AcceptLimits, Connection, UnixSocket, accept_browsers, accept_unix, bind_unix_for_group},
     telemetry::Metrics,
 };
 use seams::Spawn;
@@ -70,7 +70,7 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
     let gateway = Arc::new(Gateway::new(&config, upstreams, client));
     let (tasks, readiness) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), Readiness::new());
     let limits = AcceptLimits::from(&ConnectionLimits { connections_max: config.limits.connections_max as usize, ..Default::default() });
-    serve_listener(&gateway, None, accept_plain(http, &limits, &tasks), &tasks);
+    serve_listener(&gateway, None, accept_browsers(http, None, limits.clone(), &tasks), &tasks);
     for (socket, bound) in sockets {
         serve_listener(&gateway, Some(socket), accept_unix(bound, &limits, &tasks), &tasks);
     }

@@ -103,7 +103,8 @@ pub fn accept_tls(
     accept_tcp(listener, limits, tasks, move |stream, address, slot| handshake(stream, tls.clone(), address, slot))
 }
 
-/// Accepts the connections of browsers, with the same limits. Without `tls` they are plain, which is only for loopback.
+/// Accepts browsers and other HTTP clients that prove no identity, with the same limits. Without `tls` their connections are plain, which is
+/// only for loopback.
 pub fn accept_browsers(
     listener: TcpListener,
     tls: Option<BrowserTls>,
@@ -149,23 +150,6 @@ fn accept_tcp<C: Send + 'static, F: Future<Output = io::Result<C>> + Send + 'sta
         }
     };
     tasks.spawn("accept_tls", Box::pin(accepting));
-    ReceiverStream::new(taken)
-}
-
-/// Accepts TCP connections without TLS until the token of `tasks` is cancelled. Their peers have proved nothing.
-pub fn accept_plain(listener: TcpListener, limits: &AcceptLimits, tasks: &TokioSpawn) -> ReceiverStream<io::Result<Connection<TcpStream>>> {
-    let (ready, taken) = mpsc::channel(READY_MAX);
-    let (slots, cancel) = (Slots::new(limits), tasks.token().child_token());
-    let accepting = async move {
-        while let Some(Ok(permit)) = cancel.run_until_cancelled(ready.reserve()).await
-            && let Some((stream, address, slot)) = next_tcp(&listener, &slots, &cancel).await
-        {
-            slot.finish_handshake();
-            let transport = Transport::Tcp { address, certificate: None };
-            permit.send(stream.set_nodelay(true).map(|()| Connection::new(stream, transport, slot, None)));
-        }
-    };
-    tasks.spawn("accept_plain", Box::pin(accepting));
     ReceiverStream::new(taken)
 }
 
