@@ -120,6 +120,11 @@ END
     node "$folder/node_modules/typescript/bin/tsc" --project "$folder/tsconfig.json"
 }
 
+# Runs ruff on all Python. It needs the programs of `scripts/clients`.
+check_python() {
+    "$(target_folder)/clients/ruff/bin/ruff" check --no-cache --quiet tests
+}
+
 # stage NAME COMMAND...: runs COMMAND, and prints its name and time. If the command fails, this returns 1, which ends the script.
 stage() {
     local name=$1 start=$SECONDS
