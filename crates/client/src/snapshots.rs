@@ -14,7 +14,16 @@ impl Client {
     /// Begins to save the newest state. The client does not resume a broken stream, because the parts of one attempt are of no use to
     /// another.
     pub async fn save_snapshot(&self) -> Result<SavedParts, ClientError> {
-        let request = v1::SaveSnapshotRequest {};
+        self.open_snapshot(v1::SaveSnapshotRequest { will_confirm: false }).await
+    }
+
+    /// Like [`Client::save_snapshot`], but the file counts as the cluster's last archive only after [`Client::confirm_snapshot`]. So a
+    /// backup that could not be stored raises an alarm.
+    pub async fn save_snapshot_to_confirm(&self) -> Result<SavedParts, ClientError> {
+        self.open_snapshot(v1::SaveSnapshotRequest { will_confirm: true }).await
+    }
+
+    async fn open_snapshot(&self, request: v1::SaveSnapshotRequest) -> Result<SavedParts, ClientError> {
         let opened = self
             .open_at_any("snapshots.save", request, |channel, request| async move { SnapshotsClient::new(channel).save(request).await });
         let (stream, route) = opened.await?;

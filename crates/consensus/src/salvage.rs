@@ -26,6 +26,9 @@ pub struct Salvaged {
     pub audit: Vec<AuditEntry>,
     /// The number of audited commands that the voter did not know to be committed.
     pub unconfirmed: usize,
+    /// The term and the index of the last entry. Raft orders logs by this pair: the highest one has every committed entry of the others.
+    /// A position does not do, because not every entry raises it, and a deposed leader may have entries that were never committed.
+    pub end: (u64, u64),
 }
 
 /// Loads the newest snapshot file in `folder`, and applies the whole log to it. Blocks.
@@ -42,12 +45,13 @@ pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
     let snapshots = Snapshots::open(disk, &folder.join("snapshots"), folder.join("incoming"), SnapshotReach::new())?;
     let (standing, mut state) = snapshots.load_to_go_on_from(purged).map_err(io::Error::other)?;
 
-    let (mut audit, mut unconfirmed) = (Vec::new(), 0);
+    let (mut audit, mut unconfirmed, mut last) = (Vec::new(), 0, standing.applied);
     let mut next = standing.applied.map_or(0, |id| id.index + 1);
     while next < log.next_index() {
         for (index, record) in log.read(next..log.next_index(), READ_BYTES_MAX).map_err(io::Error::other)? {
             next = index + 1;
             let entry = format::decode_entry(index, record).map_err(io::Error::other)?;
+            last = last.max(Some(entry.log_id));
             // An entry of an earlier term than the snapshot file is left over from a history that the file has replaced.
             let (EntryPayload::Normal(proposal), true) = (entry.payload, Some(entry.log_id) > standing.applied) else { continue };
             let command = Command::decode(&proposal.0).map_err(io::Error::other)?;
@@ -58,5 +62,5 @@ pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
         }
     }
     state.update_hashes();
-    Ok(Salvaged { state, audit, unconfirmed })
+    Ok(Salvaged { state, audit, unconfirmed, end: last.map_or((0, 0), |id| (id.leader_id.term, id.index)) })
 }

@@ -70,7 +70,7 @@ pub(crate) struct Core {
     pub(crate) uploads: Arc<Semaphore>,
     /// Each archive in progress holds a permit.
     pub(crate) saves: Arc<Semaphore>,
-    pub(crate) archives: Arc<Archives>,
+    pub(crate) archives: Archives,
     /// The node supports feature levels up to this one.
     pub(crate) level_max: FeatureLevel,
     /// No read takes longer than this.

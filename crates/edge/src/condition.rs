@@ -24,12 +24,26 @@ impl ConditionWatch {
         enrol::measure_condition(&self.data, &self.tls, &self.source.entrance, !self.source.read_status().keeping)
     }
 
+    /// Says why lookups fail here. An edge without a copy is reported as behind instead.
+    fn explain_unready(&self) -> Option<&'static str> {
+        let status = self.source.read_status();
+        match status.position {
+            _ if status.lost => Some("the file of a UNIX socket is gone and cannot be created again"),
+            Some(_) if !status.serving => Some("its copy is too old"),
+            Some(_) if !status.unlocked => Some("it lacks a key that is in use"),
+            _ => None,
+        }
+    }
+
     /// Keeps `reports` up to date until `stop` is cancelled. The follower is told only of changes that matter, and twice a minute.
     pub(crate) async fn run(self, reports: watch::Sender<NodeCondition>, stop: CancellationToken) {
         let clock = Arc::clone(self.source.lookup.serving().clock());
-        let mut told = clock.wall().get();
+        let (mut told, mut unready_before) = (clock.wall().get(), None);
         while stop.run_until_cancelled(clock.sleep(LOOK_EVERY)).await.is_some() {
-            let (condition, now) = (self.measure(), clock.wall().get());
+            // A reason counts only if it lasts for two looks, so that a healthy start reports none.
+            let unready = self.explain_unready();
+            let lasting = std::mem::replace(&mut unready_before, unready).and(unready).unwrap_or_default();
+            let (condition, now) = (NodeCondition { unready: lasting.to_owned(), ..self.measure() }, clock.wall().get());
             reports.send_if_modified(|last| {
                 (last.disk_free_bytes, last.disk_bytes) = (condition.disk_free_bytes, condition.disk_bytes);
                 let is_news = *last != condition || now.abs_diff(told) >= REPEAT_EVERY_MS;

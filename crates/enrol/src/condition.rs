@@ -17,5 +17,7 @@ pub fn measure_condition(data_dir: &Path, tls: &ServerTls, entrance: &Entrance, 
         cannot_store: has_write_failed || room.is_read_only,
         refuses_callers: entrance.describe_recent_refusals().is_some(),
         certificate_ends_ms: tls.own_certificate().not_after.get(),
+        unready: String::new(),
+        reload_failed: runtime::config::has_reload_failed(),
     }
 }

@@ -39,6 +39,7 @@ const KEEPERS_MAX: usize = 8;
 const KEEPER_NAME_BYTES_MAX: usize = 64;
 const KEEPER_PROBLEM_BYTES_MAX: usize = 300;
 const VERSION_BYTES_MAX: usize = 32;
+const UNREADY_BYTES_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcksOptions {
@@ -488,6 +489,7 @@ impl StreamClaim {
     /// Records the condition of the node's machine.
     pub fn report_condition(&self, mut condition: NodeCondition) {
         condition.version = condition.version[..condition.version.floor_char_boundary(VERSION_BYTES_MAX)].to_owned();
+        condition.unready = condition.unready[..condition.unready.floor_char_boundary(UNREADY_BYTES_MAX)].to_owned();
         let now = self.acks.now();
         self.change_report(|last| last.condition = Some((condition, now)));
     }

@@ -41,7 +41,7 @@ pub use edge::{ControlPlane, EdgeCertificates, EdgeConfig, EdgeKeys, EdgeLimits,
 pub use keepers::{KeeperConfig, KeeperKind};
 pub use peers::{ConsumerPattern, PeerRule, UnitRule, parse_account, show_account};
 pub use rates::Rates;
-pub use reload::reload;
+pub use reload::{has_reload_failed, reload};
 pub use sections::{ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen};
 pub use snapshots::SnapshotsConfig;
 pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError, duration};

@@ -173,6 +173,9 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
     let handled = call_handler(view, identity, &command.body).and_then(|body| Ok((body, view.change_set()?)));
     let (result, change_set) = match split_outcome(view, handled)? {
         Ok((body, change_set)) => {
+            if archives::always_outdates(command.body.kind()) {
+                archives::outdate(view)?;
+            }
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
             (Ok(Reply { position, time: view.time, body }), change_set)
         }

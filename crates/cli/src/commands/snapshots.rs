@@ -58,7 +58,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     let client = session.control()?;
     // Open this first. A named pipe may wait for its reader longer than the server waits for this command.
     let mut file = destination.open()?;
-    let mut parts = client.save_snapshot().await?;
+    let mut parts = client.save_snapshot_to_confirm().await?;
     let bar = session.out.show_progress(|| {
         let style = indicatif::ProgressStyle::with_template("{msg} {bar:30} {bytes} of about {total_bytes}, {bytes_per_sec}");
         let bar = indicatif::ProgressBar::no_length().with_message("saving");
@@ -90,6 +90,12 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         return Err(Failure::failed(format!("received {bytes} bytes, but the server sent {}: save it again", end.bytes)));
     }
     file.finish()?;
+    // An older server expects no confirmation. The file is good in any case, so a failure here is only a warning.
+    if end.index != 0
+        && let Err(error) = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: end.index }).await
+    {
+        session.out.warn(&format!("the archive is saved, but `cinnabar status` may not count it: {error}"));
+    }
     let saved = SavedArchive {
         file: path.display().to_string(),
         cluster: begin.cluster_id,

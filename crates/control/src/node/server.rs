@@ -51,7 +51,7 @@ use crate::{
     core::Core,
     keys::keepers,
     node::{
-        archives::{Archives, WatchedAudit},
+        archives::Archives,
         bring_up::{Checks, Startup, bring_up},
         error::ControlError,
         glue::{AppliedFanOut, build_publisher},
@@ -165,7 +165,6 @@ impl Control {
         let registry = Arc::new(Registry::new(cluster, told.clone(), config.voters.moved.clone()));
         let transport = Transport::new(cluster, identity.clone(), registry.clone(), clock.clone());
         let heartbeat = config.voters.heartbeat;
-        let archives = Arc::new(Archives::new(config.snapshots.every.duration()));
         let consensus = Consensus::start(Options {
             node,
             disk,
@@ -174,7 +173,7 @@ impl Control {
             clock: clock.clone(),
             transport: Arc::new(transport.clone()),
             applied: Arc::new(AppliedFanOut { publisher: publisher.clone(), recent: recent.clone(), lookups: lookups.clone(), observer }),
-            audit: Arc::new(WatchedAudit { log: audit.clone(), archives: archives.clone() }),
+            audit: audit.clone(),
             bootstrap: founds.then(|| Bootstrap::alone(node, advertised.clone())),
             timing: Timing { heartbeat, election_min: heartbeat * ELECTION.0, election_max: heartbeat * ELECTION.1, ..Timing::default() },
             limits: Limits {
@@ -219,7 +218,7 @@ impl Control {
             scope_edits: Semaphore::new(1),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
-            archives,
+            archives: Archives::new(config.snapshots.every.duration()),
             level_max,
             request_timeout: config.connections.request_timeout,
         });

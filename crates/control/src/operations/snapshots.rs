@@ -7,6 +7,7 @@ use state::{GrantScope, Right};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use types::LogIndex;
 use wire::{ErrorKind, PublicError, v1};
 
 use super::send_part;
@@ -33,7 +34,7 @@ pub(crate) static SAVE: Operation<v1::SaveSnapshotRequest, Parts> =
 
 /// Begins to save the state, and returns the stream of its archive. The work ends with the next part if the receiver goes away, or if the
 /// caller's token is revoked, expires or loses the right to save snapshots, however slowly the parts are read.
-async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
+async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> Result<Parts, PublicError> {
     // A backup must contain everything that was acknowledged before the request, so it needs the newest state.
     let (caller, state) = core.require_everywhere(&call).await?;
     // Log this before the transfer starts: a caller who receives only a part of the state matters, too.
@@ -68,9 +69,12 @@ async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result
                 first_signer_set: first.to_string(),
             }))))?;
             let bytes = draft.write(&mut |bytes| put(Ok(part(v1::save_snapshot_reply::Part::Data(bytes.into())))))?;
-            // Note it first, so that the status shows the archive when the caller has it.
-            note_saved(&core, index);
-            put(Ok(part(v1::save_snapshot_reply::Part::End(v1::SnapshotEnd { bytes }))))?;
+            if !message.will_confirm {
+                // Note it first, so that the status shows the archive when the caller has it.
+                note_saved(&core, index);
+            }
+            let index = if message.will_confirm { index.get() } else { 0 };
+            put(Ok(part(v1::save_snapshot_reply::Part::End(v1::SnapshotEnd { bytes, index }))))?;
             Ok(bytes)
         })();
         match made {
@@ -92,4 +96,17 @@ async fn save(core: Arc<Core>, call: Call, _: v1::SaveSnapshotRequest) -> Result
         }
     });
     Ok(ReceiverStream::new(receive))
+}
+
+pub(crate) static CONFIRM: Operation<v1::ConfirmSnapshotRequest, v1::ConfirmSnapshotReply> =
+    Operation::read("snapshots.confirm", Need::Everywhere(Right::SaveSnapshots), &confirm);
+
+/// Counts an archive that the caller has stored. Only the caller can know that: the last parts may still be lost after they were sent.
+async fn confirm(core: Arc<Core>, call: Call, message: v1::ConfirmSnapshotRequest) -> Result<v1::ConfirmSnapshotReply, PublicError> {
+    let (_, state) = core.require_everywhere(&call).await?;
+    if !(1..=state.applied_index().get()).contains(&message.index) {
+        return Err(PublicError::new(ErrorKind::InvalidArgument, "index: no snapshot of this cluster ends there"));
+    }
+    note_saved(&core, LogIndex::new(message.index));
+    Ok(v1::ConfirmSnapshotReply {})
 }

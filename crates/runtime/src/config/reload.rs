@@ -1,7 +1,11 @@
 //! A running server reads its configuration again after SIGHUP. Only the rules take effect: `[[peer]]`, `[[unit]]` and a gateway's
 //! `[[upstream]]`. The log, a metric and `systemctl status` say how it went.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::BTreeSet,
+    path::Path,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use toml::{Table, Value};
 
@@ -11,9 +15,17 @@ use crate::process::notify_status;
 /// These sections take effect without a restart.
 const RELOADED: [&str; 3] = ["peer", "unit", "upstream"];
 
+static HAS_FAILED: AtomicBool = AtomicBool::new(false);
+
+/// Returns true if the last reload of this process has refused the file.
+pub fn has_reload_failed() -> bool {
+    HAS_FAILED.load(Ordering::Relaxed)
+}
+
 /// Reads the file again, and calls `apply` if it is valid as a whole. `started` is the configuration with which the server started.
 pub fn reload<C: Checks>(path: &Path, started: &C, apply: impl FnOnce(&C)) {
     let loaded = load_again::<C>(path);
+    HAS_FAILED.store(loaded.is_err(), Ordering::Relaxed);
     metrics::gauge!("cinnabar_reload_failed").set(f64::from(u8::from(loaded.is_err())));
     let config = match loaded {
         Ok(config) => config,

@@ -1,9 +1,16 @@
-//! Remembers the newest archive, so that every control node can say how old the cluster's backup is.
+//! Remembers the newest archive, and the last change that outdates archives. So every control node can say how old the cluster's backup
+//! is, and whether it is still safe to restore.
+//!
+//! A restore from an outdated archive would give back access that was withdrawn, or bring back values that were deleted. Edges would not
+//! trust a certificate authority that was replaced.
 
 use types::LogIndex;
 
-use super::{Verdict, View};
-use crate::{RecordError, ReplyBody, State, key, record::LastArchiveRecord};
+use super::{Halt, Verdict, View};
+use crate::{
+    CommandKind, RecordError, ReplyBody, State, key,
+    record::{LastArchiveRecord, OutdatingRecord},
+};
 
 /// A slow save may end after one that began later, so the higher index stays.
 pub(super) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
@@ -13,7 +20,48 @@ pub(super) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
     Ok(ReplyBody::ArchiveNoted)
 }
 
+/// Notes that this command outdates every earlier archive.
+pub(super) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
+    if view.level()? >= CommandKind::NoteArchive.level() {
+        view.put(key::LastOutdating, &OutdatingRecord { index: view.index, time: view.time });
+    }
+    Ok(())
+}
+
+/// Lists the commands that always outdate archives. The removal of a scope and the replacement of a binding call [`outdate`] themselves.
+/// A new root is not among them, because the recovery key alone opens an archive.
+pub(super) const fn always_outdates(kind: CommandKind) -> bool {
+    use CommandKind as Kind;
+    matches!(
+        kind,
+        Kind::RevokeNode
+            | Kind::RevokeLostNode
+            | Kind::RevokeOperatorToken
+            | Kind::RollOperatorToken
+            | Kind::RevokeConsumerToken
+            | Kind::RollConsumerToken
+            | Kind::DeleteConsumer
+            | Kind::Unbind
+            | Kind::DeleteMember
+            | Kind::RevokeRole
+            | Kind::DeleteSecrets
+            | Kind::DeleteStore
+            | Kind::Destroy
+            | Kind::DeleteWorker
+            | Kind::MoveStore
+            | Kind::RotateAuthority
+            | Kind::FinishAuthority
+            | Kind::FinishKekRotation
+            | Kind::FinishReseal
+    )
+}
+
 impl State {
+    /// The last change that calls for a new archive; `None` if there was none at feature level 8 or later.
+    pub fn last_outdating(&self) -> Result<Option<OutdatingRecord>, RecordError> {
+        self.read_control(key::LastOutdating)
+    }
+
     /// The newest archive; `None` if none was saved at feature level 8 or later.
     pub fn last_archive(&self) -> Result<Option<LastArchiveRecord>, RecordError> {
         self.read_control(key::LastArchive)

@@ -15,6 +15,8 @@ use crate::{
 const TEXT_BYTES_MAX: usize = 128;
 /// The level since which entries list rights.
 const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
+/// The level since which the entry of a consumer's roll names the old token. A restore needs that to repeat the withdrawal.
+const ROLLED_CONSUMER_TOKEN_LEVEL: FeatureLevel = FeatureLevel::new(8);
 
 /// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads or of an archive, a step of a
 /// reseal or the retirement of a worker's versions that succeeds, because these change nothing that people manage.
@@ -45,6 +47,11 @@ pub(super) fn append_audit_entry(
         target.account = target.account.or(about.account);
         let known = detail.unwrap_or_default();
         detail = Some(AuditDetail { member: known.member.or(about.member), rights: Some(about.rights), ..known });
+    }
+    if let CommandBody::RollConsumerToken { replaces, .. } = &command.body
+        && view.level()? >= ROLLED_CONSUMER_TOKEN_LEVEL
+    {
+        detail = Some(AuditDetail { replaced: Some(*replaces), ..AuditDetail::default() });
     }
     // The auditors of an account see when its tokens sign in and out.
     if let (

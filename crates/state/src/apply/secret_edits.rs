@@ -3,7 +3,7 @@
 use types::{SecretId, SecretScopes};
 
 use super::{
-    Halt, Verdict, View, refuse, reminders,
+    Halt, Verdict, View, archives, refuse, reminders,
     secrets::{SecretRef, check_scopes, find_secret},
     verdict::split_refusal,
 };
@@ -23,6 +23,7 @@ pub(super) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> 
 
 /// Changes `record`, which the caller must write. The reminder has a record of its own, and is written here.
 pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord, edits: &[SecretEdit]) -> Verdict<()> {
+    let scopes_before = view.scopes_of(record)?;
     for edit in edits {
         match edit {
             SecretEdit::SetScopes(scopes) => {
@@ -54,6 +55,9 @@ pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut Secre
                 reminders::edit(view, at, record, |reminder| reminder.rotate_every_ms = *every_ms)?;
             }
         }
+    }
+    if !scopes_before.without(view.scopes_of(record)?).is_empty() {
+        archives::outdate(view)?;
     }
     Ok(())
 }

@@ -45,7 +45,11 @@ pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: Store
 pub(super) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scopes: ScopeSet) -> Verdict<ReplyBody> {
     let record = view.store(account, store)?;
     let key = key::StoreScopes { store };
-    if view.read(key.clone())?.unwrap_or(ScopeSet::WORKERS) != scopes {
+    let before = view.read(key.clone())?.unwrap_or(ScopeSet::WORKERS);
+    if !before.without(scopes).is_empty() {
+        super::archives::outdate(view)?;
+    }
+    if before != scopes {
         if scopes == ScopeSet::WORKERS {
             view.delete(key)
         } else {

@@ -254,6 +254,8 @@ keyspaces! {
     0xb8 => RootKeyRetired: record::RootKeyRetiredRecord,
     /// The newest archive that was saved, one record.
     0xc0 => LastArchive: record::LastArchiveRecord,
+    /// The last change that outdates earlier archives, one record.
+    0xc1 => LastOutdating: record::OutdatingRecord,
     /// Sessions in the dashboard and their codes, by hash.
     0xc8 => Session { hash: [u8; 32] }: record::SessionRecord,
     /// Hashes of the sessions and codes of a token, by age.

@@ -136,3 +136,11 @@ pub struct LastArchiveRecord {
     pub saved: UnixMillis,
 }
 stored!(LastArchiveRecord, "a record of the last archive");
+
+/// The last change after which no earlier archive is safe to restore, such as a revocation. Control only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutdatingRecord {
+    pub index: LogIndex,
+    pub time: UnixMillis,
+}
+stored!(OutdatingRecord, "a record of the change that outdates archives");

@@ -41,7 +41,7 @@ impl KekRotationRecord {
 }
 
 /// A job that seals values again: all of them, or those of one store. The record of the last job for all values stays when it has ended.
-/// That of a store stays only if a value could not be opened.
+/// The record of a store's job stays only if a value could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealRecord {
     /// The index of the command that started the job. Steps name it, so that a step of an earlier job is refused.

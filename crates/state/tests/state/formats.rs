@@ -108,6 +108,7 @@ prop_compose! {
             Keyspace::Origin => TypedKey::Origin { secret: SecretId::from_bytes(one), value: ValueId::from_bytes(two) },
             Keyspace::RootKeyRetired => TypedKey::RootKeyRetired,
             Keyspace::LastArchive => TypedKey::LastArchive,
+            Keyspace::LastOutdating => TypedKey::LastOutdating,
             Keyspace::Session => TypedKey::Session { hash },
             Keyspace::SessionOf => TypedKey::SessionOf { token, made: LogIndex::new(large) },
             Keyspace::SessionUntil => TypedKey::SessionUntil { until: types::UnixMillis::new(large), hash },

@@ -314,6 +314,7 @@ fn cluster() -> Vec<Call> {
         // These two work only through the dashboard.
         call("Sessions.Start", |_, _| v1::StartSessionRequest { code: NONE.into() }.encode_to_vec()),
         call("Sessions.End", |_, _| v1::EndSessionRequest {}.encode_to_vec()),
-        call("Snapshots.Save", |_, _| v1::SaveSnapshotRequest {}.encode_to_vec()),
+        call("Snapshots.Save", |_, _| v1::SaveSnapshotRequest::default().encode_to_vec()),
+        call("Snapshots.Confirm", |_, _| v1::ConfirmSnapshotRequest { index: 1 }.encode_to_vec()),
     ]
 }

@@ -182,6 +182,12 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     if machine.refuses_callers {
         cases.add(FindingKind::CallersRefused, name, "has run out of connections or file descriptors");
     }
+    if !machine.unready.is_empty() {
+        cases.add(FindingKind::EdgeNotReady, name, format!("is not ready: {}", machine.unready));
+    }
+    if machine.reload_failed {
+        cases.add(FindingKind::ReloadFailed, name, "has refused its configuration at the last reload");
+    }
 }
 
 fn judge_versions(survey: &Survey, cases: &mut Cases) {
@@ -292,6 +298,8 @@ mod tests {
             (|survey| survey.nodes[3].clock_ahead_ms = Some(i64::MIN), "clock_wrong:n3"),
             (|survey| survey.nodes[3].certificate_ends_in = Some(HOUR), "certificate_ends:n3"),
             (|survey| survey.nodes[3].machine.refuses_callers = true, "callers_refused:n3"),
+            (|survey| survey.nodes[3].machine.unready = "no socket".into(), "edge_not_ready:n3"),
+            (|survey| survey.nodes[3].machine.reload_failed = true, "reload_failed:n3"),
             (|survey| survey.nodes[3].keepers = Some(Arc::default()), "keys_in_the_clear:n3"),
             (
                 |survey| survey.nodes[3].keepers = Some(Arc::new(KeeperReport { problem: "gone".into(), ..Default::default() })),

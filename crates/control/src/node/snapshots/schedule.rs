@@ -1,8 +1,11 @@
 //! Archives are also saved by a schedule. The leader saves one when the newest in its folder is old enough, reads it back, and removes the
 //! oldest.
 //!
-//! After a change that [outdates archives](crate::node::archives), the leader saves an extra one at once. Extra archives do not count for
-//! `snapshots.keep`, or a row of revocations would push out the backups of two weeks. Each stays only until there is a newer archive.
+//! After a change that [outdates archives](State::last_outdating), the leader saves an extra one at once. Extra archives do not count for
+//! `snapshots.keep`, or a row of revocations would push out the backups of two weeks. Each stays only until there is a newer archive of
+//! the same history. So the last archive from before a restore is never removed.
+//!
+//! A file with a date in the future was saved under a wrong clock. It counts for nothing, or it would stop the schedule until that date.
 
 use std::{
     io,
@@ -14,11 +17,14 @@ use std::{
 use archive::{ArchiveError, Origin};
 use runtime::{RealDisk, config::SnapshotsConfig};
 use seams::{Disk, PendingFile};
-use state::{State, record::LastArchiveRecord};
+use state::{
+    State,
+    record::{LastArchiveRecord, OutdatingRecord},
+};
 use types::{LogIndex, Position, UnixMillis};
 
 use super::{draft_archive, note_saved};
-use crate::core::Core;
+use crate::{core::Core, error::damaged};
 
 /// The node checks this often whether an archive is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -36,6 +42,12 @@ struct ArchiveFile {
     saved: UnixMillis,
     position: Position,
     is_extra: bool,
+}
+
+impl ArchiveFile {
+    fn is_future(&self, now: UnixMillis) -> bool {
+        self.saved > now.plus(NAME_INEXACT)
+    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -63,13 +75,14 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig) {
     for outcome in ["ok", "failed"] {
         metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => outcome).increment(0);
     }
-    let (mut led, mut not_before, mut rest_until) = (false, UnixMillis::new(0), UnixMillis::new(0));
+    let (mut led, mut not_before, mut rest_until) = (false, Duration::ZERO, Duration::ZERO);
+    let mut warned = Vec::new();
     // The folder may go away. The age of the last archive that was seen there must grow all the same.
     let mut last = None;
     // The newest archive in the folder holds the log up to this index, or further.
     let mut covered = LogIndex::new(0);
-    if let Some(found) = list_archives(&config.folder).unwrap_or_default().pop() {
-        let older = core.archives.last_outdating().filter(|change| change.time.plus(NAME_INEXACT) < found.saved);
+    if let Some(found) = list_past_archives(&config.folder, core.clock.wall(), &mut warned).pop() {
+        let older = find_outdating(&core).filter(|change| change.time.plus(NAME_INEXACT) < found.saved);
         covered = older.map_or(covered, |change| change.index);
         core.archives.remember(LastArchiveRecord { index: covered, saved: found.saved });
     }
@@ -82,15 +95,15 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig) {
             continue;
         }
         led = true;
-        let now = core.clock.wall();
-        let files = list_archives(&config.folder).unwrap_or_default();
+        let (now, began) = (core.clock.wall(), core.clock.monotonic());
+        let files = list_past_archives(&config.folder, now, &mut warned);
         last = files.last().map(|file| file.saved).or(last);
         if let Some(saved) = last {
             metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(now.since(saved).as_secs_f64());
         }
         let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= every);
-        let is_outdated = now >= rest_until && core.archives.last_outdating().is_some_and(|change| change.index > covered);
-        if now < not_before || !(is_due || is_outdated) {
+        let is_outdated = began >= rest_until && find_outdating(&core).is_some_and(|change| change.index > covered);
+        if began < not_before || !(is_due || is_outdated) {
             continue;
         }
         // The node leads, so apart from changes in progress its own state is the newest.
@@ -101,16 +114,32 @@ pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig) {
             Ok((path, position)) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "ok").increment(1);
                 tracing::info!(path = %path.display(), %position, "saved a scheduled snapshot, and read it back");
-                (covered, rest_until) = (index, now.plus(core.clock.wall().since(now) * REST_TIMES));
+                (covered, rest_until) = (index, began + core.clock.monotonic().saturating_sub(began) * REST_TIMES);
                 note_saved(&core, index);
             }
             Err(error) => {
                 metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "failed").increment(1);
                 tracing::error!(error = types::with_causes(&error), folder = %config.folder.display(), "no snapshot was saved at the scheduled time; the node will try again");
-                not_before = UnixMillis::new(now.get().saturating_add(AGAIN_AFTER.min(every).as_millis() as u64));
+                not_before = began + AGAIN_AFTER.min(every);
             }
         }
     }
+}
+
+/// `damaged` logs an error, and the regular archives go on.
+fn find_outdating(core: &Core) -> Option<OutdatingRecord> {
+    core.consensus.local_state().last_outdating().map_err(damaged).ok().flatten()
+}
+
+/// Lists the archives that count, oldest first. Warns once of each file with a date in the future.
+fn list_past_archives(folder: &Path, now: UnixMillis, warned: &mut Vec<ArchiveFile>) -> Vec<ArchiveFile> {
+    let (future, past): (Vec<_>, Vec<_>) = list_archives(folder).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
+    for file in future.iter().filter(|file| !warned.contains(file)) {
+        let path = folder.join(file_name(*file));
+        tracing::warn!(path = %path.display(), "ignoring a snapshot with a date in the future: check the clocks, and move the file away");
+    }
+    *warned = future;
+    past
 }
 
 /// Lists the archives in a folder by the time in their names, oldest first.
@@ -120,10 +149,11 @@ fn list_archives(folder: &Path) -> io::Result<Vec<ArchiveFile>> {
     Ok(found)
 }
 
-/// Chooses the archives that can go now that `new` is there: other extra ones, and the oldest regular ones.
+/// Chooses the archives that can go now that `new` is there: the extra ones that it continues, and the oldest regular ones.
 fn choose_old(all: Vec<ArchiveFile>, new: ArchiveFile, keep: u32) -> Vec<ArchiveFile> {
-    let (mut old, regular): (Vec<_>, Vec<_>) = all.into_iter().partition(|file| file.is_extra);
-    old.retain(|file| file_name(*file) != file_name(new));
+    let (mut old, regular): (Vec<_>, Vec<_>) = all.into_iter().filter(|file| !file.is_future(new.saved)).partition(|file| file.is_extra);
+    let is_continued = |file: &ArchiveFile| file.position.generation == new.position.generation && file.position <= new.position;
+    old.retain(|file| is_continued(file) && file_name(*file) != file_name(new));
     old.extend(regular.iter().take(regular.len().saturating_sub(keep as usize)));
     old
 }
@@ -239,5 +269,11 @@ mod tests {
         let old_after = |new| choose_old([&all[..], &[new]].concat(), new, 2);
         assert_eq!(old_after(file(4, true)), [file(3, true)]);
         assert_eq!(old_after(file(4, false)), [file(3, true), file(1, false)]);
+        let restored = ArchiveFile { position: Position::new(Generation::new(2), Revision::new(9)), ..file(4, true) };
+        assert!(old_after(restored).is_empty(), "the last archive of the lost history stays");
+        assert!(
+            choose_old(vec![file(1, false), file(2, false), file(60, false)], file(2, false), 2).is_empty(),
+            "a future one does not count"
+        );
     }
 }

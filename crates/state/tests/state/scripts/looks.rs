@@ -223,6 +223,7 @@ impl Script {
                 valid.retain(|name| matches!(state.token_of_session(SessionStage::SignedIn, hash(name), now), Ok(Some(_))));
                 format!("valid: [{}], {} records", valid.join(" "), count_session_records(state))
             }
+            "last-outdating" => format!("{:?}", state.last_outdating()?.map(|change| change.index.get())),
             "last-archive" => format!("{:?}", state.last_archive()?.map(|archive| archive.index.get())),
             "settings" => {
                 let settings = state.settings()?.ok_or("no settings")?;
