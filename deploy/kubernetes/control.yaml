@@ -121,7 +121,8 @@ spec:
               sed "s/@POD@/$HOSTNAME/" /config/control.toml >/var/lib/cinnabar/control.toml
               # For fsGroup, the kubelet opens all files to the group when a volume was restored or moved. The node refuses such keys.
               find /var/lib/cinnabar/ -mindepth 1 -name lost+found -prune -o ! -type l -perm /077 -exec chmod go= {} +
-              until [ -e /var/lib/cinnabar/start ]; do sleep 2; done
+              # The key `hold` in the ConfigMap keeps a node stopped, so that its volumes can be read.
+              until [ -e /var/lib/cinnabar/start ] && [ ! -e /config/hold ]; do sleep 2; done
           env: &environment
             # The operator's token stays in memory, so that a stolen volume does not have it.
             - name: CINNABAR_CONFIG
