@@ -23,7 +23,8 @@ groups:
           summary: 'This server does not answer, so its other alarms are blind.'
           first_command: 'cinnabar doctor'
       - alert: CinnabarNoMajority
-        expr: max without (instance, grade) (cinnabar_control_findings{kind="no_majority"}) > 0
+        # A follower that is cut off sees no majority either. So the alarm stays quiet while a leader sees one.
+        expr: max without (instance, grade) (cinnabar_control_findings{kind="no_majority"}) > 0 unless max without (instance, grade) (cinnabar_control_findings{kind="no_majority"} == 0 and ignoring (kind, grade) cinnabar_control_leads == 1)
         for: 30s
         labels: {severity: critical}
         annotations:
