@@ -47,7 +47,7 @@ use runtime::{
 };
 
 use self::session::Session;
-pub use snapshots::{SavedArchive, choose_archive_destination};
+pub use snapshots::{LogEnd, SavedArchive, choose_archive_destination};
 
 use crate::{AuditCommand, Command, Failure, Global, SnapshotCommand};
 

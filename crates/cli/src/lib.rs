@@ -27,7 +27,7 @@ pub mod value;
 extern crate words;
 
 pub use arguments::explain_unreadable;
-pub use commands::{SavedArchive, choose_archive_destination, read_command_line, recover_access, run};
+pub use commands::{LogEnd, SavedArchive, choose_archive_destination, read_command_line, recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use destination::{Destination, OpenDestination};
 pub use failure::{Failure, failed, misused};

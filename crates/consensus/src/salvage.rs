@@ -9,7 +9,7 @@ use std::{io, path::Path, sync::Arc};
 use openraft::EntryPayload;
 use seams::Disk;
 use state::{AuditEntry, Command, State};
-use storage::{Drive, LogOptions, LogWriter, Slot};
+use storage::{Drive, LogError, LogOptions, LogWriter, Slot};
 use types::LogIndex;
 
 use crate::{
@@ -26,7 +26,7 @@ pub struct Salvaged {
     pub audit: Vec<AuditEntry>,
     /// The number of audited commands that the voter did not know to be committed.
     pub unconfirmed: usize,
-    /// The term and the index of the last entry. Raft orders logs by this pair: the highest one has every committed entry of the others.
+    /// The term and the index of the last entry. Raft orders logs by this pair when it elects a leader.
     /// A position does not do, because not every entry raises it, and a deposed leader may have entries that were never committed.
     pub end: (u64, u64),
 }
@@ -39,7 +39,7 @@ pub struct Salvaged {
 /// An error of the disk, damage, or a command that this build cannot apply.
 pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
     let options = LogOptions { name: "raft", cache_bytes_max: 0, ..LogOptions::new(folder.join("log")) };
-    let (_writer, log) = LogWriter::open(disk.clone(), options, Drive::Inline).map_err(io::Error::other)?;
+    let (_writer, log) = LogWriter::open(disk.clone(), options, Drive::Inline).map_err(drop_advice)?;
     let read_id = |bytes: bytes::Bytes| (!bytes.is_empty()).then(|| format::decode_log_id(bytes)).transpose().map_err(io::Error::other);
     let (purged, committed) = (read_id(log.purge_note())?, read_id(log.slot(Slot::Committed).unwrap_or_default())?);
     let snapshots = Snapshots::open(disk, &folder.join("snapshots"), folder.join("incoming"), SnapshotReach::new())?;
@@ -48,7 +48,7 @@ pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
     let (mut audit, mut unconfirmed, mut last) = (Vec::new(), 0, standing.applied);
     let mut next = standing.applied.map_or(0, |id| id.index + 1);
     while next < log.next_index() {
-        for (index, record) in log.read(next..log.next_index(), READ_BYTES_MAX).map_err(io::Error::other)? {
+        for (index, record) in log.read(next..log.next_index(), READ_BYTES_MAX).map_err(drop_advice)? {
             next = index + 1;
             let entry = format::decode_entry(index, record).map_err(io::Error::other)?;
             last = last.max(Some(entry.log_id));
@@ -63,4 +63,14 @@ pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
     }
     state.update_hashes();
     Ok(Salvaged { state, audit, unconfirmed, end: last.map_or((0, 0), |id| (id.leader_id.term, id.index)) })
+}
+
+/// The log's own advice on damage is to replace the voter from its peers, and a survivor has none.
+fn drop_advice(error: LogError) -> io::Error {
+    match error {
+        LogError::Damaged { file, offset, detail } => {
+            io::Error::new(io::ErrorKind::InvalidData, format!("log {} is damaged at offset {offset}: {detail}", file.display()))
+        }
+        error => io::Error::other(error),
+    }
 }

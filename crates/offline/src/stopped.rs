@@ -51,7 +51,12 @@ impl StoppedNode {
         let lock = share_lock(folder)?;
         let key = open_signing_key(global, folder, arguments)?;
         let salvaged = consensus::salvage(Arc::new(ShadowDisk::default()), &raft)
-            .map_err(|error| Failure::failed(format!("cannot read the state in {shown}: {}", types::with_causes(&error))))?;
+.map_err(|error| {
+            Failure::failed(format!(
+                "cannot read the state in {shown}: {}. Use another survivor, or restore the newest archive with --audit and your newest export",
+                types::with_causes(&error)
+            ))
+        })?;
         let state = &salvaged.state;
         let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?) else {
             return Err(Failure::failed(format!("{shown} has no state: the node was never added to its cluster")));
@@ -71,10 +76,10 @@ impl StoppedNode {
 
     /// Says how far the node's copy reaches.
     pub(crate) fn warn_of_its_end(&self, out: Output) {
-        let Salvaged { state, unconfirmed, .. } = &self.salvaged;
-        let (name, position, time) = (&self.name, state.position(), runtime::date(state.last_time().get()));
+        let Salvaged { state, unconfirmed, end: (term, index), .. } = &self.salvaged;
+        let (name, time) = (&self.name, runtime::date(state.last_time().get()));
         out.warn(&format!(
-            "the log of {name} ends at {position}, {time}. Writes that never reached this node are missing: if another control node is left, compare its position"
+            "the log of {name} ends at term {term}, index {index}, {time}. Writes that never reached this node are missing. If other control nodes are left, take the one with the highest term, and among those the highest index"
         ));
         if *unconfirmed > 0 {
             out.say(&format!("changes that it held, but did not know yet to be committed, are included: {unconfirmed}"));

@@ -85,6 +85,7 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     assert!(fleet.cli.expect(1, &[&save[..], &["--config", &config]].concat()).await.stderr.contains("add --recovery-key-file"));
     let saved = json(&fleet, &[&save[..], &["--recovery-key-file", &recovery]].concat()).await;
     assert_eq!(hash_files(&fleet.data(&survivor)), untouched);
+    assert!(saved["log_end"]["term"].as_u64() > Some(0) && saved["log_end"]["index"].as_u64() > Some(before + 10), "{saved}");
     fleet.cli.ok(&["audit", "verify", &export]).await;
     let lines = fs::read_to_string(&export).unwrap();
     let last = lines.lines().rev().find_map(|line| serde_json::from_str::<Value>(line).unwrap().get("position").cloned());
@@ -170,10 +171,15 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_an_archive() {
     assert_eq!(kinds, ["edge", "edge", "operator token", "role", "consumer token", "consumer token", "binding"], "{report}");
     let to_check = report["to_check"].to_string();
     assert!(to_check.contains("/KEPT in") && to_check.contains("joined later"), "{to_check}");
+    assert!(report["to_check"][0].as_str().unwrap().ends_with("-extra.cbsnap is newer than this archive"), "{to_check}");
+    let list_extra =
+        || fs::read_dir(scheduled.path()).unwrap().map(|file| file.unwrap().path()).filter(|path| text(path).ends_with("-extra.cbsnap"));
+    let last_of_lost = list_extra().max().unwrap();
     fleet.start_node("control-1").await;
     until("the fleet to show the edge that joined after the archive", async || {
-        let run = fleet.cli.ok(&["fleet"]).await;
-        if run.stderr.contains("is not registered") { Ok(()) } else { Err(format!("{run:?}")) }
+        let run = fleet.cli.ok(&["--format", "json", "fleet"]).await;
+        let has_row = run.json().as_array().unwrap().iter().any(|row| row["role"] == "unregistered");
+        if has_row && run.stderr.contains("is not registered") { Ok(()) } else { Err(format!("{run:?}")) }
     })
     .await;
     until_new_authority(&fleet).await;
@@ -191,6 +197,10 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_an_archive() {
     })
     .await;
     assert!(fleet.reader("edge-2").get("NEW").await.is_err());
+    until("an extra archive of the restored cluster", async || {
+        if list_extra().any(|path| path > last_of_lost) { Ok(()) } else { Err("there is none".into()) }
+    })
+    .await;
 
     // In no domain is any epoch sealed for an edge that was shut out.
     fleet.cli.ok(&["snapshot", "save", &restored]).await;
@@ -205,4 +215,54 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_an_archive() {
     for epoch in state.all_kek_epochs(None, 100).unwrap().items {
         assert!(state.envelope_holders(&epoch.domain, epoch.n).iter().all(|holder| !shut_out.contains(holder)), "{epoch:?}");
     }
+    assert!(last_of_lost.exists(), "the newest archive of the lost history stays");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
+    let mut fleet = Fleet::start_with(1, 0, Extra::default()).await;
+    let operator = fleet.operator();
+    operator.create_bound("DB", b"value").await;
+    let [(rolled, _), _] = [operator.consumer_token().await, operator.consumer_token().await];
+    fleet.cli.ok(&["token", "create", "nightly", "--grant", "backup"]).await;
+    for role in ["admin", "reporter"] {
+        fleet.cli.ok(&["role", "grant", "ann", role]).await;
+    }
+    let [archive, early, late, whole, second] =
+        ["a.cbsnap", "early", "late", "whole", "second"].map(|name| text(&fleet.folder().join(name)));
+    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+
+    // The first history has a revocation and a roll. Two of its exports miss what lies between these.
+    fleet.cli.ok(&["token", "revoke", "nightly"]).await;
+    fleet.cli.ok(&["audit", "export", &early]).await;
+    fleet.cli.ok(&["consumer", "create", "worker/between"]).await;
+    fleet.cli.ok(&["consumer", "token", "roll", "worker/web", &rolled]).await;
+    fleet.cli.ok(&["audit", "export", &whole]).await;
+    let lines = fs::read_to_string(&whole).unwrap();
+    let roll: Value = serde_json::from_str(lines.lines().find(|line| line.contains("\"roll-consumer-token\"")).unwrap()).unwrap();
+    fleet.cli.ok(&["audit", "export", &late, "--since", roll["time"].as_str().unwrap()]).await;
+    fleet.kill("control-1");
+    fleet.lose_disk("control-1");
+
+    let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let restore = ["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery];
+    let list_withdrawn =
+        |report: &Value| report["withdrawn"].as_array().unwrap().iter().map(|access| access["kind"].clone()).collect::<Vec<_>>();
+    let report = json(&fleet, &[&restore[..], &["--dry-run", "--audit", &late, "--audit", &early]].concat()).await;
+    assert_eq!(list_withdrawn(&report), ["operator token", "consumer token"], "{report}");
+    assert_eq!(report["withdrawn"][1]["id"], rolled.as_str());
+    assert!(report["to_check"].to_string().contains("are in no export"), "{report}");
+
+    // The second history begins with a restore that forgot the exports. A node that the archive does not know signs it.
+    fleet.cli.ok(&restore).await;
+    fleet.start_node("control-1").await;
+    until_new_authority(&fleet).await;
+    fleet.cli.ok(&["role", "revoke", "ann", "admin", "--yes"]).await;
+    fleet.cli.ok(&["audit", "export", &second]).await;
+    let verified = json(&fleet, &["audit", "verify", &second]).await;
+    let both = [&restore[..], &["--dry-run", "--audit", &whole, "--audit", &second]].concat();
+    assert!(fleet.cli.expect(1, &both).await.stderr.contains("add --audit-signer"));
+    let report = json(&fleet, &[&both[..], &["--audit-signer", verified["signed_by"].as_str().unwrap()]].concat()).await;
+    assert_eq!(list_withdrawn(&report), ["operator token", "role", "consumer token"], "{report}");
+    assert!(report["to_check"].to_string().contains("different histories"), "{report}");
 }

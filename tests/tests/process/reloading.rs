@@ -5,7 +5,7 @@ use std::fs;
 use client::{Client, Config, Retries};
 use runtime::config::UnixListen;
 use tests::process::{Cluster, Reader, Server, until};
-use wire::ErrorKind;
+use wire::{ErrorKind, v1};
 
 /// Sends SIGHUP, and returns the next line of the log that has `words`.
 async fn reload(server: &Server, words: &str) -> String {
@@ -38,11 +38,20 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
         metrics.contains("\ncinnabar_reload_failed 1")
     };
 
+    let until_found = async |kind: &str| {
+        until(kind, async || {
+            let findings = operator.client.diagnose(v1::DiagnoseRequest {}).await.unwrap().findings;
+            if findings.iter().any(|finding| finding.name == kind) { Ok(()) } else { Err(format!("{findings:?}")) }
+        })
+        .await;
+    };
+
     let good = fs::read_to_string(&file).unwrap();
     fs::write(&file, good.replace("uid = ", "user = ")).unwrap();
     let said = reload(cluster.edge(1), "the old rules stay in force").await;
     assert!(said.contains("edge-1.toml") && said.contains("user") && has_failed(), "{said}");
     assert_eq!(reader.get("DB").await.unwrap().value, b"one");
+    until_found("reload_failed").await;
 
     fs::write(&file, &good).unwrap();
     cluster.configure_edge(1, |config| {
@@ -63,4 +72,10 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
     cluster.configure_control(|config| config.peer = rules);
     reload(cluster.control(), "reloaded the rules").await;
     until("the control node to answer", async || at_control.get("DB").await.map_err(|error| format!("{error:?}"))).await;
+
+    // A folder in its place keeps the edge from making its socket again.
+    let lost = cluster.edge_config(1).listen.unix.path;
+    let block = async || fs::remove_file(&lost).and_then(|()| fs::create_dir(&lost)).map_err(|error| error.to_string());
+    until("the socket's place to be taken", block).await;
+    until_found("edge_not_ready").await;
 }

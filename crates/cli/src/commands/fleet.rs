@@ -9,7 +9,7 @@ use crate::{
     words::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none},
 };
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 struct FleetRow {
     node: String,
     node_id: u64,
@@ -23,6 +23,8 @@ struct FleetRow {
     certificate_ends: Option<String>,
     domains: Vec<String>,
     version: Option<String>,
+    /// Only a node that is not registered has this.
+    address: Option<String>,
 }
 
 impl From<v1::FleetNode> for FleetRow {
@@ -41,7 +43,15 @@ impl From<v1::FleetNode> for FleetRow {
             certificate_ends: time_or_none(node.certificate_ends_ms),
             domains: node.domains,
             version: non_empty(node.version),
+            address: None,
         }
+    }
+}
+
+impl From<v1::UnregisteredNode> for FleetRow {
+    fn from(node: v1::UnregisteredNode) -> Self {
+        let (seen, durable) = (time_or_none(node.seen_ms), format_position(None));
+        Self { role: "unregistered", node_id: node.node_id, durable, seen, address: Some(node.address), ..Self::default() }
     }
 }
 
@@ -50,9 +60,11 @@ pub(super) async fn run(session: &Session) -> Result<(), Failure> {
     let nodes = fetch::all_pages(|page| async {
         let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
         reply.unregistered.iter().for_each(|node| warn_of_unregistered(session, node));
-        Ok((reply.nodes, reply.next_page))
+        // People get the warning, and programs get a row.
+        let unregistered = reply.unregistered.into_iter().filter(|_| session.out.is_json()).map(FleetRow::from);
+        Ok((reply.nodes.into_iter().map(FleetRow::from).chain(unregistered).collect(), reply.next_page))
     });
-    let rows: Vec<FleetRow> = nodes.await?.into_iter().map(FleetRow::from).collect();
+    let rows: Vec<FleetRow> = nodes.await?;
     let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "version", "level", "certificate ends"];
     domains::print_rows(session, ("domains", |row: &FleetRow| &row.domains), &headers, &rows, |row| {
         vec![

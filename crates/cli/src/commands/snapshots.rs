@@ -23,21 +23,29 @@ pub struct SavedArchive {
     pub records: u64,
     pub bytes: u64,
     pub signers: String,
+    /// Only an archive of a stopped node has this.
+    pub log_end: Option<LogEnd>,
+}
+
+/// The last entry of a stopped node's log. Survivors are compared by it.
+#[derive(Serialize)]
+pub struct LogEnd {
+    pub term: u64,
+    pub index: u64,
 }
 
 impl SavedArchive {
     pub fn print(&self, out: Output, destination: &Destination) -> Result<(), Failure> {
-        destination.choose_output(out).record(
-            self,
-            &[
-                ("file", self.file.clone()),
-                ("cluster", self.cluster.clone()),
-                ("position", self.position.clone()),
-                ("records", self.records.to_string()),
-                ("bytes", self.bytes.to_string()),
-                ("signers", self.signers.clone()),
-            ],
-        )?;
+        let mut fields = vec![
+            ("file", self.file.clone()),
+            ("cluster", self.cluster.clone()),
+            ("position", self.position.clone()),
+            ("records", self.records.to_string()),
+            ("bytes", self.bytes.to_string()),
+            ("signers", self.signers.clone()),
+        ];
+        fields.extend(self.log_end.as_ref().map(|end| ("log ends", format!("term {}, index {}", end.term, end.index))));
+        destination.choose_output(out).record(self, &fields)?;
         let shown = destination.name_for_advice();
         out.say(&format!("check it where it will be kept: cinnabar snapshot verify {shown} --recovery-key-file recovery.key"));
         Ok(())
@@ -103,6 +111,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
         records: begin.records,
         bytes,
         signers: begin.first_signer_set,
+        log_end: None,
     };
     saved.print(session.out, &destination)
 }

@@ -41,7 +41,7 @@ pub struct FromData {
     /// Read the data folder of a stopped control node, without a cluster. The folder is not changed
     #[arg(long, value_name = "DIR")]
     pub from_data: Option<PathBuf>,
-    /// That node's configuration, if a keeper locks its keys or they lie outside the folder
+    /// Read the stopped node's configuration from this file, if a keeper locks its keys or they lie outside the folder
     #[arg(long, value_name = "FILE", requires = "from_data")]
     pub config: Option<PathBuf>,
     /// Open that node's locked keys with the recovery key in this file, instead of its keeper; `-` is stdin

@@ -8,6 +8,7 @@ use state::State;
 
 use crate::core::Core;
 pub(crate) use age::{describe, note_saved};
+pub use schedule::find_newer_archive;
 pub(crate) use schedule::run;
 
 /// Prepares the archive of a state, signed by this node. Blocks.

@@ -57,6 +57,26 @@ async fn snapshot_saved_holds_all_that_was_acknowledged_and_no_name_in_the_clear
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_counts_as_the_last_archive_only_when_it_is_confirmed() {
+    let ground = Ground::new();
+    let node = ground.start().await;
+    let client = node.operator();
+    let is_counted = async || client.status(v1::ShowStatusRequest {}).await.unwrap().archives.unwrap().saved_ms != 0;
+    let mut parts = client.save_snapshot_to_confirm().await.unwrap();
+    let index = loop {
+        if let Part::End(end) = parts.next().await.unwrap().unwrap() {
+            break end.index;
+        }
+    };
+    let refusal = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: u64::MAX }).await.unwrap_err();
+    assert_eq!(refusal.kind(), ErrorKind::InvalidArgument);
+    assert!(!is_counted().await);
+    client.confirm_snapshot(v1::ConfirmSnapshotRequest { index }).await.unwrap();
+    assert!(is_counted().await);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role() {
     let ground = Ground::new();
     let node = ground.start().await;
@@ -124,11 +144,15 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
     let mut config = ground.config();
     let folder = ground.at("backups");
     config.snapshots = SnapshotsConfig { folder: folder.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
+    // An archive from a wrong clock must neither stop the schedule nor count for `keep`.
+    let future = "cinnabar-21000101T000000Z-1.1.cbsnap";
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(folder.join(future), b"").unwrap();
     let node = ground.start_with(config).await;
     let names = || {
         let entries = std::fs::read_dir(&folder).into_iter().flatten();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
-        names.retain(|name| !name.starts_with('.'));
+        names.retain(|name| !name.starts_with('.') && name != future);
         names.sort();
         names
     };

@@ -4,7 +4,7 @@
 use std::{io, path::Path};
 
 use archive::{ArchiveError, Draft, Identity};
-use cli::{Failure, Global, Output, SavedArchive, SnapshotSave, choose_archive_destination, failed};
+use cli::{Failure, Global, LogEnd, Output, SavedArchive, SnapshotSave, choose_archive_destination, failed};
 use runtime::{OsEntropy, RealClock};
 use seams::Clock;
 
@@ -27,6 +27,7 @@ pub(super) fn save(global: &Global, folder: &Path, arguments: &SnapshotSave) -> 
     let bytes = written.map_err(|error| unwritten.unwrap_or_else(|| failed(error)))?;
     file.finish()?;
 
+    let (term, index) = stopped.salvaged.end;
     let saved = SavedArchive {
         file: arguments.file.display().to_string(),
         cluster: stopped.cluster.to_string(),
@@ -34,6 +35,7 @@ pub(super) fn save(global: &Global, folder: &Path, arguments: &SnapshotSave) -> 
         records,
         bytes,
         signers: first_signers.hash(stopped.cluster).to_string(),
+        log_end: Some(LogEnd { term, index }),
     };
     let out = Output::new(global);
     saved.print(out, &destination)?;

@@ -2,20 +2,24 @@
 //!
 //! An export counts only if it has no faults, a control node of the archive has signed it, and it does not contradict the archive's own
 //! head of the audit chain. Otherwise somebody could leave a revocation out, or make one up.
+//!
+//! Two exports may continue the archive in different ways, for example from before and after an earlier restore. Then both histories count.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
 use cli::{Failure, SnapshotRestore, failed};
 use state::{AuditEntry, AuditOutcome, State, record::AuditHeadRecord};
-use types::{ClusterId, NodeId, UnixMillis};
+use types::{ClusterId, Hash, NodeId, UnixMillis};
 
 use crate::audit::{Checked, Checker, check_file, parse_signer};
 
 /// The history after an archive, as far as the exports have it.
 #[derive(Default)]
 pub(super) struct Later {
-    /// The entries of the commands that were carried out, by number.
-    pub(super) done: BTreeMap<u64, AuditEntry>,
+    /// The entries of the commands that were carried out, by number and hash.
+    pub(super) done: BTreeMap<(u64, Hash), AuditEntry>,
+    /// The first number under which two exports have different entries.
+    pub(super) fork: Option<u64>,
     /// No export has these entries, but one has later ones.
     pub(super) gaps: Vec<RangeInclusive<u64>>,
     /// The time of the newest entry. It is none if no entry is newer than the archive.
@@ -29,15 +33,19 @@ pub(super) fn read_exports(state: &State, cluster: ClusterId, arguments: &Snapsh
     for signer in &arguments.audit_signer {
         trusted.push(parse_signer("--audit-signer", signer)?);
     }
-    let (mut later, mut covered) = (Later::default(), Vec::new());
+    let (mut later, mut covered, mut hashes) = (Later::default(), Vec::new(), BTreeMap::new());
     for path in &arguments.audit {
         let mut is_forked = false;
         let checked = check_file(path, Checker::new(None, trusted.clone()), |entry| {
             is_forked |= contradicts(&head, &entry);
             if entry.sequence > head.sequence {
                 later.until = later.until.max(Some(entry.time));
+                let (sequence, hash) = (entry.sequence, AuditEntry::hash_of(&entry.encode()));
+                if *hashes.entry(sequence).or_insert(hash) != hash {
+                    later.fork = Some(later.fork.map_or(sequence, |fork| fork.min(sequence)));
+                }
                 if matches!(entry.outcome, AuditOutcome::Done { .. }) {
-                    later.done.insert(entry.sequence, entry);
+                    later.done.insert((sequence, hash), entry);
                 }
             }
         })?;

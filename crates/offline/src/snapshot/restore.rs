@@ -107,12 +107,16 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, is_dry: arguments.dry_run, cluster, now };
     let (mut withdrawals, known_until) = gather_withdrawals(&opened, arguments)?;
     let made = make_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
-    let review = Review::new(&opened.state, &made.begun.state, withdrawals.left, now).map_err(failed)?;
+    let to_check = describe_newer_archive(&config, &opened).into_iter().chain(withdrawals.left).chain(withdrawals.left_of_secrets);
+    let review = Review::new(&opened.state, &made.begun.state, to_check.collect(), now).map_err(failed)?;
     let warn_of_later = || {
         out.warn(&format!(
             "nothing is known here of the time after {}. Edges, tokens, roles, bindings and scopes that were withdrawn since then are back. Before the node starts, shut them out with --audit, --revoke and --revoke-token",
             runtime::date(known_until.get())
         ));
+        if !arguments.new_cluster {
+            out.warn("edges follow only one restore of this history. If you restore again after this node has started, empty those that followed it, and let them join again");
+        }
     };
     if arguments.dry_run {
         review.print(out)?;
@@ -182,6 +186,13 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     Ok(())
 }
 
+/// Names an archive of the node's schedule that is newer than the chosen one.
+fn describe_newer_archive(config: &ControlConfig, opened: &OpenedArchive) -> Option<String> {
+    let header = &opened.checked.header;
+    let newer = control::find_newer_archive(&config.snapshots.folder, header.position, header.created)?;
+    Some(format!("{} is newer than this archive", newer.display()))
+}
+
 /// Collects what must stay withdrawn. Also returns the time up to which the archive and the exports know the cluster's history.
 fn gather_withdrawals(opened: &OpenedArchive, arguments: &SnapshotRestore) -> Result<(Withdrawals, UnixMillis), Failure> {
     let (state, mut withdrawals) = (&opened.state, Withdrawals::default());
@@ -227,6 +238,10 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     let data = &config.node.data_dir;
     let shown = data.display();
     let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
+    // A restore writes the token early, and the certificate last.
+    if data.join(way_in::FILE).exists() && !layout.tls.cert.exists() {
+        return Err(Failure::usage(format!("{shown} is not empty: a restore into it was cut short. Move it away, and restore again")));
+    }
     if let Some(entry) = entry {
         return Err(Failure::usage(format!(
             "{shown} is not empty: it contains {}, which may be newer than the archive. Choose an empty folder, or move the old data away",

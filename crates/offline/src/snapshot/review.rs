@@ -39,14 +39,14 @@ pub(super) struct Review {
 }
 
 impl Review {
-    pub(super) fn new(saved: &State, restored: &State, to_check: BTreeSet<String>, now: UnixMillis) -> Result<Self> {
+    pub(super) fn new(saved: &State, restored: &State, to_check: Vec<String>, now: UnixMillis) -> Result<Self> {
         let identify = |access: &Access| (access.kind, access.id.clone(), access.id.is_none().then(|| access.clone()));
         let (before, mut trusted) = (list_access(saved, now)?, list_access(restored, now)?);
         let [had, has] = [&before, &trusted].map(|all| all.iter().map(identify).collect::<BTreeSet<_>>());
         // This leaves out the token that the restore itself has made.
         trusted.retain(|access| had.contains(&identify(access)));
         let withdrawn = before.into_iter().filter(|access| !has.contains(&identify(access))).collect();
-        Ok(Self { trusted, withdrawn, to_check: to_check.into_iter().collect() })
+        Ok(Self { trusted, withdrawn, to_check })
     }
 
     /// Prints everything, for `--dry-run`.

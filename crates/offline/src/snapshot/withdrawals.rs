@@ -29,8 +29,12 @@ pub(super) struct Withdrawals {
     commands: Vec<CommandBody>,
     /// The changes that the operator has to repeat or check, one sentence each.
     pub(super) left: BTreeSet<String>,
-    /// The consumers for which a token was created after the archive.
+    /// The same for single secrets. There may be many, so they are listed last.
+    pub(super) left_of_secrets: BTreeSet<String>,
+    /// The consumers that got a token after the archive.
     with_new_tokens: BTreeSet<ConsumerRef>,
+    /// This is true from the entry on at which the exports differ. The next entry may then be of another history than the last.
+    is_forked: bool,
 }
 
 impl Withdrawals {
@@ -85,7 +89,17 @@ impl Withdrawals {
                 gap.end()
             ));
         }
-        later.done.values().try_for_each(|entry| self.add_withdrawal(state, entry).and_then(|()| self.note_for_operator(state, entry)))
+        self.left.extend(
+            later.fork.map(|fork| {
+                format!("the exports are of different histories from audit entry {fork} on: the withdrawals of all are repeated")
+            }),
+        );
+        for entry in later.done.values() {
+            self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
+            self.add_withdrawal(state, entry)?;
+            self.note_for_operator(state, entry)?;
+        }
+        Ok(())
     }
 
     fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
@@ -109,7 +123,15 @@ impl Withdrawals {
                 self.with_new_tokens.extend(consumer);
                 None
             }
-            CommandKind::RollConsumerToken => consumer.map(|consumer| self.find_replaced_token(state, consumer)).transpose()?.flatten(),
+            CommandKind::RollConsumerToken => {
+                let Some(consumer) = consumer else { return Ok(()) };
+                let revoke = match detail.replaced {
+                    Some(token) => Some(CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token }),
+                    None => self.find_replaced_token(state, consumer.clone())?,
+                };
+                self.with_new_tokens.insert(consumer);
+                revoke
+            }
             CommandKind::Unbind | CommandKind::Bind => {
                 let Some((consumer, name)) = consumer.zip(target.binding.clone()) else { return Ok(()) };
                 let Some(saved) = state.binding(&consumer, &name)? else { return Ok(()) };
@@ -127,17 +149,19 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Drops a withdrawal, because the same access was given again later.
+    /// Drops a withdrawal, because the same access was given again later. One history must not cancel a withdrawal of another.
     fn cancel(&mut self, withdrawal: Option<&CommandBody>) {
-        self.commands.retain(|body| Some(body) != withdrawal);
+        if !self.is_forked {
+            self.commands.retain(|body| Some(body) != withdrawal);
+        }
     }
 
-    /// The entry of a roll names only the new token. So the old one is known only if the consumer had no other.
+    /// Below feature level 8, the entry of a roll names only the new token. So the old one is known only if the consumer had no other.
     fn find_replaced_token(&mut self, state: &State, consumer: ConsumerRef) -> Result<Option<CommandBody>> {
         let revoke = |token| CommandBody::RevokeConsumerToken { consumer: consumer.clone(), token };
         let mut held: Vec<_> = state.consumer_tokens(&consumer)?.iter().map(|token| revoke(token.token_id)).collect();
         held.retain(|body| !self.commands.contains(body));
-        if held.len() <= 1 && !self.with_new_tokens.contains(&consumer) {
+        if held.len() <= 1 && !self.is_forked && !self.with_new_tokens.contains(&consumer) {
             return Ok(held.pop());
         }
         if !held.is_empty() {
@@ -183,7 +207,8 @@ impl Withdrawals {
         let Some(store) = target.store else { return Ok(()) };
         let secrets: Vec<_> = if target.secrets.is_empty() { vec![None] } else { target.secrets.iter().copied().map(Some).collect() };
         for secret in secrets {
-            self.left.extend(names.place(store, secret)?.map(|place| format!("{place} {change}")));
+            let left = if secret.is_some() { &mut self.left_of_secrets } else { &mut self.left };
+            left.extend(names.place(store, secret)?.map(|place| format!("{place} {change}")));
         }
         Ok(())
     }

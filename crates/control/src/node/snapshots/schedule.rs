@@ -149,6 +149,12 @@ fn list_archives(folder: &Path) -> io::Result<Vec<ArchiveFile>> {
     Ok(found)
 }
 
+/// Returns the newest archive of a schedule in `folder`, if it is newer than one that was `saved` at `position`. It goes by the names.
+pub fn find_newer_archive(folder: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
+    let newest = list_archives(folder).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
+    ((newest.position, newest.saved) > (position, saved)).then(|| folder.join(file_name(newest)))
+}
+
 /// Chooses the archives that can go now that `new` is there: the extra ones that it continues, and the oldest regular ones.
 fn choose_old(all: Vec<ArchiveFile>, new: ArchiveFile, keep: u32) -> Vec<ArchiveFile> {
     let (mut old, regular): (Vec<_>, Vec<_>) = all.into_iter().filter(|file| !file.is_future(new.saved)).partition(|file| file.is_extra);
