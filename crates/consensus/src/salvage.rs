@@ -39,7 +39,7 @@ pub struct Salvaged {
 /// An error of the disk, damage, or a command that this build cannot apply.
 pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
     let options = LogOptions { name: "raft", cache_bytes_max: 0, ..LogOptions::new(folder.join("log")) };
-    let (_writer, log) = LogWriter::open(disk.clone(), options, Drive::Inline).map_err(drop_advice)?;
+    let (_writer, log) = LogWriter::open(disk.clone(), options, Drive::Inline).map_err(|error| drop_advice(error.into()))?;
     let read_id = |bytes: bytes::Bytes| (!bytes.is_empty()).then(|| format::decode_log_id(bytes)).transpose().map_err(io::Error::other);
     let (purged, committed) = (read_id(log.purge_note())?, read_id(log.slot(Slot::Committed).unwrap_or_default())?);
     let snapshots = Snapshots::open(disk, &folder.join("snapshots"), folder.join("incoming"), SnapshotReach::new())?;
@@ -66,11 +66,11 @@ pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
 }
 
 /// The log's own advice on damage is to replace the voter from its peers, and a survivor has none.
-fn drop_advice(error: LogError) -> io::Error {
-    match error {
+fn drop_advice(error: Arc<LogError>) -> io::Error {
+    match &*error {
         LogError::Damaged { file, offset, detail } => {
             io::Error::new(io::ErrorKind::InvalidData, format!("log {} is damaged at offset {offset}: {detail}", file.display()))
         }
-        error => io::Error::other(error),
+        _ => io::Error::other(error),
     }
 }
