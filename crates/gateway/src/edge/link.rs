@@ -96,10 +96,14 @@ impl Session {
             self.received.reserve(READ_BYTES);
             tokio::select! {
                 biased;
-                question = questions.recv(), if self.waiting.len() < WAITING_MAX => match question {
-                    Some(question) => self.enqueue(question),
-                    None => return Ok(()),
-                },
+                question = questions.recv(), if self.waiting.len() < WAITING_MAX => {
+                    let (Some(question), is_first) = (question, self.unsent.is_empty()) else { return Ok(()) };
+                    self.enqueue(question);
+                    if is_first {
+                        // tokio runs this task right after its asker. Let the other requests that are ready ask too, before the write.
+                        tokio::task::yield_now().await;
+                    }
+                }
                 written = writer.write(&self.unsent), if !self.unsent.is_empty() => {
                     // After a failed write, the read still brings the edge's reason for closing.
                     let count = written.unwrap_or(self.unsent.len());

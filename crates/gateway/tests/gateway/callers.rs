@@ -49,7 +49,8 @@ async fn alias_chooses_among_listed_keys_and_an_own_key_replaces_them() {
 
 #[tokio::test]
 async fn header_rule_answers_at_its_socket_without_a_token_and_masks_each_secret() {
-    let group = nix::unistd::getgid().as_raw();
+    // Only root can give a file to a group that is not its own.
+    let group = if nix::unistd::geteuid().is_root() { 4242 } else { nix::unistd::getgid().as_raw() };
     let scene = Scene::start(&format!("{BILLING}socket = 'FOLDER/billing'\ngroup = '{group}'")).await;
     scene.store("ID", "first-value");
     scene.store("SECRET", KEY);
