@@ -53,7 +53,7 @@ impl Scene {
 
     /// Stores the first key, and returns the token of `container/shop`.
     async fn set_up(&self) -> String {
-        self.cli.ok(&["store", "create", "default"]).await;
+        self.cluster.operator().found().await;
         assert_eq!(self.cli.pipe(FIRST.as_bytes(), &["secret", "create", SECRET, "--scope", "ai_gateway"]).await.code, 0);
         self.cli.ok(&["consumer", "create", "gateway/main"]).await;
         self.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
