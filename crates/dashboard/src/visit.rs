@@ -89,6 +89,12 @@ impl Visit {
         self.anywhere.iter().any(|allowed| allowed == operation)
     }
 
+    /// Is false if the visitor has roles only in single stores. The node then shows neither workers, consumers nor the quota.
+    pub(crate) fn sees_whole_account(&self) -> bool {
+        let covers = |account: &String| account.is_empty() || self.account.as_ref().is_none_or(|open| open.id == *account);
+        self.who.grants.iter().any(|grant| grant.store.is_empty() && covers(&grant.account))
+    }
+
     pub(crate) fn account_id(&self) -> String {
         self.params.text("account")
     }

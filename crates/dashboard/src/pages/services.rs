@@ -16,6 +16,9 @@ use crate::{
 };
 
 pub(crate) async fn list(visit: &Visit) -> Answer {
+    if !visit.may("consumers.list") {
+        return list_bound(visit).await;
+    }
     let (deployed, listed) = futures::try_join!(
         visit.call(v1::ListWorkersRequest { account: visit.account_id() }),
         visit.call(v1::ListConsumersRequest { account: visit.account_id(), page: visit.select_page() })
@@ -66,6 +69,27 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     })
 }
 
+/// A role for single stores shows only the services that are bound to these.
+async fn list_bound(visit: &Visit) -> Answer {
+    let listed = visit.call(v1::ListBindingsRequest { account: visit.account_id(), consumer: None, page: visit.select_page() }).await?;
+    let rows = html! {
+        @for binding in &listed.bindings {
+            tr { td { (link_consumer(visit, binding.consumer_kind, &binding.consumer_name)) } td { code { (binding.name) } } td { (binding.store_name) } }
+        }
+    };
+    let lead = html! { "Your roles are for single stores, so you see only the services that are bound to these." };
+    Page::new(visit, Section::Services, "Services").lead(lead).command(visit.command("binding list")).show(html! {
+        div.card {
+            @if listed.bindings.is_empty() {
+                (ui::empty("No bindings yet", "Ask a Deployer of the account to bind a service to your store.", html! {}))
+            } @else {
+                (ui::table(&["Service", "Variable name", "Store"], rows))
+            }
+            (ui::next_page(visit, &listed.next_page))
+        }
+    })
+}
+
 pub(crate) async fn create(visit: &Visit) -> Answer {
     let (kind, name) = (visit.form.text("kind"), visit.form.text("name"));
     let consumer = Some(refer_to_consumer(visit, &kind, name.clone())?);
@@ -86,7 +110,7 @@ fn split_version(kind: i32, name: &str) -> Option<(&str, &str)> {
 pub(crate) fn link_consumer(visit: &Visit, kind: i32, name: &str) -> Markup {
     html! {
         @if let Some((worker, version)) = split_version(kind, name) {
-            a.name href=(visit.account_url(&format!("/workers/{worker}/settings"))) { (worker) }
+            a.name href=[visit.sees_whole_account().then(|| visit.account_url(&format!("/workers/{worker}/settings")))] { (worker) }
             span.faint { " version " (ui::short_id(version)) }
         } @else {
             @let consumer = words::format_consumer(kind, name);

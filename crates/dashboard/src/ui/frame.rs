@@ -123,6 +123,7 @@ impl<'a> Page<'a> {
             (Section::Audit, "Audit", "/audit", "audit.list"),
             (Section::Access, "Access", access, "accounts.show_quota"),
         ];
+        let is_offered = |path: &str, needs: &str| visit.may_anywhere(needs) && (path != "/quota" || visit.sees_whole_account());
         // Another tab may be in another account, so a page that has one does not rely on the cookie.
         let find_url = |path: &str| match path {
             "/" | "/services" | "/quota" if visit.account.is_some() => visit.account_url(path.trim_end_matches('/')),
@@ -136,7 +137,7 @@ impl<'a> Page<'a> {
                     (icon("switch"))
                 }
                 nav aria-label="Sections" {
-                    @for (section, label, path, _) in links.iter().filter(|(.., needs)| visit.may_anywhere(needs)) {
+                    @for (section, label, path, _) in links.iter().filter(|(.., path, needs)| is_offered(path, needs)) {
                         a href=(find_url(path)) aria-current=[(*section == self.section).then_some("page")] { (icon(label)) (label) }
                     }
                 }
