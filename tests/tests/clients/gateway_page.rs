@@ -102,7 +102,10 @@ async fn quick_start_of_the_gateway_does_as_printed() {
                 }
             }
             ("text", expected) => {
-                assert_eq!(printed, expected);
+                match expected.strip_suffix("…\n") {
+                    Some(start) => assert!(printed.starts_with(start), "{printed}"),
+                    None => assert_eq!(printed, expected),
+                }
                 compared += 1;
             }
             (language, _) => panic!("the quick start has a block in {language:?}, which this test cannot run"),
