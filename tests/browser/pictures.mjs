@@ -64,23 +64,22 @@ function rank(url) {
 async function findPages(context, start) {
     /** @type {Map<string, URL>} */
     const seen = new Map();
-    /** @type {Map<string, string>} */
-    const pages = new Map();
-    const waiting = [start];
-    for (const url of waiting) {
+    // A set visits what is added while it is walked, and each address once.
+    const addresses = new Set([start.href]);
+    for (const address of addresses) {
+        const url = new URL(address);
         const [kind, known] = [nameKind(url), seen.get(nameKind(url))];
         if (url.origin !== start.origin || (known && rank(known) >= rank(url))) continue;
-        seen.set(kind, url);
         const answer = await context.request.get(url.href, { maxRedirects: 0 });
         const { location, "content-type": type } = answer.headers();
-        if (location) waiting.push(new URL(location, url));
+        if (location) addresses.add(new URL(location, url).href);
         if (!type?.startsWith("text/html")) continue;
-        pages.set(kind, url.href);
+        seen.set(kind, url);
         for (const [, link] of (await answer.text()).matchAll(/<a [^>]*href="([^"#]+)"/g)) {
-            waiting.push(new URL(link.replaceAll("&amp;", "&"), url));
+            addresses.add(new URL(link.replaceAll("&amp;", "&"), url).href);
         }
     }
-    return pages;
+    return new Map([...seen].map(([kind, url]) => [kind, url.href]));
 }
 
 /** @type {string[]} */
