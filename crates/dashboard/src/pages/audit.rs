@@ -53,7 +53,9 @@ async fn fetch_page(visit: &Visit) -> Result<v1::ListAuditReply, Problem> {
     for _ in 0..CALLS_MAX {
         let (cursor, limit) = (std::mem::take(&mut page.next_cursor), ROWS - page.entries.len() as u32);
         let reply = visit.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
-        page.entries.extend(reply.entries);
+        // Nodes note each read, also those of these pages. Such notes would bury the changes.
+        let is_news = |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());
+        page.entries.extend(reply.entries.into_iter().filter(|entry| visit.query.has("outcome") || is_news(entry)));
         page.missing.extend(reply.missing);
         (page.next_cursor, page.held_from) = (reply.next_cursor, reply.held_from);
         if page.next_cursor.is_empty() || page.entries.len() >= ROWS as usize {
@@ -68,7 +70,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     let accounts = accounts.unwrap_or_default();
     let field = |label, name, example| input(label, name).value(visit.query.text(name)).example(example);
     let places = std::iter::once(("", "All")).chain(accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())));
-    let outcomes = [("", "All"), ("done", "Done"), ("refused", "Refused"), ("noted", "Noted reads")];
+    let outcomes = [("", "All but reads"), ("done", "Done"), ("refused", "Refused"), ("noted", "Noted reads")];
     let filters = html! {
         form.filters action=(visit.path) autocomplete="off" {
             (select("Account", "account", places, &visit.query.text("account")))
@@ -100,7 +102,7 @@ fn render_entries(visit: &Visit, page: v1::ListAuditReply) -> Markup {
         @for (entry, time) in entries.iter().zip(times) {
             tr {
                 td.wide.faint { (entry.sequence) }
-                td.main {
+                td.main.top {
                     span.name { (entry.action) } " "
                     @if let Some(refusal) = &entry.refusal { (ui::badge(Tone::Bad, format!("Refused: {refusal}"))) }
                     small { (ui::user_text(&describe_target(entry, &shared))) }

@@ -28,7 +28,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     let rows = html! {
         @for v1::ComparedName { name, left_version, right_version } in &reply.names {
             tr {
-                td.main { span.name.mono { (name) } }
+                td.main.top { span.name.mono { (name) } }
                 td { (render_side(visit, &left, name, *left_version)) }
                 td { (render_side(visit, &right, name, *right_version)) }
             }
@@ -57,6 +57,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
 
 fn render_side(visit: &Visit, store: &str, name: &str, version: u64) -> Markup {
     html! {
+        span.narrow.faint { (store) " " }
         @if version > 0 {
             a href=(visit.url_of_secret(store, name)) { "v" (version) }
         } @else {

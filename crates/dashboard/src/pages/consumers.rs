@@ -53,7 +53,7 @@ fn render_bindings(visit: &Visit, reply: &v1::ListBindingsReply) -> Markup {
     let rows = html! {
         @for binding in &reply.bindings {
             tr {
-                td { span.name.mono { (binding.name) } }
+                td.top { span.name.mono { (binding.name) } }
                 td.main {
                     @if binding.target_deleted {
                         (binding.store_name) "/" (binding.secret_name) " " (ui::badge(Tone::Bad, "Deleted"))

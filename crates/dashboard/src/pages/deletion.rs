@@ -29,7 +29,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         @if dependents.count == 0 {
             (ui::callout(Tone::Good, html! { p { "No service can read this secret, so none will be cut off." } }))
         } @else {
-            (ui::callout(Tone::Warn, html! { p { "This cuts off " (ui::count(dependents.count, "service")) " at once." } }))
+            (ui::callout(Tone::Warn, html! { p { "This cuts off the services below at once." } }))
             div.inset { (render_usage(visit, &usage, &[])) }
         }
         p {

@@ -16,6 +16,8 @@ use crate::{
 
 /// The wall has a tile for at most this many edges. Those with trouble come first.
 const TILES_MAX: usize = 1000;
+/// Up to this many edges, the tiles have room for their names.
+const NAMED_MAX: usize = 30;
 const CASES_SHOWN: usize = 5;
 /// Control nodes hear each other several times a second.
 const SILENT_AFTER_MS: u64 = 10_000;
@@ -139,7 +141,12 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
                     span { "The newest change is live on " (ui::number(live)) " of " (ui::count(all, "edge")) }
                 }
             }
-            div.wall aria-hidden="true" { @for edge in edges.iter().take(TILES_MAX) { i class=(judge(edge).0.class()) title=(edge.node_name) {} } }
+            div.wall aria-hidden="true" {
+                @for edge in edges.iter().take(TILES_MAX) {
+                    @let tone = judge(edge).0;
+                    @if edges.len() <= NAMED_MAX { (ui::badge(tone, &edge.node_name)) } @else { i class=(tone.class()) title=(edge.node_name) {} }
+                }
+            }
         }
     }
 }

@@ -83,7 +83,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     let rows = html! {
         @for member in &reply.members {
             tr {
-                td.main { span.name { (ui::user_text(&member.name)) } @if !member.account_id.is_empty() { small { "of " (ui::user_text(&member.account_name)) } } }
+                td.main.top { span.name { (ui::user_text(&member.name)) } @if !member.account_id.is_empty() { small { "of " (ui::user_text(&member.account_name)) } } }
                 td {
                     div.chips {
                         @for grant in &member.roles {

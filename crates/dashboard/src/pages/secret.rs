@@ -116,7 +116,7 @@ pub(crate) fn render_usage(visit: &Visit, usage: &v1::ListUsageReply, readers: &
     let rows = html! {
         @for used in &usage.uses {
             tr {
-                td { (link_consumer(visit, used.consumer_kind, &used.consumer_name)) }
+                td.top { (link_consumer(visit, used.consumer_kind, &used.consumer_name)) }
                 td {
                     code { (used.binding) } @if used.via_store { span.faint { " (whole store)" } }
                     @if !used.allowed { " " (ui::badge(Tone::Bad, format!("Needs the scope {}", used.scope))) }
@@ -127,7 +127,7 @@ pub(crate) fn render_usage(visit: &Visit, usage: &v1::ListUsageReply, readers: &
         }
         @for reader in former {
             tr {
-                td { (words::format_consumer(reader.consumer_kind, &reader.consumer_name)) }
+                td.top { (words::format_consumer(reader.consumer_kind, &reader.consumer_name)) }
                 td.faint { "no longer bound" }
                 td { (ui::day_of_read(reader.last_read_ms)) }
                 td.wide { (reader.nodes.join(", ")) }

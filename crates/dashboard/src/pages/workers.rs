@@ -210,7 +210,7 @@ pub(crate) async fn show_settings(visit: &Visit) -> Answer {
         };
         let is_removable = matches!(target, Some(Target::Secret(_))) && visit.may("workers.upload");
         rows.push(html! {
-            tr { td { span.name.mono { (name) } } td.wide { (kind) } td.main { (shown) } td.buttons { @if is_removable { (render_unbind(visit, &worker, name)) } } }
+            tr { td.top { span.name.mono { (name) } } td.wide { (kind) } td.main { (shown) } td.buttons { @if is_removable { (render_unbind(visit, &worker, name)) } } }
         });
     }
     let add = html! { @if visit.may("workers.upload") { a.button.small.primary href=(make_url(visit, "/bind")) { "Add" } } };
