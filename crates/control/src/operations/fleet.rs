@@ -24,7 +24,7 @@ use crate::{
 const LEADER: &str = "leader";
 
 pub(crate) static LIST: Operation<v1::ListFleetRequest, v1::ListFleetReply> =
-    Operation::read("fleet.list", Need::Everywhere(Right::ReadMetadata), &list);
+    Operation::read("fleet.list", Need::Everywhere(Right::ReadMetadata), &list).polled();
 
 async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, PublicError> {
     let (after, size) = parse_page(message.page)?;

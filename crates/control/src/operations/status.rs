@@ -97,7 +97,8 @@ pub(crate) static WHO_AM_I: Operation<v1::WhoAmIRequest, v1::WhoAmIReply> =
     Operation::read("status.who_am_i", Need::Known, &who_am_i).polled();
 
 async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, PublicError> {
-    let (caller, state) = &core.identify_on_newest(&call).await?;
+    // Every page of the dashboard asks this, and the one about the fleet is needed most when there is no majority.
+    let (caller, state) = &if call.session().is_some() { core.identify_here(&call).await? } else { core.identify_on_newest(&call).await? };
     let accounts: Option<BTreeSet<AccountId>> = caller.grants().iter().map(|grant| grant.scope.account()).collect();
     let roles: BTreeSet<&str> = caller.grants().iter().map(|grant| grant.role.name()).collect();
     let (kind, expires) = match caller.identity() {

@@ -37,7 +37,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         @if visit.may("consumers.delete") {
             @let form = Form::new(make_url(visit, "/delete"), visit.command(format!("consumer delete {name}")));
             @let text = html! { p { "Its bindings and tokens go with it, and it can read nothing afterwards. This cannot be undone." } };
-            (form.dialog(("Delete", "quiet"), &format!("Delete {name}?"), text, html! { button.danger { "Delete" } }))
+            (form.dialog(("Delete", ""), &format!("Delete {name}?"), text, html! { button.danger { "Delete" } }))
         }
     };
     begin_page(visit, &name).actions(delete).command(visit.command(format!("binding list {name}"))).show(html! {

@@ -25,7 +25,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     )?;
     let live = live::describe(visit, secret.changed.unwrap_or_default().into(), Some(visit.store()), 0).await?;
     let actions = html! {
-        @if visit.may("secrets.delete") { a.button.quiet href=(visit.secret_url("/delete")) { "Delete" } }
+        @if visit.may("secrets.delete") { a.button href=(visit.secret_url("/delete")) { "Delete" } }
         @if visit.may("secrets.duplicate") { (render_duplicate(visit, &secret, &store)) }
         @if visit.may("secrets.change") { a.button href=(visit.secret_url("/edit")) { "Edit" } }
         @if visit.may("secrets.set_value") { a.button.primary href=(visit.secret_url("/value")) { "New value" } }

@@ -70,7 +70,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         Ok(found) => html! { (render_present(visit, view, &found.secrets)) (ui::numbered_pages(visit, found.total)) },
         // The filter is refused, for example because reads have not been recorded for that long. The visitor can choose another.
         Err(problem) if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) => {
-            ui::empty("This cannot be listed", problem.message(), html! {})
+            ui::empty("This list is not available", problem.message(), html! {})
         }
         Err(problem) => return Err(problem),
     };
