@@ -24,8 +24,6 @@ mod output;
 mod overview;
 pub mod value;
 
-extern crate words;
-
 pub use arguments::explain_unreadable;
 pub use commands::{LogEnd, SavedArchive, choose_archive_destination, read_command_line, recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};

@@ -3,12 +3,10 @@
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
+use words::{format_duration, format_time};
 
 use super::{Session, deletion, domains, fetch};
-use crate::{
-    AccountCommand, Failure, QuotaCommand,
-    words::{format_duration, format_time},
-};
+use crate::{AccountCommand, Failure, QuotaCommand};
 
 #[derive(Serialize)]
 struct AccountRow {

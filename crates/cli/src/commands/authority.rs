@@ -7,12 +7,10 @@ use serde::Serialize;
 use types::join_first;
 use types::to_millis;
 use wire::v1;
+use words::{some_or_dash, time_or_none};
 
 use super::{Session, snapshots};
-use crate::{
-    CaCommand, Failure,
-    words::{some_or_dash, time_or_none},
-};
+use crate::{CaCommand, Failure};
 
 /// Name at most this many nodes.
 const NAMED_MAX: usize = 16;

@@ -3,12 +3,10 @@
 use client::Client;
 use serde::Serialize;
 use wire::v1;
+use words::{format_consumer, format_time, or_dash};
 
 use super::{Session, fetch, readers};
-use crate::{
-    BindingCommand, Failure,
-    words::{format_consumer, format_time, or_dash},
-};
+use crate::{BindingCommand, Failure};
 
 /// A binding that names no store refers to this one.
 const USUAL_STORE: &str = "default";

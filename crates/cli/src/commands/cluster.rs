@@ -5,12 +5,10 @@ use std::time::{Duration, Instant};
 use client::{Client, ClientError};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
+use words::{or_dash, some_or_dash};
 
 use super::{Session, authority, doctor::FindingRow, levels};
-use crate::{
-    ClusterCommand, Failure,
-    words::{or_dash, some_or_dash},
-};
+use crate::{ClusterCommand, Failure};
 
 /// Ask this often whether a learner has caught up.
 const ASK_EVERY: Duration = Duration::from_secs(1);

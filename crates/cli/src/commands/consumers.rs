@@ -3,12 +3,10 @@
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
+use words::{format_consumer, format_time, some_or_dash, time_or_none};
 
 use super::{Session, fetch, tokens};
-use crate::{
-    ConsumerCommand, ConsumerTokenCommand, Failure,
-    words::{format_consumer, format_time, some_or_dash, time_or_none},
-};
+use crate::{ConsumerCommand, ConsumerTokenCommand, Failure};
 
 #[derive(Serialize)]
 struct ConsumerRow {

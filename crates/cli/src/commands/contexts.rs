@@ -2,9 +2,10 @@
 
 use serde::Serialize;
 use wire::v1;
+use words::or_dash;
 
 use super::{Session, environment, session::make_quick_client};
-use crate::{Context, ContextCommand, Contexts, Failure, Global, value, words::or_dash};
+use crate::{Context, ContextCommand, Contexts, Failure, Global, value};
 
 #[derive(Serialize)]
 struct ContextRow {

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use serde::Serialize;
 use wire::{ErrorKind, v1};
+use words::format_time;
 
 use super::Session;
-use crate::{Failure, words::format_time};
+use crate::Failure;
 
 /// Each further control node gets this long to answer.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(5);

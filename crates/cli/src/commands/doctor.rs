@@ -10,10 +10,11 @@ use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Serialize;
 use types::{escape_invisible, join_first, roughly};
 use wire::{ErrorKind, reason, v1};
+use words::non_empty;
 use words::remedies::{self, find_remedy};
 
 use super::{Session, fetch};
-use crate::{Failure, words::non_empty};
+use crate::Failure;
 
 /// A node without a majority needs up to 3 s to be sure of that.
 const ANSWER_WITHIN: Duration = Duration::from_secs(8);

@@ -3,9 +3,10 @@
 use client::Client;
 use serde::Serialize;
 use wire::v1;
+use words::format_time;
 
 use super::{Session, fetch};
-use crate::{DomainCommand, Failure, words::format_time};
+use crate::{DomainCommand, Failure};
 
 /// Every cluster has this domain. An older control node names no domain, because it knows no other.
 const GLOBAL: &str = "global";

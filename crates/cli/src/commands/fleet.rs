@@ -2,12 +2,10 @@
 
 use serde::Serialize;
 use wire::v1;
+use words::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none};
 
 use super::{Session, domains, fetch, status::NEVER};
-use crate::{
-    Failure,
-    words::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none},
-};
+use crate::Failure;
 
 #[derive(Default, Serialize)]
 struct FleetRow {

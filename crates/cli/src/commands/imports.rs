@@ -8,6 +8,7 @@ use client::Client;
 use import_file::{Entry, ReadOptions, locked};
 use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
+use words::{format_scopes, non_empty, or_dash, some_or_dash};
 use zeroize::Zeroizing;
 
 use super::{Session, fetch, usage};
@@ -18,7 +19,6 @@ use crate::{
         api::{self, Api, RemoteSecret},
     },
     value,
-    words::{format_scopes, non_empty, or_dash, some_or_dash},
 };
 
 /// Clients of such an API read their token from this variable.

@@ -2,12 +2,10 @@
 
 use serde::Serialize;
 use wire::v1;
+use words::{non_empty, role_name, some_or_dash, yes_or_no};
 
 use super::Session;
-use crate::{
-    Failure, LevelArgs, LevelCommand,
-    words::{non_empty, role_name, some_or_dash, yes_or_no},
-};
+use crate::{Failure, LevelArgs, LevelCommand};
 
 #[derive(Serialize)]
 struct LevelRow {

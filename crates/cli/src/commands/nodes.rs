@@ -5,12 +5,10 @@ use std::collections::HashMap;
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
+use words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no};
 
 use super::{Session, domains, fetch, snapshots};
-use crate::{
-    Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind,
-    words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no},
-};
+use crate::{Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind};
 
 #[derive(Serialize)]
 struct NodeRow {

@@ -2,8 +2,7 @@
 
 use client::Client;
 use wire::v1;
-
-use crate::words::{format_consumer, format_time};
+use words::{format_consumer, format_time};
 
 /// Asks who has read a secret, for a warning. There is none if the caller may change the secret, but may not see its readers.
 pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {

@@ -3,12 +3,10 @@
 use client::Client;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
+use words::{format_time, or_dash};
 
 use super::{Session, fetch};
-use crate::{
-    Failure, Output, RoleCommand,
-    words::{format_time, or_dash},
-};
+use crate::{Failure, Output, RoleCommand};
 
 #[derive(Serialize)]
 struct MemberRow {

@@ -3,12 +3,10 @@
 use client::Client;
 use serde::Serialize;
 use wire::v1;
+use words::{format_duration, format_scopes, format_time, or_dash, some_or_dash, time_or_none};
 
 use super::{Session, fetch, readers};
-use crate::{
-    Failure,
-    words::{format_duration, format_scopes, format_time, or_dash, some_or_dash, time_or_none},
-};
+use crate::Failure;
 
 #[derive(Serialize)]
 pub(super) struct SecretRow {

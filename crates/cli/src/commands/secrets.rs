@@ -5,16 +5,14 @@ use runtime::RealClock;
 use serde::Serialize;
 use types::to_millis;
 use wire::v1::{self, secret_edit::Edit};
+use words::{format_time, or_dash};
 
 use super::{
     Session, deletion, fetch, imports, readers,
     secret_rows::{self, SecretRow},
     usage,
 };
-use crate::{
-    Failure, SecretCommand, arguments, value,
-    words::{format_time, or_dash},
-};
+use crate::{Failure, SecretCommand, arguments, value};
 
 #[derive(Serialize)]
 struct VersionRow {

@@ -7,12 +7,10 @@ use std::{
 
 use serde::Serialize;
 use wire::v1::{self, save_snapshot_reply::Part};
+use words::{format_position, time_or_none};
 
 use super::Session;
-use crate::{
-    Destination, Failure, Output,
-    words::{format_position, time_or_none},
-};
+use crate::{Destination, Failure, Output};
 
 /// `snapshot save` prints this.
 #[derive(Serialize)]

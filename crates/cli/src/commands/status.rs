@@ -2,12 +2,10 @@
 
 use serde::Serialize;
 use wire::v1;
+use words::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no};
 
 use super::{Session, keys::keepers::KeepersReport, roles, snapshots::ArchivesReport};
-use crate::{
-    Failure,
-    words::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no},
-};
+use crate::Failure;
 
 #[derive(Serialize)]
 struct StatusReport {

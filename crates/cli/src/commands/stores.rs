@@ -4,12 +4,10 @@ use client::Client;
 use serde::Serialize;
 use types::join_first;
 use wire::v1;
+use words::{format_scopes, format_time, some_or_dash, time_or_none};
 
 use super::{Session, deletion, domains, fetch, keys::rotation, usage};
-use crate::{
-    Failure, StoreCommand,
-    words::{format_scopes, format_time, some_or_dash, time_or_none},
-};
+use crate::{Failure, StoreCommand};
 
 /// A question names at most this many edges.
 const EDGES_SHOWN: usize = 5;

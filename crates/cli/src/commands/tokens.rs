@@ -6,12 +6,10 @@ use client::{Client, Config, Tls};
 use serde::Serialize;
 use types::to_millis;
 use wire::{internal, v1};
+use words::{format_time, or_dash, some_or_dash, time_or_none};
 
 use super::{Session, fetch, roles};
-use crate::{
-    Failure, Global, Output, Permission, TokenCommand, value,
-    words::{format_time, or_dash, some_or_dash, time_or_none},
-};
+use crate::{Failure, Global, Output, Permission, TokenCommand, value};
 
 #[derive(Serialize)]
 struct NewToken {

@@ -8,15 +8,13 @@ use wire::{
     ErrorKind,
     v1::{self, secret_edit::Edit},
 };
+use words::{format_consumer, or_dash, some_or_dash};
 
 use super::{
     Session, fetch,
     readers::{describe_absent_edges, format_day},
 };
-use crate::{
-    Failure,
-    words::{format_consumer, or_dash, some_or_dash},
-};
+use crate::Failure;
 
 /// This takes the place of a preview. Silence would look as if nobody were cut off.
 const NO_PREVIEW: &str = "warning: the control node is too old to tell which consumers this cuts off";

@@ -6,12 +6,10 @@ use client::Client;
 use serde::Serialize;
 use types::escape_invisible;
 use wire::v1;
+use words::{format_time, some_or_dash};
 
 use super::{Session, bindings};
-use crate::{
-    Failure, WorkerCommand, WorkerRelease,
-    words::{format_time, some_or_dash},
-};
+use crate::{Failure, WorkerCommand, WorkerRelease};
 
 /// So many digits of a version's id are shown, and are enough to name it.
 const ID_DIGITS: usize = 8;

@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use types::{escape_invisible, join_first};
 use wire::v1;
+use words::{non_empty, role_name, some_or_dash, time_or_none};
 
-use crate::{
-    Failure, Output,
-    words::{non_empty, role_name, some_or_dash, time_or_none},
-};
+use crate::{Failure, Output};
 
 /// A sentence names at most this many nodes.
 const NAMED_MAX: usize = 5;

@@ -2,6 +2,7 @@
 
 use serde::Serialize;
 use wire::{ErrorKind, v1};
+use words::{format_time, time_or_none};
 
 use super::keepers::KeepersReport;
 use crate::{
@@ -10,7 +11,6 @@ use crate::{
         progress::{Progress, follow_job},
         session::Session,
     },
-    words::{format_time, time_or_none},
 };
 
 #[derive(Serialize)]

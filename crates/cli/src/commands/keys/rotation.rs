@@ -6,6 +6,7 @@ use serde::Serialize;
 use tokio::time::Instant;
 use types::to_millis;
 use wire::{ErrorKind, v1};
+use words::{format_duration, format_time, non_empty, time_or_none, yes_or_no};
 
 use crate::{
     Failure, KeySettings, RotateKek,
@@ -14,7 +15,6 @@ use crate::{
         progress::{Progress, follow_job},
         session::Session,
     },
-    words::{format_duration, format_time, non_empty, time_or_none, yes_or_no},
 };
 
 /// A rotation waits some seconds for the nodes, so a job may stand still for this long, whatever --timeout says.

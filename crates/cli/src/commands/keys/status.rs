@@ -5,9 +5,10 @@ use std::time::Duration;
 use serde::Serialize;
 use types::roughly;
 use wire::v1;
+use words::format_time;
 
 use super::{keepers::KeepersReport, root::RootReport, rotation::RotationReport};
-use crate::{Failure, Output, commands::session::Session, words::format_time};
+use crate::{Failure, Output, commands::session::Session};
 
 #[derive(Serialize)]
 struct KeyReport {
