@@ -83,10 +83,10 @@ choose_binary() {
 }
 
 # start_gateway KEY UPSTREAM...: starts a cluster and a gateway, and stores KEY for each upstream. The gateway's tables come from stdin.
-# It sets `gateway` to the base URL, and `token` to the token of container/shop.
+# It sets `gateway` to the base URL, `health` to the address for metrics, and `token` to the token of container/shop.
 # shellcheck disable=SC2034
 start_gateway() {
-    local account listen health upstream
+    local account listen upstream
     CINNABAR_ANY_PORT=1 start cluster "$binary" dev --serve --edges 1 --data dev
     await grep "Your turn" cluster.log
     {

@@ -4,12 +4,15 @@ import argparse
 import asyncio
 import json
 import os
+import re
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import median
 from urllib.parse import urlsplit
+from urllib.request import urlopen
 
 CALLERS = 64
 STREAMS = 1000
@@ -94,6 +97,15 @@ async def measure_streams(url: str, pid: int) -> tuple[float, float]:
     return before, peak
 
 
+def wait_until_streams_are_closed(metrics_url: str) -> None:
+    for _ in range(600):
+        with urlopen(metrics_url) as page:
+            if re.search(rb"^cinnabar_gateway_open_requests.* 0$", page.read(), re.MULTILINE):
+                return
+        time.sleep(0.1)
+    sys.exit("The gateway keeps streams open whose callers have left.")
+
+
 def print_report(alone: dict[str, list[Round]], crowd: dict[str, list[Round]], memory: tuple[float, float]) -> None:
     added = {way: median(own.p50_ms - base.p50_ms for own, base in zip(alone[way], alone["direct"], strict=True)) for way in alone}
     share = {way: median(own.rate / base.rate for own, base in zip(crowd[way], crowd["nginx"], strict=True)) for way in crowd}
@@ -115,7 +127,7 @@ def print_report(alone: dict[str, list[Round]], crowd: dict[str, list[Round]], m
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    for name in ["direct", "nginx", "gateway", "streams"]:
+    for name in ["direct", "nginx", "gateway", "streams", "metrics"]:
         parser.add_argument(f"--{name}", required=True, metavar="URL")
     for name in ["pid", "rounds"]:
         parser.add_argument(f"--{name}", required=True, type=int)
@@ -125,8 +137,9 @@ def main() -> None:
 
     # The streams come first, because the kernel reports the peak of the process's whole life.
     memory = asyncio.run(measure_streams(arguments.streams, arguments.pid))
+    wait_until_streams_are_closed(arguments.metrics)
     # This round is not counted. It fills the pools of connections.
-    run_rounds(urls, CALLERS, rounds=1, seconds=1)
+    run_rounds(urls, CALLERS, rounds=1, seconds=2)
     print_report(run_rounds(urls, 1, arguments.rounds, seconds=2), run_rounds(urls, CALLERS, arguments.rounds, seconds=3), memory)
 
 
