@@ -6,7 +6,7 @@
 //! | module | what happens there |
 //! |---|---|
 //! | `serve` | connections are accepted, with or without TLS |
-//! | `site` | a request is checked for host and origin, and gets its session |
+//! | `entrance`, `site` | a request is checked for host and origin, and gets its session from a cookie |
 //! | `routes` | each address has a page, and names the operation that a visitor needs for it |
 //! | `visit` | a page learns who visits, what they may do, and what they sent |
 //! | `pages` | one module for each group of pages |
@@ -19,6 +19,7 @@
 //! 3. Each form carries a request id, so sending it twice makes one change.
 
 mod api;
+mod entrance;
 mod fields;
 mod pages;
 mod problem;
@@ -28,6 +29,6 @@ mod site;
 mod ui;
 mod visit;
 
+pub use entrance::router;
 pub use routes::{Route, routes};
 pub use serve::{ListenError, Listener, Server};
-pub use site::router;

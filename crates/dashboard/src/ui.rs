@@ -2,12 +2,11 @@
 
 pub(crate) mod form;
 pub(crate) mod frame;
+pub(crate) mod pager;
 pub(crate) mod value;
 
 use maud::{Markup, Render, html};
 use runtime::RealClock;
-
-use crate::visit::{ROWS, Visit};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -121,35 +120,6 @@ pub(crate) fn with_code(text: &str) -> Markup {
 
 pub(crate) fn chips(names: &[String], if_none: &str) -> Markup {
     html! { span.chips { @for name in names { span.chip { (name) } " " } @if names.is_empty() { span.faint { (if_none) } } } }
-}
-
-/// Links to the pages before and after this one, in a list with `total` rows.
-pub(crate) fn numbered_pages(visit: &Visit, total: u64) -> Markup {
-    let (skipped, rows) = (visit.count_skipped(), u64::from(ROWS));
-    let (page, last) = (skipped / rows + 1, total.div_ceil(rows).max(1));
-    let link = |label, page: u64| html! { a.button.small href=(visit.url_with(&[("page", &page.to_string())])) { (label) } };
-    html! {
-        @if last > 1 || page > 1 {
-            nav.pager aria-label="Pages" {
-                span { "Page " (number(page)) " of " (number(last)) ", " (number(total)) " in all" }
-                @if page > 1 { (link("Previous", (page - 1).min(last))) }
-                @if page < last { (link("Next", page + 1)) }
-            }
-        }
-    }
-}
-
-/// Links to the first and the next page of a list that goes by tokens.
-pub(crate) fn next_page(visit: &Visit, next: &str) -> Markup {
-    html! {
-        @if !next.is_empty() || visit.query.has("after") {
-            nav.pager aria-label="Pages" {
-                span {}
-                @if visit.query.has("after") { a.button.small href=(visit.url_with(&[("after", "")])) { "First page" } }
-                @if !next.is_empty() { a.button.small href=(visit.url_with(&[("after", next)])) { "Next" } }
-            }
-        }
-    }
 }
 
 /// Writes a number with commas between thousands.

@@ -10,7 +10,6 @@ use crate::{
     api::{Api, Rpc},
     fields::Fields,
     problem::Problem,
-    routes::Route,
     site::Site,
 };
 
@@ -56,14 +55,14 @@ impl Visit {
     }
 
     /// Refuses a visitor whom the node would refuse, before their form is read. The node checks each call again.
-    pub(crate) async fn admit(&mut self, route: &Route) -> Result<(), Problem> {
+    pub(crate) async fn admit(&mut self, needs: Option<&str>) -> Result<(), Problem> {
         if self.params.has("account") {
             let v1::StoreRef { account, store } = self.store();
             let shown = self.call(v1::ShowAccountRequest { account: account.clone() });
             let (account, here) = futures::try_join!(shown, self.call(v1::ListAllowedRequest { account, store }))?;
             (self.account, self.here) = (Some(account), here);
         }
-        match route.needs {
+        match needs {
             Some(operation) if !self.may_within(operation) => {
                 let message = format!("Your token does not allow this ({operation}). Ask a Super Administrator for a role that does.");
                 Err(Problem::new(ErrorKind::Denied, message))
@@ -135,6 +134,12 @@ impl Visit {
 
     pub(crate) fn url_of_secret(&self, store: &str, name: &str) -> String {
         self.account_url(&format!("/stores/{}/secrets/{}", encode(store), encode(name)))
+    }
+
+    /// Returns the address that says how far a change has come.
+    pub(crate) fn live_url(&self, position: types::Position, store: Option<v1::StoreRef>) -> String {
+        let v1::StoreRef { account, store } = store.unwrap_or_default();
+        add_query(&self.url("/live"), &[("at", &position.to_string()), ("account", &account), ("store", &store)])
     }
 
     /// Returns the address of this page with some fields of its query changed. An empty text removes a field.

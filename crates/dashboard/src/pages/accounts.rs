@@ -80,7 +80,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     Page::new(visit, Section::None, "Accounts").actions(create).command("cinnabar account list".to_owned()).show(html! {
         div.card {
             @if reply.accounts.is_empty() { (ui::empty("No accounts", advice, html! {})) } @else { (ui::table(&["Name", "~Id", "Created"], rows)) }
-            (ui::next_page(visit, &reply.next_page))
+            (ui::pager::by_token(visit, &reply.next_page))
         }
     })
 }

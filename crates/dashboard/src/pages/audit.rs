@@ -124,7 +124,7 @@ fn render_entries(visit: &Visit, page: v1::ListAuditReply) -> Markup {
         }
         @for gap in &page.missing { p.pager { "This node lacks the entries " (gap.first) " to " (gap.last) ". Another control node may have them." } }
         @if is_at_end && page.held_from > 1 { p.pager { "This node has no entries before " (page.held_from) "." } }
-        (ui::next_page(visit, &page.next_cursor))
+        (ui::pager::by_token(visit, &page.next_cursor))
     }
 }
 

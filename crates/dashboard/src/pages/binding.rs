@@ -9,14 +9,14 @@ use wire::{
 
 use super::{
     consumers, secret_forms,
-    services::{begin_page, make_url},
+    services::{begin_page, make_url, offer_to_replace},
     stores, workers,
 };
 use crate::{
     problem::Problem,
     ui::{
         self, Tone,
-        form::{Form, checkbox, input, select, submit, switch},
+        form::{Form, input, select, submit, switch},
         frame::show_part,
         value::value_fields,
     },
@@ -150,8 +150,4 @@ async fn bind(visit: &Visit, name: String, secret: v1::SecretRef) -> Answer {
         Err(problem) if problem.kind == ErrorKind::AlreadyExists => Err(offer_to_replace(problem)),
         reply => finish(&make_url(visit, ""), "bound", reply?.receipt),
     }
-}
-
-pub(crate) fn offer_to_replace(problem: Problem) -> Problem {
-    problem.at_field("variable").with_offer(checkbox("Replace that binding", "replace", "yes", false))
 }

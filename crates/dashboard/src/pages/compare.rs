@@ -50,7 +50,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Name", &left, &right], rows))
             }
-            (ui::numbered_pages(visit, reply.total))
+            (ui::pager::by_number(visit, reply.total))
         }
     })
 }

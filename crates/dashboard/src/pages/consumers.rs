@@ -73,7 +73,7 @@ fn render_bindings(visit: &Visit, reply: &v1::ListBindingsReply) -> Markup {
             }
         }
     };
-    html! { (ui::table(&["Variable name", "Secret name", "~Added", ""], rows)) (ui::next_page(visit, &reply.next_page)) }
+    html! { (ui::table(&["Variable name", "Secret name", "~Added", ""], rows)) (ui::pager::by_token(visit, &reply.next_page)) }
 }
 
 fn render_new_token(visit: &Visit) -> Markup {

@@ -91,7 +91,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Node", "~Role", "~Follows", "~Position", "Lag", "~Version", "~Seen", "Status"], rows))
             }
-            (ui::numbered_pages(visit, matching.len() as u64))
+            (ui::pager::by_number(visit, matching.len() as u64))
         }
     };
     page.command("cinnabar fleet".to_owned()).show(html! {

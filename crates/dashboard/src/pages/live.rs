@@ -8,23 +8,12 @@ use wire::v1;
 use crate::{
     problem::Problem,
     ui::{self, Tone, frame::show_part},
-    visit::{Answer, Visit, add_query},
+    visit::{Answer, Visit},
 };
 
 /// The node answers a poll as soon as the change is everywhere, or after this time.
 const WAIT_MS: u64 = 400;
 const NAMES_SHOWN: usize = 3;
-
-/// Takes the place of the answer until the script has asked for it.
-pub(crate) fn placeholder(visit: &Visit, position: Position) -> Markup {
-    let store = Some(visit.store()).filter(|store| !store.store.is_empty());
-    html! { div.live data-poll=(make_url(visit, position, store)) {} }
-}
-
-fn make_url(visit: &Visit, position: Position, store: Option<v1::StoreRef>) -> String {
-    let v1::StoreRef { account, store } = store.unwrap_or_default();
-    add_query(&visit.url("/live"), &[("at", &position.to_string()), ("account", &account), ("store", &store)])
-}
 
 pub(crate) async fn show(visit: &Visit) -> Answer {
     let position = visit.query.text("at").parse().map_err(|_| Problem::invalid("", "The address names no position."))?;
@@ -46,7 +35,7 @@ pub(crate) async fn describe(visit: &Visit, position: Position, store: Option<v1
         _ => join_first(&reply.behind, NAMES_SHOWN),
     };
     Ok(html! {
-        div.live.(if is_done { Tone::Good } else { Tone::Warn }.class()) data-poll=[(!is_done).then(|| make_url(visit, position, store))] {
+        div.live.(if is_done { Tone::Good } else { Tone::Warn }.class()) data-poll=[(!is_done).then(|| visit.live_url(position, store))] {
             @if edges_known > 0 { progress value=(edges_live) max=(edges_known) aria-label="Edges that have the change" {} }
             span title="An edge that has been silent for 10 minutes is not counted." {
                 @if edges_known == 0 {

@@ -129,7 +129,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Member", "Roles", "~Tokens", ""], rows))
             }
-            (ui::next_page(visit, &reply.next_page))
+            (ui::pager::by_token(visit, &reply.next_page))
         }
     })
 }

@@ -134,7 +134,7 @@ pub(crate) fn render_usage(visit: &Visit, usage: &v1::ListUsageReply, readers: &
             }
         }
     };
-    html! { (ui::table(&["Service", "Variable name", "Last read", "~At"], rows)) (ui::next_page(visit, &usage.next_page)) }
+    html! { (ui::table(&["Service", "Variable name", "Last read", "~At"], rows)) (ui::pager::by_token(visit, &usage.next_page)) }
 }
 
 pub(crate) async fn duplicate(visit: &Visit) -> Answer {

@@ -66,8 +66,8 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     let store = store?;
     let body = match found {
         Ok(found) if found.total == 0 => render_empty(visit, view, &search),
-        Ok(found) if view == View::Deleted => html! { (render_deleted(visit, &found.secrets)) (ui::numbered_pages(visit, found.total)) },
-        Ok(found) => html! { (render_present(visit, view, &found.secrets)) (ui::numbered_pages(visit, found.total)) },
+        Ok(found) if view == View::Deleted => html! { (render_deleted(visit, &found.secrets)) (ui::pager::by_number(visit, found.total)) },
+        Ok(found) => html! { (render_present(visit, view, &found.secrets)) (ui::pager::by_number(visit, found.total)) },
         // The filter is refused, for example because reads have not been recorded for that long. The visitor can choose another.
         Err(problem) if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) => {
             ui::empty("This list is not available", problem.message(), html! {})

@@ -4,12 +4,11 @@ use maud::{Markup, html};
 use types::{ConsumerKind, WorkerVersionId};
 use wire::v1;
 
-use super::workers;
 use crate::{
     problem::Problem,
     ui::{
-        self,
-        form::{Form, input, select, submit},
+        self, Tone,
+        form::{Form, checkbox, input, select, submit},
         frame::{Page, Section},
     },
     visit::{Answer, Visit, encode, finish},
@@ -31,7 +30,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
                     @if let Some(route) = worker.routes.first() { small { (route) @if worker.routes.len() > 1 { " and " (worker.routes.len() - 1) " more" } } }
                 }
                 td.wide { (ui::when(worker.deployments.first().map_or(0, |deployment| deployment.created_ms))) }
-                td { (workers::render_state(worker)) }
+                td { (render_state(worker)) }
             }
         }
     };
@@ -55,7 +54,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         } @else {
             (ui::table(&["Name", "Created"], consumer_rows))
         }
-        (ui::next_page(visit, &listed.next_page))
+        (ui::pager::by_token(visit, &listed.next_page))
     };
     let worker_list = if deployed.workers.is_empty() {
         ui::empty("No workers yet", ui::with_code("Point wrangler at this cluster, and run `wrangler deploy`."), html! {})
@@ -85,7 +84,7 @@ async fn list_bound(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Service", "Variable name", "Store"], rows))
             }
-            (ui::next_page(visit, &listed.next_page))
+            (ui::pager::by_token(visit, &listed.next_page))
         }
     })
 }
@@ -133,4 +132,18 @@ pub(crate) fn make_url(visit: &Visit, rest: &str) -> String {
         format!("/consumers/{}/{}", part("kind"), part("name"))
     };
     visit.account_url(&(path + rest))
+}
+
+pub(crate) fn render_state(worker: &v1::Worker) -> Markup {
+    match worker.runs.iter().map(|run| run.running).max().unwrap_or(0) {
+        _ if worker.deployments.is_empty() => ui::badge(Tone::Plain, "Not deployed"),
+        _ if worker.runs.iter().any(|run| run.failed > 0) => ui::badge(Tone::Bad, "Does not start"),
+        _ if worker.runners == 0 => ui::badge(Tone::Plain, "No runner"),
+        running if running < worker.runners => ui::badge(Tone::Warn, format!("Starting: {running} of {}", worker.runners)),
+        _ => ui::badge(Tone::Good, "Running"),
+    }
+}
+
+pub(crate) fn offer_to_replace(problem: Problem) -> Problem {
+    problem.at_field("variable").with_offer(checkbox("Replace that binding", "replace", "yes", false))
 }

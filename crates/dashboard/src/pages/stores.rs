@@ -71,7 +71,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Name", "Secrets", "~Default scopes", "~Key domain", "Created"], rows))
             }
-            (ui::numbered_pages(visit, stores.len() as u64))
+            (ui::pager::by_number(visit, stores.len() as u64))
         }
     })
 }

@@ -52,7 +52,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Name", "~Roles", "~Created", "~Expires", ""], rows))
             }
-            (ui::next_page(visit, &reply.next_page))
+            (ui::pager::by_token(visit, &reply.next_page))
         }
     })
 }

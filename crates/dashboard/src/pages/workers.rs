@@ -6,10 +6,7 @@ use wire::{
     v1::{self, worker_binding::Target},
 };
 
-use super::{
-    binding::offer_to_replace,
-    services::{begin_page, make_url},
-};
+use super::services::{begin_page, make_url, render_state};
 use crate::{
     problem::Problem,
     ui::{
@@ -58,16 +55,6 @@ fn name_version(versions: &Versions, id: &str) -> String {
 
 fn format_share(basis_points: u32) -> String {
     format!("{}%", f64::from(basis_points) / 100.0)
-}
-
-pub(crate) fn render_state(worker: &v1::Worker) -> Markup {
-    match worker.runs.iter().map(|run| run.running).max().unwrap_or(0) {
-        _ if worker.deployments.is_empty() => ui::badge(Tone::Plain, "Not deployed"),
-        _ if worker.runs.iter().any(|run| run.failed > 0) => ui::badge(Tone::Bad, "Does not start"),
-        _ if worker.runners == 0 => ui::badge(Tone::Plain, "No runner"),
-        running if running < worker.runners => ui::badge(Tone::Warn, format!("Starting: {running} of {}", worker.runners)),
-        _ => ui::badge(Tone::Good, "Running"),
-    }
 }
 
 fn frame<'a>(visit: &'a Visit, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {

@@ -5,7 +5,6 @@ use maud::{DOCTYPE, Markup, html};
 
 use super::{Tone, callout, form::Form, icon, user_text};
 use crate::{
-    pages::live,
     problem::Problem,
     visit::{Answer, Visit, encode},
 };
@@ -156,7 +155,7 @@ fn render_notice(visit: &Visit) -> Markup {
     let body = html! {
         div.notice role="status" {
             p { (text) }
-            @if let Ok(position) = visit.query.text("at").parse::<types::Position>() { (live::placeholder(visit, position)) }
+            @if let Ok(position) = visit.query.text("at").parse::<types::Position>() { div.live data-poll=(visit.live_url(position, Some(visit.store()))) {} }
             @if visit.query.has("undo") && visit.may("secrets.undelete") {
                 @let action = visit.store_url(&format!("/secrets/{}/undelete", encode(&visit.query.text("undo"))));
                 (Form::new(action, "").bare(html! { button.small { "Undo" } }))

@@ -1,0 +1,112 @@
+//! Lets requests in: it checks where they come from, finds their session, and gives every answer its protective headers.
+
+use std::sync::Arc;
+
+use axum::{
+    Router,
+    extract::{RawPathParams, Request, State},
+    middleware::{self, Next},
+    response::{IntoResponse, Redirect, Response},
+    routing::{MethodFilter, get, on},
+};
+use http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use wire::ErrorKind;
+
+use crate::{
+    api::Api,
+    fields::Fields,
+    pages::sign_in,
+    problem::Problem,
+    routes::{Route, routes},
+    site::{ACCOUNT_COOKIE, SESSION_COOKIE, Site},
+    ui::frame,
+    visit::Visit,
+};
+
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; \
+                      base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+const HEADERS: [(&str, &str); 6] = [
+    ("cache-control", "no-store"),
+    ("content-security-policy", POLICY),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    // With `no-referrer`, browsers would send the origin `null`.
+    ("referrer-policy", "same-origin"),
+    ("x-content-type-options", "nosniff"),
+];
+
+const ASSETS: [(&str, &str, &str); 3] = [
+    ("/assets/style.css", "text/css; charset=utf-8", include_str!("../assets/style.css")),
+    ("/assets/script.js", "text/javascript; charset=utf-8", include_str!("../assets/script.js")),
+    ("/assets/icon.svg", "image/svg+xml", include_str!("../assets/icon.svg")),
+];
+
+/// The script sends this header. It wants to learn where a form leads, without loading that page twice.
+const FROM_SCRIPT: &str = "x-cinnabar-script";
+
+/// Serves the dashboard at `origin`, such as `https://secrets.example.com`. `operations` has the gRPC services of a control node.
+pub fn router(origin: &str, operations: Router) -> Router {
+    let site = Arc::new(Site::new(origin, operations));
+    let mut router = Router::new().route("/sign-in", get(sign_in::show).post(sign_in::start));
+    for (path, kind, content) in ASSETS {
+        router = router.route(path, get(move || async move { ([(header::CONTENT_TYPE, kind)], content) }));
+    }
+    let base = if site.is_secure { "" } else { "/s/{scope}" };
+    for route in routes() {
+        let method = if route.method == Method::POST { MethodFilter::POST } else { MethodFilter::GET };
+        let handler = move |State(site), params, request| Box::pin(serve_page(site, route, params, request));
+        router = router.route(&format!("{base}{}", route.path), on(method, handler));
+    }
+    if !site.is_secure {
+        router = router.route("/", get(|| async { Redirect::to("/sign-in") }));
+    }
+    let unknown = || async { frame::refuse_stranger(&Problem::new(ErrorKind::NotFound, "There is no page at this address.")) };
+    router.fallback(unknown).layer(middleware::from_fn_with_state(site.clone(), guard)).with_state(site)
+}
+
+async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
+    let is_from_script = request.headers().contains_key(FROM_SCRIPT);
+    let mut response = match site.check_sender(&request) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => frame::refuse_stranger(&problem),
+    };
+    if is_from_script && response.status() == StatusCode::SEE_OTHER {
+        *response.status_mut() = StatusCode::NO_CONTENT;
+    }
+    response.headers_mut().extend(HEADERS.map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value))));
+    response
+}
+
+async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParams, request: Request) -> Response {
+    let (head, body) = request.into_parts();
+    let params = Fields::from_pairs(params.iter());
+    let base = if site.is_secure { String::new() } else { format!("/s/{}", crate::visit::encode(&params.text("scope"))) };
+    let send_to_sign_in = || {
+        // A form stays where it is, so that nothing typed is lost.
+        if head.method == Method::POST || head.headers.contains_key(FROM_SCRIPT) {
+            return frame::refuse_stranger(&Problem::new(ErrorKind::Unauthenticated, "Your session has ended. Sign in again."));
+        }
+        Redirect::to("/sign-in").into_response()
+    };
+    let Some(session) = site.read_cookie(&head.headers, SESSION_COOKIE) else { return send_to_sign_in() };
+    let api = site.open_api(&head.extensions).with_credential(session);
+    let last_account = site.read_cookie(&head.headers, ACCOUNT_COOKIE).unwrap_or_default();
+    let mut visit = match Visit::begin(site.clone(), api, base, &head.uri, params, last_account).await {
+        Ok(visit) => visit,
+        Err(error) if matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Revoked) => return send_to_sign_in(),
+        Err(error) => return frame::refuse_stranger(&error.into()),
+    };
+    let answer = async {
+        visit.admit(route.needs).await?;
+        if head.method == Method::POST {
+            visit.form = Fields::from_body(&head.headers, body, route.bytes_max).await?;
+        }
+        (route.page)(&visit).await
+    };
+    let mut response = answer.await.unwrap_or_else(|problem| frame::refuse(&visit, &problem));
+    if let Some(account) = visit.account.as_ref().filter(|account| account.id != last_account) {
+        site.set_cookie(&mut response, &visit.base, ACCOUNT_COOKIE, &account.id, None);
+    }
+    response
+}

@@ -1,0 +1,35 @@
+//! The links below a list that lead to its other pages.
+
+use maud::{Markup, html};
+
+use super::number;
+use crate::visit::{ROWS, Visit};
+
+/// Links to the pages before and after this one, in a list with `total` rows.
+pub(crate) fn by_number(visit: &Visit, total: u64) -> Markup {
+    let (skipped, rows) = (visit.count_skipped(), u64::from(ROWS));
+    let (page, last) = (skipped / rows + 1, total.div_ceil(rows).max(1));
+    let link = |label, page: u64| html! { a.button.small href=(visit.url_with(&[("page", &page.to_string())])) { (label) } };
+    html! {
+        @if last > 1 || page > 1 {
+            nav.pager aria-label="Pages" {
+                span { "Page " (number(page)) " of " (number(last)) ", " (number(total)) " in all" }
+                @if page > 1 { (link("Previous", (page - 1).min(last))) }
+                @if page < last { (link("Next", page + 1)) }
+            }
+        }
+    }
+}
+
+/// Links to the first and the next page of a list that goes by tokens.
+pub(crate) fn by_token(visit: &Visit, next: &str) -> Markup {
+    html! {
+        @if !next.is_empty() || visit.query.has("after") {
+            nav.pager aria-label="Pages" {
+                span {}
+                @if visit.query.has("after") { a.button.small href=(visit.url_with(&[("after", "")])) { "First page" } }
+                @if !next.is_empty() { a.button.small href=(visit.url_with(&[("after", next)])) { "Next" } }
+            }
+        }
+    }
+}
