@@ -30,7 +30,7 @@ pub struct DashboardConfig {
     /// Example: `"/etc/cinnabar/dashboard.pem"`
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cert: Option<PathBuf>,
-    /// The certificate's private key in PEM form: RSA, ECDSA or Ed25519, without a password. It must have mode 0600.
+    /// The certificate's private key in PEM form: RSA or ECDSA, without a password. It must have mode 0600.
     ///
     /// Example: `"/etc/cinnabar/dashboard.key"`
     #[serde(skip_serializing_if = "Option::is_none")]

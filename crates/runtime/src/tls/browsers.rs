@@ -79,8 +79,12 @@ fn add_key(chain: Vec<CertificateDer<'static>>, path: &Path) -> Result<Certified
     let refuse = |problem, source| TlsError::OwnFile { path: path.to_owned(), problem, source };
     let pem = Zeroizing::new(read_secret_file(path)?);
     let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| refuse("holds no private key in PEM form, or one with a password", None))?;
-    CertifiedKey::from_der(chain, key, &provider())
-        .map_err(|error| refuse("is not a usable key for the first certificate of the chain", Some(error)))
+    let pair = CertifiedKey::from_der(chain, key, &provider())
+        .map_err(|error| refuse("is not a usable key for the first certificate of the chain", Some(error)))?;
+    if pair.key.algorithm() == rustls::SignatureAlgorithm::ED25519 {
+        return Err(refuse("is an Ed25519 key, which browsers do not accept: use RSA or ECDSA", None));
+    }
+    Ok(pair)
 }
 
 #[cfg(test)]
