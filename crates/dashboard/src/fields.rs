@@ -94,7 +94,9 @@ impl Fields {
     /// Reads a duration such as `90d`, in milliseconds. An empty field gives 0.
     pub(crate) fn duration(&self, name: &'static str) -> Result<u64, Problem> {
         let Some(text) = words::non_empty(self.text(name)) else { return Ok(0) };
-        humantime::parse_duration(&text).map(types::to_millis).map_err(|_| Problem::invalid(name, "Enter a duration such as 90d or 12h."))
+        // In a request, 0 means that there is no limit.
+        let millis = humantime::parse_duration(&text).ok().map(types::to_millis).filter(|millis| *millis > 0);
+        millis.ok_or_else(|| Problem::invalid(name, "Enter a duration such as 90d or 12h, or leave the field empty."))
     }
 
     pub(crate) fn request_id(&self) -> String {

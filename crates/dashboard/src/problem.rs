@@ -34,7 +34,7 @@ impl Problem {
     }
 
     pub(crate) fn with_offer(self, offer: Markup) -> Self {
-        Self { offer, ..self }
+        Self { offer: html! { (self.offer) (offer) }, ..self }
     }
 
     pub(crate) fn message(&self) -> &str {

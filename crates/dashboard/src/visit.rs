@@ -110,6 +110,12 @@ impl Visit {
         v1::SecretRef { account: self.account_id(), store: self.params.text("store"), secret: self.params.text("secret") }
     }
 
+    /// A form names its secret by id, so that it cannot change a later secret of the same name.
+    pub(crate) fn secret_in_form(&self) -> Option<v1::SecretRef> {
+        let named = self.secret();
+        Some(v1::SecretRef { secret: words::non_empty(self.form.text("id")).unwrap_or(named.secret), ..named })
+    }
+
     /// Returns the secret in the path as commands name it.
     pub(crate) fn secret_path(&self) -> String {
         format!("{}/{}", self.params.text("store"), self.params.text("secret"))

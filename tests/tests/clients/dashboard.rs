@@ -141,4 +141,42 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     assert_eq!(count_versions(&fleet).await, 2);
     client.revoke_token(v1::RevokeTokenRequest { token_id: token.token_id, ..Default::default() }).await.unwrap();
     assert_eq!(pages.at(nodes[2]).get(&path).await.header("location"), Some("/sign-in"), "a session ends with its token");
+
+    let pages = Pages::sign_in(nodes[1], URL, &fleet.credentials().1).await;
+    fleet.kill("control-3");
+    until("the page of the fleet to say that there is no leader", async || {
+        let answer = pages.get("/fleet").await;
+        if answer.status == 200 && answer.text().contains("hears no leader") { Ok(()) } else { Err(answer.text()) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dashboard_form_from_before_a_change_does_no_harm_and_one_that_half_worked_can_go_on() {
+    let fleet = start(1, 0, None).await;
+    let (operator, pages) = (fleet.operator(), sign_in(&fleet, &fleet.credentials().1).await);
+    assert_eq!(pages.post("/accounts", &[("name", "second")]).await.status, 303);
+
+    let bind = in_account("/consumers/worker/later/bind");
+    let form = [("variable", "KEY"), ("store", "default"), ("target", "new"), ("name", "NEW"), ("value", "one")];
+    let half = pages.post(&bind, &form).await.text();
+    assert!(half.contains("it is not bound") && half.contains(r#"name="created" value="default/NEW""#), "{half}");
+    assert_eq!(pages.post(&in_account("/services"), &[("kind", "worker"), ("name", "later")]).await.status, 303);
+    let again = [&form[..], &[("created", "default/NEW")]].concat();
+    assert_eq!(pages.post(&bind, &again).await.status, 303);
+
+    let id = operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("NEW")) }).await.unwrap().id;
+    let secret = |action: &str| in_account(&format!("/stores/default/secrets/NEW/{action}"));
+    let delete = |seen| [("name", "NEW"), ("force", "yes"), ("seen", seen)];
+    assert_eq!(pages.post(&secret("delete"), &delete("0")).await.status, 400, "the visitor has not seen the binding");
+    let imported = [("value", r#"[{"name": "NEW", "value": "two", "scopes": ["dex"]}]"#), ("update", "yes")];
+    assert!(pages.post(&in_account("/stores/default/import"), &imported).await.text().contains("Cuts off 1 binding"));
+    assert_eq!(pages.post(&secret("delete"), &delete("1")).await.status, 303);
+    assert_eq!(pages.post(&in_account("/stores/default/new"), &[("name", "NEW"), ("value", "other")]).await.status, 303);
+    let late = pages.post(&secret("value"), &[("id", &id), ("expect_version", "1"), ("value", "late")]).await;
+    assert_eq!(late.status, 404, "the form was for an earlier secret of this name");
+
+    let form = [("variable", "KEY"), ("store", "default"), ("secret", TAKEN)];
+    assert_eq!(pages.post(&in_account("/workers/shop/bind"), &form).await.status, 303);
+    assert!(pages.get(&in_account("/workers/shop/settings")).await.text().contains("secret_name = &quot;TAKEN&quot;"));
 }

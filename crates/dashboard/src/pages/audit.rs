@@ -39,7 +39,9 @@ fn read_filter(visit: &Visit) -> Result<v1::AuditFilter, Problem> {
         before_ms: time("before")?,
         actions: words::non_empty(text("action")).into_iter().collect(),
         principal: text("principal"),
-        account: text("account"),
+        // The name of a store has a meaning only within an account.
+        account: words::non_empty(text("account"))
+            .unwrap_or_else(|| if store.is_empty() { String::new() } else { visit.last_account.clone() }),
         store,
         secret,
         outcome: text("outcome"),

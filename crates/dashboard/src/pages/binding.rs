@@ -9,18 +9,18 @@ use wire::{
 
 use super::{
     consumers, secret_forms,
-    services::{begin_page, make_url, offer_to_replace},
+    services::{begin_page, make_url},
     stores, workers,
 };
 use crate::{
     problem::Problem,
     ui::{
         self, Tone,
-        form::{Form, input, select, submit, switch},
+        form::{Form, checkbox, input, select, submit, switch},
         frame::show_part,
         value::value_fields,
     },
-    visit::{Answer, Visit, add_query, finish},
+    visit::{Answer, Visit, add_query, finish, quote},
 };
 
 /// The picker shows this many secrets. A search finds the others.
@@ -43,13 +43,8 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         (worker.name, make_url(visit, "/settings"), command, workers::render_deploy_buttons(), note)
     } else {
         let name = consumers::name(visit);
-        (
-            name.clone(),
-            make_url(visit, ""),
-            format!("bind {} VARIABLE=STORE/NAME", crate::visit::quote(&name)),
-            submit("Add binding"),
-            html! {},
-        )
+        let command = format!("bind {} VARIABLE=STORE/NAME", quote(&name));
+        (name, make_url(visit, ""), command, submit("Add binding"), html! {})
     };
     let page = begin_page(visit, "Add binding").below(service, back.clone()).lead(html! { "Bind a secret from the Secrets Store." });
     let stores = stores::fetch_all(visit).await?;
@@ -115,28 +110,52 @@ async fn render_choices(visit: &Visit, store: &str, search: &str, scope: &str) -
 
 pub(crate) async fn add(visit: &Visit) -> Answer {
     let form = &visit.form;
-    // Check what can be checked now, so that a mistake leaves no secret behind.
-    let variable =
-        BindingName::new(form.text("variable")).map_err(|error| Problem::invalid("variable", ui::capitalise(&format!("{error}."))))?;
-    if is_worker(visit) {
-        workers::check_before_binding(visit, variable.as_str()).await?;
-    }
-    let (account, store, creates) = (visit.account_id(), form.text("store"), form.text("target") == "new");
+    let (store, creates) = (form.text("store"), form.text("target") == "new");
     let secret = form.text(if creates { "name" } else { "secret" });
-    if creates {
-        let place = v1::StoreRef { account: account.clone(), store: store.clone() };
-        secret_forms::create_in(visit, place, vec![find_scope(visit).to_owned()]).await?;
-    } else if secret.is_empty() {
-        return Err(Problem::invalid("secret", "Choose a secret."));
-    }
-    let again = add_query(&make_url(visit, "/bind"), &[("variable", variable.as_str()), ("store", &store), ("search", &secret)]);
-    bind(visit, variable.as_str().to_owned(), v1::SecretRef { account, store, secret }).await.map_err(|problem| {
-        if !creates {
-            return problem;
+    // Creating and binding are two changes. If only the first one succeeds, the form remembers that, and its next attempt only binds.
+    let path = format!("{store}/{secret}");
+    let mut is_created = creates && form.text("created") == path;
+    let steps = async {
+        let variable = check_binding(visit).await?;
+        if creates && !is_created {
+            let place = v1::StoreRef { account: visit.account_id(), store: store.clone() };
+            secret_forms::create_in(visit, place, vec![find_scope(visit).to_owned()]).await?;
+            is_created = true;
+        } else if secret.is_empty() {
+            return Err(Problem::invalid("secret", "Choose a secret."));
         }
-        let offer = html! { p { a href=(again) { "Bind the new secret" } " when that is mended." } };
-        problem.after("The secret is created, but it is not bound.").with_offer(offer)
-    })
+        bind(visit, variable, v1::SecretRef { account: visit.account_id(), store, secret }).await
+    };
+    match steps.await {
+        Err(problem) if is_created => {
+            let memory = html! { p { "Send the form again to bind it." } input type="hidden" name="created" value=(path); };
+            Err(problem.after("The secret is created, but it is not bound.").with_offer(memory))
+        }
+        answer => answer,
+    }
+}
+
+/// Finds the usual mistakes before a secret is created, and returns the variable's name. This also keeps an upload from replacing a binding
+/// without a word.
+async fn check_binding(visit: &Visit) -> Result<String, Problem> {
+    let refuse = |error| Problem::invalid("variable", ui::capitalise(&format!("{error}.")));
+    let variable = BindingName::new(visit.form.text("variable")).map_err(refuse)?.as_str().to_owned();
+    let is_taken = if is_worker(visit) {
+        let (worker, versions) = workers::fetch(visit).await?;
+        if visit.form.text("target") == "new" && !visit.form.has("save_version") && !workers::is_newest_deployed(&worker, &versions) {
+            return Err(workers::refuse_to_deploy());
+        }
+        workers::list_newest_bindings(&versions).iter().any(|binding| binding.name == variable)
+    } else {
+        let request =
+            v1::ListBindingsRequest { account: visit.account_id(), consumer: consumers::refer(visit)?, page: super::whole_page() };
+        visit.call(request).await?.bindings.iter().any(|binding| binding.name == variable)
+    };
+    if is_taken && !visit.form.has("replace") {
+        let problem = Problem::new(ErrorKind::AlreadyExists, format!("The service has a binding {variable} already.")).at_field("variable");
+        return Err(problem.with_offer(checkbox("Replace that binding", "replace", "yes", false)));
+    }
+    Ok(variable)
 }
 
 async fn bind(visit: &Visit, name: String, secret: v1::SecretRef) -> Answer {
@@ -146,8 +165,5 @@ async fn bind(visit: &Visit, name: String, secret: v1::SecretRef) -> Answer {
         return workers::patch(visit, vec![binding], Vec::new(), request_id).await;
     }
     let (consumer, target, replace) = (consumers::refer(visit)?, Some(bind_request::Target::Secret(secret)), visit.form.has("replace"));
-    match visit.call(v1::BindRequest { consumer, name, target, request_id, replace }).await {
-        Err(problem) if problem.kind == ErrorKind::AlreadyExists => Err(offer_to_replace(problem)),
-        reply => finish(&make_url(visit, ""), "bound", reply?.receipt),
-    }
+    finish(&make_url(visit, ""), "bound", visit.call(v1::BindRequest { consumer, name, target, request_id, replace }).await?.receipt)
 }

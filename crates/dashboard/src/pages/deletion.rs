@@ -22,9 +22,13 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     )?;
     let dependents = preview.dependents.unwrap_or_default();
     let force = if dependents.bound { " --force" } else { "" };
-    // The form names the id, so that it cannot delete a later secret of this name. It forces only if the visitor has seen bindings.
+    // The form forces the deletion only if the visitor has seen bindings.
     let form = Form::new(visit.secret_url("/delete"), visit.command(format!("secret delete {}{force}", visit.secret_path())));
-    let form = form.with("id", &secret.id).with("force", force).with("undo", if preview.kept > 0 { "yes" } else { "" });
+    let form = form
+        .with("id", &secret.id)
+        .with("seen", dependents.count)
+        .with("force", force)
+        .with("undo", if preview.kept > 0 { "yes" } else { "" });
     let fields = html! {
         @if dependents.count == 0 {
             (ui::callout(Tone::Good, html! { p { "No service can read this secret, so none will be cut off." } }))
@@ -48,6 +52,12 @@ pub(crate) async fn delete(visit: &Visit) -> Answer {
         return Err(Problem::invalid("name", "That is not the name of this secret. Nothing was deleted."));
     }
     let id = words::non_empty(form.text("id")).unwrap_or(name);
+    // If the secret is gone, this may be a repetition, which the node answers below.
+    let now = visit.call(v1::PreviewDeleteRequest { store: Some(visit.store()), secrets: vec![id.clone()] }).await.unwrap_or_default();
+    if now.dependents.unwrap_or_default().count > form.number("seen")?.unwrap_or(0) {
+        let problem = Problem::invalid("", "Another service was bound to the secret since you opened this page. Nothing was deleted.");
+        return Err(problem.with_offer(html! { p { a href=(visit.secret_url("/delete")) { "See who would be cut off now" } } }));
+    }
     let (secrets, force, request_id) = (vec![id.clone()], form.has("force"), form.request_id());
     let reply = visit.call(v1::DeleteSecretsRequest { store: Some(visit.store()), secrets, force, request_id }).await?;
     finish(&add_query(&visit.store_url(""), &[("undo", if form.has("undo") { &id } else { "" })]), "deleted", reply.receipt)
@@ -61,7 +71,7 @@ pub(crate) async fn undelete(visit: &Visit) -> Answer {
 pub(crate) async fn destroy(visit: &Visit) -> Answer {
     let form = &visit.form;
     let (version, force, request_id) = (form.number("version")?.unwrap_or(0), form.has("force"), form.request_id());
-    let destroyed = visit.api.call(v1::DestroySecretRequest { secret: Some(visit.secret()), version, request_id, force }).await;
+    let destroyed = visit.api.call(v1::DestroySecretRequest { secret: visit.secret_in_form(), version, request_id, force }).await;
     let reply = destroyed.map_err(|error| match error.reason.as_str() {
         "secret_in_use" => Problem::from(error).with_offer(checkbox("Destroy it all the same", "force", "yes", false)),
         _ => error.into(),

@@ -97,6 +97,9 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     page.command("cinnabar fleet".to_owned()).show(html! {
         (tabs)
         div #summary data-renewed {
+            @if !nodes.iter().any(|node| node.role() == NodeRole::Control && !node.connected_to.is_empty()) {
+                (ui::callout(Tone::Bad, html! { p { "This control node hears no leader. It takes no changes, and what it shows may be out of date." } }))
+            }
             @if let Some(diagnosis) = &diagnosis { (render_summary(diagnosis)) }
             (render_wall(&nodes, newest))
         }
@@ -126,19 +129,23 @@ fn render_summary(diagnosis: &v1::DiagnoseReply) -> Markup {
 
 /// Shows one tile for each edge, which turns green when the newest change reaches it.
 fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup {
-    let edges: Vec<_> = nodes.iter().filter(|node| node.role() != NodeRole::Control).collect();
+    let edges: Vec<_> = nodes.iter().filter(|node| node.role() == NodeRole::Edge).collect();
     if edges.is_empty() {
         let advice = ui::with_code("Services read at edges. `cinnabar node token create edge` lets the first one join.");
         return html! { div.card { (ui::empty("No edges yet", advice, html! {})) } };
     }
-    let (live, all) = (edges.iter().filter(|edge| edge.lag_revisions == Some(0)).count() as u64, edges.len() as u64);
+    let (live, all) = (edges.iter().filter(|edge| judge(edge).0 == Tone::Good).count() as u64, edges.len() as u64);
+    let silent = edges.iter().filter(|edge| judge(edge).0 == Tone::Bad).count() as u64;
     html! {
         div.card {
             div.hero {
                 p.figure { "Change " (words::format_position(newest)) }
                 div.live.(if live == all { Tone::Good } else { Tone::Warn }.class()) {
                     progress value=(live) max=(all) aria-label="Edges that have the newest change" {}
-                    span { "The newest change is live on " (ui::number(live)) " of " (ui::count(all, "edge")) }
+                    span {
+                        (ui::number(live)) " of " (ui::count(all, "edge")) " up to date"
+                        @if silent > 0 { "; " strong { (ui::number(silent)) " silent" } }
+                    }
                 }
             }
             div.wall aria-hidden="true" {

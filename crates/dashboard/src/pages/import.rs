@@ -82,20 +82,25 @@ fn render_faults(faults: &[Fault]) -> Markup {
 async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
     let names = entries.iter().map(|entry| entry.name.clone()).collect();
     let found = visit.call(v1::BrowseSecretsRequest { store: Some(visit.store()), take: SECRETS_MAX as u32, names, ..Default::default() });
-    let existing: BTreeMap<_, _> = found.await?.secrets.into_iter().map(|secret| (secret.name, secret.current_version)).collect();
+    let existing: BTreeMap<_, _> = found.await?.secrets.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
     let updates = visit.form.has("update");
     let written = entries.len() - if updates { 0 } else { existing.len() };
+    let mut lost = BTreeMap::new();
+    for entry in entries.iter().filter(|entry| updates && existing.contains_key(&entry.name)) {
+        lost.insert(&entry.name, count_lost_bindings(visit, entry).await?);
+    }
     let rows = html! {
-        @for Entry { name, line, .. } in entries {
+        @for Entry { name, line, scopes, .. } in entries {
             tr {
                 td.faint { (line) }
-                td.main { span.name.mono { (name) } }
+                td.main { span.name.mono { (name) } @if let Some(scopes) = scopes { small { "Scopes: " (words::format_scopes(scopes, false)) } } }
                 td {
                     @match existing.get(name) {
                         None => (ui::badge(Tone::Good, "New")),
-                        Some(version) if updates => (ui::badge(Tone::Warn, format!("Replaces v{version}"))),
+                        Some(secret) if updates => (ui::badge(Tone::Warn, format!("Replaces v{}", secret.current_version))),
                         Some(_) => (ui::badge(Tone::Plain, "Exists, left alone")),
                     }
+                    @if let Some(&lost) = lost.get(name).filter(|lost| **lost > 0) { " " (ui::badge(Tone::Bad, format!("Cuts off {}", ui::count(lost, "binding")))) }
                 }
             }
         }
@@ -103,7 +108,7 @@ async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
     let one_credential = "This looks like one credential that a service reads as a whole. If so, use Create secret with the file.";
     let warning =
         locked::explain_locked_values(entries).or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
-    let seen: Vec<_> = existing.iter().map(|(name, version)| format!("{name}={version}")).collect();
+    let seen: Vec<_> = existing.iter().map(|(name, secret)| format!("{name}={}={}", secret.id, secret.current_version)).collect();
     let outcome = html! {
         div.preview data-preview {
             @if let Some(warning) = warning { (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } })) }
@@ -119,11 +124,25 @@ async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
     show_outcome(visit, "Import", outcome)
 }
 
+/// A JSON file may give an existing secret other scopes.
+async fn count_lost_bindings(visit: &Visit, entry: &Entry) -> Result<u64, Problem> {
+    let Some(scopes) = entry.scopes.clone() else { return Ok(0) };
+    let secret = Some(v1::SecretRef { secret: entry.name.clone(), ..visit.secret() });
+    let edits = vec![v1::SecretEdit { edit: Some(v1::secret_edit::Edit::Scopes(v1::ScopeList { scopes })) }];
+    Ok(visit.call(v1::PreviewSecretChangeRequest { secret, edits }).await?.count)
+}
+
+/// Reads `NAME=ID=VERSION`.
+fn read_seen(text: &str) -> Option<(&str, (&str, u64))> {
+    let (name, rest) = text.split_once('=')?;
+    let (id, version) = rest.split_once('=')?;
+    Some((name, (id, version.parse().ok()?)))
+}
+
 /// Does exactly what the preview showed. The node refuses it all if a secret was created or changed since.
 async fn write(visit: &Visit, entries: Vec<Entry>) -> Answer {
     let seen = visit.form.text("seen");
-    let seen: BTreeMap<&str, u64> =
-        seen.split(' ').filter_map(|pair| pair.split_once('=')).filter_map(|(name, version)| Some((name, version.parse().ok()?))).collect();
+    let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_seen).collect();
     let mut request = v1::SetValuesRequest { store: Some(visit.store()), request_id: visit.form.request_id(), ..Default::default() };
     for Entry { name, value, scopes, comment, .. } in entries {
         // In a request for a new secret, no scopes at all would mean those of the store.
@@ -133,9 +152,15 @@ async fn write(visit: &Visit, entries: Vec<Entry>) -> Answer {
                 let (scopes, comment) = (scopes.unwrap_or_default(), comment.unwrap_or_default());
                 request.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment });
             }
-            Some(&version) if visit.form.has("update") => {
+            Some(&(id, version)) if visit.form.has("update") => {
                 let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
-                request.values.push(v1::NewValue { secret: name, value: value.to_vec(), expect_version: Some(version), comment, scopes });
+                request.values.push(v1::NewValue {
+                    secret: id.to_owned(),
+                    value: value.to_vec(),
+                    expect_version: Some(version),
+                    comment,
+                    scopes,
+                });
             }
             Some(_) => {}
         }

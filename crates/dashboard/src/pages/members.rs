@@ -30,8 +30,11 @@ pub(crate) fn frame<'a>(visit: &'a Visit, current: &str) -> (Page<'a>, Markup) {
         ("Tokens", visit.url("/tokens"), "tokens.list"),
         ("Quota", quota, "accounts.show_quota"),
     ];
-    let views: Vec<_> =
-        views.into_iter().filter(|(.., needs)| visit.may_anywhere(needs)).map(|(label, url, _)| (label, url, label == current)).collect();
+    let views: Vec<_> = views
+        .into_iter()
+        .filter(|(label, _, needs)| visit.may_anywhere(needs) && (*label != "Quota" || visit.sees_whole_account()))
+        .map(|(label, url, _)| (label, url, label == current))
+        .collect();
     (Page::new(visit, Section::Access, "Access"), ui::tabs("Access", &views))
 }
 
@@ -104,14 +107,14 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
                 td.buttons {
                     @if visit.may("members.delete") {
                         @let consequence = format!("This also revokes {}.", ui::count(member.token_ids.len() as u64, "token"));
-                        (form(member, "/members/delete", "").confirm("Delete", &format!("Delete {}?", types::escape_invisible(&member.name)), consequence))
+                        (form(member, "/members/delete", " --all").confirm("Delete", &format!("Delete {}?", types::escape_invisible(&member.name)), consequence))
                     }
                 }
             }
         }
     };
     let grant = html! {
-        @if visit.may("members.grant") {
+        @if visit.may("members.grant") && visit.sees_whole_account() {
             @let fields = html! {
                 (input("Member", "member").example("ana@example.com").hint("A person or a pipeline. A new name makes a new member.").required().first())
                 (role_fields(visit, &accounts))
@@ -149,7 +152,7 @@ pub(crate) async fn grant(visit: &Visit) -> Answer {
         return finish(&visit.url("/members"), "granted", None);
     }
     visit.call(v1::CreateMemberRequest { member: at(usual_home), roles: vec![role], request_id: form.second_request_id() }).await?;
-    finish(&visit.url("/members"), "granted", None)
+    finish(&visit.url("/members"), "member-created", None)
 }
 
 pub(crate) async fn revoke(visit: &Visit) -> Answer {

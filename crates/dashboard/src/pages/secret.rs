@@ -54,18 +54,20 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
                 (ui::facts(&facts))
             }
             (ui::card("Used by", html! {}, render_usage(visit, &usage, &readers.readers)))
-            (ui::card("Versions", history, render_versions(visit, &versions.versions)))
+            (ui::card("Versions", history, render_versions(visit, &secret.id, &versions.versions)))
         })
 }
 
 fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Markup {
-    let command = visit.command(format!("secret copy {} {}/NEW_NAME", visit.secret_path(), store.name));
+    let own = words::format_scopes(&secret.scopes, false).replace(' ', "");
+    let scopes = if secret.scopes_of_store { String::new() } else { format!(" --scope {own}") };
+    let command = visit.command(format!("secret copy {} {}/NEW_NAME{scopes}", visit.secret_path(), store.name));
     let fields = html! {
         (input("Name", "name").hint("The copy gets the current value, in the same store.").required().first())
         (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
         (input("Comment", "comment"))
     };
-    Form::new(visit.secret_url("/duplicate"), command).dialog(
+    Form::new(visit.secret_url("/duplicate"), command).with("id", &secret.id).dialog(
         ("Duplicate", ""),
         &format!("Duplicate {}", secret.name),
         fields,
@@ -73,7 +75,7 @@ fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Ma
     )
 }
 
-fn render_versions(visit: &Visit, versions: &[v1::SecretVersion]) -> Markup {
+fn render_versions(visit: &Visit, id: &str, versions: &[v1::SecretVersion]) -> Markup {
     let path = visit.secret_path();
     let rows = html! {
         @for v1::SecretVersion { version, created_ms, current, previous, candidate, .. } in versions {
@@ -89,11 +91,11 @@ fn render_versions(visit: &Visit, versions: &[v1::SecretVersion]) -> Markup {
                     @if !current && !candidate && visit.may("secrets.move_pointer") {
                         @let form = Form::new(visit.secret_url("/rollback"), visit.command(format!("secret rollback {path} {version}")));
                         @let text = html! { p { "Every edge will serve the value of this version. The current one is kept." } };
-                        (form.with("version", version).dialog(("Roll back", "small"), &format!("Roll back to version {version}?"), text, submit("Roll back")))
+                        (form.with("id", id).with("version", version).dialog(("Roll back", "small"), &format!("Roll back to version {version}?"), text, submit("Roll back")))
                     }
                     @if !current && visit.may("secrets.destroy") {
                         @let form = Form::new(visit.secret_url("/destroy"), visit.command(format!("secret destroy {path} --exact {version}")));
-                        (form.with("version", version).confirm("Destroy", &format!("Destroy version {version}?"), "Nobody can go back to it after this."))
+                        (form.with("id", id).with("version", version).confirm("Destroy", &format!("Destroy version {version}?"), "Nobody can go back to it after this."))
                     }
                 }
             }
@@ -140,14 +142,14 @@ pub(crate) fn render_usage(visit: &Visit, usage: &v1::ListUsageReply, readers: &
 pub(crate) async fn duplicate(visit: &Visit) -> Answer {
     let form = &visit.form;
     let (name, scopes, comment, request_id) = (form.text("name"), read_scopes(form), form.text("comment"), form.request_id());
-    let reply = visit.call(v1::DuplicateSecretRequest { source: Some(visit.secret()), name, scopes, comment, request_id }).await?;
+    let reply = visit.call(v1::DuplicateSecretRequest { source: visit.secret_in_form(), name, scopes, comment, request_id }).await?;
     finish(&visit.url_of_secret(&visit.store().store, &reply.secret.unwrap_or_default().name), "duplicated", None)
 }
 
 pub(crate) async fn roll_back(visit: &Visit) -> Answer {
     let (version, request_id) = (visit.form.required_number("version")?, visit.form.request_id());
     visit
-        .call(v1::MovePointerRequest { secret: Some(visit.secret()), r#move: v1::PointerMove::Rollback.into(), version, request_id })
+        .call(v1::MovePointerRequest { secret: visit.secret_in_form(), r#move: v1::PointerMove::Rollback.into(), version, request_id })
         .await?;
     finish(&visit.secret_url(""), "rolled-back", None)
 }

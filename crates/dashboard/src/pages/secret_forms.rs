@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use wire::{
+    ErrorKind,
     parse::SCOPES_OF_STORE,
     v1::{self, secret_edit::Edit},
 };
@@ -52,16 +53,16 @@ pub(crate) async fn create(visit: &Visit) -> Answer {
 }
 
 pub(crate) async fn show_value(visit: &Visit) -> Answer {
-    let current = visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }).await?.current_version;
+    let v1::Secret { id, current_version: current, .. } = visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }).await?;
     let command = visit.command(format!("secret set {} --cas {current}", visit.secret_path()));
-    let form = Form::new(visit.secret_url("/value"), command).with("expect_version", current);
+    let form = Form::new(visit.secret_url("/value"), command).with("id", id).with("expect_version", current);
     let lead = html! { "It replaces version " (current) " at every edge. You can roll back afterwards." };
     let page = Page::in_store(visit, "New value").below(visit.secret().secret, visit.secret_url("")).lead(lead);
     page.show(form.card(value_fields(), submit("Save"), &visit.secret_url("")))
 }
 
 pub(crate) async fn set_value(visit: &Visit) -> Answer {
-    let (secret, form) = (Some(visit.secret()), &visit.form);
+    let (secret, form) = (visit.secret_in_form(), &visit.form);
     let (value, expect_version, request_id) = (read_value(form)?, form.number("expect_version")?, form.request_id());
     match visit.api.call(v1::SetValueRequest { secret: secret.clone(), value, expect_version, request_id, ..Default::default() }).await {
         Ok(_) => finish(&visit.secret_url(""), "value", None),
@@ -70,6 +71,9 @@ pub(crate) async fn set_value(visit: &Visit) -> Answer {
             let message = format!("Somebody else has made version {current} current since you opened this page. Your value is not saved.");
             let offer = checkbox(format!("Replace version {current} all the same"), "expect_version", current, false);
             Err(Problem::new(error.kind, message).with_offer(offer))
+        }
+        Err(error) if error.kind == ErrorKind::NotFound => {
+            Err(Problem::new(error.kind, "Somebody has deleted this secret since you opened the page. Your value is not saved."))
         }
         Err(error) => Err(error.into()),
     }
@@ -95,12 +99,17 @@ pub(crate) async fn show_edit(visit: &Visit) -> Answer {
         }
     };
     let form = Form::new(visit.secret_url("/edit"), visit.command(format!("secret edit {} --comment TEXT", visit.secret_path())));
-    let form = form.with("old_scopes", scopes).with("old_comment", comment).with("old_expires", expires).with("old_rotate", rotate);
+    let form = form
+        .with("id", &secret.id)
+        .with("old_scopes", scopes)
+        .with("old_comment", comment)
+        .with("old_expires", expires)
+        .with("old_rotate", rotate);
     Page::in_store(visit, "Edit").below(secret.name, visit.secret_url("")).show(form.card(fields, submit("Save"), &visit.secret_url("")))
 }
 
 pub(crate) async fn edit(visit: &Visit) -> Answer {
-    let secret = Some(visit.secret());
+    let secret = visit.secret_in_form();
     let edits: Vec<_> = list_edits(&visit.form)?.into_iter().map(|edit| v1::SecretEdit { edit: Some(edit) }).collect();
     if edits.is_empty() {
         return finish(&visit.secret_url(""), "", None);

@@ -16,7 +16,7 @@ use crate::{
 /// A secret counts as due from this many days before its time.
 const DUE_WITHIN_DAYS: u64 = 14;
 /// The visitor chooses after how many days a secret counts as unused.
-const UNUSED_DAYS: [u64; 3] = [30, 7, 90];
+const UNUSED_DAYS: [u64; 4] = [1, 7, 30, 90];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum View {
@@ -30,7 +30,7 @@ impl View {
     fn from_query(visit: &Visit) -> Result<Self, Problem> {
         Ok(match visit.query.text("view").as_str() {
             "due" => Self::Due,
-            "unused" => Self::Unused { days: visit.query.number::<u16>("days")?.map_or(UNUSED_DAYS[0], u64::from) },
+            "unused" => Self::Unused { days: visit.query.number::<u16>("days")?.map_or(UNUSED_DAYS[2], u64::from) },
             "deleted" => Self::Deleted,
             _ => Self::All,
         })
@@ -92,7 +92,8 @@ fn describe_command(visit: &Visit, store: &str, view: View, search: &str) -> Str
     let option = match view {
         View::Unused { days } => format!(" --unused-for {days}d"),
         View::Deleted => " --deleted".to_owned(),
-        View::All | View::Due => String::new(),
+        View::Due => return visit.command(format!("secret list {store}{search}")) + "  # marks those that are overdue",
+        View::All => String::new(),
     };
     visit.command(format!("secret list {store}{search}{option}"))
 }
@@ -106,7 +107,7 @@ fn render_toolbar(visit: &Visit, view: View, search: &str) -> Markup {
                 @if view != View::All { input type="hidden" name="view" value=(view.key()); }
                 @if let View::Unused { days } = view {
                     select name="days" aria-label="Unused for" data-submit {
-                        @for choice in UNUSED_DAYS { option value=(choice) selected[choice == days] { "for " (choice) " days" } }
+                        @for choice in UNUSED_DAYS { option value=(choice) selected[choice == days] { "for " (ui::count(choice, "day")) } }
                     }
                 }
                 input type="search" name="search" value=(search) placeholder="Search names and comments" aria-label="Search" autocomplete="off";
@@ -192,7 +193,7 @@ fn render_empty(visit: &Visit, view: View, search: &str) -> Markup {
     let action = html! {
         @if view == View::All && search.is_empty() && visit.may("stores.delete") {
             @let form = Form::new(visit.store_url("/delete"), visit.command(format!("store delete {store}")));
-            (form.confirm("Delete the store", &format!("Delete {store}?"), "Roles and bindings for this store stop working."))
+            (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code("Its roles and bindings stop working, and its deleted secrets go with it. For a while, `cinnabar store undelete` brings it back.")))
         }
     };
     ui::empty(title, advice, action)

@@ -8,7 +8,7 @@ use crate::{
     problem::Problem,
     ui::{
         self, Tone,
-        form::{Form, checkbox, input, select, submit},
+        form::{Form, input, select, submit},
         frame::{Page, Section},
     },
     visit::{Answer, Visit, encode, finish},
@@ -142,8 +142,4 @@ pub(crate) fn render_state(worker: &v1::Worker) -> Markup {
         running if running < worker.runners => ui::badge(Tone::Warn, format!("Starting: {running} of {}", worker.runners)),
         _ => ui::badge(Tone::Good, "Running"),
     }
-}
-
-pub(crate) fn offer_to_replace(problem: Problem) -> Problem {
-    problem.at_field("variable").with_offer(checkbox("Replace that binding", "replace", "yes", false))
 }

@@ -69,8 +69,14 @@ async fn start_session(site: &Site, request: Request) -> Answer {
 }
 
 pub(crate) async fn end(visit: &Visit) -> Answer {
-    visit.call(v1::EndSessionRequest {}).await?;
-    let mut response = Redirect::to("/sign-in").into_response();
+    let mut response = match visit.call(v1::EndSessionRequest {}).await {
+        Ok(_) => Redirect::to("/sign-in").into_response(),
+        Err(problem) => {
+            let message =
+                "This browser is signed out, but the cluster could not end the session. Roll the token if its cookie may have leaked.";
+            frame::refuse_stranger(&Problem::new(ErrorKind::Precondition, message).after(problem.message()))
+        }
+    };
     visit.site.set_cookie(&mut response, &visit.base, SESSION_COOKIE, "", Some(0));
     Ok(response)
 }

@@ -38,7 +38,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
                 }
                 td.wide { (ui::chips(&token.grants.iter().map(describe_grant).collect::<Vec<_>>(), "none")) }
                 td.wide { (ui::when(token.created_ms)) }
-                td.wide { @if (1..RealClock::wall_millis()).contains(&token.expires_ms) { (ui::badge(Tone::Bad, "Expired")) } @else { (ui::when(token.expires_ms)) } }
+                td.wide { @if is_expired(token) { (ui::badge(Tone::Bad, "Expired")) } @else { (ui::when(token.expires_ms)) } }
                 td.buttons { (render_buttons(visit, token)) }
             }
         }
@@ -57,13 +57,17 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     })
 }
 
+fn is_expired(token: &v1::OperatorToken) -> bool {
+    (1..RealClock::wall_millis()).contains(&token.expires_ms)
+}
+
 fn render_buttons(visit: &Visit, token: &v1::OperatorToken) -> Markup {
     let (id, name) = (&token.token_id, types::escape_invisible(&token.name));
     let form = |verb| Form::new(visit.url(&format!("/tokens/{verb}")), format!("cinnabar token {verb} {id}")).with("token", id);
     let grace = input("The old one still works for", "grace").value("1h").hint("If this is empty, it stops at once, and its sessions end.");
     let own = if token.name == visit.who.name { " If you signed in with it, your session ends too." } else { "" };
     html! {
-        @if visit.may("tokens.roll") {
+        @if visit.may("tokens.roll") && !is_expired(token) {
             (form("roll").dialog(("Roll", "small quiet"), &format!("Replace the token of {name}"), html! { (grace) }, submit("Roll")))
         }
         @if visit.may("tokens.revoke") {

@@ -41,11 +41,11 @@ fn find_version<'a>(versions: &'a Versions, id: &str) -> Option<&'a v1::WorkerVe
     versions.versions.iter().find(|version| version.id == id)
 }
 
-fn list_newest_bindings(versions: &Versions) -> &[v1::WorkerBinding] {
+pub(crate) fn list_newest_bindings(versions: &Versions) -> &[v1::WorkerBinding] {
     find_version(versions, &versions.newest_id).and_then(|version| version.script.as_ref()).map_or(&[], |script| &script.bindings)
 }
 
-fn is_newest_deployed(worker: &v1::Worker, versions: &Versions) -> bool {
+pub(crate) fn is_newest_deployed(worker: &v1::Worker, versions: &Versions) -> bool {
     matches!(list_shares(worker), [only] if only.version_id == versions.newest_id)
 }
 
@@ -117,10 +117,9 @@ fn render_split(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> Mark
         (select("The rest goes to", "rest", options(), second))
         (input("Message", "message"))
     };
-    let form = Form::new(
-        make_url(visit, "/deploy"),
-        visit.command(format!("worker deploy {} {}=10 {}=90", worker.name, newest.number, older.number)),
-    );
+    let part = |id, share| format!("{}={}", find_version(versions, id).map_or(0, |version| version.number), f64::from(share) / 100.0);
+    let command = format!("worker deploy {} {} {}", worker.name, part(first, share), part(second, ALL_REQUESTS - share));
+    let form = Form::new(make_url(visit, "/deploy"), visit.command(command));
     form.dialog(("Split traffic", "small"), "Split traffic", fields, submit("Deploy"))
 }
 
@@ -178,7 +177,9 @@ pub(crate) async fn show_settings(visit: &Visit) -> Answer {
     for v1::WorkerBinding { name, target } in bindings {
         let (kind, shown) = match target {
             Some(Target::Secret(bound)) => {
-                let secret = visit.call(v1::ShowSecretRequest { secret: Some(bound.clone()) }).await;
+                let secret = visit
+                    .call(v1::ShowSecretRequest { secret: Some(v1::SecretRef { account: visit.account_id(), ..bound.clone() }) })
+                    .await;
                 let store = stores.iter().find(|store| store.id == bound.store || store.name == bound.store);
                 if let (Ok(secret), Some(store)) = (&secret, store) {
                     lines.push(format!(
@@ -252,13 +253,9 @@ pub(crate) fn warn_if_undeployed(worker: &v1::Worker, versions: &Versions) -> Ma
     html! { @if !is_newest_deployed(worker, versions) { (ui::callout(Tone::Warn, text)) } }
 }
 
-/// An upload replaces a binding of the same name without a word, so ask first.
-pub(crate) async fn check_before_binding(visit: &Visit, variable: &str) -> Result<(), Problem> {
-    let versions = visit.call(v1::ListWorkerVersionsRequest { worker: refer(visit) }).await?;
-    if !visit.form.has("replace") && list_newest_bindings(&versions).iter().any(|binding| binding.name == variable) {
-        return Err(offer_to_replace(Problem::new(ErrorKind::AlreadyExists, format!("The worker has a binding {variable} already."))));
-    }
-    Ok(())
+pub(crate) fn refuse_to_deploy() -> Problem {
+    let message = "The newest version does not answer all requests, and Deploy would release its code too. Choose Save version.";
+    Problem::new(ErrorKind::Precondition, message)
 }
 
 pub(crate) async fn unbind(visit: &Visit) -> Answer {
@@ -270,7 +267,10 @@ pub(crate) async fn patch(visit: &Visit, bindings: Vec<v1::WorkerBinding>, remov
     let (script, deploy) = (Some(v1::WorkerScript { bindings, ..Default::default() }), !visit.form.has("save_version"));
     let request =
         v1::UploadWorkerRequest { worker: refer(visit), script, request_id, patch: true, removed_bindings, deploy, ..Default::default() };
-    let receipt = visit.call(request).await?.receipt;
+    let receipt = match visit.api.call(request).await {
+        Err(error) if error.reason == "newest_not_deployed" => return Err(refuse_to_deploy()),
+        reply => reply?.receipt,
+    };
     if deploy {
         finish(&make_url(visit, "/settings"), "deployed", receipt)
     } else {

@@ -30,6 +30,7 @@ const NOTICES: &[(&str, &str)] = &[
     ("deployed", "The deployment is made."),
     ("version-saved", "The version is saved. It answers no request until you deploy it."),
     ("granted", "The role is granted."),
+    ("member-created", "A new member is created with this role. It has no token yet."),
     ("role-revoked", "The role is removed."),
     ("member-deleted", "The member is deleted, and its tokens are revoked."),
     ("revoked", "The token is revoked."),
