@@ -1,7 +1,7 @@
 //! The way back: decides if an upstream's answer may pass, and takes the keys out of it.
 //!
-//! Upstreams echo keys, whole or in part. A 401 does so most often, and is replaced. In other errors and in all headers, each piece of a
-//! key is masked. In the body of a success only the whole key is, because a piece may be ordinary text there.
+//! Upstreams echo keys. An error of authentication often has a part of the key, so it is withheld. That depends on its status alone, because
+//! its text may be the caller's guess. In all other answers, the whole key is masked.
 
 mod download;
 mod mask;
@@ -13,7 +13,7 @@ use hyper::{
     header::{self, HeaderValue},
 };
 
-use self::mask::{Masker, Match};
+use self::mask::Masker;
 pub(crate) use self::{download::Download, mask::KEY_BYTES_MIN, refusal::Refusal};
 use crate::{edge::Key, record::Record, request::remove_hop_headers};
 
@@ -26,21 +26,21 @@ pub(crate) struct Filtered {
 pub(crate) fn filter_answer(answer: Response<Incoming>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, Refusal> {
     let (head, body) = answer.into_parts();
     let (status, mut headers) = (head.status, head.headers);
-    if status == StatusCode::UNAUTHORIZED && !keys.is_empty() {
-        return Err(Refusal::KeyRefused);
+    if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
+        return Err(Refusal::KeyRefused { status });
     }
     if status.is_informational() || (status.is_redirection() && status != StatusCode::NOT_MODIFIED) {
         return Err(Refusal::Redirected { status });
     }
-    if is_encoded(&headers) {
+    if status == StatusCode::PARTIAL_CONTENT || is_encoded(&headers) {
         return Err(Refusal::Encoded);
     }
-    let masker = Masker::new(keys, Match::Pieces);
+    let masker = Masker::new(keys);
     record.has_masked = filter_headers(&mut headers, &masker);
     // A new head leaves the upstream's reason phrase behind.
     let mut response = Response::new(body);
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
-    Ok(Filtered { response, masker: if status.is_success() { masker.matching(Match::Whole) } else { masker } })
+    Ok(Filtered { response, masker })
 }
 
 fn is_encoded(headers: &HeaderMap) -> bool {
@@ -50,8 +50,10 @@ fn is_encoded(headers: &HeaderMap) -> bool {
 
 /// Returns true if it has masked something.
 fn filter_headers(headers: &mut HeaderMap, masker: &Masker) -> bool {
-    // A cookie would be a credential of its own, and `alt-svc` names another way to the upstream.
-    remove_hop_headers(headers, |name, _| matches!(name, "set-cookie" | "alt-svc") || masker.mask_text(name.as_bytes()).is_some());
+    // A cookie would be a credential of its own, and `alt-svc` names another way to the upstream. No range is served.
+    remove_hop_headers(headers, |name, _| {
+        matches!(name, "set-cookie" | "alt-svc" | "accept-ranges") || masker.mask_text(name.as_bytes()).is_some()
+    });
     let mut has_masked = false;
     for value in headers.values_mut() {
         if let Some(masked) = masker.mask_text(value.as_bytes()) {

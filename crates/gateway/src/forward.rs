@@ -1,6 +1,10 @@
 //! The path of a request. [`Gateway::forward`] has its steps: identify the caller, route, admit, add the keys, send, and filter the answer.
 
-use std::{borrow::Cow, error::Error, sync::Arc};
+use std::{
+    borrow::Cow,
+    error::Error,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -8,6 +12,7 @@ use http_body_util::{Either, Full};
 use hyper::{
     HeaderMap, Request, Response, Uri, Version,
     body::{Body, Incoming},
+    header::{self, HeaderValue},
     http::request::Parts,
 };
 use parking_lot::RwLock;
@@ -21,7 +26,8 @@ use crate::{
     edge::{Edge, Key},
     record::Record,
     request::{
-        ALIAS, Callers, KeyHeaders, SafePath, Upload, UploadError, clean_headers, find_token, has_own_key, has_token, split_address,
+        ALIAS, Callers, KeyHeaders, SafePath, Upload, UploadError, clean_headers, find_token, has_override, has_own_key, has_token,
+        split_address,
     },
     upstream::{Socket, Upstream, Upstreams},
 };
@@ -88,8 +94,7 @@ impl Gateway {
             None => self.admit_by_token(&origin.peer, &head, record).await?,
         };
         head.uri = route(&upstream, &head, path)?;
-        let body = self.limit_body(body, &origin.activity)?;
-        record.place = Some(self.callers.admit(&caller)?);
+        let body = self.apply_limits(&caller, body, &origin.activity, record)?;
         let keys = self.replace_credentials(&upstream, origin, &mut head.headers).await?;
         record.key_version = keys.first().map(|key| key.version);
         let answer = self.send(Request::from_parts(head, body), &origin.activity, record).await?;
@@ -120,12 +125,14 @@ impl Gateway {
         Ok(Admitted { caller, upstream, path: head.uri.path() })
     }
 
-    fn limit_body(&self, body: Incoming, activity: &Activity) -> Result<Upload, Refusal> {
+    /// Counts the request against the limits of its caller.
+    fn apply_limits(&self, caller: &Arc<str>, body: Incoming, activity: &Activity, record: &mut Record) -> Result<Upload, Refusal> {
         let max = self.limits.body_max;
         if body.size_hint().lower() > max.bytes() {
             return Err(Refusal::TooLarge { max });
         }
-        Ok(Upload { body, bytes_left: max.bytes(), activity: activity.clone() })
+        let place = record.place.insert(Arc::new(self.callers.admit(caller)?)).clone();
+        Ok(Upload::new(body, max.bytes(), activity.clone(), place))
     }
 
     /// Removes what identifies the caller, and adds the stored keys as they are now. It returns them, so that they can be masked.
@@ -141,7 +148,12 @@ impl Gateway {
         Ok(keys)
     }
 
-    async fn send(&self, request: Request<Upload>, activity: &Activity, record: &mut Record) -> Result<Response<Incoming>, Refusal> {
+    async fn send(&self, mut request: Request<Upload>, activity: &Activity, record: &mut Record) -> Result<Response<Incoming>, Refusal> {
+        if request.body().size_hint().exact().is_none() {
+            // Otherwise hyper would send a GET without its body.
+            request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
+        let is_midway = request.body().is_midway.clone();
         let sent = tokio::select! {
             biased;
             sent = self.client.request(request) => sent,
@@ -154,7 +166,8 @@ impl Gateway {
                 Some(UploadError::Broken) => Refusal::BadBody,
                 None => {
                     record.cause = Some(types::with_causes(&error));
-                    Refusal::Unreachable
+                    // An upstream that refuses a body may close at once. hyper then gives up at its next write, and the answer is lost.
+                    if is_midway.load(Ordering::Relaxed) { Refusal::UploadCut } else { Refusal::Unreachable }
                 }
             }
         })
@@ -169,6 +182,9 @@ fn route(upstream: &Upstream, head: &Parts, path: &str) -> Result<Uri, Refusal> 
     }
     if [path.raw(), query.unwrap_or_default()].iter().any(|part| has_token(&Cow::from(percent_decode_str(part)))) {
         return Err(Refusal::TokenInAddress);
+    }
+    if query.is_some_and(has_override) {
+        return Err(Refusal::OverrideInQuery);
     }
     upstream.locate(&path, query).map_err(|_| Refusal::BadPath)
 }

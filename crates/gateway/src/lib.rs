@@ -21,9 +21,10 @@
 //! **Invariants**
 //! 1. Only the configuration chooses a host, and no redirect is followed or passed on.
 //! 2. Neither a token nor a key is kept between requests. So a rotation or a revocation counts as soon as the edge has it.
-//! 3. No token of ours goes to an upstream. No key goes to a caller, a log or a metric, unless an upstream encodes it.
+//! 3. No token of ours goes to an upstream. No key goes to a caller, a log or a metric, unless an upstream encodes or splits it.
 //! 4. A request is sent once. It lives in the task of its caller's connection, so it ends when the caller leaves.
-//! 5. An answer that the upstream did not finish never looks finished to the caller.
+//! 5. An answer that the upstream did not finish never looks finished to the caller, if it has a length or chunks.
+//! 6. Nothing that a caller gets depends on whether its text is a part of a key.
 
 mod activity;
 mod answer;

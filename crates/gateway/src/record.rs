@@ -23,7 +23,8 @@ pub(crate) struct Record {
     /// Says why the upstream failed.
     pub(crate) cause: Option<String>,
     pub(crate) has_masked: bool,
-    pub(crate) place: Option<OpenRequest>,
+    /// The upload shares it, because that may go on after the answer.
+    pub(crate) place: Option<Arc<OpenRequest>>,
     /// This clock began with the request.
     clock: RealClock,
 }

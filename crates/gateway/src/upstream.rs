@@ -27,8 +27,8 @@ pub(crate) struct Upstream {
     pub(crate) socket: Option<Socket>,
     callers: Vec<ConsumerPattern>,
     allow: Vec<AllowRule>,
-    /// Some clients begin their paths with this segment, and others leave it out.
-    optional_segment: Option<String>,
+    /// Some clients begin their paths with one of these, and others leave it out.
+    optional_prefixes: Vec<String>,
     scheme: Scheme,
     authority: Authority,
     /// The path of the URL, without a slash at its end.
@@ -96,7 +96,7 @@ impl Upstream {
             socket: check_entrances(table)?,
             callers: table.callers.clone(),
             allow: allow.collect::<Result<_, _>>()?,
-            optional_segment: preset.and_then(|preset| preset.optional_segment(authority.host())),
+            optional_prefixes: preset.map(|preset| preset.list_optional_prefixes(authority.host())).unwrap_or_default(),
             scheme,
             authority,
             base,
@@ -109,8 +109,8 @@ impl Upstream {
 
     /// Returns the path as the rules and the upstream see it.
     pub(crate) fn shorten<'a>(&self, path: &'a str) -> &'a str {
-        let rest = self.optional_segment.as_deref().and_then(|segment| path.strip_prefix('/')?.strip_prefix(segment));
-        rest.filter(|rest| rest.starts_with('/')).unwrap_or(path)
+        let mut rests = self.optional_prefixes.iter().filter_map(|prefix| path.strip_prefix(prefix.as_str()));
+        rests.find(|rest| rest.starts_with('/')).unwrap_or(path)
     }
 
     /// Nobody knows if the upstream decodes `%2F` before it routes, so both readings of the path must be allowed.

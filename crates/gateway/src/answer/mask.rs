@@ -2,14 +2,18 @@
 //!
 //! ```text
 //! key:     sk-1234567890
-//! chunks:  "bad key sk-12"   "34567890!"
-//! out:     "bad key "        "*************!"
+//! chunks:  "bad key: sk-12"   "34567890!"
+//! out:     "bad key: "        "*************!"
 //! ```
 //!
+//! Upstreams repeat a caller's text, for example the name of an unknown model. If a part of a key were treated differently from other text,
+//! a caller could begin with a well-known prefix and find the key byte by byte.
+//!
 //! **Invariants**
-//! 1. The output does not depend on where the chunks were cut.
-//! 2. Only bytes that could begin a match are held back. An event of a stream ends in a line break and no key has one, so it passes at once.
-//! 3. Case is ignored, because the names of headers arrive in lower case.
+//! 1. Only a whole key is masked. Neither the bytes that are held back nor the time of a comparison show how much of a guess was right.
+//! 2. The output does not depend on where the chunks were cut.
+//! 3. An event of a stream ends in a line break and no key has one, so it passes at once.
+//! 4. Case is ignored, because the names of headers arrive in lower case.
 
 use std::ops::Range;
 
@@ -17,23 +21,13 @@ use bytes::Bytes;
 
 use crate::edge::Key;
 
-/// Masking a shorter key would damage ordinary answers. The filter also reads this many bytes.
+/// Masking a shorter key would damage ordinary answers.
 pub(crate) const KEY_BYTES_MIN: usize = 4;
-/// A run of this many bytes of a key counts as a piece of it.
-const PIECE_BYTES: usize = 8;
-const FILTER_BITS: u32 = 12;
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Match {
-    Whole,
-    Pieces,
-}
 
 pub(crate) struct Masker {
     keys: Vec<Key>,
-    matching: Match,
-    /// Has a bit for the first bytes of each pattern. So most places in a text need no comparison.
-    filter: Box<[u64; 1 << (FILTER_BITS - 6)]>,
+    /// All keys consist of the usual characters, so any other character ends what might be a key.
+    has_usual_keys: bool,
     /// The end of the last chunk, as it came.
     held: Vec<u8>,
     /// This many bytes of `held` belong to a match that began before them.
@@ -42,16 +36,9 @@ pub(crate) struct Masker {
 }
 
 impl Masker {
-    pub(super) fn new(keys: Vec<Key>, matching: Match) -> Self {
-        let mut filter = Box::new([0; _]);
-        for bit in list_patterns(&keys, matching).filter_map(|pattern| pattern.first_chunk().map(choose_bit)) {
-            filter[bit / 64] |= 1 << (bit % 64);
-        }
-        Self { keys, matching, filter, held: Vec::new(), held_masked: 0, has_masked: false }
-    }
-
-    pub(super) fn matching(self, matching: Match) -> Self {
-        Self::new(self.keys, matching)
+    pub(super) fn new(keys: Vec<Key>) -> Self {
+        let has_usual_keys = keys.iter().flat_map(Key::expose).all(is_usual_in_keys);
+        Self { keys, has_usual_keys, held: Vec::new(), held_masked: 0, has_masked: false }
     }
 
     /// Returns none if the text has nothing to mask.
@@ -78,38 +65,37 @@ impl Masker {
 
     fn find_matches(&self, text: &[u8]) -> Vec<Range<usize>> {
         let mut matches = Vec::new();
-        for (at, start) in text.array_windows().enumerate() {
-            let bit = choose_bit(start);
-            if self.filter[bit / 64] & (1 << (bit % 64)) != 0 {
-                let found = list_patterns(&self.keys, self.matching).filter(|pattern| begins_with(&text[at..], pattern));
-                matches.extend(found.map(|pattern| at..at + pattern.len()).max_by_key(|found| found.end));
-            }
+        for key in self.keys.iter().map(Key::expose) {
+            // Most places need no comparison. The time that this saves can tell only the first two bytes of a key.
+            let start = read_start(key);
+            let found = text.windows(key.len()).enumerate().filter(|(_, run)| read_start(run) == start && is_same_text(run, key));
+            matches.extend(found.map(|(at, _)| at..at + key.len()));
         }
         matches
     }
 
-    /// Returns the first place from which the rest of the text could become a match, or the length of the text.
+    /// Returns the first place from which the rest of the text could begin any key of this length and kind, or the length of the text.
     fn find_open_end(&self, text: &[u8]) -> usize {
-        let open_at =
-            |pattern: &[u8]| ((text.len() + 1).saturating_sub(pattern.len())..text.len()).find(|at| begins_with(pattern, &text[*at..]));
-        list_patterns(&self.keys, self.matching).filter_map(open_at).min().unwrap_or(text.len())
+        let held_max = self.keys.iter().map(|key| key.expose().len() - 1).max().unwrap_or(0);
+        let may_be_in_key = |byte: &&u8| if self.has_usual_keys { is_usual_in_keys(byte) } else { !byte.is_ascii_control() };
+        text.len() - text.iter().rev().take(held_max).take_while(may_be_in_key).count()
     }
 }
 
-fn list_patterns(keys: &[Key], matching: Match) -> impl Iterator<Item = &[u8]> {
-    keys.iter().map(Key::expose).flat_map(move |key| match matching {
-        Match::Whole => key.windows(key.len()),
-        Match::Pieces => key.windows(key.len().min(PIECE_BYTES)),
-    })
+/// These are the characters of a bearer token.
+fn is_usual_in_keys(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b'+' | b'/' | b'=')
 }
 
-/// Hashes the bytes by multiplying, without the bit that tells upper from lower case.
-fn choose_bit(start: &[u8; KEY_BYTES_MIN]) -> usize {
-    ((u32::from_le_bytes(*start) | 0x2020_2020).wrapping_mul(0x9e37_79b1) >> (32 - FILTER_BITS)) as usize
+/// Returns the first two bytes, without the bit that tells upper from lower case.
+fn read_start(text: &[u8]) -> u16 {
+    u16::from_le_bytes([text[0], text[1]]) | 0x2020
 }
 
-fn begins_with(text: &[u8], start: &[u8]) -> bool {
-    text.len() >= start.len() && text.iter().zip(start).all(|(left, right)| left.eq_ignore_ascii_case(right))
+/// Reads all bytes, wherever the first difference is.
+fn is_same_text(left: &[u8], right: &[u8]) -> bool {
+    left.iter().zip(right).fold(0_u8, |differences, (left, right)| differences | (left.to_ascii_lowercase() ^ right.to_ascii_lowercase()))
+        == 0
 }
 
 fn overwrite(text: &[u8], matches: &[Range<usize>]) -> Vec<u8> {
@@ -124,42 +110,32 @@ mod tests {
 
     use super::*;
 
-    fn masker(keys: &[String], matching: Match) -> Masker {
-        Masker::new(keys.iter().map(|key| Key::new(key.as_bytes(), 1).unwrap()).collect(), matching)
-    }
-
     /// Masks the whole text in the simplest way.
-    fn mask_slowly(keys: &[String], piece: usize, text: &str) -> Vec<u8> {
+    fn mask_slowly(keys: &[String], text: &str) -> Vec<u8> {
         let (lower, mut masked) = (text.to_lowercase(), text.as_bytes().to_vec());
         for key in keys.iter().map(|key| key.to_lowercase()) {
-            let length = key.len().min(piece);
-            for at in (0..text.len()).filter(|at| lower.get(*at..at + length).is_some_and(|run| key.contains(run))) {
-                masked[at..at + length].fill(b'*');
+            for at in (0..text.len()).filter(|at| lower[*at..].starts_with(&key)) {
+                masked[at..at + key.len()].fill(b'*');
             }
         }
         masked
     }
 
     proptest! {
-        /// Two letters make matches, overlaps and false starts frequent.
+        /// So few characters make matches, overlaps and false starts frequent. The `!` is not usual in keys.
         #[test]
-        fn stream_is_masked_like_the_whole_text_wherever_it_is_cut(keys in vec("[aAb]{4,11}", 0..3), chunks in vec("[aAb]{0,14}\n?", 0..12)) {
-            for (matching, piece) in [(Match::Whole, usize::MAX), (Match::Pieces, PIECE_BYTES)] {
-                let (mut masker, mut out) = (masker(&keys, matching), Vec::new());
-                for chunk in &chunks {
-                    out.extend(masker.mask_chunk(chunk.clone().into(), false));
-                    prop_assert!(!chunk.ends_with('\n') || masker.count_held_bytes() == 0);
-                }
-                out.extend(masker.mask_chunk(Bytes::new(), true));
-                prop_assert_eq!(out, mask_slowly(&keys, piece, &chunks.concat()));
+        fn stream_is_masked_like_the_whole_text_wherever_it_is_cut(
+            keys in vec("[aAb]{2,4}!?[aAb]{2}", 0..3),
+            chunks in vec("[aAb]{0,9}!?[aAb]{0,3}\n?", 0..12),
+        ) {
+            let mut masker = Masker::new(keys.iter().map(|key| Key::new(key.as_bytes(), 1).unwrap()).collect());
+            let mut out: Vec<u8> = Vec::new();
+            for chunk in &chunks {
+                out.extend(masker.mask_chunk(chunk.clone().into(), false));
+                prop_assert!(!chunk.ends_with('\n') || masker.count_held_bytes() == 0);
             }
+            out.extend(masker.mask_chunk(Bytes::new(), true));
+            prop_assert_eq!(out, mask_slowly(&keys, &chunks.concat()));
         }
-    }
-
-    #[test]
-    fn only_what_could_begin_the_key_is_held_back() {
-        let mut masker = masker(&["sk-1234567890".to_owned()], Match::Whole);
-        let out = ["bad key sk-12", "34567890! s", "o"].map(|chunk| masker.mask_chunk(chunk.into(), false));
-        assert_eq!(out, ["bad key ", "*************! ", "so"]);
     }
 }

@@ -34,6 +34,8 @@ pub(crate) enum Refusal {
     BadPath,
     #[error("the address contains a token, which must not reach the upstream: send it in a header only")]
     TokenInAddress,
+    #[error("the query has a parameter that chooses another method or payer, such as _method: leave it out")]
+    OverrideInQuery,
     #[error("this method and path are not allowed for this upstream: add them to `allow` in the gateway's configuration")]
     PathNotAllowed,
     #[error("cf-aig-byok-alias names an alias that is not among this upstream's `aliases` in the gateway's configuration")]
@@ -58,16 +60,20 @@ pub(crate) enum Refusal {
     EdgeRefuses { message: String },
     #[error("the gateway's edge cannot answer now: {message}")]
     EdgeAway { message: String },
-    #[error("the upstream refused the stored key with 401. Its answer is withheld, because it may repeat the key: store a valid one")]
-    KeyRefused,
+    #[error(
+        "the upstream refused the stored key with {status}. Its answer is withheld, because it may repeat a part of the key: store one that is valid and may do this"
+    )]
+    KeyRefused { status: StatusCode },
     #[error(
         "the upstream answered {status}, which the gateway neither follows nor passes on: check the path, and `url` in its configuration"
     )]
     Redirected { status: StatusCode },
-    #[error("the upstream compressed its answer although it was asked not to, so the gateway cannot check it for the key")]
+    #[error("the upstream sent its answer compressed or only in part, so the gateway cannot check it for the key")]
     Encoded,
     #[error("the upstream did not answer: the gateway's log says why")]
     Unreachable,
+    #[error("the upstream closed the connection before it had the whole body, which may be too large for it")]
+    UploadCut,
     #[error("the upstream did not answer within the gateway's limits.idle_timeout")]
     Idle,
 }
@@ -86,7 +92,7 @@ impl Refusal {
             Self::BadToken { .. } => (StatusCode::UNAUTHORIZED, "bad_token"),
             Self::NoUpstream { .. } | Self::SocketRemoved => (StatusCode::NOT_FOUND, "no_upstream"),
             Self::CallerNotAllowed { .. } => (StatusCode::FORBIDDEN, "caller_not_allowed"),
-            Self::BadPath | Self::TokenInAddress => (StatusCode::BAD_REQUEST, "bad_path"),
+            Self::BadPath | Self::TokenInAddress | Self::OverrideInQuery => (StatusCode::BAD_REQUEST, "bad_path"),
             Self::PathNotAllowed => (StatusCode::FORBIDDEN, "path_not_allowed"),
             Self::UnknownAlias => (StatusCode::BAD_REQUEST, "unknown_alias"),
             Self::TooLarge { .. } => (StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
@@ -97,10 +103,11 @@ impl Refusal {
             Self::KeyUnusable { .. } => (StatusCode::FAILED_DEPENDENCY, "key_unusable"),
             Self::EdgeRefuses { .. } => (StatusCode::FAILED_DEPENDENCY, "edge_refuses"),
             Self::EdgeAway { .. } => (StatusCode::SERVICE_UNAVAILABLE, "edge_away"),
-            Self::KeyRefused => (StatusCode::UNAUTHORIZED, "key_refused"),
+            Self::KeyRefused { status } => (*status, "key_refused"),
             Self::Redirected { .. } => (StatusCode::BAD_GATEWAY, "redirected"),
             Self::Encoded => (StatusCode::BAD_GATEWAY, "encoded"),
             Self::Unreachable => (StatusCode::BAD_GATEWAY, "unreachable"),
+            Self::UploadCut => (StatusCode::BAD_GATEWAY, "upload_cut"),
             Self::Idle => (StatusCode::GATEWAY_TIMEOUT, "idle"),
         }
     }

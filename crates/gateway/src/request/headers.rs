@@ -3,6 +3,8 @@
 //! One list, [`KEY_HEADERS`], names the headers that are read and those that are removed. With two lists, a token would pass as soon as
 //! they differ. Any other header with a token of ours in it is removed too.
 
+use std::borrow::Cow;
+
 use hyper::{
     HeaderMap,
     header::{self, HeaderName, HeaderValue},
@@ -31,6 +33,8 @@ const NEVER_SENT: [&str; 11] = [
     "x-original-url",
     "x-rewrite-url",
 ];
+/// These would bring an echoed key back in parts, which are not masked.
+const RANGES: [&str; 3] = ["range", "if-range", "request-range"];
 const NEVER_SENT_PREFIXES: [&str; 3] = ["cf-aig-", "x-forwarded-", "proxy-"];
 /// These choose who pays, so they pass only with the caller's own key.
 const PAYER: [&str; 3] = ["openai-organization", "openai-project", "x-goog-user-project"];
@@ -93,14 +97,22 @@ pub(crate) fn is_for_transport(name: &HeaderName) -> bool {
     HOP_BY_HOP.contains(&name.as_str()) || [header::HOST, header::CONTENT_LENGTH, header::ACCEPT_ENCODING].contains(name)
 }
 
+/// Returns the name of a header as servers in the tradition of CGI read it. They cannot tell `_` from `-`.
+pub(crate) fn read_name(name: &str) -> Cow<'_, str> {
+    if name.contains('_') { name.replace('_', "-").into() } else { name.into() }
+}
+
 pub(crate) fn clean_headers(headers: &mut HeaderMap, keys: KeyHeaders) {
-    remove_hop_headers(headers, |name, value| {
+    remove_hop_headers(headers, |raw_name, value| {
+        let name = read_name(raw_name);
+        let name: &str = &name;
         name == "host"
+            || RANGES.contains(&name)
             || NEVER_SENT.contains(&name)
             || NEVER_SENT_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
             || (keys != KeyHeaders::OwnKey && PAYER.contains(&name))
             || (keys == KeyHeaders::Removed && KEY_HEADERS.contains(&name))
-            || has_token(name.as_bytes())
+            || has_token(raw_name.as_bytes())
             || has_token(value.as_bytes())
     });
     // A compressed answer could hide a key, and could stall a stream.

@@ -35,6 +35,20 @@ impl<'a> SafePath<'a> {
     }
 }
 
+/// Tells if a parameter makes some servers act on another method than the one that was allowed, or bill another project.
+pub(crate) fn has_override(query: &str) -> bool {
+    query.split(['&', ';']).any(|parameter| {
+        let name = percent_decode_str(parameter.split('=').next().unwrap_or_default()).decode_utf8_lossy().to_ascii_lowercase();
+        // Frameworks mark these names with `_` or `$`, and PHP reads a `.` as `_`. A plain `method` is an ordinary parameter.
+        let is_marked = !name.starts_with(|c: char| c.is_ascii_alphanumeric());
+        match name.replace(|c: char| !c.is_ascii_alphanumeric(), "").as_str() {
+            "method" | "httpmethod" | "userproject" => is_marked,
+            "xhttpmethod" | "xhttpmethodoverride" | "xmethodoverride" => true,
+            _ => false,
+        }
+    })
+}
+
 /// Some servers ignore what follows a `;` in a segment, and some ignore spaces at its end.
 fn is_dot_segment(segment: &str) -> bool {
     let name = segment.split(';').next().unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The providers that need no more than a name, which is the one that Cloudflare's AI Gateway uses.
 //!
-//! A preset allows inference and the list of models. It leaves out the management of keys, and also files and batches, which all callers
-//! of one key would share.
+//! A preset allows inference and the list of models. It leaves out the management of keys, and also files and the results of batches,
+//! which all callers of one key would share.
 
 pub(super) struct Preset {
     name: &'static str,
@@ -18,6 +18,8 @@ const LIKE_OPENAI: &[&str] = &[
     "POST /completions",
     "POST /fim/completions",
     "POST /responses",
+    "POST /responses/input_tokens",
+    "POST /responses/compact",
     "POST /embeddings",
     "POST /moderations",
     "POST /images/*",
@@ -43,6 +45,8 @@ static PRESETS: [Preset; 8] = [
         allow: &[
             "POST /v1/models/*",
             "POST /v1beta/models/*",
+            "POST /v1beta/openai/chat/completions",
+            "POST /v1beta/openai/embeddings",
             "GET /v1/models",
             "GET /v1/models/*",
             "GET /v1beta/models",
@@ -70,11 +74,11 @@ impl Preset {
         PRESETS.each_ref().map(|preset| preset.name).join(", ")
     }
 
-    /// Returns a first segment that clients may send although the URL has it already: `v1`, or the name of Azure's resource.
-    pub(super) fn optional_segment(&self, host: &str) -> Option<String> {
-        match self.url {
-            Some(url) => url.ends_with("/v1").then(|| "v1".to_owned()),
-            None => host.split('.').next().map(str::to_owned),
-        }
+    /// Returns the beginnings of a path that clients may send although the URL has them already: each end of the URL's path, such as
+    /// `/openai/v1` and `/v1`, and the name of Azure's resource.
+    pub(super) fn list_optional_prefixes(&self, host: &str) -> Vec<String> {
+        let url = self.url.map_or("/openai/deployments", |url| url.trim_start_matches("https://"));
+        let resource = host.split('.').next().filter(|_| self.url.is_none()).map(|resource| format!("/{resource}"));
+        url.match_indices('/').map(|(at, _)| url[at..].to_owned()).chain(resource).collect()
     }
 }

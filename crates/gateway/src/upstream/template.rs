@@ -9,7 +9,10 @@ use hyper::{
 use runtime::config::Fault;
 use types::SecretName;
 
-use crate::{edge::Key, request::is_for_transport};
+use crate::{
+    edge::Key,
+    request::{is_for_transport, read_name},
+};
 
 /// This placeholder stands for the secret `GATEWAY_UPSTREAM_ALIAS`.
 const KEY: &str = "key";
@@ -58,6 +61,11 @@ impl HeaderRule {
 
     /// Sets the headers, in place of any that the caller sent. `keys` are the values of [`HeaderRule::list_secrets`], in that order.
     pub(crate) fn set_headers(&self, keys: &[Key], headers: &mut HeaderMap) -> Result<(), InvalidHeaderValue> {
+        let is_ours = |sent: &&HeaderName| self.templates.iter().any(|(name, _)| read_name(name.as_str()) == read_name(sent.as_str()));
+        let forged: Vec<HeaderName> = headers.keys().filter(is_ours).cloned().collect();
+        for name in forged {
+            headers.remove(name);
+        }
         for (name, parts) in &self.templates {
             let mut text = Vec::new();
             for part in parts {

@@ -59,7 +59,8 @@ async fn header_rule_answers_at_its_socket_without_a_token_and_masks_each_secret
     assert_eq!((file.mode() & 0o777, file.gid()), (0o660, group));
     let call = async |path: &str| {
         let mut caller = Wire::new(UnixStream::connect(&socket).await.unwrap());
-        let headers = "connection: close\r\ncf-access-client-id: forged\r\nauthorization: Basic dXNlcg==\r\n";
+        let headers =
+            "connection: close\r\ncf-access-client-id: forged\r\ncf_access_client_id: forged\r\nauthorization: Basic dXNlcg==\r\n";
         caller.send(&format!("GET {path} HTTP/1.1\r\n{headers}\r\n")).await;
         caller
     };
@@ -86,6 +87,37 @@ async fn open_requests_are_limited_for_each_caller_until_their_streams_end() {
     upstream.send_chunk("").await;
     caller.read_to_end().await;
     scene.open_stream().await;
+}
+
+#[tokio::test]
+async fn request_stays_open_while_its_upload_goes_on_after_the_answer() {
+    let scene = Scene::start("[limits]\nopen_requests_max = 1").await;
+    let mut caller = scene.call(CHAT, CHUNKED).await;
+    let (mut upstream, _) = scene.accept().await;
+    upstream.send("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nearly").await;
+    caller.read_through("early").await;
+    scene.call(CHAT, "").await.expect_refusal(429, "too_many_open").await;
+    caller.send_chunk("").await;
+    upstream.read_through("0\r\n\r\n").await;
+    // The key is looked up only for a request that has a place.
+    scene.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_refusal(424, "key_missing").await;
+}
+
+#[tokio::test]
+async fn preset_takes_the_paths_of_its_providers_own_sdk() {
+    let table = |name: &str, base: &str| format!("[[upstream]]\nname = '{name}'\nurl = 'http://127.0.0.1:PORT{base}'\ncallers = ['*']\n");
+    let scene = Scene::start(&[table("groq", "/openai/v1"), table("azure-openai", "/openai/deployments")].concat()).await;
+    for (name, sent, arrives) in [
+        ("groq", "/openai/v1", "/openai/v1"),
+        ("groq", "", "/openai/v1"),
+        ("azure-openai", "/openai/deployments/gpt4", "/openai/deployments/gpt4"),
+        ("azure-openai", "/deployments/gpt4", "/openai/deployments/gpt4"),
+    ] {
+        scene.store(&format!("main_{name}_default"), KEY);
+        let _caller = scene.call(&format!("POST /{name}{sent}/chat/completions"), "").await;
+        let (_, head) = scene.accept().await;
+        assert!(head.starts_with(&format!("POST {arrives}/chat/completions ")), "{head}");
+    }
 }
 
 #[tokio::test]

@@ -14,14 +14,43 @@ fn has_piece_of_key(text: &str) -> bool {
 async fn key_that_an_error_echoes_is_in_no_body_header_or_reason_phrase() {
     let scene = Scene::start("").await;
     let piece = &KEY[5..15];
-    let headers = format!("x-echo: Bearer {KEY}\r\nx-hint: {piece}\r\n{KEY}: 1\r\nset-cookie: session=1\r\nx-request-id: 7\r\n");
-    let answer = scene.relay(&format!("401 {KEY}"), &headers, "wrong key sk-Q...H8mB").await;
-    assert_refusal(&answer, 401, "key_refused");
-    assert!(!has_piece_of_key(&answer) && !answer.contains("H8mB"), "{answer}");
-
-    let answer = scene.relay(&format!("403 {KEY}"), &headers, &format!("{piece} has no credit")).await;
-    assert!(answer.starts_with("HTTP/1.1 403 Forbidden\r\n") && answer.ends_with("\r\n\r\n********** has no credit"), "{answer}");
+    for status in [401, 403, 407] {
+        let answer = scene.relay(&format!("{status} {piece}"), &format!("x-hint: {piece}\r\n"), "wrong key sk-Q...H8mB").await;
+        assert_refusal(&answer, status, "key_refused");
+        assert!(!has_piece_of_key(&answer) && !answer.contains("H8mB"), "{answer}");
+    }
+    let headers = format!("x-echo: Bearer {KEY}\r\n{KEY}: 1\r\nset-cookie: session=1\r\nx-request-id: 7\r\n");
+    let answer = scene.relay(&format!("402 {KEY}"), &headers, &format!("{KEY} has no credit")).await;
+    assert!(answer.starts_with("HTTP/1.1 402 Payment Required\r\n") && answer.ends_with("**** has no credit"), "{answer}");
     assert!(!has_piece_of_key(&answer) && !answer.contains("set-cookie") && answer.contains("x-request-id: 7"), "{answer}");
+}
+
+/// The upstream repeats the caller's guess: in a header, in its text, and at the end of a chunk.
+#[tokio::test]
+async fn right_guess_at_a_part_of_the_key_is_answered_like_a_wrong_one() {
+    let scene = Scene::start("").await;
+    let repeat = async |guess: &str| {
+        let mut caller = scene.call(CHAT, "").await;
+        let (mut upstream, _) = scene.accept().await;
+        upstream.answer("404 Not Found", &format!("{CHUNKED}date: today\r\nx-request-id: {guess}\r\n")).await;
+        upstream.send_chunk(&format!("no model {guess}, none: {guess}")).await;
+        let start = caller.read_through("none: ").await;
+        upstream.send_chunk("").await;
+        format!("{start}{}", caller.read_to_end().await).replace(guess, "GUESS")
+    };
+    for right in [&KEY[..4], &KEY[..12], &KEY[..KEY.len() - 1], &KEY[1..]] {
+        assert_eq!(repeat(right).await, repeat(&format!("{}z", &right[..right.len() - 1])).await);
+    }
+}
+
+#[tokio::test]
+async fn answer_cannot_be_fetched_in_parts() {
+    let scene = Scene::start("").await;
+    let caller = scene.call(CHAT, "range: bytes=0-9\r\nif-range: 1\r\n").await;
+    let (mut upstream, head) = scene.accept().await;
+    assert!(!head.contains("range"), "{head}");
+    upstream.answer("206 Partial Content", "").await;
+    caller.expect_refusal(502, "encoded").await;
 }
 
 #[tokio::test]
@@ -82,6 +111,39 @@ async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
     let _caller = scene.call("GET /openai/v1/models/meta%2Fllama:3?a=%2F", "x-http-method-override: DELETE\r\n").await;
     let (_, head) = scene.accept().await;
     assert!(head.starts_with("GET /v1/models/meta%2Fllama:3?a=%2F HTTP/1.1\r\n") && !head.contains("DELETE"), "{head}");
+}
+
+#[tokio::test]
+async fn no_parameter_and_no_spelling_of_a_header_changes_the_method() {
+    let scene = Scene::start("").await;
+    for query in
+        ["_method=PUT", "a=1&%24HTTPMethod=PUT", "a=1;_HttpMethod=PUT", ".method=PUT", "x-http-method-override=PUT", "$userProject=a"]
+    {
+        scene.call(&format!("GET /openai/models?{query}"), "").await.expect_refusal(400, "bad_path").await;
+    }
+    let headers = "x_http_method_override: PUT\r\nx_forwarded-for: PUT\r\nopenai_project: PUT\r\nsession_id: 7\r\n";
+    let _caller = scene.call("GET /openai/models?method=card&a=_method", headers).await;
+    let (_, head) = scene.accept().await;
+    assert!(head.starts_with("GET /v1/models?method=card&a=_method ") && head.contains("session_id: 7") && !head.contains("PUT"), "{head}");
+}
+
+#[tokio::test]
+async fn chunked_body_of_a_get_arrives() {
+    let scene = Scene::start("").await;
+    let mut caller = scene.call("GET /openai/models", CHUNKED).await;
+    caller.send_chunk("filter").await;
+    scene.accept().await.0.read_through("filter").await;
+}
+
+#[tokio::test]
+async fn long_upload_that_the_upstream_cuts_is_not_to_be_repeated() {
+    let scene = Scene::start("").await;
+    let mut caller = scene.call(CHAT, "content-length: 8000000\r\n").await;
+    let (mut upstream, _) = scene.accept().await;
+    let start = format!("{}end", "x".repeat(70_000));
+    tokio::join!(caller.send(&start), upstream.read_through("end"));
+    drop(upstream);
+    assert!(caller.expect_refusal(502, "upload_cut").await.contains("x-should-retry: false"));
 }
 
 #[tokio::test]
