@@ -25,13 +25,11 @@ pub(crate) fn name(visit: &Visit) -> String {
 
 pub(crate) async fn show(visit: &Visit) -> Answer {
     let (consumer, name) = (refer(visit)?, name(visit));
-    let (bindings, tokens) = futures::join!(
-        visit.call(v1::ListBindingsRequest { account: visit.account_id(), consumer: consumer.clone(), page: visit.select_page() }),
-        visit.call(v1::ListConsumerTokensRequest { consumer })
-    );
-    let bindings = bindings?;
+    let bindings =
+        visit.call(v1::ListBindingsRequest { account: visit.account_id(), consumer: consumer.clone(), page: visit.select_page() }).await?;
     // A role for one store lets its holder see bindings, but not tokens.
-    let tokens = if visit.may("consumers.list_tokens") { Some(tokens?.tokens) } else { None };
+    let tokens =
+        if visit.may("consumers.list_tokens") { Some(visit.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens) } else { None };
     let add = html! { @if visit.may_within("bindings.bind") { a.button.small.primary href=(make_url(visit, "/bind")) { "Add" } } };
     let delete = html! {
         @if visit.may("consumers.delete") {

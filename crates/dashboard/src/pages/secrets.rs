@@ -1,5 +1,6 @@
 //! The secrets of a store: all of them, or those that are due, unused or deleted.
 
+use futures::future::OptionFuture;
 use maud::{Markup, html};
 use wire::{ErrorKind, v1};
 
@@ -61,7 +62,8 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     let (store, found, quota) = futures::join!(
         visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }),
         visit.call(request),
-        visit.call(v1::ShowQuotaRequest { account: visit.account_id() })
+        // The audit log would note a refusal at each visit of somebody who has a role in this store only.
+        OptionFuture::from(visit.sees_whole_account().then(|| visit.call(v1::ShowQuotaRequest { account: visit.account_id() })))
     );
     let store = store?;
     let body = match found {
@@ -76,7 +78,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     };
     let lead = html! {
         span { "Store id " code { (store.id) } (ui::copy_button("the store's id")) }
-        @if let Ok(quota) = quota { span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) } }
+        @if let Some(Ok(quota)) = quota { span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) } }
     };
     let actions = html! {
         @if visit.may("secrets.set_values") { a.button href=(visit.store_url("/import")) { "Import" } }
