@@ -36,8 +36,15 @@ export async function openBrowser(folder, problems) {
     mkdirSync(folder, { recursive: true });
     const context = await playwright.chromium.launchPersistentContext(join(folder, "profile"), {
         executablePath: join(clients, "browser/bin/chromium"),
-        // The browser can reach nothing but this machine.
-        args: ["--disable-gpu", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"],
+        args: [
+            // The browser can reach nothing but this machine.
+            "--no-proxy-server",
+            "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1",
+            // It starts fewer processes, which saves time.
+            "--disable-gpu",
+            "--disable-software-rasterizer",
+            "--renderer-process-limit=1",
+        ],
         // People's browsers keep pages for Back, with what was typed into them.
         ignoreDefaultArgs: ["--disable-back-forward-cache"],
         env: { PATH: process.env.PATH, HOME: folder, FONTCONFIG_FILE: configureFonts(folder), LANG: "en_US.UTF-8" },
@@ -45,6 +52,7 @@ export async function openBrowser(folder, problems) {
         reducedMotion: "reduce",
         timezoneId: "UTC",
     });
+    context.setDefaultTimeout(60_000);
     context.on("weberror", (error) => problems.push(`${error.page()?.url()}: ${error.error()}`));
     context.on("console", (message) => {
         if (message.type() === "error") problems.push(`${message.location().url}: ${message.text()}`);

@@ -98,7 +98,7 @@ async function keyboard() {
 /** The same workflows with the mouse. The last one saves a version, which is deployed afterwards. */
 async function mouse() {
     const comment = "<script>document.title = 'ran'</script><img src=x>";
-    await signIn(page, signInLink);
+    await follow(link("Secrets"));
     await checkAccessibility();
     await follow(link("Create secret"));
     await field("Name").fill("PEM");
@@ -176,8 +176,7 @@ async function marker() {
     // An answer has no body if it is a redirect, or if the browser has left its page.
     const readBody = (/** @type {import("playwright-core").Response} */ answer) => answer.text().catch(() => "");
     context.on("response", (answer) => answers.push(readBody(answer).then((body) => `${answer.url()} ${JSON.stringify(answer.headers())} ${body}`)));
-    await signIn(page, signInLink);
-    await follow(link("Create secret"));
+    await follow(link("Secrets"), link("Create secret"));
     await field("Value as text").fill(marked);
     // People paste a whole line of a .env file into the name.
     for (const [name, said] of [[`KEY=${marked}`, /Name/], ["TAKEN", /TAKEN/]]) {
@@ -216,9 +215,8 @@ async function marker() {
     }
 }
 
-const chosen = [keyboard, mouse, values, marker].find(({ name }) => name === walk) ?? assert.fail("there is no such walk");
 try {
-    await chosen();
+    for (const part of { guide: [keyboard, mouse], values: [values, marker] }[walk] ?? assert.fail("there is no such walk")) await part();
     assert.deepEqual(problems, []);
 } catch (error) {
     if (!page.isClosed()) console.error(`At ${page.url()}, after ${JSON.stringify(problems)}:\n${await page.locator("body").ariaSnapshot()}`);

@@ -6,7 +6,7 @@ use std::{
     process::Command,
 };
 
-use crate::process::{Run, run};
+use crate::process::{PATIENCE, Run, run, run_within};
 
 /// The versions of wrangler that `scripts/clients` installs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -130,12 +130,12 @@ impl Programs {
         run(self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
 
-    /// Runs a program of `tests/browser`, which drives Chromium.
+    /// Runs a program of `tests/browser`, which drives Chromium. It takes dozens of steps, and each has a deadline of its own.
     pub async fn browser(&self, file: &str, arguments: &[&str]) -> Run {
         installed("browser");
         let mut command = self.command(Path::new("node"));
         command.env("CINNABAR_CLIENTS", clients()).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("browser").join(file)).args(arguments);
-        run(&mut command, file, b"", &self.home).await
+        run_within(8 * PATIENCE, &mut command, file, b"", &self.home).await
     }
 
     /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc`, `parsers` or `ai`.

@@ -5,9 +5,10 @@ use std::{
     io::Write,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    time::Duration,
 };
 
-use super::{server::command, until};
+use super::{PATIENCE, server::command, wait::until_within};
 use crate::canary::hear;
 
 /// Runs `cinnabar` with a context file of its own.
@@ -94,6 +95,11 @@ impl Cli {
 ///
 /// Its output goes to files below `folder` first. It is then kept in memory, so that the canary is searched for in it when the test ends.
 pub async fn run(program: &mut Command, what: &str, stdin: &[u8], folder: &Path) -> Run {
+    run_within(PATIENCE, program, what, stdin, folder).await
+}
+
+/// Like [`run`], for a program that may take longer.
+pub async fn run_within(patience: Duration, program: &mut Command, what: &str, stdin: &[u8], folder: &Path) -> Run {
     let outputs = tempfile::tempdir_in(folder).expect("a folder for the output");
     let path = |name: &str| outputs.path().join(name);
     let output = |name: &str| File::create(path(name)).expect("a file for the output");
@@ -104,7 +110,8 @@ pub async fn run(program: &mut Command, what: &str, stdin: &[u8], folder: &Path)
     // A program may close its input without reading it, so an error is ignored.
     let writer = std::thread::spawn(move || pipe.write_all(&bytes).is_ok());
     let end = format!("`{what}` to end");
-    let status = until(&end, async || child.try_wait().expect("a child can be asked").ok_or_else(|| "it runs".to_owned())).await;
+    let status =
+        until_within(patience, &end, async || child.try_wait().expect("a child can be asked").ok_or_else(|| "it runs".to_owned())).await;
     let _ = writer.join();
     let read = |name: &str| String::from_utf8_lossy(&fs::read(path(name)).expect("the output can be read")).into_owned();
     let run = Run { code: status.code().unwrap_or(-1), stdout: read("stdout"), stderr: read("stderr") };

@@ -13,16 +13,20 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// Calls `look` until it returns a value. After [`PATIENCE`], the test fails with `what` it waited for, and the error of the last look.
-pub async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
+pub async fn until<T>(what: &str, look: impl AsyncFnMut() -> Result<T, String>) -> T {
+    until_within(PATIENCE, what, look).await
+}
+
+pub(super) async fn until_within<T>(patience: Duration, what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
     let clock = RealClock::new();
-    let end = clock.monotonic() + PATIENCE;
+    let end = clock.monotonic() + patience;
     let (mut said, mut pause) = ("the first look did not end".to_owned(), PAUSE_MIN);
     loop {
         let left = end.saturating_sub(clock.monotonic());
         match tokio::time::timeout(left, look()).await {
             Ok(Ok(value)) => return value,
             Ok(Err(why)) if !left.is_zero() => said = why,
-            Ok(Err(_)) | Err(_) => panic!("waited {PATIENCE:?} in vain for {what}: {said}"),
+            Ok(Err(_)) | Err(_) => panic!("waited {patience:?} in vain for {what}: {said}"),
         }
         clock.sleep(pause).await;
         pause = (pause * 3 / 2).min(PAUSE_MAX);

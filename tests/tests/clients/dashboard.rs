@@ -23,7 +23,9 @@ async fn start(controls: usize, edges: usize, url: Option<&str>) -> Fleet {
     operator.create_bound(TAKEN, b"taken").await;
     let module =
         v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: "export default {}".into(), ..Default::default() };
-    let script = Some(v1::WorkerScript { main_module: module.name.clone(), modules: vec![module], ..Default::default() });
+    let compatibility_date = "2025-09-01".to_owned();
+    let script =
+        Some(v1::WorkerScript { compatibility_date, main_module: module.name.clone(), modules: vec![module], ..Default::default() });
     operator.client.upload_worker(v1::UploadWorkerRequest { worker: worker(), script, deploy: true, ..Default::default() }).await.unwrap();
     fleet
 }

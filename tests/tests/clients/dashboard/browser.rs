@@ -39,8 +39,7 @@ async fn browser_walks_the_guide_by_mouse_and_by_keyboard_and_the_edge_has_every
     let programs = prepare(&fleet);
     fs::write(programs.home().join("PEM"), PEM).unwrap();
     fs::write(programs.home().join("CRLF"), CRLF).unwrap();
-    walk(&fleet, &programs, "keyboard").await;
-    walk(&fleet, &programs, "mouse").await;
+    walk(&fleet, &programs, "guide").await;
 
     let (newest, is_deployed) = fetch_newest(&fleet).await;
     assert!(is_deployed && newest.number == 5, "{newest:?}");
@@ -62,7 +61,6 @@ async fn browser_sends_any_value_and_leaves_it_nowhere() {
     fs::write(programs.home().join("BINARY"), &binary).unwrap();
     fs::write(programs.home().join("LONGEST"), &longest).unwrap();
     walk(&fleet, &programs, "values").await;
-    walk(&fleet, &programs, "marker").await;
 
     let values = [("BINARY", &binary[..]), ("LONGEST", longest.as_bytes()), ("MARKED", marker.as_bytes()), ("IMPORTED", marker.as_bytes())];
     for (name, value) in values.into_iter().chain([("TAKEN", &b"taken"[..])]) {

@@ -79,7 +79,11 @@ async fn ask(pages: &Pages, route: &Route, account: &str) -> Answer {
         [("{account}", account), ("{store}", STORE), ("{secret}", TAKEN), ("{kind}", "worker"), ("{name}", consumer), ("{worker}", WORKER)];
     let path = names.iter().fold(route.path.to_owned(), |path, (pattern, name)| path.replace(pattern, name));
     assert!(!path.contains('{'), "{path} needs a name that this test does not know");
-    if route.method == "POST" { pages.post(&path, &FORM).await } else { pages.get(&format!("{path}?store={STORE}&at=1.1")).await }
+    if route.method == "POST" {
+        pages.post(&path, &FORM).await
+    } else {
+        pages.get(&format!("{path}?account={account}&store={STORE}&at=1.1")).await
+    }
 }
 
 fn is_refusal(answer: &Answer) -> bool {
