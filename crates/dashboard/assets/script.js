@@ -105,7 +105,8 @@ function showOutcome(form, parts) {
 
 /** @param {HTMLTextAreaElement} area */
 function describeValue(area) {
-  const text = area.value;
+  // The blanks around the lines of an import belong to no value.
+  const text = area.form && findField(area.form, "format") ? area.value.trim() : area.value;
   const [bytes, lines] = [new Blob([text]).size, text.replace(/\n$/, "").split("\n").length];
   const facts = [`${bytes.toLocaleString("en")} ${bytes === 1 ? "byte" : "bytes"}`];
   if (lines > 1) facts.push(`${lines} lines`);

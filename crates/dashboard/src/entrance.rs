@@ -13,7 +13,6 @@ use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use wire::ErrorKind;
 
 use crate::{
-    api::Api,
     fields::Fields,
     pages::sign_in,
     problem::Problem,
@@ -85,7 +84,10 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
     let send_to_sign_in = || {
         // A form stays where it is, so that nothing typed is lost.
         if head.method == Method::POST || head.headers.contains_key(FROM_SCRIPT) {
-            return frame::refuse_stranger(&Problem::new(ErrorKind::Unauthenticated, "Your session has ended. Sign in again."));
+            // On loopback, the next session has another path.
+            let then = if site.is_secure { "send this form again" } else { "copy what you typed into the form there" };
+            let offer = maud::html! { p { a href="/sign-in" target="_blank" { "Sign in in a new tab" } ", and " (then) "." } };
+            return frame::refuse_stranger(&Problem::new(ErrorKind::Unauthenticated, "Your session has ended.").with_offer(offer));
         }
         Redirect::to("/sign-in").into_response()
     };

@@ -157,7 +157,9 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
 async fn dashboard_form_from_before_a_change_does_no_harm_and_one_that_half_worked_can_go_on() {
     let fleet = start(1, 0, None).await;
     let (operator, pages) = (fleet.operator(), sign_in(&fleet, &fleet.credentials().1).await);
-    assert_eq!(pages.post("/accounts", &[("name", "second")]).await.status, 303);
+    let created = pages.post("/accounts", &[("name", "second")]).await;
+    let second = created.header("location").and_then(|url| url.split_once("/accounts/")).unwrap().1;
+    assert!(pages.get(&format!("/accounts/{second}")).await.text().contains("No stores yet"), "opening a page creates nothing");
 
     let bind = in_account("/consumers/worker/later/bind");
     let form = [("variable", "KEY"), ("store", "default"), ("target", "new"), ("name", "NEW"), ("value", "one")];

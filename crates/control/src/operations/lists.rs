@@ -114,7 +114,8 @@ fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<
 }
 
 /// Reads a list of an account's stores. If the account has no store yet, the default store is created first, provided that the account's
-/// quota allows a store and the caller may create one. This is the same for every protocol.
+/// quota allows a store and the caller may create one. This is the same for gRPC and REST. Opening a page of the dashboard
+/// changes nothing.
 pub(crate) async fn list_with_default_store<T: Send>(
     core: &Core,
     call: &Call,
@@ -124,7 +125,7 @@ pub(crate) async fn list_with_default_store<T: Send>(
     let read = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target)?;
         let none = state.usage(account).map_err(damaged)?.stores == 0 && state.quota(account).map_err(damaged)?.stores > 0;
-        let first = none && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
+        let first = none && call.session().is_none() && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
         Ok((list(state, caller, account)?, first.then_some(account)))
     };
     match core.read(call, read).await? {

@@ -41,7 +41,10 @@ pub(crate) async fn show_create(visit: &Visit) -> Answer {
 pub(crate) async fn create_in(visit: &Visit, store: v1::StoreRef, scopes: Vec<String>) -> Result<v1::CreateSecretsReply, Problem> {
     let form = &visit.form;
     let secret = v1::NewSecret { name: form.text("name"), value: read_value(form)?, scopes, comment: form.text("comment") };
-    visit.call(v1::CreateSecretsRequest { store: Some(store), secrets: vec![secret], request_id: form.request_id(), reminder: None }).await
+    let created = visit
+        .call(v1::CreateSecretsRequest { store: Some(store), secrets: vec![secret], request_id: form.request_id(), reminder: None })
+        .await;
+    created.map_err(|problem| if problem.kind == ErrorKind::AlreadyExists { problem.at_field("name") } else { problem })
 }
 
 pub(crate) async fn create(visit: &Visit) -> Answer {

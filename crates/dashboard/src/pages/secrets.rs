@@ -188,11 +188,14 @@ fn render_empty(visit: &Visit, view: View, search: &str) -> Markup {
         View::Due => ("Nothing is due", "Edit a secret to give it an expiry date or a rotation interval. It shows here two weeks ahead."),
         View::Unused { .. } => ("Nothing is unused", "Every secret was read or changed in this time."),
         View::Deleted => ("No deleted secrets", "A secret that you delete waits here for a while, so that you can bring it back."),
-        View::All if visit.may("secrets.create") => ("No secrets yet", "Create the first one, or import a .env file."),
+        View::All if visit.may("secrets.create") => ("No secrets yet", "Type a value, upload a file, or import a whole .env file."),
         View::All => ("No secrets yet", "Ask an Admin of this store to create one."),
     };
     let store = visit.store().store;
     let action = html! {
+        @if view == View::All && search.is_empty() && visit.may("secrets.create") {
+            a.button href=(visit.store_url("/new")) { "Create the first secret" }
+        }
         @if view == View::All && search.is_empty() && visit.may("stores.delete") {
             @let form = Form::new(visit.store_url("/delete"), visit.command(format!("store delete {store}")));
             (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code("Its roles and bindings stop working, and its deleted secrets go with it. For a while, `cinnabar store undelete` brings it back.")))
