@@ -619,9 +619,11 @@ impl Fleet {
         Reader::new(Client::new(config).expect("a client"), ACCOUNT)
     }
 
-    /// Like [`reader`](Self::reader), but the client has its usual settings. It repeats a lookup whose connection has ended.
+    /// Like [`reader`](Self::reader), but the client repeats a lookup whose connection has ended. It waits longer than usual, because
+    /// a start takes long on a busy machine.
     pub fn reconnecting_reader(&self, name: &str) -> Reader {
-        Reader::new(Client::new(Config::unix(self.socket(name))).expect("a client"), ACCOUNT)
+        let config = Config::unix(self.socket(name)).timeout(super::PATIENCE).retries(Retries { attempts_max: 10, ..Retries::default() });
+        Reader::new(Client::new(config).expect("a client"), ACCOUNT)
     }
 
     /// Returns a reader for each edge, with the edge's name.

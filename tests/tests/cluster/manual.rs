@@ -33,7 +33,7 @@ impl Drill {
         Self::begin_with(procedure, writers, |edge| fleet.reader(edge))
     }
 
-    /// Starts two readers with the client's usual settings, because a restart of their edge ends their connections.
+    /// Starts two readers that connect again, because a restart of their edge ends their connections.
     pub(super) fn begin_reconnecting(procedure: &'static str, fleet: &Fleet, writers: &Writers) -> Self {
         Self::begin_with(procedure, writers, |edge| fleet.reconnecting_reader(edge))
     }
@@ -141,10 +141,10 @@ async fn procedures_of_the_manual_lose_no_write_and_fail_no_read() {
     if is_drill() {
         clusters.extend([
             operating::do_daily_work().boxed_local(),
+            troubleshooting::mend_keepers_and_addresses().boxed_local(),
             operating::withdraw_trust().boxed_local(),
             operating::renew_certificates().boxed_local(),
             troubleshooting::sit_out_outages().boxed_local(),
-            troubleshooting::mend_keepers_and_addresses().boxed_local(),
             troubleshooting::go_on_from_a_survivor().boxed_local(),
             troubleshooting::restore_a_lost_control_plane().boxed_local(),
         ]);
