@@ -14,8 +14,8 @@ use hyper::{
 };
 
 use self::mask::Masker;
-pub(crate) use self::{download::Download, mask::KEY_BYTES_MIN, refusal::Refusal};
-use crate::{edge::Key, record::Record, request::remove_hop_headers};
+pub(crate) use self::{download::Download, refusal::Refusal};
+use crate::{key::Key, record::Record, request::remove_hop_headers};
 
 /// An answer whose head is clean. Its body must still go through the masker.
 pub(crate) struct Filtered {

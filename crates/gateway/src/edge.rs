@@ -7,10 +7,7 @@ use wire::{ErrorKind, PublicError, parse, v1};
 use zeroize::Zeroizing;
 
 use self::link::Link;
-use crate::{
-    GatewayConfig,
-    answer::{KEY_BYTES_MIN, Refusal},
-};
+use crate::{GatewayConfig, answer::Refusal, key::Key};
 
 /// No token is nearly as long. The edge would end the connection of all callers at a frame that is too long.
 const TOKEN_BYTES_MAX: usize = 256;
@@ -21,25 +18,6 @@ pub(crate) struct Edge {
     own: v1::ConsumerRef,
     store: String,
     binding: String,
-}
-
-/// A stored value that fits into a header.
-pub(crate) struct Key {
-    bytes: Zeroizing<Vec<u8>>,
-    pub(crate) version: u64,
-}
-
-impl Key {
-    /// Returns none if the value cannot be sent or cannot be masked.
-    pub(crate) fn new(value: &[u8], version: u64) -> Option<Self> {
-        // Files end in a line break. An upstream would also drop spaces, and then echo something else than the masked key.
-        let bytes = value.trim_ascii();
-        (bytes.len() >= KEY_BYTES_MIN && !bytes.iter().any(u8::is_ascii_control)).then(|| Self { bytes: bytes.to_vec().into(), version })
-    }
-
-    pub(crate) fn expose(&self) -> &[u8] {
-        &self.bytes
-    }
 }
 
 impl Edge {

@@ -1,10 +1,6 @@
 //! The path of a request. [`Gateway::forward`] has its steps: identify the caller, route, admit, add the keys, send, and filter the answer.
 
-use std::{
-    borrow::Cow,
-    error::Error,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -12,7 +8,7 @@ use http_body_util::{Either, Full};
 use hyper::{
     HeaderMap, Request, Response, Uri, Version,
     body::{Body, Incoming},
-    header::{self, HeaderValue},
+    header,
     http::request::Parts,
 };
 use parking_lot::RwLock;
@@ -23,12 +19,13 @@ use crate::{
     GatewayConfig, GatewayLimits,
     activity::Activity,
     answer::{Download, Filtered, Refusal, filter_answer},
-    edge::{Edge, Key},
+    edge::Edge,
+    key::Key,
     record::Record,
     request::{
-        ALIAS, Callers, KeyHeaders, SafePath, Upload, UploadError, clean_headers, find_token, has_override, has_own_key, has_token,
-        split_address,
+        ALIAS, Callers, KeyHeaders, SafePath, Upload, clean_headers, find_token, has_override, has_own_key, has_token, split_address,
     },
+    send::send_once,
     upstream::{Socket, Upstream, Upstreams},
 };
 
@@ -93,11 +90,14 @@ impl Gateway {
             Some(socket) => self.admit_by_socket(socket, &origin.peer, &head, record)?,
             None => self.admit_by_token(&origin.peer, &head, record).await?,
         };
+        if head.headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
+            return Err(Refusal::WebSocket);
+        }
         head.uri = route(&upstream, &head, path)?;
         let body = self.apply_limits(&caller, body, &origin.activity, record)?;
         let keys = self.replace_credentials(&upstream, origin, &mut head.headers).await?;
         record.key_version = keys.first().map(|key| key.version);
-        let answer = self.send(Request::from_parts(head, body), &origin.activity, record).await?;
+        let answer = send_once(&self.client, &self.limits, Request::from_parts(head, body), &origin.activity, record).await?;
         filter_answer(answer, keys, record)
     }
 
@@ -146,31 +146,6 @@ impl Gateway {
         clean_headers(headers, if upstream.takes_own_keys { KeyHeaders::Removed } else { KeyHeaders::Kept });
         upstream.headers.set_headers(&keys, headers).map_err(|_| Refusal::KeyUnusable { secret: format!("of {}", upstream.name) })?;
         Ok(keys)
-    }
-
-    async fn send(&self, mut request: Request<Upload>, activity: &Activity, record: &mut Record) -> Result<Response<Incoming>, Refusal> {
-        if request.body().size_hint().exact().is_none() {
-            // Otherwise hyper would send a GET without its body.
-            request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
-        }
-        let is_midway = request.body().is_midway.clone();
-        let sent = tokio::select! {
-            biased;
-            sent = self.client.request(request) => sent,
-            () = activity.wait_until_idle(self.limits.idle_timeout) => return Err(Refusal::Idle),
-        };
-        sent.inspect(|_| record.note_first_byte()).map_err(|error| {
-            let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
-            match causes.find_map(|cause| cause.downcast_ref()) {
-                Some(UploadError::TooLarge) => Refusal::TooLarge { max: self.limits.body_max },
-                Some(UploadError::Broken) => Refusal::BadBody,
-                None => {
-                    record.cause = Some(types::with_causes(&error));
-                    // An upstream that refuses a body may close at once. hyper then gives up at its next write, and the answer is lost.
-                    if is_midway.load(Ordering::Relaxed) { Refusal::UploadCut } else { Refusal::Unreachable }
-                }
-            }
-        })
     }
 }
 

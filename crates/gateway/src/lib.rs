@@ -15,6 +15,7 @@
 //! | `config`, `upstream` | the file, and the checked table of upstreams: presets, allowed paths, header templates |
 //! | `request` | the caller's side: its address, its headers, its limits, its body |
 //! | `edge` | the one connection on which tokens are checked and keys are read |
+//! | `send` | the call of the upstream, and why it failed |
 //! | `answer` | the way back: masking keys, streaming, and the gateway's own errors |
 //! | `run` | listeners, health, reloading and draining |
 //!
@@ -31,9 +32,11 @@ mod answer;
 mod config;
 mod edge;
 mod forward;
+mod key;
 mod record;
 mod request;
 mod run;
+mod send;
 mod upstream;
 
 pub use config::{GatewayConfig, GatewayLimits, UpstreamConfig};

@@ -19,10 +19,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::edge::Key;
-
-/// Masking a shorter key would damage ordinary answers.
-pub(crate) const KEY_BYTES_MIN: usize = 4;
+use crate::key::Key;
 
 pub(crate) struct Masker {
     keys: Vec<Key>,

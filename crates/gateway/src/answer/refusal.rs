@@ -14,12 +14,14 @@ use hyper::{
 use runtime::config::ByteSize;
 use wire::PublicError;
 
-use super::KEY_BYTES_MIN;
+use crate::key::KEY_BYTES_MIN;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("HTTP/1.0 cannot tell a cut answer from a whole one: use HTTP/1.1 (in nginx: proxy_http_version 1.1)")]
     OldProtocol,
+    #[error("the gateway does not pass WebSockets: use plain requests or streams")]
+    WebSocket,
     #[error("send the application's consumer token (cbc_...) as the API key, or in the header cf-aig-authorization")]
     NoToken,
     #[error("the gateway refused the token: {reason}")]
@@ -74,6 +76,11 @@ pub(crate) enum Refusal {
     Unreachable,
     #[error("the upstream closed the connection before it had the whole body, which may be too large for it")]
     UploadCut,
+    #[error(
+        "the gateway does not trust the upstream's certificate, and its log says why. A private CA belongs into `ca_file`. So does a \
+         self-signed certificate, which must not be marked as a CA: make it with `openssl req -x509 -addext basicConstraints=CA:FALSE ...`"
+    )]
+    BadCertificate,
     #[error("the upstream did not answer within the gateway's limits.idle_timeout")]
     Idle,
 }
@@ -88,6 +95,7 @@ impl Refusal {
     pub(crate) fn classify(&self) -> (StatusCode, &'static str) {
         match self {
             Self::OldProtocol => (StatusCode::UPGRADE_REQUIRED, "old_protocol"),
+            Self::WebSocket => (StatusCode::BAD_REQUEST, "websocket"),
             Self::NoToken => (StatusCode::UNAUTHORIZED, "no_token"),
             Self::BadToken { .. } => (StatusCode::UNAUTHORIZED, "bad_token"),
             Self::NoUpstream { .. } | Self::SocketRemoved => (StatusCode::NOT_FOUND, "no_upstream"),
@@ -107,6 +115,7 @@ impl Refusal {
             Self::Redirected { .. } => (StatusCode::BAD_GATEWAY, "redirected"),
             Self::Encoded => (StatusCode::BAD_GATEWAY, "encoded"),
             Self::Unreachable => (StatusCode::BAD_GATEWAY, "unreachable"),
+            Self::BadCertificate => (StatusCode::BAD_GATEWAY, "bad_certificate"),
             Self::UploadCut => (StatusCode::BAD_GATEWAY, "upload_cut"),
             Self::Idle => (StatusCode::GATEWAY_TIMEOUT, "idle"),
         }

@@ -22,6 +22,7 @@ const LIKE_OPENAI: &[&str] = &[
     "POST /responses/compact",
     "POST /embeddings",
     "POST /moderations",
+    "POST /ocr",
     "POST /images/*",
     "POST /audio/speech",
     "POST /audio/transcriptions",

@@ -10,7 +10,7 @@ use runtime::config::Fault;
 use types::SecretName;
 
 use crate::{
-    edge::Key,
+    key::Key,
     request::{is_for_transport, read_name},
 };
 

@@ -161,7 +161,7 @@ async fn upstream_gets_the_key_over_tls_1_2_but_only_with_a_trusted_certificate(
     };
     let caller = scene.call("GET /billing/invoices/1", "").await;
     assert!(greet(&other).await.is_err());
-    caller.expect_refusal(502, "unreachable").await;
+    assert!(caller.expect_refusal(502, "bad_certificate").await.contains("CA:FALSE"));
     let _caller = scene.call("GET /billing/invoices/1", "").await;
     Wire::new(greet(&own).await.unwrap()).read_through(KEY).await;
 }

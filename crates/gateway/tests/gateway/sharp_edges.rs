@@ -147,6 +147,17 @@ async fn long_upload_that_the_upstream_cuts_is_not_to_be_repeated() {
 }
 
 #[tokio::test]
+async fn connection_is_not_used_again_near_the_time_out_that_the_upstream_announced() {
+    let scene = Scene::start("").await;
+    let caller = scene.call(CHAT, "").await;
+    let (mut first, _) = scene.accept().await;
+    first.send("HTTP/1.1 200 OK\r\nkeep-alive: timeout=1, max=100\r\ncontent-length: 2\r\n\r\nok").await;
+    assert!(caller.read_to_end().await.ends_with("ok"));
+    let _next = scene.call(CHAT, "").await;
+    scene.accept().await;
+}
+
+#[tokio::test]
 async fn compression_is_not_asked_for_and_not_accepted() {
     let scene = Scene::start("").await;
     for encoding in ["content-encoding: gzip\r\n", "transfer-encoding: gzip, chunked\r\n"] {
@@ -261,6 +272,8 @@ async fn permanent_fault_has_a_status_that_clients_do_not_retry() {
     let scene = Scene::start("").await;
     let answer = scene.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_refusal(424, "key_missing").await;
     assert!(answer.contains("x-should-retry: false") && answer.contains("secret create default/main_openai_team --scope ai_gateway"));
+
+    scene.call("GET /openai/responses", "upgrade: websocket\r\n").await.expect_refusal(400, "websocket").await;
 
     let caller = scene.call(CHAT, "").await;
     drop(scene.accept().await);

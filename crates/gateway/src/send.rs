@@ -1,0 +1,90 @@
+//! Sends a request to its upstream, once, and says why that failed.
+
+use std::{error::Error, io, sync::atomic::Ordering, time::Duration};
+
+use hyper::{
+    HeaderMap, Request, Response,
+    body::{Body, Incoming},
+    header::{self, HeaderValue},
+};
+use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
+use runtime::{RealClock, http::PooledClient};
+use seams::Clock;
+
+use crate::{
+    GatewayLimits,
+    activity::Activity,
+    answer::Refusal,
+    record::Record,
+    request::{Upload, UploadError},
+};
+
+/// The pool itself closes a connection that has been unused for this many seconds.
+const POOL_IDLE_SECONDS: u64 = 30;
+
+pub(crate) async fn send_once(
+    client: &PooledClient<Upload>,
+    limits: &GatewayLimits,
+    mut request: Request<Upload>,
+    activity: &Activity,
+    record: &mut Record,
+) -> Result<Response<Incoming>, Refusal> {
+    if request.body().size_hint().exact().is_none() {
+        // Otherwise hyper would send a GET without its body.
+        request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+    }
+    let is_midway = request.body().is_midway.clone();
+    let connection = capture_connection(&mut request);
+    let sent = tokio::select! {
+        biased;
+        sent = client.request(request) => sent,
+        () = activity.wait_until_idle(limits.idle_timeout) => return Err(Refusal::Idle),
+    };
+    let answer = sent.map_err(|error| match find_cause::<UploadError>(&error) {
+        Some(UploadError::TooLarge) => Refusal::TooLarge { max: limits.body_max },
+        Some(UploadError::Broken) => Refusal::BadBody,
+        None => {
+            record.cause = Some(types::with_causes(&error));
+            match find_cause::<rustls::Error>(&error) {
+                Some(rustls::Error::InvalidCertificate(_)) => Refusal::BadCertificate,
+                // An upstream that refuses a body may close at once. hyper then gives up at its next write, and the answer is lost.
+                _ if is_midway.load(Ordering::Relaxed) => Refusal::UploadCut,
+                _ => Refusal::Unreachable,
+            }
+        }
+    })?;
+    record.note_first_byte();
+    if let Some(seconds) = read_keep_alive(answer.headers()).filter(|seconds| *seconds <= POOL_IDLE_SECONDS) {
+        retire_connection(connection, Duration::from_secs(seconds.saturating_sub(1)));
+    }
+    Ok(answer)
+}
+
+fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {
+    // The source of an `io::Error` skips the error that it wraps.
+    match error.downcast_ref::<io::Error>().and_then(io::Error::get_ref) {
+        Some(wrapped) => find_cause(wrapped),
+        None => error.downcast_ref().or_else(|| find_cause(error.source()?)),
+    }
+}
+
+/// Returns the seconds for which the upstream says that it keeps an unused connection, as in `keep-alive: timeout=5, max=100`.
+fn read_keep_alive(headers: &HeaderMap) -> Option<u64> {
+    headers.get("keep-alive")?.to_str().ok()?.split(',').find_map(|part| part.trim().strip_prefix("timeout=")?.parse().ok())
+}
+
+/// The pool has one idle time for all connections. So this one takes no new request after `wait`, even if it was used in between.
+fn retire_connection(connection: CaptureConnection, wait: Duration) {
+    let retire = move || {
+        if let Some(connected) = &*connection.connection_metadata() {
+            connected.poison();
+        }
+    };
+    if wait.is_zero() {
+        return retire();
+    }
+    tokio::spawn(async move {
+        RealClock::new().sleep(wait).await;
+        retire();
+    });
+}
