@@ -125,7 +125,10 @@ async def answer(request: Request, writer: asyncio.StreamWriter) -> None:
 async def serve_connection(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with suppress(asyncio.IncompleteReadError, ConnectionError):
         while True:
-            await answer(await read_request(reader), writer)
+            request = await read_request(reader)
+            await answer(request, writer)
+            if request.headers.get("connection") == "close":
+                break
     endless_streams.discard(writer)
     writer.close()
 
