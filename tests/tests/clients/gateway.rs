@@ -95,7 +95,7 @@ fn check_report(report: &str) {
             ("whole", &[greeting.as_str()][..]),
             ("stream", &[&greeting]),
             ("cut", &["an error after more"]),
-            ("stranger", &["403", "this consumer may not call this upstream"]),
+            ("stranger", &["403", "container/stranger may not call"]),
             ("missing", &["424", &secret]),
             ("wrong", &["401", "the upstream refused the stored key"]),
         ] {
