@@ -18,6 +18,7 @@ const link = (/** @type {string} */ name) => page.getByRole("link", { name, exac
 const button = (/** @type {string} */ name) => page.getByRole("button", { name, exact: true }).first();
 const radio = (/** @type {string} */ name) => page.getByRole("radio", { name, exact: true });
 const field = (/** @type {string} */ name) => page.getByLabel(name, { exact: true });
+const accounts = page.getByRole("link", { name: /^Account / });
 const see = (/** @type {string | RegExp} */ text) => page.getByText(text).filter({ visible: true }).first().waitFor();
 
 async function checkAccessibility() {
@@ -69,7 +70,7 @@ async function type(target, text) {
 /** The guide's three workflows, with no other input than keys. */
 async function keyboard() {
     await page.goto(signInLink);
-    await enter(button("Sign in"), link("Create secret"));
+    await enter(button("Sign in"), accounts, link("shop"), link("Create secret"));
     await type(field("Name"), "ONE");
     await type(field("Value as text"), " two\nlines ");
     await tabTo(radio("As the store"));
@@ -142,7 +143,7 @@ async function mouse() {
 /** Values that a careless form would damage, and the pages that no workflow passes. */
 async function values() {
     await signIn(page, signInLink);
-    await follow(link("Create secret"));
+    await follow(accounts, link("shop"), link("Create secret"));
     await field("Name").fill("BINARY");
     await radio("File").check();
     await field("Value from a file").setInputFiles("BINARY");
