@@ -99,7 +99,7 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
 }
 
 pub(crate) static CONFIRM: Operation<v1::ConfirmSnapshotRequest, v1::ConfirmSnapshotReply> =
-    Operation::read("snapshots.confirm", Need::Everywhere(Right::SaveSnapshots), &confirm);
+    Operation::repeatable_change("snapshots.confirm", Need::Everywhere(Right::SaveSnapshots), &confirm);
 
 /// Counts an archive that the caller has stored. Only the caller can know that: the last parts may still be lost after they were sent.
 async fn confirm(core: Arc<Core>, call: Call, message: v1::ConfirmSnapshotRequest) -> Result<v1::ConfirmSnapshotReply, PublicError> {
