@@ -53,6 +53,6 @@ pub use port::Ports;
 pub use power::{Lost, Power};
 pub use runner::{Runner, Visited, Visitor};
 pub use server::{Server, command, http};
-pub use wait::{PATIENCE, until};
+pub use wait::{PATIENCE, until, until_within};
 pub use wires::{Wires, in_own_network};
 pub use witness::{Readers, Writers, Written, agree};

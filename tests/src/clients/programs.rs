@@ -144,7 +144,8 @@ impl Programs {
         let file = self.home.join(format!("script-{library}.py"));
         fs::write(&file, script).expect("a script");
         let mut command = self.command(Path::new("python3"));
-        run(command.env("PYTHONPATH", folder).arg(&file), "python3", b"", &self.home).await
+        // Importing a large library takes seconds of processor time, which the other tests compete for.
+        run_within(4 * PATIENCE, command.env("PYTHONPATH", folder).arg(&file), "python3", b"", &self.home).await
     }
 
     /// Prepares a program with the user's folder and environment, for tests that keep it running.

@@ -116,13 +116,20 @@ impl Rest {
 
     /// Sends a GET request. It panics if no answer comes.
     pub async fn get(&mut self, path: &str) -> Answer {
+        self.drop_closed_connection();
         self.send("GET", path, &[], b"").await.unwrap_or_else(|error| panic!("GET {path}: {error}"))
     }
 
     /// Sends a request with a JSON body. It panics if no answer comes.
     pub async fn ask(&mut self, method: &str, path: &str, body: &Value) -> Answer {
+        self.drop_closed_connection();
         let sent = self.send(method, path, &[("Content-Type", "application/json")], body.to_string().as_bytes()).await;
         sent.unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+    }
+
+    /// A node closes a connection that stays idle, for example while the test waits for a slow program.
+    fn drop_closed_connection(&mut self) {
+        self.stream.take_if(|stream| futures::FutureExt::now_or_never(stream.get_ref().get_ref().0.peek(&mut [0])).is_some());
     }
 
     /// Sends the request at most once. The error says why no complete answer came.

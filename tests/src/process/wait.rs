@@ -17,7 +17,8 @@ pub async fn until<T>(what: &str, look: impl AsyncFnMut() -> Result<T, String>) 
     until_within(PATIENCE, what, look).await
 }
 
-pub(super) async fn until_within<T>(patience: Duration, what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
+/// Like [`until`], for something that may take longer.
+pub async fn until_within<T>(patience: Duration, what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
     let clock = RealClock::new();
     let end = clock.monotonic() + patience;
     let (mut said, mut pause) = ("the first look did not end".to_owned(), PAUSE_MIN);
