@@ -1,4 +1,4 @@
-//! Who may call, which key is sent for them, and their limits.
+//! Tests the rights and limits of callers, and the choice of their key.
 
 use std::{os::unix::fs::MetadataExt, sync::Arc};
 
