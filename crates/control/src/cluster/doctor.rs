@@ -167,18 +167,19 @@ fn set_gauges(diagnosis: &v1::DiagnoseReply, leads: bool) {
     }
 }
 
-/// Logs the members that have begun or ceased to lag, and returns those that lag now.
-fn log_lagging(findings: &[v1::Finding], before: &[String]) -> Vec<String> {
+/// Logs the members that have begun or ceased to lag, or lag for another reason. Returns those that lag now.
+fn log_lagging(findings: &[v1::Finding], before: &[(String, FindingKind)]) -> Vec<(String, FindingKind)> {
     let mut lagging = Vec::new();
     for finding in findings.iter().filter(|finding| LAGGING.contains(&finding.kind())) {
         for case in &finding.cases {
-            if !before.contains(&case.node) {
+            let member = (case.node.clone(), finding.kind());
+            if !before.contains(&member) {
                 tracing::warn!(node = case.node, seen = case.seen, causes = finding.causes, "a member does not follow the log");
             }
-            lagging.push(case.node.clone());
+            lagging.push(member);
         }
     }
-    for node in before.iter().filter(|node| !lagging.contains(node)) {
+    for (node, _) in before.iter().filter(|(node, _)| lagging.iter().all(|(other, _)| other != node)) {
         tracing::info!(node, "a member that did not follow the log has caught up, or is gone");
     }
     lagging
