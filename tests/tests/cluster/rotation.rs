@@ -148,7 +148,8 @@ async fn root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_noti
     }
 
     let job = assert_all_is_new(&operator, count).await;
-    assert_eq!(show().await, shown, "the version, the times and the tag stay the same");
+    // Edges get the resealed value as a change, so its position moves.
+    assert_eq!(v1::Secret { changed: shown.changed, ..show().await }, shown, "the version, the times and the tag stay the same");
     let (writes, silence) = (writers.acknowledged(), writers.longest_silence());
     judge(&fleet, writers, readers).await;
     ending.store(true, Ordering::Relaxed);

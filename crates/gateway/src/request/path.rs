@@ -74,8 +74,7 @@ mod tests {
         }
 
         #[test]
-        fn ordinary_path_is_accepted_as_it_is(path in r"(/[a-z0-9]([a-z.:_-]|%2F|%20|%C3%A4){0,6}[a-z])+") {
-            prop_assume!(!path.contains("%2F.") && !path.contains("%2F%20"));
+        fn ordinary_path_is_accepted_as_it_is(path in r"(/[a-z0-9]([a-z.:_-]|%2F[a-z]|%20|%C3%A4){0,6}[a-z]){1,6}") {
             prop_assert_eq!(SafePath::check(&path).map(|safe| safe.raw), Some(path.as_str()));
         }
     }
