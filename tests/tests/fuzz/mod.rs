@@ -155,6 +155,11 @@ const READERS: &[&str] = &[
 /// has its reason.
 const HARMLESS: &[(&str, &str)] = &[
     ("runtime/src/telemetry.rs", "a filter that the operator gives, read by the library of traces"),
+    ("runtime/src/config/dashboard.rs", "an address in the operator's own configuration, cut only by the standard library's searches"),
+    (
+        "gateway/src/upstream/allow.rs",
+        "rules in the operator's own configuration; the paths of callers have a property test in their module",
+    ),
     ("wire/src/kind.rs", "a number"),
     ("state/src/refusal/template.rs", "sentences that `apply` wrote, cut only by the standard library's searches"),
     (
