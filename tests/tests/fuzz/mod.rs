@@ -160,6 +160,8 @@ const HARMLESS: &[(&str, &str)] = &[
         "gateway/src/upstream/allow.rs",
         "rules in the operator's own configuration; the paths of callers have a property test in their module",
     ),
+    ("control/src/operations/browse.rs", "fields of a decoded message, each checked by its type"),
+    ("dashboard/src/pages/import.rs", "a file that it hands to `import_file`, which has a target"),
     ("wire/src/kind.rs", "a number"),
     ("state/src/refusal/template.rs", "sentences that `apply` wrote, cut only by the standard library's searches"),
     (
