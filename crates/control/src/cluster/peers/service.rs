@@ -135,7 +135,11 @@ impl Raft for RaftService {
             }
         });
         let requests: BoxStream<'static, Bytes> = requests.boxed();
-        let answers = self.core.consensus.handle_appends(requests).map(|answer| answer.map(|body| RaftReply { body }).map_err(to_status));
+        let answers = self
+            .core
+            .consensus
+            .handle_appends(requests)
+            .map(|answer| answer.map(|body| RaftReply { body, commit_may_wait: false }).map_err(to_status));
         Ok(Response::new(answers.take_until(self.core.tasks.token().clone().cancelled_owned()).boxed()))
     }
 
@@ -145,6 +149,6 @@ impl Raft for RaftService {
         let request = request.into_inner();
         self.check_addressee(&request)?;
         let body = self.core.consensus.handle(rpc, request.body).await.map_err(to_status)?;
-        Ok(Response::new(RaftReply { body }))
+        Ok(Response::new(RaftReply { body, commit_may_wait: false }))
     }
 }
