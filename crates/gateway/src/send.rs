@@ -47,7 +47,7 @@ pub(crate) async fn send_once(
             record.cause = Some(types::with_causes(&error));
             match find_cause::<rustls::Error>(&error) {
                 Some(rustls::Error::InvalidCertificate(_)) => Refusal::BadCertificate,
-                // An upstream that refuses a body may close at once. hyper then gives up at its next write, and the answer is lost.
+                // An upstream that refuses a body may close without an answer.
                 _ if is_midway.load(Ordering::Relaxed) => Refusal::UploadCut,
                 _ => Refusal::Unreachable,
             }

@@ -31,11 +31,11 @@ use rustls::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::UnixStream,
+    net::{TcpStream, UnixStream},
 };
 
 /// Calls `http` and `https` URIs. `B` is the body of its requests.
-pub type PooledClient<B> = Client<HttpsConnector<HttpConnector>, B>;
+pub type PooledClient<B> = Client<HttpsConnector<TcpConnector>, B>;
 /// Calls one UNIX socket, whatever host a URI names.
 pub type SocketClient<B> = Client<SocketConnector, B>;
 
@@ -66,7 +66,7 @@ pub fn pooled_client<B: Body<Data: Send> + Send>(ca_file: Option<&Path>) -> Resu
     tcp.set_nodelay(true);
     tcp.set_connect_timeout(Some(CONNECT_WITHIN));
     tcp.set_keepalive(Some(PROBE_AFTER));
-    let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(tcp);
+    let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(TcpConnector(tcp));
     Ok(configure_pool(Some(IDLE_MAX)).http1_max_buf_size(BUFFER_BYTES_MAX).build(connector))
 }
 
@@ -103,10 +103,28 @@ fn read_roots(path: &Path) -> Result<RootCertStore, TrustError> {
 }
 
 #[derive(Clone)]
+pub struct TcpConnector(HttpConnector);
+
+impl tower::Service<Uri> for TcpConnector {
+    type Response = TokioIo<AnswerFirst<TcpStream>>;
+    type Error = <HttpConnector as tower::Service<Uri>>::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, Self::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.0.poll_ready(cx)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let connecting = self.0.call(uri);
+        Box::pin(async move { Ok(TokioIo::new(AnswerFirst(connecting.await?.into_inner()))) })
+    }
+}
+
+#[derive(Clone)]
 pub struct SocketConnector(Arc<Path>);
 
 impl tower::Service<Uri> for SocketConnector {
-    type Response = TokioIo<SocketStream>;
+    type Response = TokioIo<AnswerFirst<UnixStream>>;
     type Error = io::Error;
     type Future = BoxFuture<'static, io::Result<Self::Response>>;
 
@@ -116,33 +134,43 @@ impl tower::Service<Uri> for SocketConnector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         let path = self.0.clone();
-        Box::pin(async move { Ok(TokioIo::new(SocketStream(UnixStream::connect(path).await?))) })
+        Box::pin(async move { Ok(TokioIo::new(AnswerFirst(UnixStream::connect(path).await?))) })
     }
 }
 
 /// A connection that drops what is written after the server has closed it.
 ///
 /// The answer may be waiting to be read, and hyper would give up on it at the failed write. If there is none, the read fails instead.
-pub struct SocketStream(UnixStream);
+pub struct AnswerFirst<S>(S);
 
-impl Connection for SocketStream {
+impl<S> Connection for AnswerFirst<S> {
     fn connected(&self) -> Connected {
         Connected::new()
     }
 }
 
-impl AsyncRead for SocketStream {
+impl<S: AsyncRead + Unpin> AsyncRead for AnswerFirst<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for SocketStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, bytes).map(|written| match written {
-            Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => Ok(bytes.len()),
+impl<S: AsyncWrite + Unpin> AsyncWrite for AnswerFirst<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(cx, slices).map(|written| match written {
+            Err(error) if matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset) => {
+                Ok(slices.iter().map(|slice| slice.len()).sum())
+            }
             written => written,
         })
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -147,6 +147,19 @@ async fn long_upload_that_the_upstream_cuts_is_not_to_be_repeated() {
 }
 
 #[tokio::test]
+async fn refusal_of_an_upstream_arrives_although_it_closes_during_the_upload() {
+    let scene = Scene::start("").await;
+    let mut caller = scene.call(CHAT, "content-length: 8000000\r\n").await;
+    let (mut upstream, _) = scene.accept().await;
+    caller.send(&"x".repeat(30_000)).await;
+    upstream.read_through("x").await;
+    upstream.answer("413 Too Large", "content-length: 0\r\n").await;
+    // Closing with unread bytes resets the connection.
+    drop(upstream);
+    assert!(caller.read_to_end().await.starts_with("HTTP/1.1 413 "));
+}
+
+#[tokio::test]
 async fn connection_is_not_used_again_near_the_time_out_that_the_upstream_announced() {
     let scene = Scene::start("").await;
     let caller = scene.call(CHAT, "").await;
