@@ -21,6 +21,9 @@ use bytes::Bytes;
 
 use crate::key::Key;
 
+/// A text is searched in blocks of this size. It is small in tests, so that matches cross blocks.
+const BLOCK_BYTES: usize = if cfg!(test) { 4 } else { 128 };
+
 pub(crate) struct Masker {
     keys: Vec<Key>,
     /// All keys consist of the usual characters, so any other character ends what might be a key.
@@ -65,8 +68,14 @@ impl Masker {
         for key in self.keys.iter().map(Key::expose) {
             // Most places need no comparison. The time that this saves can tell only the first two bytes of a key.
             let start = read_start(key);
-            let found = text.windows(key.len()).enumerate().filter(|(_, run)| read_start(run) == start && is_same_text(run, key));
-            matches.extend(found.map(|(at, _)| at..at + key.len()));
+            let places = (text.len() + 1).saturating_sub(key.len());
+            for first in (0..places).step_by(BLOCK_BYTES) {
+                let block = first..places.min(first + BLOCK_BYTES);
+                if has_start(&text[block.start..=block.end], start) {
+                    let is_match = |run: &[u8]| read_start(run) == start && is_same_text(run, key);
+                    matches.extend(block.map(|at| at..at + key.len()).filter(|run| is_match(&text[run.clone()])));
+                }
+            }
         }
         matches
     }
@@ -87,6 +96,12 @@ fn is_usual_in_keys(byte: &u8) -> bool {
 /// Returns the first two bytes, without the bit that tells upper from lower case.
 fn read_start(text: &[u8]) -> u16 {
     u16::from_le_bytes([text[0], text[1]]) | 0x2020
+}
+
+/// Tells if any two neighbours are this start. It never stops early, so the processor can check many at once.
+fn has_start(text: &[u8], start: u16) -> bool {
+    let [first, second] = start.to_le_bytes();
+    text.iter().zip(&text[1..]).fold(false, |found, (left, right)| found | ((left | 0x20 == first) & (right | 0x20 == second)))
 }
 
 /// Reads all bytes, wherever the first difference is.
