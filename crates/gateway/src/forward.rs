@@ -29,13 +29,14 @@ use crate::{
     upstream::{Socket, Upstream, Upstreams},
 };
 
+/// What one thread needs to answer requests. All threads share the upstreams and the limits of callers.
 pub(crate) struct Gateway {
     /// `/v1/ACCOUNT/GATEWAY/`.
     prefix: String,
-    pub(crate) upstreams: RwLock<Upstreams>,
-    pub(crate) edge: Edge,
+    upstreams: Arc<RwLock<Upstreams>>,
+    edge: Edge,
     pub(crate) limits: GatewayLimits,
-    callers: Callers,
+    callers: Arc<Callers>,
     client: PooledClient<Upload>,
 }
 
@@ -56,13 +57,18 @@ struct Admitted<'a> {
 }
 
 impl Gateway {
-    pub(crate) fn new(config: &GatewayConfig, upstreams: Upstreams, client: PooledClient<Upload>) -> Self {
+    pub(crate) fn new(
+        config: &GatewayConfig,
+        upstreams: Arc<RwLock<Upstreams>>,
+        callers: Arc<Callers>,
+        client: PooledClient<Upload>,
+    ) -> Self {
         Self {
             prefix: format!("/v1/{}/{}/", config.account, config.name),
-            upstreams: RwLock::new(upstreams),
+            upstreams,
             edge: Edge::new(config),
             limits: config.limits.clone(),
-            callers: Callers::new(&config.limits),
+            callers,
             client,
         }
     }

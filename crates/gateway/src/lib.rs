@@ -14,10 +14,10 @@
 //! |---|---|
 //! | `config`, `upstream` | the file, and the checked table of upstreams: presets, allowed paths, header templates |
 //! | `request` | the caller's side: its address, its headers, its limits, its body |
-//! | `edge` | the one connection on which tokens are checked and keys are read |
+//! | `edge` | a connection on which tokens are checked and keys are read |
 //! | `send` | the call of the upstream, and why it failed |
 //! | `answer` | the way back: masking keys, streaming, and the gateway's own errors |
-//! | `run` | listeners, health, reloading and draining |
+//! | `run`, `lanes` | listeners, threads, health, reloading and draining |
 //!
 //! **Invariants**
 //! 1. Only the configuration chooses a host, and no redirect is followed or passed on.
@@ -33,6 +33,7 @@ mod config;
 mod edge;
 mod forward;
 mod key;
+mod lanes;
 mod record;
 mod request;
 mod run;

@@ -5,13 +5,14 @@ use std::{convert::Infallible, io, net::SocketAddr, pin::pin, sync::Arc, time::D
 use futures::{Stream, StreamExt};
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
+use parking_lot::RwLock;
 use runtime::{
     RealClock, TokioSpawn,
     config::ConnectionLimits,
     follow::{Cause, Follower, Notice},
     health::{self, Check, Readiness},
     http::{BUFFER_BYTES_MAX, TrustError, pooled_client},
-    listen::{AcceptLimits, Connection, UnixSocket, accept_browsers, accept_unix, bind_unix_for_group},
+    listen::{AcceptLimits, BrowserConnection, Connection, UnixConnection, UnixSocket, accept_browsers, accept_unix, bind_unix_for_group},
     telemetry::Metrics,
 };
 use seams::Spawn;
@@ -26,7 +27,10 @@ use wire::PublicError;
 use crate::{
     GatewayConfig,
     activity::Activity,
+    edge::Edge,
     forward::{Gateway, Origin},
+    lanes::{Lane, Lanes},
+    request::Callers,
     upstream::{Socket, Upstreams},
 };
 
@@ -45,6 +49,8 @@ pub enum RunError {
     NoGroup { group: String },
     #[error(transparent)]
     Socket(io::Error),
+    #[error("cannot start a thread")]
+    Thread(#[source] io::Error),
     #[error(transparent)]
     Trust(#[from] TrustError),
 }
@@ -53,7 +59,8 @@ pub enum RunError {
 pub struct Running {
     pub http: SocketAddr,
     pub health: SocketAddr,
-    gateway: Arc<Gateway>,
+    upstreams: Arc<RwLock<Upstreams>>,
+    _lanes: Arc<Lanes>,
     started: GatewayConfig,
     tasks: TokioSpawn,
 }
@@ -61,22 +68,23 @@ pub struct Running {
 /// Starts the gateway. It does not wait for the edge: until that answers, `/readyz` fails and requests get 503.
 pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, RunError> {
     let upstreams = Upstreams::new(&config).map_err(|(key, message)| RunError::Config { key, message })?;
-    let client = pooled_client(config.ca_file.as_deref())?;
     let (http, http_address) = bind_port("listen", config.listen).await?;
     let (health, health_address) = bind_port("health", config.health).await?;
     let sockets = upstreams.sockets().map(|socket| Ok((Arc::new(socket.clone()), bind_socket(socket)?)));
     let sockets = sockets.collect::<Result<Vec<_>, RunError>>()?;
 
-    let gateway = Arc::new(Gateway::new(&config, upstreams, client));
     let (tasks, readiness) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), Readiness::new());
+    let (upstreams, callers) = (Arc::new(RwLock::new(upstreams)), Arc::new(Callers::new(&config.limits)));
+    let make = || Ok(Gateway::new(&config, upstreams.clone(), callers.clone(), pooled_client(config.ca_file.as_deref())?));
+    let lanes = Arc::new(Lanes::start(&tasks, make)?);
     let limits = AcceptLimits::from(&ConnectionLimits { connections_max: config.limits.connections_max as usize, ..Default::default() });
-    serve_listener(&gateway, None, accept_browsers(http, None, limits.clone(), &tasks), &tasks);
+    serve_listener(&lanes, None, accept_browsers(http, None, limits.clone(), &tasks), BrowserConnection::move_here, &tasks);
     for (socket, bound) in sockets {
-        serve_listener(&gateway, Some(socket), accept_unix(bound, &limits, &tasks), &tasks);
+        serve_listener(&lanes, Some(socket), accept_unix(bound, &limits, &tasks), UnixConnection::move_here, &tasks);
     }
-    tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(gateway.clone(), readiness.check("edge"))));
+    tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(Edge::new(&config), readiness.check("edge"))));
     tokio::spawn(health::serve(health, readiness, metrics, tasks.token().clone()));
-    Ok(Running { http: http_address, health: health_address, gateway, started: config, tasks })
+    Ok(Running { http: http_address, health: health_address, upstreams, _lanes: lanes, started: config, tasks })
 }
 
 impl Running {
@@ -93,7 +101,7 @@ impl Running {
         for socket in upstreams.sockets().filter(|socket| !is_bound(socket)) {
             tracing::warn!(socket = %socket.path.display(), "a new socket, or one with a new group, answers only after a restart");
         }
-        *self.gateway.upstreams.write() = upstreams;
+        *self.upstreams.write() = upstreams;
     }
 
     /// Takes no more requests, and lets the open ones end. After `limits.drain_max`, it cuts the rest.
@@ -118,17 +126,26 @@ fn bind_socket(socket: &Socket) -> Result<UnixSocket, RunError> {
 }
 
 fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    gateway: &Arc<Gateway>,
+    lanes: &Arc<Lanes>,
     socket: Option<Arc<Socket>>,
     mut incoming: impl Stream<Item = io::Result<Connection<S>>> + Unpin + Send + 'static,
+    move_here: fn(Connection<S>) -> io::Result<Connection<S>>,
     tasks: &TokioSpawn,
 ) {
-    let (gateway, spawner) = (gateway.clone(), tasks.clone());
+    let lanes = lanes.clone();
     let serving = async move {
         while let Some(accepted) = incoming.next().await {
             let Ok(stream) = accepted else { continue };
             let origin = Origin { socket: socket.clone(), peer: stream.peer().clone(), activity: Activity::default() };
-            spawner.spawn("connection", Box::pin(serve_connection(gateway.clone(), origin, stream, spawner.token().child_token())));
+            let Lane { gateway, tasks } = lanes.choose();
+            let (gateway, stop) = (gateway.clone(), tasks.token().child_token());
+            let serving = async move {
+                match move_here(stream) {
+                    Ok(stream) => serve_connection(gateway, origin, stream, stop).await,
+                    Err(error) => tracing::warn!(%error, "cannot serve a connection"),
+                }
+            };
+            tasks.spawn("connection", Box::pin(serving));
         }
     };
     tasks.spawn("listener", Box::pin(serving));
@@ -173,7 +190,7 @@ impl Cause for EdgeError {
 }
 
 /// Keeps `/readyz` true, and says once in the log when the edge fails and once when it works again.
-async fn probe_edge(gateway: Arc<Gateway>, check: Check) {
+async fn probe_edge(edge: Edge, check: Check) {
     let mut follower = Follower::new(Arc::new(RealClock::new()), PROBE_EVERY);
     let tell = |notice: Notice<'_, EdgeError>| match notice {
         Notice::Lost(EdgeError(error)) => {
@@ -183,7 +200,7 @@ async fn probe_edge(gateway: Arc<Gateway>, check: Check) {
         Notice::Regained => tracing::info!("the edge serves the gateway again"),
     };
     loop {
-        if follower.try_next(async { gateway.edge.probe().await.map_err(EdgeError) }, &tell).await.is_some() {
+        if follower.try_next(async { edge.probe().await.map_err(EdgeError) }, &tell).await.is_some() {
             check.ready();
         }
     }

@@ -40,6 +40,12 @@ impl TokioSpawn {
         Self { handle, tracker: TaskTracker::new(), running: Running::default(), cancel, abandon: CancellationToken::new() }
     }
 
+    /// Returns a spawner on another runtime. Its tasks end together with those of this one.
+    #[must_use]
+    pub fn on_runtime(&self, handle: Handle) -> Self {
+        Self { handle, ..self.clone() }
+    }
+
     /// The token that asks all tasks to end. A component uses a child of it.
     pub fn token(&self) -> &CancellationToken {
         &self.cancel

@@ -1,4 +1,4 @@
-//! One connection to the edge, in frames ([`wire::frames`]), which all requests share.
+//! One connection to the edge, in frames ([`wire::frames`]), which all requests of a thread share.
 //!
 //! A task owns the connection. It writes the questions that have queued up with one system call, and hands each reply to its asker by the
 //! tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its user id.

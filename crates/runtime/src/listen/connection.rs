@@ -149,7 +149,20 @@ impl<S> Connection<S> {
     }
 }
 
+impl BrowserConnection {
+    /// Lets the runtime of this thread watch a plain socket, so that the runtime that accepted it need not wake this one.
+    pub fn move_here(self) -> io::Result<Self> {
+        let Either::Right(stream) = self.stream else { return Ok(self) };
+        Ok(Self { stream: Either::Right(TcpStream::from_std(stream.into_std()?)?), ..self })
+    }
+}
+
 impl UnixConnection {
+    /// Lets the runtime of this thread watch the socket, so that the runtime that accepted it need not wake this one.
+    pub fn move_here(self) -> io::Result<Self> {
+        Ok(Self { stream: UnixStream::from_std(self.stream.into_std()?)?, ..self })
+    }
+
     /// The name of the other end's socket in the abstract namespace, without the leading zero byte. It proves nothing, because anyone can
     /// take any free name.
     pub fn abstract_name(&self) -> Option<Vec<u8>> {

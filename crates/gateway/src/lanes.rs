@@ -1,0 +1,60 @@
+//! The threads that serve callers. Each has its own connections to the edge and to the upstreams, so a request never leaves its thread.
+//!
+//! A request passes three tasks, and each of them does little. On threads that share their tasks, waking one another costs more than that.
+
+use std::{io, num::NonZero, sync::Arc, thread};
+
+use runtime::TokioSpawn;
+use tokio::runtime::{Builder, Handle};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::{RunError, forward::Gateway};
+
+/// More threads would only hold more idle connections.
+const LANES_MAX: usize = 8;
+
+pub(crate) struct Lanes {
+    first: Lane,
+    others: Vec<Lane>,
+    _end_threads: DropGuard,
+}
+
+pub(crate) struct Lane {
+    /// Each open connection holds a clone.
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) tasks: TokioSpawn,
+}
+
+impl Lanes {
+    /// Starts a thread for each core, and calls `make` within the runtime of each. The threads end when the result is dropped.
+    pub(crate) fn start(tasks: &TokioSpawn, make: impl Fn() -> Result<Gateway, RunError>) -> Result<Self, RunError> {
+        let end = CancellationToken::new();
+        let end_threads = end.clone().drop_guard();
+        let start_lane = || {
+            let handle = start_thread(end.clone()).map_err(RunError::Thread)?;
+            let _within = handle.enter();
+            Ok(Lane { gateway: Arc::new(make()?), tasks: tasks.on_runtime(handle.clone()) })
+        };
+        let count = thread::available_parallelism().map_or(1, NonZero::get).min(LANES_MAX);
+        let (first, others) = (start_lane()?, (1..count).map(|_| start_lane()).collect::<Result<_, RunError>>()?);
+        Ok(Self { first, others, _end_threads: end_threads })
+    }
+
+    /// Returns the first of the lanes with the fewest connections. So callers that come one after the other find warm connections.
+    pub(crate) fn choose(&self) -> &Lane {
+        let count = |lane: &Lane| Arc::strong_count(&lane.gateway);
+        self.others.iter().fold(&self.first, |best, lane| if count(lane) < count(best) { lane } else { best })
+    }
+}
+
+fn start_thread(end: CancellationToken) -> io::Result<Handle> {
+    let (sender, started) = std::sync::mpsc::sync_channel(1);
+    thread::Builder::new().name("gateway".to_owned()).spawn(move || match Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => {
+            let _ = sender.send(Ok(runtime.handle().clone()));
+            runtime.block_on(end.cancelled());
+        }
+        Err(error) => drop(sender.send(Err(error))),
+    })?;
+    started.recv().map_err(io::Error::other)?
+}
