@@ -138,6 +138,7 @@ async fn serve(
         cluster: publisher.options.cluster.as_bytes().to_vec().into(),
         node: publisher.options.node.get(),
         head: Some(publisher.head().into()),
+        report_mode: proto::ReportMode::Unspecified.into(),
         feature_level: level_in_force(publisher.state().propagated()).get(),
     };
     sender.send(Message::Welcome(welcome)).await?;

@@ -27,6 +27,7 @@ mod identity;
 mod issue;
 mod material;
 mod server;
+mod signature;
 
 use std::sync::{Arc, OnceLock};
 
@@ -41,6 +42,7 @@ pub use issue::{
 };
 pub use material::{TlsError, TlsIdentity};
 pub use server::{ClientCertificates, Registered, ServerTls};
+pub use signature::{NodeSigner, is_signed_by_node};
 
 /// The protocol name of gRPC in the TLS handshake.
 const ALPN_H2: &[u8] = b"h2";

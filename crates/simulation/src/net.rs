@@ -52,6 +52,7 @@ impl Told for SubscribeUp {
         match &self.message {
             Some(Up::Hello(hello)) => format!("hello at {:?}, resumes {:?}", hello.position, hello.resume),
             Some(Up::Ack(ack)) => format!("ack of {:?}", ack.position.map(|at| at.revision)),
+            Some(Up::Reports(reports)) => format!("{} reports, {} streams ended", reports.signed.len(), reports.ended.len()),
             None => "nothing".to_owned(),
         }
     }

@@ -66,6 +66,10 @@ pub enum Mutation {
     RefusalUnnoted,
     /// A control node counts a change as durable on an edge as soon as it has sent it.
     ReceiptEarly,
+    /// A node takes a report from a relay without verifying its signature.
+    ReportUnchecked,
+    /// A control node takes a report from a relay however old it is.
+    ReportRepeated,
     /// An edge checks neither that a change set continues the chain nor that the result has the signed hashes.
     ChainUnchecked,
     /// An edge applies change sets as they arrive, before the signature that covers them.
@@ -127,6 +131,8 @@ impl Mutation {
         Self::RateIgnored,
         Self::RefusalUnnoted,
         Self::ReceiptEarly,
+        Self::ReportUnchecked,
+        Self::ReportRepeated,
         Self::ChainUnchecked,
         Self::StatementUnchecked,
         Self::SignatureUnchecked,

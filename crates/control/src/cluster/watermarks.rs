@@ -113,6 +113,8 @@ impl Exchange {
             certificate_ends_ms: self.standings.certificate_ends(report.node).map_or(0, UnixMillis::get),
             keepers: report.keepers.as_deref().cloned(),
             condition: report.condition.clone(),
+            relay: 0,
+            claimed_doubt_ms: 0,
         });
         let standing = internal::ControlStanding {
             applied: Some(own.applied.into()),
@@ -122,6 +124,7 @@ impl Exchange {
             hears: self.standings.hears().into_iter().map(NodeId::get).collect(),
             keepers: self.standings.keepers(self.node).as_deref().cloned(),
             condition: self.standings.condition(self.node),
+            wanted: None,
         };
         (internal::WatermarksReply { rows: rows.collect(), standing: Some(standing) }, version)
     }

@@ -57,6 +57,7 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
         edges_live: u32::try_from(live.live).unwrap_or(u32::MAX),
         edges_known: u32::try_from(live.of).unwrap_or(u32::MAX),
         behind,
+        behind_relays: Vec::new(),
         controls_unheard: u32::try_from(unheard.len()).unwrap_or(u32::MAX),
         unheard: if names { core.name_nodes(unheard.into_iter().take(NAMES_MAX)) } else { Vec::new() },
     })

@@ -388,6 +388,7 @@ impl Follower {
             holds: self.parts.keys.held_epochs(),
             held_back: lacks_epochs || synced.is_some() && core.published().is_none(),
             marks: chain_points_to_proto(core.chain_points()),
+            streams: None,
             keepers: self.keepers.as_mut().map(|keepers| keepers.borrow_and_update().clone()),
             condition: self.condition.as_mut().map(|condition| stamp_condition(condition, &*self.parts.clock)),
         })
@@ -407,7 +408,6 @@ impl Follower {
         proto::Ack {
             position: Some(synced.position.into()),
             chain_hash: Bytes::copy_from_slice(synced.chain_hash.as_bytes()),
-            signature: Bytes::new(),
             keepers: self.keepers.as_mut().filter(|keepers| has_changed(keepers)).map(|keepers| keepers.borrow_and_update().clone()),
             feature_level: self.options.level.get(),
             condition: self

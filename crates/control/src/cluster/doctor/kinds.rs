@@ -32,6 +32,7 @@ pub(super) const KINDS: &[Kind] = &[
     fault(FindingKind::ControlWentBack, "It was started from an older copy of its disk or machine, or its disk has lost writes. Do not let it vote again."),
     fault(FindingKind::ControlBehind, "Its disk or its link to the leader is slow or fails, it still receives its first copy, or it was started from an older disk."),
     fault(FindingKind::ControlLocked, "It has no envelope that it can open, or its root key is missing. It hands writes to other nodes."),
+    fault(FindingKind::RelaySilent, "Its process is stopped or frozen, its disk fails, its machine is down, or it reaches no upstream. The nodes behind it have found no other upstream, and serve what they have."),
     fault(FindingKind::EdgeSilent, "Its process is stopped or frozen, its disk fails, is damaged or is lost, it waits for its keeper, its clock is far behind, its machine is down or gone, it reaches no control node, or it has followed an earlier restore."),
     fault(FindingKind::EdgeBehind, "Its disk or link is slow or fails, it lacks a key, it refuses data that does not verify, or it still fetches its first copy."),
     fault(FindingKind::EdgeNotReady, "The folder of its socket was removed, it has been cut off for too long, or no unlocked control node has given it a key. Lookups fail there."),

@@ -37,6 +37,7 @@ pub(super) fn up(message: &SubscribeUp) -> String {
             format!("hello, holds {holds}{}{}", passed.unwrap_or_default(), resumes.unwrap_or_default())
         }
         Some(Up::Ack(ack)) => format!("ack {}", position(ack.position)),
+        Some(Up::Reports(reports)) => format!("{} reports", reports.signed.len()),
         None => "nothing".into(),
     }
 }

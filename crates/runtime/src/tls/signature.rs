@@ -1,0 +1,41 @@
+//! Signatures by a node's identity key, for messages that reach a control node through relays and so have no TLS from end to end.
+//!
+//! The same key signs TLS handshakes and requests for certificates. So callers must begin their bytes with a label that neither has.
+
+use rustls::{SignatureScheme, sign::Signer};
+use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
+
+use super::{TlsError, TlsIdentity, material::load_own, provider};
+
+/// Nodes make keys of the first kind. An operator may have provided another.
+const SCHEMES: [SignatureScheme; 4] = [
+    SignatureScheme::ECDSA_NISTP256_SHA256,
+    SignatureScheme::ED25519,
+    SignatureScheme::ECDSA_NISTP384_SHA384,
+    SignatureScheme::RSA_PSS_SHA256,
+];
+
+/// Signs with the key of a node's certificate. Renewals keep that key.
+pub struct NodeSigner(Box<dyn Signer>);
+
+impl NodeSigner {
+    pub fn load(identity: impl Into<TlsIdentity>) -> Result<Self, TlsError> {
+        let identity = identity.into();
+        let signer = load_own(&identity, &provider())?.key.key.choose_scheme(&SCHEMES);
+        let problem = "holds a kind of key that cannot sign reports: let the node join again";
+        signer.map(Self).ok_or(TlsError::OwnFile { path: identity.files.key, problem, source: None })
+    }
+
+    /// Returns none if the library fails.
+    pub fn sign(&self, bytes: &[u8]) -> Option<Vec<u8>> {
+        self.0.sign(bytes).ok()
+    }
+}
+
+/// Tells if a [`NodeSigner`] with this public key (DER `SubjectPublicKeyInfo`, as in the registry) has signed `bytes`.
+pub fn is_signed_by_node(public_key: &[u8], bytes: &[u8], signature: &[u8]) -> bool {
+    let Ok((_, key)) = SubjectPublicKeyInfo::from_der(public_key) else { return false };
+    let mapping = provider().signature_verification_algorithms.mapping;
+    let mut algorithms = SCHEMES.iter().filter_map(|scheme| mapping.iter().find(|(known, _)| known == scheme)?.1.first());
+    algorithms.any(|algorithm| algorithm.verify_signature(&key.subject_public_key.data, bytes, signature).is_ok())
+}
