@@ -79,7 +79,8 @@ pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Re
         let _lock = lock(&config.node.data_dir)?;
         open_keys(&store, config.listen.health, metrics).await?
     } else {
-        let token = wait_for_token(&token_file(&config.join, config.join_endpoints(), &layout, "edge")?).await?;
+        let role = if config.only_relays() { "relay" } else { "edge" };
+        let token = wait_for_token(&token_file(&config.join, &config.join_endpoints(), &layout, role)?).await?;
         edge_with_token(config, store, metrics, &token).await?
     };
     warn_if_left(&keys, named_token_file(&config.join).as_deref(), JOIN_TOKEN_LEFT);
@@ -94,8 +95,8 @@ pub async fn edge_with_token(config: &EdgeConfig, store: KeyStore, metrics: &Met
     let options = JoinOptions {
         layout: &Layout::edge(config),
         token,
-        endpoints: config.join_endpoints(),
-        role: NodeRole::Edge,
+        endpoints: &config.join_endpoints(),
+        role: if config.only_relays() { NodeRole::Relay } else { NodeRole::Edge },
         name: &config.node.name,
         names: &config.certificate_names(),
         address: None,

@@ -130,6 +130,8 @@ pub enum LookupError {
     /// This node was revoked, and must not serve any more.
     #[error("this edge has been revoked; ask another edge")]
     NodeRevoked,
+    #[error("this node is a relay, which has no keys and answers no lookups; ask an edge")]
+    OnlyRelay,
     #[error("this edge is shutting down; ask another edge, or connect again")]
     Stopping,
     /// This node has reached its limit of watches, streams or reply bytes.
@@ -165,7 +167,9 @@ impl LookupError {
             Self::NotSynced | Self::BehindPosition { .. } => ErrorKind::NotSynced,
             Self::TooStale { .. } => ErrorKind::TooStale,
             Self::TooManyNames { .. } => ErrorKind::TooLarge,
-            Self::KeyMissing { .. } | Self::Unreadable | Self::NodeRevoked | Self::Stopping | Self::ConnectionOld => ErrorKind::Unavailable,
+            Self::KeyMissing { .. } | Self::Unreadable | Self::NodeRevoked | Self::OnlyRelay | Self::Stopping | Self::ConnectionOld => {
+                ErrorKind::Unavailable
+            }
             Self::ForeignDomain { .. } => ErrorKind::ForeignDomain,
             Self::Busy { .. } => ErrorKind::Busy,
             Self::Damaged => ErrorKind::Internal,
@@ -195,7 +199,7 @@ impl LookupError {
     pub const fn is_final(&self) -> bool {
         match self.kind() {
             ErrorKind::Unauthenticated | ErrorKind::Denied | ErrorKind::InvalidArgument | ErrorKind::Revoked => true,
-            _ => matches!(self, Self::NodeRevoked | Self::Stopping),
+            _ => matches!(self, Self::NodeRevoked | Self::OnlyRelay | Self::Stopping),
         }
     }
 }

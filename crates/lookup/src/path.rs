@@ -245,6 +245,9 @@ impl Lookup {
         if self.serving.is_revoked() {
             return Err(LookupError::NodeRevoked);
         }
+        if self.serving.only_relays {
+            return Err(LookupError::OnlyRelay);
+        }
         let view = self.serving.view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         check_freshness(&self.serving, view, FreshnessTarget::default())?;

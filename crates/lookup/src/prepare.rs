@@ -41,6 +41,9 @@ pub(crate) fn require_view<'a>(serving: &Serving, view: Option<&'a View>, query:
     if serving.is_revoked() && !mutation::is_on(Mutation::RevocationIgnored) {
         return Err(LookupError::NodeRevoked);
     }
+    if serving.only_relays {
+        return Err(LookupError::OnlyRelay);
+    }
     view.ok_or_else(|| not_synced(query.caller, query.wanted))
 }
 

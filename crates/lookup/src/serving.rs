@@ -53,6 +53,8 @@ pub struct Serving {
     keys: Arc<KeyRing>,
     /// The edge that serves; none on a control node.
     edge: Option<NodeId>,
+    /// The node has the role `relay`. It holds a state, but answers no lookups.
+    pub(crate) only_relays: bool,
     view: ArcSwapOption<View>,
     checkpoint: ArcSwapOption<Checkpoint>,
     prepared: PreparedLookups,
@@ -68,6 +70,7 @@ impl Serving {
             clock,
             keys,
             edge: None,
+            only_relays: false,
             view: ArcSwapOption::empty(),
             checkpoint: ArcSwapOption::empty(),
             prepared: PreparedLookups::default(),
@@ -80,6 +83,12 @@ impl Serving {
     #[must_use]
     pub fn for_edge(self, edge: NodeId) -> Self {
         Self { edge: Some(edge), ..self }
+    }
+
+    /// Refuses all lookups if the node has the role `relay`.
+    #[must_use]
+    pub fn only_relaying(self, only_relays: bool) -> Self {
+        Self { only_relays, ..self }
     }
 
     /// Shows `served` to readers. If it is older than the current one, it is ignored and logged, because readers must never go back.

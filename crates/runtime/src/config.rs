@@ -19,6 +19,7 @@ mod edge;
 mod keepers;
 mod peers;
 mod rates;
+mod relay;
 mod reload;
 mod sections;
 mod snapshots;
@@ -41,6 +42,7 @@ pub use edge::{ControlPlane, EdgeCertificates, EdgeConfig, EdgeKeys, EdgeLimits,
 pub use keepers::{KeeperConfig, KeeperKind};
 pub use peers::{ConsumerPattern, PeerRule, UnitRule, parse_account, show_account};
 pub use rates::Rates;
+pub use relay::RelayConfig;
 pub use reload::{has_reload_failed, reload};
 pub use sections::{ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen};
 pub use snapshots::SnapshotsConfig;
@@ -87,6 +89,9 @@ pub trait Checks: Serialize + DeserializeOwned + Default {
     /// A file without this section or top-level key is refused, with this message.
     const NEEDED: Option<(&'static str, &'static str)> = None;
 
+    /// Removes defaults that make no sense beside the keys that the file sets.
+    fn drop_defaults(&mut self, _file: &toml::Table) {}
+
     /// Compares fields with each other and with the abilities of the server.
     /// It returns the first mistake.
     fn check(&self) -> Result<(), Fault>;
@@ -131,7 +136,10 @@ pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
     // The parser stops at the first mistake. Blank that part out and parse again, to find them all.
     let config = loop {
         match toml::from_str::<C>(&rest) {
-            Ok(config) => break Some(config),
+            Ok(mut config) => {
+                config.drop_defaults(&toml::from_str::<toml::Table>(&rest).unwrap_or_default());
+                break Some(config);
+            }
             Err(error) => {
                 let start = error.span().map_or(0, |span| span.start);
                 // A key that was blanked out is not missing.

@@ -34,7 +34,7 @@ pub mod telemetry;
 pub mod test_pki;
 pub mod tls;
 
-pub use clock::RealClock;
+pub use clock::{RealClock, sleep_until};
 pub use date::{TimeError, date, date_in_millis, parse_time};
 pub use disk::RealDisk;
 pub use entropy::OsEntropy;

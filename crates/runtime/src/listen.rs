@@ -22,6 +22,7 @@
 mod callers;
 mod connection;
 mod passed;
+mod relay;
 mod slots;
 mod unix;
 
@@ -33,12 +34,14 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::mpsc,
 };
+use tokio_rustls::server::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{either::Either, sync::CancellationToken};
 
 pub use callers::{KeepCallers, KeepingCallers};
 pub use connection::{BrowserConnection, Connection, Peer, TlsConnection, UnixConnection};
 pub use passed::PassedSockets;
+pub use relay::{Tunnels, accept_at_relay};
 pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix, bind_unix_for_group};
 
 pub use self::slots::{Entrance, network};
@@ -158,6 +161,11 @@ async fn handshake(stream: TcpStream, tls: ServerTls, address: SocketAddr, slot:
     stream.readable().await?;
     slot.begin_handshake().await;
     let stream = tls.acceptor().accept(stream).await?;
+    identify_connection(stream, &tls, address, slot)
+}
+
+/// Finds out who the client of a finished handshake is.
+fn identify_connection(stream: TlsStream<TcpStream>, tls: &ServerTls, address: SocketAddr, slot: Slot) -> io::Result<TlsConnection> {
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let client = tls.identify_client(certificates).map_err(io::Error::other)?;
     let (certificate, dropped) = client.map_or((None, None), |client| (Some(client.certificate), client.dropped));

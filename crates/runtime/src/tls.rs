@@ -34,7 +34,7 @@ use std::sync::{Arc, OnceLock};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 pub use browsers::BrowserTls;
-pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, unix_channel};
+pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, channel_over, unix_channel};
 pub use identity::{CertifiedRole, IdentityError, PeerCertificate, PeerIdentity};
 pub use issue::{
     AUTHORITY_LIFETIME, CERTIFICATE_NAMES_MAX, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem,
@@ -46,6 +46,8 @@ pub use signature::{NodeSigner, is_signed_by_node};
 
 /// The protocol name of gRPC in the TLS handshake.
 const ALPN_H2: &[u8] = b"h2";
+/// The protocol name of the feed in frames.
+pub const ALPN_FEED: &[u8] = b"cinnabar-feed/1";
 
 /// The provider for servers. It prefers the hybrid key exchange, and accepts X25519 from clients that lack it.
 pub fn provider() -> Arc<CryptoProvider> {

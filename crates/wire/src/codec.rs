@@ -54,9 +54,8 @@ impl<D: Decoder<Error = Status>> Decoder for FieldLimitDecoder<D> {
     type Error = Status;
 
     fn decode(&mut self, src: &mut DecodeBuf<'_>) -> Result<Option<D::Item>, Status> {
-        // tonic calls this with a complete message, which lies in one piece. A field has at least two bytes, so short messages need no
-        // count.
-        if src.chunk().len() > FIELDS_MAX && count_fields(src.chunk()) > FIELDS_MAX {
+        // tonic calls this with a complete message, which lies in one piece.
+        if has_too_many_fields(src.chunk()) {
             return Err(Status::invalid_argument(format!("the message has more than {FIELDS_MAX} entries: send fewer at once")));
         }
         self.0.decode(src)
@@ -65,6 +64,11 @@ impl<D: Decoder<Error = Status>> Decoder for FieldLimitDecoder<D> {
     fn buffer_settings(&self) -> BufferSettings {
         self.0.buffer_settings()
     }
+}
+
+pub(crate) fn has_too_many_fields(message: &[u8]) -> bool {
+    // A field has at least two bytes, so short messages need no count.
+    message.len() > FIELDS_MAX && count_fields(message) > FIELDS_MAX
 }
 
 /// Counts the fields of a message. It stops at the first malformed field, which the decoder will refuse.

@@ -33,7 +33,7 @@ pub const REQUEST_BYTES_MAX: usize = 8 << 10;
 pub const REPLY_BYTES_MAX: usize = types::VALUE_BYTES_MAX + (8 << 10);
 
 /// The number of bytes that hold a frame's length.
-const LENGTH_BYTES: usize = 4;
+pub const LENGTH_BYTES: usize = 4;
 
 /// The bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +61,14 @@ pub fn split(bytes: &[u8], max: usize) -> Result<Split<'_>, FrameError> {
 }
 
 pub fn decode<M: Message + Default>(frame: &[u8]) -> Result<M, FrameError> {
+    M::decode(frame).map_err(|_| FrameError::Malformed)
+}
+
+/// Decodes a frame that may be large, with the same limit on fields as gRPC has. The message's byte fields share `frame`.
+pub fn decode_shared<M: Message + Default>(frame: bytes::Bytes) -> Result<M, FrameError> {
+    if crate::codec::has_too_many_fields(&frame) {
+        return Err(FrameError::Malformed);
+    }
     M::decode(frame).map_err(|_| FrameError::Malformed)
 }
 

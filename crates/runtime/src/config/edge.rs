@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort, Join, KeeperConfig, LogConfig, Node,
-    PeerRule, Shutdown, TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
+    PeerRule, RelayConfig, Shutdown, TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
     control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, without_last_dot},
     keepers::check_keepers,
     sections::{MAX_WAIT_MS, check_names, identity_path, resolve_paths, socket_mode},
@@ -24,7 +24,9 @@ pub struct EdgeConfig {
     pub node: Node,
     pub control: ControlPlane,
     pub listen: EdgeListen,
-    /// If `join.endpoints` is empty, the edge uses `control.endpoints`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relay: Option<RelayConfig>,
+    /// If `join.endpoints` is empty, the edge uses `control.relays` and `control.endpoints`.
     pub join: Join,
     #[serde(default)]
     pub tls: TlsFiles,
@@ -46,7 +48,10 @@ pub struct EdgeConfig {
 #[serde(deny_unknown_fields, default)]
 pub struct ControlPlane {
     /// The addresses of control nodes, which are tried in turn. The edge's copy of the node registry decides which nodes may feed it.
+    /// With `relays`, they are the last resort, and this key has no default.
     pub endpoints: Vec<HostPort>,
+    /// The addresses of relays, in order of preference. The edge follows the first one that works, and reaches the control nodes through it.
+    pub relays: Vec<HostPort>,
     /// The wait before the first new attempt. It doubles with each further one, with jitter.
     #[serde(with = "duration")]
     pub reconnect_min: Duration,
@@ -135,6 +140,7 @@ impl Default for EdgeConfig {
             node: Node { id: None, name: node_name("edge-1"), data_dir: "/var/lib/cinnabar/edge".into(), cluster: None },
             control: ControlPlane::default(),
             listen: EdgeListen::default(),
+            relay: None,
             join: Join::default(),
             tls: TlsFiles::default(),
             keys: EdgeKeys::default(),
@@ -160,9 +166,21 @@ impl EdgeConfig {
         own.into_iter().chain(self.certificates.names.iter().cloned()).map(without_last_dot).collect()
     }
 
-    /// The control nodes that this node asks to join: `join.endpoints`, or else `control.endpoints`.
-    pub fn join_endpoints(&self) -> &[HostPort] {
-        if self.join.endpoints.is_empty() { &self.control.endpoints } else { &self.join.endpoints }
+    /// The addresses at which this node asks to join: `join.endpoints`, or else its upstreams.
+    pub fn join_endpoints(&self) -> Vec<HostPort> {
+        if self.join.endpoints.is_empty() { self.control.upstreams() } else { self.join.endpoints.clone() }
+    }
+
+    /// Returns true if this node has the role `relay`.
+    pub fn only_relays(&self) -> bool {
+        self.relay.as_ref().is_some_and(|relay| relay.only)
+    }
+}
+
+impl ControlPlane {
+    /// Lists the relays, and then the control nodes.
+    pub fn upstreams(&self) -> Vec<HostPort> {
+        self.relays.iter().chain(&self.endpoints).cloned().collect()
     }
 }
 
@@ -171,6 +189,7 @@ impl Default for ControlPlane {
         let endpoint = SocketAddr::from((Ipv4Addr::LOCALHOST, super::control::GRPC_PORT));
         Self {
             endpoints: vec![endpoint.into()],
+            relays: Vec::new(),
             // A control node that restarts can answer about that soon.
             reconnect_min: Duration::from_millis(100),
             // After an outage of the control plane, an edge stays behind for at most this much longer.
@@ -224,6 +243,12 @@ impl Checks for EdgeConfig {
         "is missing. Give the node its name and folder: [node] with `name` and `data_dir`, as in the sample deploy/edge.toml",
     ));
 
+    fn drop_defaults(&mut self, file: &toml::Table) {
+        if !self.control.relays.is_empty() && file.get("control").and_then(|control| control.get("endpoints")).is_none() {
+            self.control.endpoints.clear();
+        }
+    }
+
     fn doubts(&self) -> Vec<String> {
         let default = ControlPlane::default().endpoints;
         let doubt = || format!("control.endpoints is the default, so this edge looks for a control node at {}", default[0]);
@@ -248,6 +273,7 @@ impl Checks for EdgeConfig {
         if self.listen.grpc == self.listen.health && self.listen.grpc.port() != 0 {
             return Err(("listen.health", "is the address of listen.grpc; give it another port".into()));
         }
+        self.relay.as_ref().map_or(Ok(()), |relay| relay.check(self))?;
         self.check_limits()?;
         for rule in &self.peer {
             if rule.consumers.is_empty() {
@@ -276,8 +302,13 @@ pub(super) fn check_reads_every(key: &'static str, every: DurationOrNever) -> Re
 impl EdgeConfig {
     fn check_control(&self) -> Result<(), Fault> {
         let control = &self.control;
-        if control.endpoints.is_empty() {
-            return Err(("control.endpoints", "is empty; name at least one control node, such as \"control-1.example:7400\"".into()));
+        if control.endpoints.is_empty() && control.relays.is_empty() {
+            let message = "is empty; name at least one control node, such as \"control-1.example:7400\", or a relay in control.relays";
+            return Err(("control.endpoints", message.into()));
+        }
+        let upstreams = control.upstreams();
+        if let Some(twice) = control.relays.iter().find(|relay| upstreams.iter().filter(|other| other == relay).count() > 1) {
+            return Err(("control.relays", format!("has {twice}, which is named again here or in control.endpoints; name it once")));
         }
         check_range_ms("control.reconnect_min", control.reconnect_min, 1, MAX_WAIT_MS)?;
         if control.reconnect_max < control.reconnect_min {

@@ -106,6 +106,12 @@ fn config_empty_is_the_default() {
 }
 
 #[test]
+fn config_with_relays_has_only_the_control_nodes_that_it_names() {
+    let upstreams = |more: &str| parsed::<EdgeConfig>(&format!("[control]\nrelays = [\"r:1\"]\n{more}")).unwrap().control.upstreams().len();
+    assert_eq!([upstreams(""), upstreams("endpoints = [\"127.0.0.1:7400\"]")], [1, 2]);
+}
+
+#[test]
 fn config_paths_of_the_identity_are_below_the_data_folder_unless_they_are_absolute() {
     let text = "[node]\nname = \"e\"\ndata_dir = \"/data\"\n[tls]\nkey = \"own/x.key\"\nca = \"/etc/ca.pem\"\n";
     let edge: EdgeConfig = parsed(text).unwrap();
@@ -176,6 +182,8 @@ fn config_that_contradicts_itself_is_refused_by_key() {
     }
     let edge = [
         ("[control]\nendpoints = []", "x.toml:2: control.endpoints: is empty"),
+        ("[control]\nrelays = [\"a:1\"]\nendpoints = [\"a:1\"]", "x.toml:2: control.relays: has a:1, which is named again"),
+        ("[relay]\nlisten = \"127.0.0.1:7500\"", "x.toml:2: relay.listen: is the address of listen.grpc"),
         ("[control]\nreconnect_min = \"1m\"", "x.toml:1: control.reconnect_max: is shorter"),
         ("[control]\nreads_every = \"1ms\"", "x.toml:2: control.reads_every: is 1, must be 100 to 2592000000 milliseconds"),
         ("[limits]\nlog_bytes_max = \"1MiB\"", "x.toml:2: limits.log_bytes_max: is smaller"),

@@ -21,7 +21,7 @@ use tokio_util::{
 use tonic::transport::server::Connected;
 
 use super::slots::{Slot, SlotHandle};
-use crate::tls::{PeerCertificate, PeerIdentity};
+use crate::tls::{ALPN_FEED, PeerCertificate, PeerIdentity};
 
 pub type TlsConnection = Connection<tokio_rustls::server::TlsStream<TcpStream>>;
 
@@ -154,6 +154,13 @@ impl BrowserConnection {
     pub fn move_here(self) -> io::Result<Self> {
         let Either::Right(stream) = self.stream else { return Ok(self) };
         Ok(Self { stream: Either::Right(TcpStream::from_std(stream.into_std()?)?), ..self })
+    }
+}
+
+impl TlsConnection {
+    /// Returns true if the handshake has chosen the feed in frames.
+    pub fn is_feed(&self) -> bool {
+        self.stream.get_ref().1.alpn_protocol() == Some(ALPN_FEED)
     }
 }
 

@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use types::{ClusterId, Hash, NodeId};
 
 use super::{
-    ALPN_H2, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint, client_provider,
+    ALPN_FEED, ALPN_H2, CertifiedRole, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint, client_provider,
     expiry::{has_expired, last_moment, millis},
     material,
 };
@@ -64,9 +64,9 @@ pub enum Expect {
         /// The node's number in the registry.
         node: NodeId,
     },
-    /// Any node of the cluster whose certificate contains the dialled host name, and whose chain contains the CA with this fingerprint.
-    /// This is for a client that has a join token, but no CA certificate yet. Other nodes of the cluster do not have a control node's name
-    /// in their certificate. So they cannot obtain the token.
+    /// Any control node of the cluster whose chain contains the CA with this fingerprint. This is for a client that has a join token, but no
+    /// CA certificate yet. The dialled host may be a relay, so its name counts only if the certificate names no role. Other nodes have
+    /// neither the role nor the names of a control node, so they cannot obtain the token.
     Authority {
         cluster: ClusterId,
         /// The SHA-256 of the CA's `SubjectPublicKeyInfo`.
@@ -149,7 +149,6 @@ impl ClientTls {
         let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(ca))?;
         let builder = builder.dangerous().with_custom_certificate_verifier(handshaker.clone());
         let mut config = builder.with_client_cert_resolver(handshaker);
-        config.alpn_protocols = vec![ALPN_H2.to_vec()];
         config.resumption = Resumption::disabled();
         Ok(Self { current, config: Arc::new(config) })
     }
@@ -163,17 +162,28 @@ impl ClientTls {
 
     /// Opens a connection, within 5 s.
     pub async fn connect(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
-        let timed_out = |_| ConnectError::Timeout { address: to.to_string(), limit: CONNECT_TIMEOUT };
-        tokio::time::timeout(CONNECT_TIMEOUT, self.dial(to)).await.map_err(timed_out)?
+        self.connect_within(to, &[ALPN_H2], CONNECT_TIMEOUT).await
     }
 
-    async fn dial(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
+    /// Opens a connection for the feed. The server chooses [`ALPN_FEED`], or gRPC if it is an older control node.
+    pub async fn connect_for_feed(&self, to: &HostPort, limit: Duration) -> Result<ClientTlsStream, ConnectError> {
+        self.connect_within(to, &[ALPN_FEED, ALPN_H2], limit).await
+    }
+
+    async fn connect_within(&self, to: &HostPort, protocols: &[&[u8]], limit: Duration) -> Result<ClientTlsStream, ConnectError> {
+        let timed_out = |_| ConnectError::Timeout { address: to.to_string(), limit };
+        tokio::time::timeout(limit, self.dial(to, protocols)).await.map_err(timed_out)?
+    }
+
+    async fn dial(&self, to: &HostPort, protocols: &[&[u8]]) -> Result<ClientTlsStream, ConnectError> {
         let tcp = |source| ConnectError::Tcp { address: to.to_string(), source };
         let handshake = |source| ConnectError::Handshake { address: to.to_string(), source };
         let stream = TcpStream::connect((to.host(), to.port())).await.map_err(tcp)?;
         stream.set_nodelay(true).map_err(tcp)?;
         let name = ServerName::try_from(to.host().to_owned()).map_err(|error| handshake(io::Error::other(error)))?;
-        TlsConnector::from(self.config.clone()).connect(name, stream).await.map_err(handshake)
+        let protocols = protocols.iter().map(|name| name.to_vec()).collect();
+        let connecting = TlsConnector::from(self.config.clone()).with_alpn(protocols).connect(name, stream);
+        connecting.await.map_err(handshake)
     }
 
     /// A gRPC channel to one server. It connects at the first call, and reconnects when the connection was lost.
@@ -186,6 +196,15 @@ impl ClientTls {
         });
         endpoint(&to.to_string()).connect_with_connector_lazy(connector)
     }
+}
+
+/// A gRPC channel over a connection that is open already. It does not reconnect.
+pub fn channel_over(stream: ClientTlsStream, to: &HostPort) -> Channel {
+    let mut stream = Some(stream);
+    let connector = tower::service_fn(move |_: Uri| {
+        std::future::ready(stream.take().map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
+    });
+    endpoint(&to.to_string()).connect_with_connector_lazy(connector)
 }
 
 /// A gRPC channel over a UNIX socket. It connects at the first call, and reconnects when the connection was lost.
@@ -304,7 +323,12 @@ impl ServerCertVerifier for Handshaker {
             Err(error) if has_expired(&error) && matches!(self.expect, Expect::AcceptedBy(_)) => {}
             checked => checked?,
         }
-        if matches!(self.expect, Expect::Host { .. } | Expect::Authority { .. }) {
+        let needs_name = match self.expect {
+            Expect::Host { .. } => true,
+            Expect::Authority { .. } => peer.role != Some(CertifiedRole::Control),
+            Expect::AcceptedBy(_) | Expect::Node { .. } => false,
+        };
+        if needs_name {
             rustls::client::verify_server_name(&parsed, name)?;
         }
         self.check_identity(&peer, ended)?;

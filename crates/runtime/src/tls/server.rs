@@ -11,17 +11,18 @@ use rustls::{
     client::danger::HandshakeSignatureValid,
     pki_types::{CertificateDer, UnixTime},
     server::{
-        ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier,
+        Accepted, ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
     sign::CertifiedKey,
 };
-use tokio_rustls::TlsAcceptor;
+use tokio::net::TcpStream;
+use tokio_rustls::{Accept, StartHandshake, TlsAcceptor};
 use tokio_util::sync::CancellationToken;
 use types::{Hash, UnixMillis};
 
 use super::{
-    ALPN_H2, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
+    ALPN_FEED, ALPN_H2, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
     expiry::{has_expired, last_moment},
     material, provider,
 };
@@ -79,6 +80,13 @@ impl ServerTls {
         self
     }
 
+    /// Prefers the feed in frames, if the client offers it.
+    #[must_use]
+    pub fn with_feed(mut self) -> Self {
+        Arc::make_mut(&mut self.config).alpn_protocols.insert(0, ALPN_FEED.to_vec());
+        self
+    }
+
     /// Sets the registry. From now on, it is asked about certificates of nodes for which no trusted CA vouches.
     pub fn set_registry(&self, registered: Arc<dyn Registered>) {
         // Only the first call has an effect, and there is only one registry.
@@ -119,6 +127,11 @@ impl ServerTls {
     /// The content of this server's own certificate.
     pub fn own_certificate(&self) -> PeerCertificate {
         self.current.material.load().own.certificate.clone()
+    }
+
+    /// Continues a handshake whose ClientHello was read already.
+    pub(crate) fn answer_hello(&self, hello: Accepted, stream: TcpStream) -> Accept<TcpStream> {
+        StartHandshake::from_parts(hello, stream).into_stream(self.config.clone())
     }
 
     pub(crate) fn acceptor(&self) -> TlsAcceptor {

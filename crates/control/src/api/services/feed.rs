@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use runtime::listen::Peer;
-use seams::{Clock, Link, LinkClosed, RecvHalf, SendHalf};
+use runtime::{listen::Peer, sleep_until};
+use seams::{Link, LinkClosed, RecvHalf, SendHalf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use types::UnixMillis;
 use wire::internal::{SubscribeDown, SubscribeUp, feed_server::Feed};
 
 use super::Services;
@@ -48,16 +47,6 @@ impl Feed for Services {
     }
 }
 
-/// The wall clock may be set while a stream is open, so [`sleep_until`] looks at it this often.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
-
-/// Completes when this node's clock has reached `at`.
-async fn sleep_until(clock: &dyn Clock, now: impl Fn() -> UnixMillis, at: UnixMillis) {
-    while now() < at {
-        clock.sleep(at.since(now()).min(LOOK_EVERY)).await;
-    }
-}
-
 struct FrameSender(mpsc::Sender<Result<SubscribeDown, Status>>);
 
 impl SendHalf<SubscribeDown> for FrameSender {
@@ -83,9 +72,12 @@ impl RecvHalf<SubscribeUp> for FrameReceiver {
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use seams::sim::ManualClock;
+    use seams::{Clock, sim::ManualClock};
+    use types::UnixMillis;
 
     use super::*;
+
+    const LOOK_EVERY: Duration = Duration::from_secs(10);
 
     #[test]
     fn stream_ends_with_its_certificate_also_when_the_clock_is_set_meanwhile() {
