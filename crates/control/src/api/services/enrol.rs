@@ -3,6 +3,7 @@
 use std::{net::IpAddr, sync::Arc};
 
 use runtime::listen::Peer;
+use seal::JoinToken;
 use tonic::{Request, Response, Status, async_trait};
 use wire::{
     PublicError,
@@ -26,9 +27,18 @@ type FromVisitor<M> = (Option<IpAddr>, M);
 static JOIN: Operation<FromVisitor<JoinRequest>, JoinReply> = Operation::repeatable_change("enrol.join", Need::OwnProof, &join);
 
 async fn join(core: Arc<Core>, call: Call, (from, message): FromVisitor<JoinRequest>) -> Result<JoinReply, PublicError> {
-    let _permit = core.enrolment.visitors.enter(from, core.clock.monotonic())?;
+    let (visitors, now) = (&core.enrolment.visitors, core.clock.monotonic());
+    let _permit = match JoinToken::hash_of_secret(&message.token).filter(|token| is_usable(&core, *token)) {
+        Some(token) => visitors.enter_with_token(token, now)?,
+        None => visitors.enter(from, now)?,
+    };
     // This future is boxed because it is large.
     Box::pin(enrol::join::join(&core, &call, message)).await
+}
+
+/// Asks only this node's own state, so that a stranger causes no work elsewhere.
+fn is_usable(core: &Core, token: [u8; 32]) -> bool {
+    matches!(core.consensus.local_state().join_token(token), Ok(Some(record)) if record.is_usable(core.now()))
 }
 
 static RECOVER: Operation<FromVisitor<RecoverRequest>, RecoverReply> =

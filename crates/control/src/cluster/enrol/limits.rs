@@ -11,9 +11,11 @@ use wire::{ErrorKind, PublicError};
 
 /// At most this many requests run at the same time. Each costs about a millisecond of cryptography and one entry in the log.
 const AT_ONCE_MAX: usize = 8;
-/// One address, or one IPv6 network, may send this many requests within [`WINDOW`]. A rack of nodes behind one gateway can still join
-/// within a minute.
+/// One address, or one IPv6 network, may send this many requests without a usable join token within [`WINDOW`].
 const FROM_ONE_MAX: u32 = 30;
+/// A usable join token may be shown this often within [`WINDOW`]. Its address does not count, because all edges behind a relay share one,
+/// also with every stranger who reaches that relay.
+const WITH_ONE_TOKEN_MAX: u32 = 2000;
 const WINDOW: Duration = Duration::from_secs(10);
 /// Remember at most this many addresses. If the table is full, strangers from new addresses wait until the oldest window is over.
 const ADDRESSES_MAX: usize = 4096;
@@ -29,20 +31,34 @@ const NODES_MAX: usize = 16_384;
 pub(crate) struct Visitors {
     places: Arc<Semaphore>,
     recent: Attempts<IpAddr>,
+    tokens: Attempts<[u8; 32]>,
 }
 
 impl Default for Visitors {
     fn default() -> Self {
-        Self { places: Arc::new(Semaphore::new(AT_ONCE_MAX)), recent: Attempts::new(FROM_ONE_MAX, WINDOW, ADDRESSES_MAX) }
+        Self {
+            places: Arc::new(Semaphore::new(AT_ONCE_MAX)),
+            recent: Attempts::new(FROM_ONE_MAX, WINDOW, ADDRESSES_MAX),
+            tokens: Attempts::new(WITH_ONE_TOKEN_MAX, WINDOW, NODES_MAX),
+        }
     }
 }
 
 impl Visitors {
     /// Admits a request. The caller keeps the permit until the answer is ready.
     pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
+        self.take_place(from.is_some_and(|address| self.recent.count(network(address), now).is_err()))
+    }
+
+    /// Admits a request that shows the usable join token with this hash.
+    pub(crate) fn enter_with_token(&self, token: [u8; 32], now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
+        self.take_place(self.tokens.count(token, now).is_err())
+    }
+
+    fn take_place(&self, is_over_limit: bool) -> Result<OwnedSemaphorePermit, PublicError> {
         let busy =
             |wait| PublicError::new(ErrorKind::Busy, "too many nodes are trying to join: wait, then try again").with_retry_after(wait);
-        if from.is_some_and(|address| self.recent.count(network(address), now).is_err()) {
+        if is_over_limit {
             return Err(busy(WINDOW));
         }
         self.places.clone().try_acquire_owned().map_err(|_| busy(Duration::from_millis(200)))
@@ -120,6 +136,7 @@ mod tests {
         let refused = visitors.enter(address(1), at(109)).err().unwrap();
         assert_eq!(refused.kind, ErrorKind::Busy);
         assert!(visitors.enter(address(2), at(109)).is_ok());
+        assert!((0..1000).all(|_| visitors.enter_with_token([7; 32], at(109)).is_ok()), "edges behind a relay share its address");
         assert!(visitors.enter(address(1), at(110)).is_ok());
     }
 
