@@ -35,10 +35,11 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     let out = Output::new(global);
     let clock = RealClock::new();
     let admission = if arguments.prepare { Admission::Registered } else { Admission::JoinToken };
-    let prepared = prepare::prepare(&arguments.data, arguments.edges, Ports::Usual, admission).map_err(failed)?;
+    let prepared = prepare::prepare_tree(&arguments.data, arguments.relays, arguments.edges, Ports::Usual, admission).map_err(failed)?;
     if arguments.prepare {
         let data = arguments.data.display();
-        out.line(&format!("prepared {data}: start `cinnabar control --config {}`, then the edges", prepared.control.display()))?;
+        let others = if arguments.relays == 0 { "the edges" } else { "the relays and the edges" };
+        out.line(&format!("prepared {data}: start `cinnabar control --config {}`, then {others}", prepared.control.display()))?;
         out.say(&format!("this cluster has no account and no context yet: start `cinnabar dev --data {data}` once, which makes both"));
         return Ok(());
     }
@@ -47,8 +48,13 @@ pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failu
     let metrics = start_telemetry(&LogConfig { format: LogFormat::Pretty, filter })?;
     let signals = process::cancelled_by_signals(process::Hangup::Ends).map_err(failed)?;
 
+    let relays = match arguments.relays {
+        0 => String::new(),
+        1 => "1 relay, ".to_owned(),
+        relays => format!("{relays} relays, "),
+    };
     out.line(&format!(
-        "cinnabar dev   1 voter, {} edges, mTLS on   data {} (kept)   DEVELOPMENT: root key is a file",
+        "cinnabar dev   1 voter, {relays}{} edges, mTLS on   data {} (kept)   DEVELOPMENT: root key is a file",
         arguments.edges,
         arguments.data.display()
     ))?;
@@ -97,7 +103,8 @@ async fn prove_and_stay(cluster: &mut Cluster, clock: &RealClock, out: Output, s
     if keyboard.is_none() {
         out.line(&format!("  for a new link, run `{} dashboard`", name_command(in_force)))?;
     } else {
-        out.line("  keys: d shows a new link   k kills edge-1   r restarts it   q quits")?;
+        let relay = if cluster.relays.is_empty() { "" } else { "   x stops or starts relay-1" };
+        out.line(&format!("  keys: d shows a new link   k kills edge-1   r restarts it{relay}   q quits"))?;
     }
     watch(cluster, clock, out, &mut keyboard).await
 }
@@ -200,6 +207,14 @@ async fn watch(cluster: &mut Cluster, clock: &RealClock, out: Output, keyboard: 
                 ))?;
             }
             Some('r') => out.line("  edge-1 is up already")?,
+            Some('x') if !cluster.relays.is_empty() => {
+                if cluster.stop_relay(0).await {
+                    out.line("  relay-1 is down")?;
+                } else {
+                    cluster.start_relay(0).await.map_err(failed)?;
+                    out.line("  relay-1 is up again")?;
+                }
+            }
             Some(_) | None => {}
         }
         let now = positions(cluster);

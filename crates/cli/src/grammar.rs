@@ -250,6 +250,9 @@ pub struct DevArgs {
     /// Run this many edges
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=100))]
     pub edges: u16,
+    /// Put this many relays between the control node and the edges
+    #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=20))]
+    pub relays: u16,
     /// Exit after the proof. This is the default without a terminal
     #[arg(long)]
     pub once: bool,

@@ -1,4 +1,4 @@
-//! Runs a control node and edges in this process, from the files that `prepare` makes.
+//! Runs a control node, relays and edges in this process, from the files that `prepare` makes.
 
 use std::{net::Ipv4Addr, path::Path, sync::Arc, time::Duration};
 
@@ -43,12 +43,13 @@ pub struct Cluster {
     watchers: Watchers,
     dashboard: Option<dashboard::Server>,
     pub control: Control,
-    /// An edge that is down is `None`.
+    /// A relay or an edge that is down is `None`.
+    pub relays: Vec<Option<Edge>>,
     pub edges: Vec<Option<Edge>>,
 }
 
 impl Cluster {
-    /// Starts the control node, then the edges.
+    /// Starts the control node, then the relays, and then the edges.
     pub async fn start(prepared: Prepared, metrics: Metrics) -> Result<Self> {
         Self::start_watched(prepared, metrics, Watchers::default(), |_| ()).await
     }
@@ -60,8 +61,12 @@ impl Cluster {
         options.observer.clone_from(&watchers.control);
         // The future that starts a node is large and would be part of many others, so it is boxed.
         let control = Box::pin(Control::start(options)).await.context("the control node did not start")?;
-        let mut cluster = Self { prepared, metrics, watchers, dashboard: None, control, edges: Vec::new() };
+        let mut cluster = Self { prepared, metrics, watchers, dashboard: None, control, relays: Vec::new(), edges: Vec::new() };
         cluster.wait_for_control().await?;
+        for number in 0..cluster.prepared.relays.len() {
+            cluster.relays.push(None);
+            cluster.start_relay(number).await?;
+        }
         for number in 0..cluster.prepared.edges.len() {
             cluster.edges.push(None);
             cluster.start_edge(number).await?;
@@ -91,7 +96,8 @@ impl Cluster {
         {
             return Ok(());
         }
-        let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
+        let role = if config.only_relays() { v1::NodeRole::Relay } else { v1::NodeRole::Edge };
+        let request = v1::CreateJoinTokenRequest { role: role.into(), ..Default::default() };
         let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
         runtime::write_secret_file(&file, token.as_bytes())?;
         joining::edge_with_token(config, KeyStore::edge(config), &self.metrics, &JoinToken::parse(&token)?).await?;
@@ -123,27 +129,37 @@ impl Cluster {
 
     /// Starts an edge that is down. A new edge joins first.
     pub async fn start_edge(&mut self, number: usize) -> Result<()> {
-        let config = self.edge_config(number)?;
-        if !Layout::edge(&config).is_enrolled() {
-            self.join_edge(&config).await.with_context(|| format!("{} could not join", config.node.name))?;
-        }
-        let mut options = EdgeOptions::new(config, self.metrics.clone());
-        options.disk = self.watchers.disk.clone().unwrap_or(options.disk);
-        options.observer = self.watchers.edges.get(number).cloned();
-        let edge = Edge::start(options).await.with_context(|| format!("edge-{} did not start", number + 1))?;
+        let edge = self.start_node(self.edge_config(number)?, self.watchers.edges.get(number).cloned()).await?;
         self.edges[number] = Some(edge);
         Ok(())
     }
 
+    /// Starts a relay that is down. A new relay joins first.
+    pub async fn start_relay(&mut self, number: usize) -> Result<()> {
+        let config = config::load(self.prepared.relays.get(number).context("no such relay")?)?;
+        self.relays[number] = Some(self.start_node(config, None).await?);
+        Ok(())
+    }
+
+    async fn start_node(&self, config: EdgeConfig, observer: Option<Arc<dyn edge::EdgeObserver>>) -> Result<Edge> {
+        let name = config.node.name.clone();
+        if !Layout::edge(&config).is_enrolled() {
+            Box::pin(self.join_edge(&config)).await.with_context(|| format!("{name} could not join"))?;
+        }
+        let mut options = EdgeOptions::new(config, self.metrics.clone());
+        options.disk = self.watchers.disk.clone().unwrap_or(options.disk);
+        options.observer = observer;
+        Edge::start(options).await.with_context(|| format!("{name} did not start"))
+    }
+
     /// Stops an edge and leaves its disk as it is. Returns false if it was down already.
     pub async fn stop_edge(&mut self, number: usize) -> bool {
-        match self.edges[number].take() {
-            Some(edge) => {
-                let _ = edge.shutdown(DRAIN).await;
-                true
-            }
-            None => false,
-        }
+        stop_node(self.edges[number].take()).await
+    }
+
+    /// Stops a relay in the same way.
+    pub async fn stop_relay(&mut self, number: usize) -> bool {
+        stop_node(self.relays[number].take()).await
     }
 
     fn edge_config(&self, number: usize) -> Result<EdgeConfig> {
@@ -177,7 +193,7 @@ impl Cluster {
         Ok(Client::new(config)?)
     }
 
-    /// Stops the dashboard, the edges, and then the control node.
+    /// Stops the dashboard, the edges, the relays, and then the control node.
     pub async fn stop(mut self) {
         if let Some(dashboard) = self.dashboard.take() {
             dashboard.shutdown().await;
@@ -185,8 +201,17 @@ impl Cluster {
         for number in 0..self.edges.len() {
             self.stop_edge(number).await;
         }
+        for number in 0..self.relays.len() {
+            self.stop_relay(number).await;
+        }
         self.control.shutdown(DRAIN).await;
     }
+}
+
+async fn stop_node(node: Option<Edge>) -> bool {
+    let Some(node) = node else { return false };
+    let _ = node.shutdown(DRAIN).await;
+    true
 }
 
 /// A client for an edge's socket. The edge knows the caller by its uid.

@@ -13,15 +13,15 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Layout, Leaf, NodeKey, Validity, certificates_pem};
 use keeper::KeyFiles;
 use offline::identity::{FIRST_NODE, found_cluster};
 use runtime::{
     OsEntropy, RealClock, RealDisk,
     config::{
-        self, Checks, ConsumerPattern, ControlConfig, EdgeConfig, FileMode, LogConfig, LogFormat, PeerRule, Registered, RegisteredRole,
-        TlsFiles,
+        self, Checks, ConsumerPattern, ControlConfig, EdgeConfig, EdgeListen, FileMode, LogConfig, LogFormat, PeerRule, Registered,
+        RegisteredRole, RelayConfig, TlsFiles,
     },
     tls::{PeerIdentity, first_certificate},
     write_checked_file, write_secret_file,
@@ -31,8 +31,14 @@ use types::{AccountId, ClusterId, NodeId, ParseIdError};
 
 /// Distance between the usual ports of an edge and those of the next one.
 const PORTS_PER_EDGE: u16 = 10;
+/// Relays take the second half of these ports, so that they stay clear of those of edges.
+const RELAY_PORT_SHIFT: u16 = 5;
 /// The numbers of registered edges begin here. An edge that joins gets its number from the control node.
 pub const FIRST_EDGE: u64 = 101;
+/// The numbers of registered relays begin here.
+pub const FIRST_RELAY: u64 = 11;
+/// The numbers below those of edges leave room for this many relays.
+pub const RELAYS_MAX: u16 = 90;
 /// With certificates of this lifetime, a cluster that was stopped for weeks starts without having to renew them first.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 const CA: &str = "tls/ca.pem";
@@ -45,6 +51,7 @@ pub struct Prepared {
     /// The account that the development context uses.
     pub account: AccountId,
     pub control: PathBuf,
+    pub relays: Vec<PathBuf>,
     pub edges: Vec<PathBuf>,
     pub ca: PathBuf,
     /// The first operator's token is in this file once the cluster was founded.
@@ -56,8 +63,8 @@ pub struct Prepared {
 pub enum Ports {
     /// Takes the usual ports if they are free, or else others. They are kept.
     Usual,
-    /// Lets the system choose at each start. This is for clusters that come and go beside others. Only the gRPC port of the control node is
-    /// chosen here, because edges have to know it.
+    /// Lets the system choose at each start. This is for clusters that come and go beside others. Only the ports of the control node and of
+    /// relays are chosen here, because edges have to know them.
     EachStart,
 }
 
@@ -73,6 +80,13 @@ pub enum Admission {
 
 /// Creates everything that is missing in `folder`. All paths are written anew, because the folder may have moved.
 pub fn prepare(folder: &Path, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
+    prepare_tree(folder, 0, edges, ports, admission)
+}
+
+/// Like [`prepare`], with nodes of the role `relay` between the control node and the edges. The edges are spread evenly over the relays.
+/// Each falls back on the next relay, and knows no control node.
+pub fn prepare_tree(folder: &Path, relays: u16, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
+    ensure!(relays <= RELAYS_MAX, "a cluster in one process has at most {RELAYS_MAX} relays");
     RealDisk.create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
     // Configuration files contain absolute paths, because a server may be started from any folder.
     let path = folder.canonicalize().with_context(|| format!("cannot find {}", folder.display()))?;
@@ -85,9 +99,11 @@ pub fn prepare(folder: &Path, edges: u16, ports: Ports, admission: Admission) ->
     folder.found_once(&control)?;
     folder.prolong_old_authority()?;
     control.register.clear();
-    let edges = (0..edges).map(|number| folder.prepare_edge(&mut control, number, admission)).collect::<Result<_>>()?;
+    let relays = (0..relays).map(|number| folder.prepare_relay(&mut control, number, admission)).collect::<Result<Vec<_>>>()?;
+    let (relays, addresses): (Vec<_>, Vec<_>) = relays.into_iter().unzip();
+    let edges = (0..edges).map(|number| folder.prepare_edge(&mut control, number, &addresses, admission)).collect::<Result<_>>()?;
     write_config(&control_file, &control)?;
-    Ok(Prepared { account, control: control_file, edges, ca: path.join(CA), operator_token: path.join(OPERATOR_TOKEN) })
+    Ok(Prepared { account, control: control_file, relays, edges, ca: path.join(CA), operator_token: path.join(OPERATOR_TOKEN) })
 }
 
 struct Folder<'a> {
@@ -156,33 +172,59 @@ impl Folder<'_> {
         open().with_context(|| format!("cannot make a certificate with {}", file.display()))
     }
 
+    /// Writes the configuration of a relay, and returns its file and the address at which edges reach it.
+    fn prepare_relay(&self, control: &mut ControlConfig, number: u16, admission: Admission) -> Result<(PathBuf, SocketAddr)> {
+        let name = format!("relay-{}", number + 1);
+        let usual = SocketAddr::new(RelayConfig::LOCAL.ip(), RelayConfig::LOCAL.port() + number * PORTS_PER_EDGE + RELAY_PORT_SHIFT);
+        let mut node = self.configure_edge(&name, SocketAddr::new(usual.ip(), usual.port() + 1))?;
+        let listen = match &node.relay {
+            Some(relay) => relay.listen,
+            None => self.chooser.choose_fixed_port(usual)?,
+        };
+        node.relay.get_or_insert(RelayConfig::at(listen)).only = true;
+        node.control.endpoints = vec![control.listen.grpc.into()];
+        Ok((self.admit(control, node, NodeId::new(FIRST_RELAY + u64::from(number)), admission)?, listen))
+    }
+
     /// Writes the configuration of an edge, and returns its file.
-    fn prepare_edge(&self, control: &mut ControlConfig, number: u16, admission: Admission) -> Result<PathBuf> {
-        let name = format!("edge-{}", number + 1);
+    fn prepare_edge(&self, control: &mut ControlConfig, number: u16, relays: &[SocketAddr], admission: Admission) -> Result<PathBuf> {
+        let usual = EdgeListen::default().grpc;
+        let mut edge =
+            self.configure_edge(&format!("edge-{}", number + 1), SocketAddr::new(usual.ip(), usual.port() + number * PORTS_PER_EDGE))?;
+        let own = relays.iter().cycle().skip(usize::from(number)).take(relays.len().min(2));
+        edge.control.relays = own.map(|relay| (*relay).into()).collect();
+        edge.control.endpoints = Vec::from_iter(relays.is_empty().then(|| control.listen.grpc.into()));
+        // DEVELOPMENT: this machine's user may read as every consumer of the account.
+        edge.peer =
+            vec![PeerRule { uid: rustix::process::getuid().as_raw(), account: self.account, consumers: vec![ConsumerPattern::Any] }];
+        self.admit(control, edge, NodeId::new(FIRST_EDGE + u64::from(number)), admission)
+    }
+
+    /// Returns the settings that edges and relays share. A new node listens at `usual`, and answers probes at the next port.
+    fn configure_edge(&self, name: &str, usual: SocketAddr) -> Result<EdgeConfig> {
         let file = self.path.join(format!("{name}.toml"));
         let mut edge = EdgeConfig { log: quiet_log(), ..EdgeConfig::default() };
         if file.exists() {
             edge = config::load(&file)?;
         } else {
-            let nth = |usual: SocketAddr| SocketAddr::new(usual.ip(), usual.port() + number * PORTS_PER_EDGE);
-            edge.listen.grpc = self.chooser.choose_private_port(nth(edge.listen.grpc))?;
-            edge.listen.health = self.chooser.choose_private_port(nth(edge.listen.health))?;
+            edge.listen.grpc = self.chooser.choose_private_port(usual)?;
+            edge.listen.health = self.chooser.choose_private_port(SocketAddr::new(usual.ip(), usual.port() + 1))?;
         }
         edge.node.name = name.parse()?;
         edge.node.cluster = Some(self.cluster);
-        edge.node.data_dir = self.path.join(&name);
-        edge.control.endpoints = vec![control.listen.grpc.into()];
+        edge.node.data_dir = self.path.join(name);
         edge.listen.unix.path = self.path.join(format!("{name}.sock"));
         edge.listen.unix.mode = FileMode::new(0o600);
-        edge.tls = self.tls_files(&name, &format!("tls/{name}.ca.pem"));
+        edge.tls = self.tls_files(name, &format!("tls/{name}.ca.pem"));
         edge.keys.node = self.path.join(format!("keys/{name}.node.key"));
         edge.keys.signers = self.path.join(format!("keys/{name}.signers"));
-        // DEVELOPMENT: this machine's user may read as every consumer of the account.
-        edge.peer =
-            vec![PeerRule { uid: rustix::process::getuid().as_raw(), account: self.account, consumers: vec![ConsumerPattern::Any] }];
+        Ok(edge)
+    }
 
-        // An edge that has a key keeps the way in which it was admitted.
-        let id = NodeId::new(FIRST_EDGE + u64::from(number));
+    /// Registers an edge or relay as number `id`, unless it joins. Then writes its configuration, and returns the file.
+    fn admit(&self, control: &mut ControlConfig, mut edge: EdgeConfig, id: NodeId, admission: Admission) -> Result<PathBuf> {
+        let file = self.path.join(format!("{}.toml", edge.node.name));
+        // A node that has a key keeps the way in which it was admitted.
         let registered = self.tls_files(&format!("node-{id}"), CA);
         let has_begun = |files: &TlsFiles| files.key.exists() || files.cert.exists();
         if has_begun(&registered) || admission == Admission::Registered && !has_begun(&edge.tls) {
@@ -202,7 +244,7 @@ impl Folder<'_> {
             let issuer = self.open_authority().map_err(|error| anyhow::anyhow!("{error:#}; {advice}"))?;
             let certificate = issuer.issue(&Leaf {
                 identity: &PeerIdentity::Node { cluster: self.cluster, node: id },
-                role: Some(CertifiedRole::Edge),
+                role: Some(if edge.only_relays() { CertifiedRole::Relay } else { CertifiedRole::Edge }),
                 public_key: &NodeKey::read_or_create(&edge.tls.key)?.public_key(),
                 names: &edge.certificate_names(),
                 validity: Validity::lease(RealClock::new().wall(), CERTIFICATE_LIFETIME),
@@ -210,7 +252,8 @@ impl Folder<'_> {
             write_checked_file(&edge.tls.cert, certificates_pem([certificate.as_slice()]).as_bytes())?;
         }
         let (name, certificate) = (edge.node.name.clone(), edge.tls.cert.clone());
-        Ok(Registered { id, name, role: RegisteredRole::Edge, certificate, envelope_key: Some(public) })
+        let (role, envelope_key) = if edge.only_relays() { (RegisteredRole::Relay, None) } else { (RegisteredRole::Edge, Some(public)) };
+        Ok(Registered { id, name, role, certificate, envelope_key })
     }
 
     fn tls_files(&self, stem: &str, ca: &str) -> TlsFiles {
