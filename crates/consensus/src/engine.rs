@@ -22,8 +22,6 @@ use crate::{
     voter::{ATTEMPT, Voter},
 };
 
-/// The pause between two checks whether a requested snapshot file is there.
-const SNAPSHOT_LOOK_EVERY: Duration = Duration::from_millis(10);
 /// While the node closes, `recovered` waits this long before it fails.
 const CLOSING_PAUSE: Duration = Duration::from_millis(50);
 
@@ -100,8 +98,8 @@ pub trait Engine: Send + Sync + 'static {
     /// write or to decode must not go on.
     fn stopped(&self) -> BoxFuture<'_, StopReason>;
 
-    /// Hands leadership over, refuses new proposals, and waits up to [`crate::Timing::drain`] for those in flight. Then it stops Raft, and
-    /// flushes and ends the writers.
+    /// Hands leadership over, refuses new proposals, and waits up to [`crate::Timing::drain`] for those in flight. Then it writes a
+    /// snapshot file if the log is long, stops Raft, and flushes and ends the writers.
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
 
@@ -196,27 +194,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
     }
 
     fn snapshot(&self) -> BoxFuture<'_, Result<(), ReadError>> {
-        Box::pin(async move {
-            self.check_running().map_err(ReadError::Stopped)?;
-            let applied = self.raft.metrics().borrow_watched().last_applied;
-            self.core.file_wanted.store(true, Ordering::Relaxed);
-            *self.core.file_trouble.lock() = None;
-            self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
-            let deadline = R::Instant::now() + self.timing.deadline;
-            while self.raft.metrics().borrow_watched().snapshot < applied {
-                self.check_running().map_err(ReadError::Stopped)?;
-                if let Some(reason) = self.core.file_trouble.lock().clone() {
-                    return Err(ReadError::Unavailable { reason });
-                }
-                if R::Instant::now() >= deadline {
-                    return Err(ReadError::Unavailable {
-                        reason: format!("no snapshot file was written within {:?}", self.timing.deadline),
-                    });
-                }
-                R::sleep(SNAPSHOT_LOOK_EVERY).await;
-            }
-            Ok(())
-        })
+        Box::pin(self.write_file())
     }
 
     fn clocks(&self) -> Clocks {
@@ -270,6 +248,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             // Close the semaphore before the permits come back, so that no proposal slips in.
             self.slots.close();
             drop(drained);
+            self.write_file_before_stop().await;
             self.core.stop(StopReason("shut down".to_owned()));
             if let Err(error) = self.raft.shutdown().await {
                 tracing::error!(%error, "Raft did not shut down cleanly");

@@ -29,7 +29,7 @@ use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, storage::RaftSta
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use state::{AuditEntry, ChangeSet, Command, CommandBody, State};
-use tokio::sync::SetOnce;
+use tokio::sync::{Notify, SetOnce};
 use types::{FeatureLevel, LogIndex, UnixMillis};
 
 use crate::{
@@ -39,6 +39,7 @@ use crate::{
     offload::Offload,
     options::Applied,
     raft::{Answer, EntryResponder, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types},
+    replay::Replay,
     snapshot::{LogPosition, SnapshotFile, Snapshots},
 };
 
@@ -46,13 +47,6 @@ use crate::{
 const BATCH_ENTRIES_MAX: usize = 512;
 /// A batch ends after this many bytes of commands.
 const BATCH_BYTES_MAX: usize = 4 << 20;
-/// When the log above the newest snapshot file has this many bytes, the next file is due if it pays, whatever the number of entries.
-const REPLAY_BYTES: u64 = 64 << 20;
-/// Each snapshot file holds the whole state. So the next one pays once the log above the last one reaches the size of the state divided by
-/// this...
-const STATE_PART: u64 = 4;
-/// ...or once it has this many times `snapshot_entries` entries, which bounds the replay when entries are tiny.
-const ENTRIES_TIMES: u64 = 8;
 
 /// The parts of a voter that its handle and its state machine share.
 pub(crate) struct Shared {
@@ -64,8 +58,10 @@ pub(crate) struct Shared {
     pub(crate) stopped: SetOnce<StopReason>,
     /// Set to have a snapshot file written at the next occasion, even if it does not pay.
     pub(crate) file_wanted: AtomicBool,
-    /// Set when the log above the newest snapshot file has many bytes.
-    pub(crate) file_due: AtomicBool,
+    /// The log above the newest snapshot file.
+    pub(crate) replay: Mutex<Replay>,
+    /// Wakes the task that asks openraft for a snapshot file.
+    pub(crate) file_due: Notify,
     /// The reason why the last snapshot file could not be written. The log keeps the entries that the file would have covered, so the voter
     /// goes on.
     pub(crate) file_trouble: Mutex<Option<String>>,
@@ -100,18 +96,9 @@ pub(crate) struct Machine<R> {
     state: State,
     snapshots: Arc<Snapshots>,
     offload: Offload<R>,
-    /// Measures the log above the newest snapshot file.
-    above: LogSinceSnapshot,
     /// Completes when the running sync of the audit log has ended.
     auditing: Option<oneshot::Receiver<io::Result<()>>>,
     entries_between_files: u64,
-}
-
-/// Counts what was applied since the state was last copied for a snapshot file. A start has to apply it again.
-#[derive(Clone, Copy, Default)]
-struct LogSinceSnapshot {
-    entries: u64,
-    bytes: u64,
 }
 
 /// The results of a batch of entries.
@@ -140,7 +127,7 @@ impl<R: Runtime> Machine<R> {
         entries_between_files: u64,
     ) -> Self {
         let state = core.shown_state();
-        Self { core, standing, state, snapshots, offload, above: LogSinceSnapshot::default(), auditing: None, entries_between_files }
+        Self { core, standing, state, snapshots, offload, auditing: None, entries_between_files }
     }
 
     /// Applies one entry to the working copy.
@@ -206,10 +193,11 @@ impl<R: Runtime> Machine<R> {
         if let Some(id) = self.standing.applied {
             metrics::gauge!("cinnabar_consensus_applied_index").set(id.index as f64);
         }
-        self.above.entries += batch.entries as u64;
-        self.above.bytes += batch.bytes as u64;
-        if self.above.bytes >= REPLAY_BYTES && self.file_pays() {
-            self.core.file_due.store(true, Ordering::Relaxed);
+        let records = batch.sets.iter().map(|set| set.changes.len()).sum();
+        let mut replay = self.core.replay.lock();
+        replay.add(batch.entries, batch.bytes, records, batch.tick.is_some());
+        if replay.is_file_due(self.state.stored_bytes()) {
+            self.core.file_due.notify_one();
         }
         Ok(())
     }
@@ -229,11 +217,6 @@ impl<R: Runtime> Machine<R> {
         drop(R::spawn(async move { drop(done.send(offload.run(move || audit.sync()).await)) }));
         self.auditing = Some(auditing);
         Ok(())
-    }
-
-    /// Tells whether enough has changed to write the whole state again.
-    fn file_pays(&self) -> bool {
-        self.above.bytes >= self.state.stored_bytes() / STATE_PART || self.above.entries >= ENTRIES_TIMES * self.entries_between_files
     }
 
     fn stop_voter(&self, reason: StopReason) -> io::Error {
@@ -270,15 +253,15 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
         self.publish(batch).await.map_err(|reason| self.stop_voter(reason))
     }
 
-    /// openraft calls this after every `snapshot_entries` entries, and when somebody has asked for a file ([`Shared::file_wanted`]).
+    /// openraft calls this after every `snapshot_entries` entries, and when a file is due or wanted.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder<R>> {
         let wanted = self.core.file_wanted.swap(false, Ordering::Relaxed);
-        if force || wanted || self.file_pays() { Some(self.get_snapshot_builder().await) } else { None }
+        let pays = self.core.replay.lock().file_pays(self.state.stored_bytes(), self.entries_between_files);
+        if force || wanted || pays { Some(self.get_snapshot_builder().await) } else { None }
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<R> {
-        self.above = LogSinceSnapshot::default();
-        self.core.file_due.store(false, Ordering::Relaxed);
+        *self.core.replay.lock() = Replay::default();
         SnapshotBuilder {
             core: self.core.clone(),
             standing: self.standing.clone(),
@@ -301,7 +284,7 @@ impl<R: Runtime> RaftStateMachine<Types<R>> for Machine<R> {
         let state = if mutation::is_on(Mutation::SnapshotMerged) { on_top(&self.state, state) } else { state };
         self.state = state;
         self.standing = standing;
-        self.above = LogSinceSnapshot::default();
+        *self.core.replay.lock() = Replay::default();
         *self.core.shown.lock() = self.state.clone();
         self.core.applied.replaced(&self.state);
         Ok(())

@@ -67,11 +67,12 @@ impl Label {
     }
 
     /// Builds the state from these records, if none is missing.
-    pub(crate) fn build_state(&self, records: Vec<(Key, Bytes)>) -> Result<State, String> {
-        if records.len() as u64 != self.records {
-            return Err(format!("it has {} records instead of {}", records.len(), self.records));
+    pub(crate) fn build_state(&self, records: impl Iterator<Item = (Key, Bytes)>) -> Result<State, String> {
+        let mut count = 0;
+        let state = State::from_records(records.inspect(|_| count += 1)).map_err(|error| types::with_causes(&error))?;
+        if count != self.records {
+            return Err(format!("it has {count} records instead of {}", self.records));
         }
-        let state = State::from_records(records).map_err(|error| types::with_causes(&error))?;
         let index = self.standing.applied.map_or(0, |id| id.index);
         let applied = state.applied_index().get();
         if applied <= index {
@@ -312,25 +313,25 @@ impl Snapshots {
 /// The contents of a file that was read to its end.
 struct Contents {
     path: PathBuf,
-    label: Bytes,
-    records: Vec<(Key, Bytes)>,
+    /// The state, or what is wrong with records that the file holds intact.
+    built: Result<(LogPosition, State), String>,
 }
 
 impl Contents {
+    /// Builds the state chunk by chunk, so that the file is never in memory as a whole.
     fn read(mut reader: SnapshotReader) -> Result<Self, SnapshotError> {
-        let mut records = Vec::new();
-        while let Some(chunk) = reader.next_chunk()? {
-            // Copy each value. A value that shared the memory of its chunk would keep the whole chunk alive.
-            records.extend(chunk.into_iter().map(|(key, value)| (Key::from_bytes(&key), Bytes::copy_from_slice(&value))));
-        }
-        Ok(Self { path: reader.path().to_owned(), label: reader.meta().clone(), records })
+        let (path, label) = (reader.path().to_owned(), Label::decode(reader.meta().clone()));
+        let mut failure = None;
+        let chunks = std::iter::from_fn(|| reader.next_chunk().unwrap_or_else(|error| failure.replace(error).and(None)));
+        let mut records = chunks.fuse().flatten().map(|(key, value)| (Key::from_bytes(&key), value));
+        let built =
+            label.map_err(|error| error.to_string()).and_then(|label| Ok((label.standing.clone(), label.build_state(&mut records)?)));
+        // Read on after a wrong record. If the file turns out to be damaged, the one before it is tried.
+        records.for_each(drop);
+        failure.map_or(Ok(Self { path, built }), Err)
     }
 
-    /// Builds the state from the records, if none is missing.
     fn check(self) -> io::Result<(LogPosition, State)> {
-        let invalid = |detail: String| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.path.display()));
-        let label = Label::decode(self.label).map_err(|error| invalid(error.to_string()))?;
-        let state = label.build_state(self.records).map_err(invalid)?;
-        Ok((label.standing, state))
+        self.built.map_err(|detail| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.path.display())))
     }
 }

@@ -15,7 +15,7 @@ use openraft::{
 use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
 use storage::{Drive, LogOptions, LogWriter};
-use tokio::sync::{Semaphore, SetOnce};
+use tokio::sync::{Notify, Semaphore, SetOnce};
 use types::{NodeId, to_millis};
 
 use crate::{
@@ -84,7 +84,8 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         level_max: limits.level_max,
         stopped: SetOnce::new(),
         file_wanted: AtomicBool::new(false),
-        file_due: AtomicBool::new(false),
+        replay: Mutex::default(),
+        file_due: Notify::new(),
         file_trouble: Mutex::default(),
     });
     core.check_feature_level(&core.shown_state()).map_err(StartError::Stopped)?;
@@ -134,6 +135,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
     }
     drop(R::spawn(voter.clone().watch_clocks()));
     drop(R::spawn(voter.clone().run_ticks()));
+    drop(R::spawn(voter.clone().write_files_when_due()));
     Ok(Arc::new(voter))
 }
 

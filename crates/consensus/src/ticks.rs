@@ -1,6 +1,6 @@
 //! Proposes ticks while this voter leads. They move log time on when nobody writes, and tell edges that their copy is current.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 use openraft::{
     Instant as _,
@@ -34,12 +34,6 @@ impl<R: Runtime> Voter<R> {
                 return;
             }
             led = leads;
-            if self.core.file_due.swap(false, Ordering::Relaxed)
-                && let Err(fatal) = self.raft.trigger().snapshot().await
-            {
-                self.record_fatal(&fatal);
-                return;
-            }
             if mutation::is_on(Mutation::TickUncommitted) {
                 self.core.applied.ticked(&self.core.shown_state(), self.clock.wall());
                 continue;

@@ -65,7 +65,8 @@ fn storage(disk: Arc<dyn Disk>, folder: &std::path::Path, drive: Drive) -> (Raft
         level_max: state::FEATURE_LEVEL_MAX,
         stopped: Default::default(),
         file_wanted: false.into(),
-        file_due: false.into(),
+        replay: Default::default(),
+        file_due: Default::default(),
         file_trouble: Default::default(),
     };
     (log, Machine::new(Arc::new(core), LogPosition::default(), Arc::new(snapshots), offload, 1))

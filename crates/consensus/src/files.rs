@@ -1,0 +1,68 @@
+//! Asks openraft for snapshot files: when one is due, when somebody wants one, and when the voter stops.
+
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use futures::future::{Either, select};
+use openraft::{Instant as _, async_runtime::watch::WatchReceiver as _};
+
+use crate::{
+    Runtime,
+    error::{ReadError, StopReason},
+    voter::Voter,
+};
+
+/// The pause between two checks whether a file is there. openraft ignores requests while it writes one, so they are repeated this often.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+impl<R: Runtime> Voter<R> {
+    /// Ends with the voter.
+    pub(crate) async fn write_files_when_due(self: Arc<Self>) {
+        loop {
+            if matches!(select(pin!(self.core.stopped.wait()), pin!(self.core.file_due.notified())).await, Either::Left(_)) {
+                return;
+            }
+            let state_bytes = self.core.shown.lock().stored_bytes();
+            let is_still_due = self.core.replay.lock().is_file_due(state_bytes);
+            if is_still_due && let Err(fatal) = self.raft.trigger().snapshot().await {
+                return self.record_fatal(&fatal);
+            }
+            R::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Writes a file that covers everything applied so far. Returns when it is durable.
+    pub(crate) async fn write_file(&self) -> Result<(), ReadError> {
+        self.check_running().map_err(ReadError::Stopped)?;
+        let applied = self.raft.metrics().borrow_watched().last_applied;
+        *self.core.file_trouble.lock() = None;
+        self.core.file_wanted.store(true, Ordering::Relaxed);
+        let deadline = R::Instant::now() + self.timing.deadline;
+        while self.raft.metrics().borrow_watched().snapshot < applied {
+            self.check_running().map_err(ReadError::Stopped)?;
+            if let Some(reason) = self.core.file_trouble.lock().clone() {
+                return Err(ReadError::Unavailable { reason });
+            }
+            if R::Instant::now() >= deadline {
+                return Err(ReadError::Unavailable { reason: format!("no snapshot file was written within {:?}", self.timing.deadline) });
+            }
+            if self.core.file_wanted.load(Ordering::Relaxed) {
+                self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
+            }
+            R::sleep(LOOK_EVERY).await;
+        }
+        Ok(())
+    }
+
+    /// Spares the next start a long replay.
+    pub(crate) async fn write_file_before_stop(&self) {
+        let state_bytes = self.core.shown.lock().stored_bytes();
+        let is_due = self.core.replay.lock().is_file_due_at_stop(state_bytes);
+        if is_due && let Err(ReadError::Unavailable { reason }) = self.write_file().await {
+            tracing::warn!(reason, "stopping without a new snapshot file. No data is lost, but the next start takes longer");
+        }
+    }
+}
