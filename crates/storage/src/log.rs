@@ -83,6 +83,7 @@
 mod error;
 mod format;
 mod marks;
+mod pieces;
 mod reader;
 mod recover;
 mod segments;
@@ -157,7 +158,7 @@ impl LogOptions {
             folder: folder.into(),
             name: "other",
             segment_bytes: 32 << 20,
-            cache_bytes_max: 32 << 20,
+            cache_bytes_max: 4 << 20,
             queue_bytes_max: 32 << 20,
             group_bytes_max: 4 << 20,
         }

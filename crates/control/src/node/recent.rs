@@ -8,7 +8,7 @@ use types::{Position, SecretId};
 
 /// This many secrets are remembered. For one more, the oldest change is forgotten, and all forgotten secrets count as changed at its
 /// position.
-const SECRETS_MAX: usize = 65_536;
+const SECRETS_MAX: usize = 16_384;
 
 #[derive(Default)]
 pub(crate) struct RecentChanges(Mutex<Inner>);

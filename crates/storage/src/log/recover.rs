@@ -8,7 +8,7 @@ use std::{
 };
 
 use seams::{
-    Disk, OpenMode,
+    Disk, DiskFile, OpenMode,
     mutation::{self, Mutation},
 };
 
@@ -16,6 +16,7 @@ use super::{
     LogError, LogOptions, Slot,
     format::{ALIGN, BLOCK_HEADER_BYTES, BlockHeader, FORMAT, HeaderFault, Record, SEGMENT_HEADER_BYTES, SegmentHeader, block_len},
     marks::{HighWaterMark, MarkFile},
+    pieces::Pieces,
     segments::{EntryLocation, Segment, SegmentLog, Summary, segment_name},
 };
 
@@ -113,6 +114,11 @@ fn write_again(segment: &Segment, from: u64, end: u64) -> Result<(), LogError> {
     segment.file.write_all_at(&bytes, from).map_err(LogError::io("write", &segment.path))
 }
 
+fn is_whole(block: &[u8], header: &BlockHeader) -> bool {
+    let ends = || block.get(BLOCK_HEADER_BYTES + header.payload_len as usize - 1).is_some_and(|byte| *byte != 0);
+    crc32c::crc32c(&block[BLOCK_HEADER_BYTES..]) == header.payload_crc || mutation::is_on(Mutation::EndBelieved) && ends()
+}
+
 impl SegmentLog {
     /// Takes the committed hint from the marks if it is newer than the one in the blocks. A vote must not be newer in the marks, because it
     /// is written to a block first.
@@ -174,15 +180,14 @@ impl Replay {
 
     fn read_segment(&mut self, disk: &dyn Disk, number: u64, last: bool) -> Result<(), LogError> {
         let path = self.folder.join(segment_name(number));
-        let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
+        let file: Arc<dyn DiskFile> = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?.into();
         let len = file.len().map_err(LogError::io("measure", &path))?;
         let previous = self.segments.back().map(|_| self.chain);
-        let mut bytes = vec![0; len as usize];
-        file.read_exact_at(&mut bytes, 0).map_err(LogError::io("read", &path))?;
-        self.segments.push_back(Segment { number, path: path.clone(), file: Arc::from(file), len, last: None });
-        let (header, chain) = match SegmentHeader::decode(bytes.get(..SEGMENT_HEADER_BYTES as usize).unwrap_or(&[])) {
+        self.segments.push_back(Segment { number, path: path.clone(), file: file.clone(), len, last: None });
+        let mut pieces = Pieces::new(&*file, &path, len);
+        let (header, chain) = match SegmentHeader::decode(pieces.read(0, SEGMENT_HEADER_BYTES)?) {
             Ok(decoded) => decoded,
-            Err(HeaderFault::Newer(found)) => return Err(LogError::Newer { file: path, found, known: FORMAT }),
+            Err(HeaderFault::Newer(found)) => return Err(LogError::Newer { file: path.clone(), found, known: FORMAT }),
             Err(HeaderFault::Damaged(detail)) => return Err(self.damaged(0, detail)),
         };
         if header.number != number || header.len != len {
@@ -194,7 +199,7 @@ impl Replay {
         }
         self.offset = SEGMENT_HEADER_BYTES;
         self.chain = chain;
-        self.replay_blocks(&bytes, number, last)?;
+        self.replay_blocks(&mut pieces, number, last)?;
         if self.mark.segment == number && !self.mark_seen {
             return Err(self.damaged(self.offset, format!("the log was durable up to offset {}, but ends here", self.mark.offset)));
         }
@@ -205,7 +210,7 @@ impl Replay {
     }
 
     /// Replays the blocks of one segment, and handles the bytes behind the last good block.
-    fn replay_blocks(&mut self, bytes: &[u8], number: u64, last: bool) -> Result<(), LogError> {
+    fn replay_blocks(&mut self, pieces: &mut Pieces<'_>, number: u64, last: bool) -> Result<(), LogError> {
         loop {
             if number == self.mark.segment && self.offset == self.mark.offset {
                 if self.chain != self.mark.chain {
@@ -213,23 +218,21 @@ impl Replay {
                 }
                 self.mark_seen = true;
             }
-            let rest = &bytes[self.offset as usize..];
-            let header = BlockHeader::decode(rest, number, self.offset);
-            let good = header.filter(|header| header.chain == self.chain).and_then(|header| {
-                let block = rest.get(..block_len(u64::from(header.payload_len)) as usize)?;
-                let whole = crc32c::crc32c(&block[BLOCK_HEADER_BYTES..]) == header.payload_crc;
-                let ends = || block.get(BLOCK_HEADER_BYTES + header.payload_len as usize - 1).is_some_and(|byte| *byte != 0);
-                (whole || mutation::is_on(Mutation::EndBelieved) && ends()).then_some((header, block.len()))
-            });
-            match good {
-                Some((header, len)) => {
-                    self.replay_records(&rest[BLOCK_HEADER_BYTES..][..header.payload_len as usize], &header)?;
-                    self.offset += len as u64;
+            let header = BlockHeader::decode(pieces.read(self.offset, BLOCK_HEADER_BYTES as u64)?, number, self.offset);
+            if let Some(header) = header.filter(|header| header.chain == self.chain) {
+                let len = block_len(u64::from(header.payload_len));
+                let block = pieces.read(self.offset, len)?;
+                if block.len() as u64 == len && is_whole(block, &header) {
+                    self.replay_records(&block[BLOCK_HEADER_BYTES..][..header.payload_len as usize], &header)?;
+                    self.offset += len;
                     self.chain = header.crc;
+                    continue;
                 }
-                None if rest.iter().all(|byte| *byte == 0) => return Ok(()),
-                None => return self.cut_torn_block(rest, number, header, last),
             }
+            return match pieces.count_used(self.offset)? {
+                0 => Ok(()),
+                used => self.cut_torn_block(pieces.read(self.offset, used.next_multiple_of(ALIGN))?, number, header, last),
+            };
         }
     }
 
