@@ -25,7 +25,7 @@ use crate::{
     network::{self, Change, LeaderAnswer, Timed, encode_forward},
     options::{ADDRESS_BYTES_MAX, MEMBERS_MAX},
     peer::PeerRpc,
-    voter::{RETRIES, Voter, back_off},
+    voter::{RETRIES, Voter, back_off, describe_unconfirmed},
 };
 
 /// A member that answered within this time counts as reachable. The time is several times that of an election, so that a busy member does
@@ -132,12 +132,21 @@ impl<R: Runtime> Voter<R> {
 
     /// Makes the change in a task of its own, so that a caller that goes away does not leave it halfway.
     pub(crate) async fn change_tracked(self: &Arc<Self>, change: Change, within: Duration) -> LeaderAnswer<u64> {
-        let voter = self.clone();
-        let work = async move {
-            let deadline = R::Instant::now() + within;
-            voter.change_here(change, deadline).await.map_or_else(|answer| answer, LeaderAnswer::Done)
+        let room = match self.take_room(0) {
+            Ok(room) => room,
+            Err(answer) => return answer,
         };
-        self.run_tracked(0, within, work).await
+        let (voter, deadline) = (self.clone(), R::Instant::now() + within);
+        // Shutdown waits for the room, and so for this task.
+        let work = R::spawn(async move {
+            let _room = room;
+            voter.change_here(change, deadline).await.map_or_else(|answer| answer, LeaderAnswer::Done)
+        });
+        match R::timeout(self.add_grace(within), work).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) => LeaderAnswer::Unknown("this node is shutting down".to_owned()),
+            Err(_) => LeaderAnswer::Unknown(describe_unconfirmed(within)),
+        }
     }
 
     /// Makes the change if this node leads, and otherwise says who leads.

@@ -136,7 +136,7 @@ impl<R: Runtime> Voter<R> {
         self.clock.monotonic().saturating_sub(begun) < KNOWN_WITHIN && self.check_running().is_ok() && !self.gives_up()
     }
 
-    fn verdict(&self) -> Verdict {
+    pub(crate) fn verdict(&self) -> Verdict {
         let (own, _) = self.own_offset();
         let (verdict, alone) = {
             let known = self.clocks.lock();
@@ -163,15 +163,23 @@ impl<R: Runtime> Voter<R> {
         let verdict = self.verdict();
         let (own, _) = self.own_offset();
         let known = self.clocks.lock();
-        let (standing, base) = match verdict {
-            Verdict::Agrees => (ClockStanding::Agrees, median_offset(own, &known.others)),
-            Verdict::Differs { majority } => (ClockStanding::Differs { ahead_ms: own.saturating_sub(majority) }, majority),
-            Verdict::Split => (ClockStanding::Split, own),
-            Verdict::Unknown => (ClockStanding::Unknown, own),
+        let base = match verdict {
+            Verdict::Agrees => median_offset(own, &known.others),
+            Verdict::Differs { majority } => majority,
+            Verdict::Split | Verdict::Unknown => own,
         };
         let others = known.nodes.iter().zip(&known.others).filter_map(|(node, read)| Some((*node, (*read)?.offset)));
         let ahead_ms = others.chain([(self.node, own)]).map(|(node, offset)| (node, offset.saturating_sub(base))).collect();
-        Clocks { standing, ahead_ms }
+        Clocks { standing: self.convert_verdict(verdict), ahead_ms }
+    }
+
+    pub(crate) fn convert_verdict(&self, verdict: Verdict) -> ClockStanding {
+        match verdict {
+            Verdict::Agrees => ClockStanding::Agrees,
+            Verdict::Differs { majority } => ClockStanding::Differs { ahead_ms: self.own_offset().0.saturating_sub(majority) },
+            Verdict::Split => ClockStanding::Split,
+            Verdict::Unknown => ClockStanding::Unknown,
+        }
     }
 
     /// Reads the clocks of the other voters, reports a wrong clock, and gives up leadership because of it. Ends with the voter.

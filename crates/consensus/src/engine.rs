@@ -13,7 +13,7 @@ use types::{LogIndex, NodeId, UnixMillis};
 
 use crate::{
     Runtime,
-    clock::Clocks,
+    clock::{ClockStanding, Clocks},
     error::{ProposeError, ReadError, StopReason},
     format::FormatError,
     members::{ChangeError, Membership, Overview, Status},
@@ -83,6 +83,9 @@ pub trait Engine: Send + Sync + 'static {
 
     /// Returns the wall clocks of the voters, which this node reads once a second, and how its own clock compares with them.
     fn clocks(&self) -> Clocks;
+
+    /// Returns only the verdict on this node's clock, which is cheap enough for every call.
+    fn clock_standing(&self) -> ClockStanding;
 
     /// Returns the time that a command would be stamped with if this node led. That is the time of its wall clock if a majority agrees with
     /// it, else the majority's time, else the last log time plus the time that has passed since.
@@ -199,6 +202,10 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
 
     fn clocks(&self) -> Clocks {
         self.clocks_now()
+    }
+
+    fn clock_standing(&self) -> ClockStanding {
+        self.convert_verdict(self.verdict())
     }
 
     fn time(&self) -> UnixMillis {

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use crate::{
     Runtime,
     network::{AppliedEntry, LeaderAnswer},
+    voter::Room,
 };
 
 /// How many groups may be on their way. While one is on the disks, the other is encoded, sent or applied.
@@ -36,6 +37,8 @@ struct Inner<R: Runtime> {
 
 pub(crate) struct Waiting<R: Runtime> {
     pub(crate) command: Bytes,
+    /// The proposal counts as in flight until it has its answer, even if its caller has gone.
+    pub(crate) room: Room,
     pub(crate) until: R::Instant,
     pub(crate) answer: oneshot::Sender<LeaderAnswer<AppliedEntry>>,
 }

@@ -17,8 +17,8 @@
 //! 5. Logs and errors show only the kind and the length of a command.
 //! 6. A command without a request key enters the log at most once, even if calls fail or the leader changes.
 //!
-//! **Concurrency**: Any number of tasks may clone and use [`Consensus`]. Each proposal runs in a tracked task, so it goes on when its
-//! caller goes away. Disk work runs on blocking threads, never on the async ones, unless [`Drive`] says otherwise, as in the simulation.
+//! **Concurrency**: Any number of tasks may clone and use [`Consensus`]. A proposal that has reached the leader goes on when its caller
+//! goes away. Disk work runs on blocking threads, never on the async ones, unless [`Drive`] says otherwise, as in the simulation.
 //!
 //! **Failure**: A voter stops when its log or its audit log fails, when it cannot install a snapshot, or when it cannot decode an entry.
 //! [`Engine::stopped`] gives the reason. If it only fails to write a snapshot file, it keeps the log and tries again later.

@@ -9,7 +9,11 @@ use openraft::{
 use seams::mutation::{self, Mutation};
 use state::{Command, CommandBody, Origin, Principal};
 
-use crate::{Runtime, voter::Voter, write::encode};
+use crate::{
+    Runtime,
+    voter::{Room, Voter},
+    write::encode,
+};
 
 /// How many times per tick a voter that does not lead checks whether it leads now.
 const LOOKS_A_TICK: u32 = 10;
@@ -44,7 +48,7 @@ impl<R: Runtime> Voter<R> {
             let Some(tick) = self.tick_command().await else { continue };
             match encode(&tick) {
                 Ok(bytes) => {
-                    if let Err(error) = self.send_until_applied(bytes, false, self.timing.deadline).await {
+                    if let Err(error) = self.send_until_applied(bytes, &Room::default(), false, self.timing.deadline).await {
                         tracing::debug!(%error, "a tick was not applied");
                     }
                 }

@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use seams::Clock;
 use serde::de::DeserializeOwned;
 use storage::LogWriter;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use types::{Backoff, LogIndex, NodeId};
 
 use crate::{
@@ -39,6 +39,12 @@ const RETRY_FIRST: Duration = Duration::from_millis(2);
 pub(crate) const RETRY_MAX: Duration = Duration::from_millis(50);
 /// How long to wait for the leader's answer if asking again does no harm. If the leader hangs, another one leads by then.
 pub(crate) const ATTEMPT: Duration = Duration::from_secs(2);
+
+/// Counts a proposal as in flight until the last clone is dropped. Ticks need no room, and use the default.
+#[derive(Clone, Default)]
+pub(crate) struct Room {
+    _permits: Option<Arc<[OwnedSemaphorePermit; 2]>>,
+}
 
 /// A voter on the runtime `R`.
 pub(crate) struct Voter<R: Runtime> {
@@ -187,40 +193,27 @@ impl<R: Runtime> Voter<R> {
         select(pin!(answer), pin!(deposed)).await.factor_first().0
     }
 
-    /// Runs `work` as a task of its own, which counts as a proposal in flight. A voter that shuts down answers that it does not lead.
-    pub(crate) async fn run_tracked<T: Send + 'static>(
-        &self,
-        bytes: usize,
-        within: Duration,
-        work: impl Future<Output = LeaderAnswer<T>> + Send + 'static,
-    ) -> LeaderAnswer<T> {
-        let slot = match self.slots.clone().try_acquire_owned() {
-            Ok(slot) => slot,
-            Err(tokio::sync::TryAcquireError::Closed) => return LeaderAnswer::NotLeader(None),
-            Err(tokio::sync::TryAcquireError::NoPermits) => {
-                return LeaderAnswer::NotDone(format!("{} proposals are in flight", self.limits.proposals_max));
-            }
-        };
-        let weight = bytes.min(self.limits.proposal_bytes_max) as u32;
-        let Ok(room) = self.bytes.clone().try_acquire_many_owned(weight) else {
-            return LeaderAnswer::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max));
-        };
-        let (answer, answered) = futures::channel::oneshot::channel();
-        // Nobody joins this task. Its permits count it, and shutdown waits for them.
-        drop(R::spawn(async move {
-            let result = work.await;
-            drop((slot, room));
-            let _ = answer.send(result);
-        }));
-        // Wait longer than the inner deadline, so that a command that was not proposed is not reported as unknown. A caller in a hurry
-        // waits only a little longer.
-        let grace = if within + RETRY_MAX < self.timing.deadline { RETRY_MAX } else { Duration::from_secs(1) };
-        match R::timeout(within + grace, answered).await {
-            Ok(Ok(result)) => result,
-            Ok(Err(_)) => LeaderAnswer::Unknown("this node is shutting down".to_owned()),
-            Err(_) => LeaderAnswer::Unknown(format!("no majority has confirmed it within {within:?}")),
-        }
+    /// Takes room for a proposal of this many bytes. A voter that shuts down answers that it does not lead.
+    pub(crate) fn take_room<T>(&self, bytes: usize) -> Result<Room, LeaderAnswer<T>> {
+        let slot = self.slots.clone().try_acquire_owned().map_err(|error| match error {
+            TryAcquireError::Closed => LeaderAnswer::NotLeader(None),
+            TryAcquireError::NoPermits => LeaderAnswer::NotDone(format!("{} proposals are in flight", self.limits.proposals_max)),
+        })?;
+        let weight = self.bytes.clone().try_acquire_many_owned(bytes.min(self.limits.proposal_bytes_max) as u32);
+        let weight =
+            weight.map_err(|_| LeaderAnswer::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max)))?;
+        Ok(Room { _permits: Some(Arc::new([slot, weight])) })
     }
+
+    /// Returns how long to wait for work that has `within` to begin. This is longer, so that a command that was not proposed is not
+    /// reported as unknown. A caller in a hurry waits only a little longer.
+    pub(crate) fn add_grace(&self, within: Duration) -> Duration {
+        within + if within + RETRY_MAX < self.timing.deadline { RETRY_MAX } else { Duration::from_secs(1) }
+    }
+}
+
+pub(crate) fn describe_unconfirmed(within: Duration) -> String {
+    format!("no majority has confirmed it within {within:?}")
 }
 
 /// The pauses between the attempts to reach a leader.

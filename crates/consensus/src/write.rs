@@ -25,7 +25,7 @@ use crate::{
     network::{AppliedEntry, LeaderAnswer, ProposeCall},
     peer::{PeerError, PeerRpc},
     raft::Proposal,
-    voter::{ATTEMPT, RETRIES, RETRY_MAX, Voter, back_off},
+    voter::{ATTEMPT, RETRIES, RETRY_MAX, Room, Voter, back_off, describe_unconfirmed},
 };
 
 /// A leader does not propose a command for one of these reasons.
@@ -39,20 +39,20 @@ impl<R: Runtime> Voter<R> {
         let may_repeat = command.request.is_some();
         let stamp = self.stamp(deadline).await.ok_or_else(|| ProposeError::Unavailable { reason: CLOCKS_UNKNOWN.to_owned() })?;
         let bytes = encode(&Command { stamp, ..command })?;
-        let (voter, length, within) = (self.clone(), bytes.len(), deadline - R::Instant::now());
-        let work = async move { LeaderAnswer::Done(voter.send_until_applied(bytes, may_repeat, within).await) };
-        match self.run_tracked(length, within, work).await {
-            LeaderAnswer::Done(result) => result,
-            LeaderAnswer::NotDone(reason) => Err(ProposeError::Unavailable { reason }),
-            LeaderAnswer::NotLeader(_) => Err(ProposeError::Stopped(StopReason("shutting down".to_owned()))),
-            other => Err(ProposeError::Unknown { reason: other.into_reason() }),
-        }
+        let room = self.take_room::<()>(bytes.len()).map_err(|answer| match answer {
+            LeaderAnswer::NotDone(reason) => ProposeError::Unavailable { reason },
+            _ => ProposeError::Stopped(StopReason("shutting down".to_owned())),
+        })?;
+        let within = deadline - R::Instant::now();
+        let applied = R::timeout(self.add_grace(within), self.send_until_applied(bytes, &room, may_repeat, within)).await;
+        applied.unwrap_or_else(|_| Err(ProposeError::Unknown { reason: describe_unconfirmed(within) }))
     }
 
     /// Tries until the deadline. Without `may_repeat`, a command that may have arrived is not sent again.
     pub(crate) async fn send_until_applied(
         self: &Arc<Self>,
         bytes: Bytes,
+        room: &Room,
         may_repeat: bool,
         within: Duration,
     ) -> Result<Reply, ProposeError> {
@@ -66,7 +66,7 @@ impl<R: Runtime> Voter<R> {
                 Err(reason) => return Err(ProposeError::Stopped(reason)),
             }
             let left = deadline - R::Instant::now();
-            let reason = match self.send_to_leader(&bytes, may_repeat, left).await {
+            let reason = match self.send_to_leader(&bytes, room, may_repeat, left).await {
                 LeaderAnswer::Done((_, result)) => return result.map_err(ProposeError::Refused),
                 LeaderAnswer::Refused(reason) => break reason,
                 answer @ (LeaderAnswer::NotLeader(_) | LeaderAnswer::NotDone(_)) => answer.into_reason(),
@@ -91,14 +91,25 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Makes one attempt. The leader may be this node.
-    async fn send_to_leader(self: &Arc<Self>, bytes: &Bytes, may_repeat: bool, left: Duration) -> LeaderAnswer<AppliedEntry> {
+    async fn send_to_leader(self: &Arc<Self>, bytes: &Bytes, room: &Room, may_repeat: bool, left: Duration) -> LeaderAnswer<AppliedEntry> {
         let leader = match self.leader_elsewhere() {
             Some(leader) => leader,
-            None => match self.append_command(bytes.clone(), R::Instant::now() + left).await {
+            None => match self.append_command(bytes.clone(), room, R::Instant::now() + left).await {
                 LeaderAnswer::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
                 answer => return answer,
             },
         };
+        // The box keeps this large future out of every proposal at the leader.
+        Box::pin(self.forward_command(leader, bytes, may_repeat, left)).await
+    }
+
+    async fn forward_command(
+        &self,
+        leader: (NodeId, String),
+        bytes: &Bytes,
+        may_repeat: bool,
+        left: Duration,
+    ) -> LeaderAnswer<AppliedEntry> {
         let asked = R::Instant::now();
         let within = if may_repeat { left.min(ATTEMPT) } else { left };
         let call = self.ask_leader(&leader, PeerRpc::Propose, ProposeCall { within, command: bytes.clone() }.encode(), within);
@@ -129,25 +140,29 @@ impl<R: Runtime> Voter<R> {
         let Some(stamp) = self.stamp(deadline).await else { return Ok(LeaderAnswer::NotDone(CLOCKS_UNKNOWN.to_owned())) };
         let malformed = |error: ProposeError| PeerError::Malformed { rpc: PeerRpc::Propose, detail: error.to_string() };
         let bytes = encode(&Command { stamp, ..command }).map_err(malformed)?;
-        let (voter, length) = (self.clone(), bytes.len());
-        let work = async move {
+        let room = match self.take_room(bytes.len()) {
+            Ok(room) => room,
+            Err(answer) => return Ok(answer),
+        };
+        let append = async {
             let mut backoff = RETRIES;
             loop {
-                match voter.append_command(bytes.clone(), deadline).await {
+                match self.append_command(bytes.clone(), &room, deadline).await {
                     // No majority has confirmed this leader yet. That takes a few milliseconds after an election.
-                    LeaderAnswer::NotLeader(None) if voter.leads() && R::Instant::now() < deadline && !voter.gives_up() => {}
+                    LeaderAnswer::NotLeader(None) if self.leads() && R::Instant::now() < deadline && !self.gives_up() => {}
                     answer => return answer,
                 }
                 back_off::<R>(&mut backoff).await;
             }
         };
-        Ok(self.run_tracked(length, deadline - R::Instant::now(), work).await)
+        let within = deadline - R::Instant::now();
+        Ok(R::timeout(self.add_grace(within), append).await.unwrap_or_else(|_| LeaderAnswer::Unknown(describe_unconfirmed(within))))
     }
 
     /// Appends a command with the next group if this node leads, but not after `until`. Returns when it is applied.
-    async fn append_command(self: &Arc<Self>, command: Bytes, until: R::Instant) -> LeaderAnswer<AppliedEntry> {
+    async fn append_command(self: &Arc<Self>, command: Bytes, room: &Room, until: R::Instant) -> LeaderAnswer<AppliedEntry> {
         let (answer, answered) = oneshot::channel();
-        if self.gather.push(Waiting { command, until, answer }) {
+        if self.gather.push(Waiting { command, room: room.clone(), until, answer }) {
             let voter = self.clone();
             // Nobody joins this carrier. It ends when nothing waits.
             drop(R::spawn(async move {
@@ -166,18 +181,20 @@ impl<R: Runtime> Voter<R> {
         if group.is_empty() {
             return;
         }
-        let (commands, answers): (Vec<_>, Vec<_>) = group.into_iter().map(|waiting| (Proposal(waiting.command), waiting.answer)).unzip();
+        let commands: Vec<_> = group.iter().map(|waiting| Proposal(waiting.command.clone())).collect();
         let mut written = match self.raft.client_write_many(commands).await {
             // The stream ends at a failure, but the loop below polls it once for every proposal. A stream that is not fused would panic
             // then.
             Ok(written) => written.fuse(),
             Err(fatal) => {
                 self.record_fatal(&fatal);
-                answers.into_iter().for_each(|answer| drop(answer.send(LeaderAnswer::Unknown(format!("the voter stopped: {fatal}")))));
+                group
+                    .into_iter()
+                    .for_each(|waiting| drop(waiting.answer.send(LeaderAnswer::Unknown(format!("the voter stopped: {fatal}")))));
                 return;
             }
         };
-        for answer in answers {
+        for Waiting { room, answer, .. } in group {
             let outcome = match written.next().await {
                 Some(Ok(Ok(written))) => match written.response.0 {
                     Some(judged) => LeaderAnswer::Done((written.log_id.index, judged)),
@@ -191,6 +208,7 @@ impl<R: Runtime> Voter<R> {
                 }
                 None => LeaderAnswer::Unknown("this node is shutting down".to_owned()),
             };
+            drop(room);
             // The caller may have gone.
             drop(answer.send(outcome));
         }

@@ -83,7 +83,7 @@ impl Core {
     /// of downtime it would be days behind.
     pub(crate) fn now(&self) -> UnixMillis {
         let wall = self.clock.wall();
-        match self.consensus.clocks().standing {
+        match self.consensus.clock_standing() {
             ClockStanding::Differs { ahead_ms } => UnixMillis::new(wall.get().saturating_add_signed(ahead_ms.saturating_neg())),
             ClockStanding::Agrees | ClockStanding::Split | ClockStanding::Unknown => wall,
         }

@@ -76,16 +76,29 @@ pub(crate) fn guard_routes(core: &Arc<Core>, access: Access, routes: Router) -> 
 
 async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
-    if let Err(error) = catch_up_for_unknown_token(&core, access, &head).await {
-        head.extensions.insert(OverLimit(error));
-    }
-    if let Err(error) = check_access(&core, access, &mut head) {
-        return Status::from(error).into_http();
+    if let Some(call) = read_call_of_known_caller(&core, access, &head) {
+        head.extensions.insert(call);
+    } else {
+        if let Err(error) = catch_up_for_unknown_token(&core, access, &head).await {
+            head.extensions.insert(OverLimit(error));
+        }
+        if let Err(error) = check_access(&core, access, &mut head) {
+            return Status::from(error).into_http();
+        }
     }
     // The route decides this. A caller chooses the content type, and gRPC services accept any.
     let limits_itself = matches!(access, Access::Rest) || STREAMS.contains(&head.uri.path());
     let body = if limits_itself { body } else { limit_arrival(&core, body) };
     next.run(Request::from_parts(head, body)).await
+}
+
+/// Takes the first two steps at once for nearly all calls, so that their token is hashed and looked up only once.
+fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Option<Call> {
+    if !matches!(access, Access::Callers) || !core.is_open() {
+        return None;
+    }
+    let call = Call::from_grpc(core, &head.headers, head.extensions.get());
+    Caller::identify(&core.consensus.local_state(), &call, core.now()).is_ok().then_some(call)
 }
 
 /// An unknown token may have been made at another node a moment ago, and is then just as valid here. The rate limits

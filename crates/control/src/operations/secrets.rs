@@ -44,7 +44,7 @@ use crate::{
     operations::{
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
         show, value_ids,
-        write::{commit, commit_command},
+        write::{commit, commit_command, commit_confirmed},
     },
 };
 
@@ -191,15 +191,16 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     let expect = message.expect_version.map(Version::new);
     let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
     let comment: Option<Comment> = message.comment.map(|text| parse::name("comment", text)).transpose()?;
-    let held = match stage {
-        Stage::Current => find_equal_version(&core, &call, &target, expect, &value).await.unwrap_or_default(),
-        Stage::Candidate => None,
-    };
     let other_edits = SecretEdit::from_fields(scopes, comment.as_ref());
     let _turn = edits::wait_for_turn(&core, &call, &other_edits).await?;
-    let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
-    let plan = |state: &State, writer: Principal, found: &ResolvedSecret| {
-        if held.is_some() {
+    let find = |state: &State, caller: &Caller| {
+        let found = changeable_secret(state, caller, &target)?;
+        let is_expected = matches!(stage, Stage::Current) && expect.is_none_or(|expect| expect == found.record.current);
+        let is_same = is_expected && has_value(&core, state, caller, &found.store, (found.id, &found.record), &value);
+        Ok((found, is_same))
+    };
+    let plan = |state: &State, writer: Principal, (found, is_same): &(ResolvedSecret, bool)| {
+        if *is_same {
             return edits::make_command(state, found, &other_edits);
         }
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
@@ -208,12 +209,14 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, secret, writer), &value)?;
         Ok(CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek: key.new_dek })
     };
-    let (secret, reply) = commit(&core, &call, find, plan).await?;
+    // Only the newest state can show that the value is the same: this write may have to replace a newer one.
+    let (found, reply) = commit_confirmed(&core, &call, find, |(_, is_same)| *is_same, plan).await?;
+    let secret = found.map(|(secret, _)| secret);
     let version = match reply.body {
         ReplyBody::ValueSet { version } => version,
         // The secret already had this value, so there is no new version. Somebody may have set another value since, so name the version
         // that was compared.
-        ReplyBody::SecretEdited => held.or(secret.as_ref().map(|secret| secret.record.current)).unwrap_or_default(),
+        ReplyBody::SecretEdited => secret.as_ref().map(|secret| secret.record.current).unwrap_or_default(),
         _ => return Err(unexpected()),
     };
     let shown = |secret: ResolvedSecret| match stage {
@@ -244,27 +247,6 @@ fn has_value(
     };
     (value_ids::is_written_by(current.value_id, id, caller.principal()) || may_read())
         && keys::open_value(core, state, id, record, current.value_id).is_ok_and(|held| held.expose() == value)
-}
-
-/// Returns the current version if it already has this value. If this check ends with an error, the value is written as usual, because the
-/// write recognises requests that were already answered.
-async fn find_equal_version(
-    core: &Core,
-    call: &Call,
-    target: &SecretTarget,
-    expect: Option<Version>,
-    value: &[u8],
-) -> Result<Option<Version>, PublicError> {
-    let compare = |state: &State, caller: &Caller| {
-        let ResolvedSecret { store, id, record } = changeable_secret(state, caller, target)?;
-        let is_expected = expect.is_none_or(|expect| expect == record.current);
-        Ok((is_expected && has_value(core, state, caller, &store, (id, &record), value)).then_some(record.current))
-    };
-    // Check again on the newest state: this write may have to replace a newer value.
-    match core.find(call, compare).await? {
-        Some(_) => core.read(call, compare).await,
-        None => Ok(None),
-    }
 }
 
 pub(crate) static LIST: Operation<v1::ListSecretsRequest, v1::ListSecretsReply> =

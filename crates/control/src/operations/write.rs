@@ -41,17 +41,38 @@ pub(crate) async fn commit<T: Send>(
     find: impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync,
     plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, PublicError> + Send + Sync,
 ) -> Result<Written<T>, PublicError> {
-    if let Some(reply) = core.first_answer(call).await? {
-        return match core.find(call, find).await {
-            // Without a majority, nobody knows whether the target is gone. Let the caller ask again.
-            Err(error) if error.kind.retryable() => Err(error),
-            found => Ok((found.ok(), reply)),
-        };
-    }
-    let find = |state: &State, caller: &Caller| Ok((find(state, caller)?, caller.principal(), state.clone()));
+    commit_confirmed(core, call, find, |_| false, plan).await
+}
+
+/// Makes a change like [`commit`]. If `is_doubtful` holds for what `find` saw in the local state, it looks again in the newest one.
+pub(crate) async fn commit_confirmed<T: Send>(
+    core: &Core,
+    call: &Call,
+    find: impl Fn(&State, &Caller) -> Result<T, PublicError> + Send + Sync,
+    is_doubtful: fn(&T) -> bool,
+    plan: impl Fn(&State, Principal, &T) -> Result<CommandBody, PublicError> + Send + Sync,
+) -> Result<Written<T>, PublicError> {
     let mut on_newest = false;
+    let mut retry_of = call.sent.as_ref().filter(|_| !call.first_try).map(|sent| sent.id);
     for _ in 0..PLANS_MAX {
-        let (target, principal, state) = if on_newest { core.read(call, find).await? } else { core.find(call, find).await? };
+        // One look serves the first two steps, so that the caller is identified only once.
+        let look = |state: &State, caller: &Caller| match retry_of {
+            Some(id) if state.request(caller.owner(), id).map_err(error::damaged)?.is_some() => Ok(None),
+            _ => Ok(Some((find(state, caller)?, caller.principal(), state.clone()))),
+        };
+        let mut found = if on_newest { core.read(call, look).await? } else { core.find(call, look).await? };
+        if !on_newest && found.take_if(|(target, ..)| is_doubtful(target)).is_some() {
+            found = core.read(call, look).await?;
+        }
+        retry_of = None;
+        let Some((target, principal, state)) = found else {
+            let Some(reply) = core.first_answer(call).await? else { continue };
+            return match core.find(call, &find).await {
+                // Without a majority, nobody knows whether the target is gone. Let the caller ask again.
+                Err(error) if error.kind.retryable() => Err(error),
+                found => Ok((found.ok(), reply)),
+            };
+        };
         let body = plan(&state, principal, &target)?;
         // While this copy of the state exists, everything that later changes replace stays in memory.
         drop(state);
