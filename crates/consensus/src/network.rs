@@ -9,6 +9,7 @@
 //! 2. A received snapshot file is verified before Raft hears of it.
 
 mod calls;
+mod commits;
 #[cfg(feature = "fuzz")]
 mod forms;
 mod forwards;
@@ -186,8 +187,10 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         if self.append != PeerRpc::Append || !self.transport.pipelines() {
             return stream_append_sequential(self, input, option);
         }
-        let mut requests = input.map(|request| calls::encode_append(&request)).boxed();
         let (transport, target, address) = (self.transport.clone(), self.to, self.address.clone());
+        let asked = transport.clone();
+        let merged = commits::merge_commits::<R>(input, move || asked.commit_may_wait(target));
+        let mut requests = merged.map(|request| calls::encode_append(&request)).boxed();
         // openraft pauses after a failure before it makes the next request, so dial only when there is a request. Otherwise this node would
         // dial a peer that is down, and log its absence, as fast as it can.
         let answers = stream::once(async move {

@@ -98,6 +98,12 @@ pub trait PeerTransport: Send + Sync + 'static {
         false
     }
 
+    /// Tells whether the peer has said that nobody waits there for commits. In a stream of appends, a commit then waits a moment for the
+    /// next entry, which saves a message and its answer.
+    fn commit_may_wait(&self, _to: NodeId) -> bool {
+        false
+    }
+
     /// Sends requests of [`PeerRpc::Append`] one after the other without waiting for answers, and returns the answers in the same order.
     /// The receiving side is [`Engine::handle_appends`](crate::Engine::handle_appends). The stream ends with the first error. An answer
     /// that takes longer than `deadline` is an error, because a lost answer must not hold up what follows it. Dropping the stream gives up

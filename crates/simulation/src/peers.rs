@@ -63,6 +63,10 @@ impl PeerTransport for Port {
         self.pipelines
     }
 
+    fn commit_may_wait(&self, to: NodeId) -> bool {
+        to.get().is_multiple_of(2)
+    }
+
     fn snapshot_chunk_bytes(&self) -> usize {
         CHUNK_BYTES
     }

@@ -117,7 +117,7 @@ pub enum Slot {
     /// A hint: the index up to which the log was known to be committed. It may lie past the last entry.
     ///
     /// To save a sync, `done` is called as soon as the hint would survive the end of the process. It survives a power loss from the next
-    /// group on.
+    /// group on. With [`Drive::Thread`], it first waits up to 2 ms for such a group.
     Committed = 1,
 }
 

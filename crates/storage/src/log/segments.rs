@@ -26,6 +26,10 @@ pub(super) enum Operation {
 }
 
 impl Operation {
+    pub(super) const fn is_hint(&self) -> bool {
+        matches!(self, Self::Slot { slot: Slot::Committed, .. })
+    }
+
     /// An upper bound of the operation's size in a block.
     pub(super) fn encoded_len(&self) -> usize {
         match self {
@@ -116,8 +120,7 @@ impl SegmentLog {
                 self.hint_pending = true;
             }
         }
-        let is_hint = |operation: &Operation| matches!(operation, Operation::Slot { slot: Slot::Committed, .. });
-        let located = if operations.iter().all(is_hint) { Vec::new() } else { self.append_block(operations)? };
+        let located = if operations.iter().all(Operation::is_hint) { Vec::new() } else { self.append_block(operations)? };
         self.marks.write(&self.mark())?;
         let marked = |operation: &Operation| matches!(operation, Operation::Slot { slot: Slot::Vote, .. } | Operation::Purge { .. });
         if operations.iter().any(marked) {

@@ -1,6 +1,6 @@
 //! The writing side of the log: a bounded queue of operations, which are written in groups.
 
-use std::{collections::VecDeque, sync::Arc, thread::JoinHandle};
+use std::{collections::VecDeque, sync::Arc, thread::JoinHandle, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, MutexGuard};
@@ -20,6 +20,9 @@ const APPEND_BYTES_MAX: usize = 64 << 20;
 
 /// The least that an operation counts for in the queue, in bytes.
 const SMALL_WEIGHT: usize = 256;
+
+/// A committed hint waits this long for a group to go with, before it gets a write of its own.
+const HINT_WAIT: Duration = Duration::from_millis(2);
 
 /// Makes a [`Done`] and the future that it completes. Dropping the future does not cancel the operation.
 pub fn completion() -> (Done, impl Future<Output = Result<(), Arc<LogError>>>) {
@@ -62,6 +65,8 @@ pub(super) struct Inner {
     log: Option<Box<SegmentLog>>,
     failed: Option<Arc<LogError>>,
     closing: bool,
+    /// The thread wakes by itself within [`HINT_WAIT`].
+    lingers: bool,
 }
 
 struct Queued {
@@ -77,6 +82,10 @@ impl Inner {
     pub(super) fn check_running(&self) -> Result<(), Arc<LogError>> {
         self.failed.clone().map_or(Ok(()), Err)
     }
+
+    fn has_urgent_work(&self) -> bool {
+        self.queue.iter().any(|queued| self.closing || !queued.operation.is_hint())
+    }
 }
 
 impl Shared {
@@ -87,8 +96,12 @@ impl Shared {
     /// Writes one group, or prepares the next segment if the queue is empty. Returns false if there was nothing to do, or if another thread
     /// is writing.
     fn write_group(&self) -> bool {
+        self.write_group_if(|inner| !inner.queue.is_empty())
+    }
+
+    fn write_group_if(&self, is_due: fn(&Inner) -> bool) -> bool {
         let mut inner = self.lock();
-        if inner.queue.is_empty() {
+        if !is_due(&inner) {
             return self.prepare_spare(inner);
         }
         let Some(mut log) = inner.log.take() else { return false };
@@ -162,16 +175,27 @@ impl Shared {
 
     fn run(&self) {
         let _guard = DiedGuard(self);
+        let mut has_waited = false;
         loop {
-            while self.write_group() {}
+            if has_waited {
+                self.write_group();
+            }
+            while self.write_group_if(Inner::has_urgent_work) {}
             let mut inner = self.lock();
             // Another thread may be writing a group with `append_here`. It gives the log back, and wakes this thread if work is left.
             let lent = inner.log.is_none() && inner.failed.is_none();
             if inner.queue.is_empty() && inner.closing && !lent {
                 break;
             }
-            if inner.queue.is_empty() || lent {
+            // A hint follows most groups closely, if this log has hints at all. It need not wake a thread that lingers.
+            let expects_hint = !has_waited && inner.view.slots[Slot::Committed as usize].is_some();
+            has_waited = false;
+            if lent || inner.queue.is_empty() && !expects_hint {
                 self.wake.wait(&mut inner);
+            } else if !inner.has_urgent_work() {
+                inner.lingers = true;
+                has_waited = self.wake.wait_for(&mut inner, HINT_WAIT).timed_out();
+                inner.lingers = false;
             }
         }
         self.finish();
@@ -217,7 +241,8 @@ impl LogWriter {
     pub fn open(disk: Arc<dyn Disk>, options: LogOptions, drive: Drive) -> Result<(Self, LogReader), LogError> {
         let Recovered { log, entries, cut } = recover::open(disk, &options)?;
         let view = View::new(&log, entries, options.cache_bytes_max);
-        let inner = Inner { view, queue: VecDeque::new(), next_id: 1, log: Some(Box::new(log)), failed: None, closing: false };
+        let inner =
+            Inner { view, queue: VecDeque::new(), next_id: 1, log: Some(Box::new(log)), failed: None, closing: false, lingers: false };
         let shared = Arc::new(Shared {
             inner: Mutex::new(inner),
             wake: Condvar::new(),
@@ -292,8 +317,11 @@ impl LogWriter {
     }
 
     async fn enqueue(&self, operation: Operation, done: Done) -> Result<(), Arc<LogError>> {
+        let is_hint = operation.is_hint();
         self.push_operation(operation, done).await?;
-        self.drive();
+        if !(is_hint && self.shared.lock().lingers) {
+            self.drive();
+        }
         Ok(())
     }
 

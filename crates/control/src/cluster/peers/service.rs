@@ -84,6 +84,12 @@ impl RaftService {
     }
 }
 
+/// Returns true if edges, lookups or writers at this node would notice a late commit. Reads would not: the leader confirms each one with a
+/// heartbeat, which carries the commit.
+fn is_waiting_for_commits(core: &Core) -> bool {
+    core.publisher.subscribers() > 0 || core.lookups.is_some() || core.transport.has_forwarded_lately()
+}
+
 /// Returns true if a call only brings this node up to date, or helps to find a leader that will.
 const fn helps_catching_up(rpc: PeerRpc) -> bool {
     match rpc {
@@ -135,11 +141,9 @@ impl Raft for RaftService {
             }
         });
         let requests: BoxStream<'static, Bytes> = requests.boxed();
-        let answers = self
-            .core
-            .consensus
-            .handle_appends(requests)
-            .map(|answer| answer.map(|body| RaftReply { body, commit_may_wait: false }).map_err(to_status));
+        let core = self.core.clone();
+        let reply = move |body| RaftReply { body, commit_may_wait: !is_waiting_for_commits(&core) };
+        let answers = self.core.consensus.handle_appends(requests).map(move |answer| answer.map(&reply).map_err(to_status));
         Ok(Response::new(answers.take_until(self.core.tasks.token().clone().cancelled_owned()).boxed()))
     }
 

@@ -1,6 +1,11 @@
 //! The calling side: connections to other control nodes.
 
-use std::{collections::HashMap, error::Error, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, HashMap},
+    error::Error,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use consensus::{PeerError, PeerRpc, PeerTransport};
@@ -17,12 +22,15 @@ use runtime::{
 use seams::{Clock, timeout};
 use tonic::{Code, Status, transport::Channel};
 use types::{ClusterId, NodeId};
-use wire::internal::{RaftCall, RaftRequest, raft_client::RaftClient};
+use wire::internal::{RaftCall, RaftReply, RaftRequest, raft_client::RaftClient};
 
 use super::{
     MESSAGE_BYTES_MAX, Registry, Standing,
     stream::{Appends, Opening},
 };
+
+/// After it has forwarded a write, a node asks for every commit at once for this long. The writer waits until the entry is applied here.
+const FORWARDS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Calls of the same lane share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -68,6 +76,10 @@ struct Inner {
     registry: Arc<Registry>,
     clock: Arc<dyn Clock>,
     peers: Mutex<HashMap<NodeId, Peer>>,
+    /// These peers said in their last answer that commits may wait.
+    patient: Mutex<BTreeSet<NodeId>>,
+    /// The monotonic time at which this node last forwarded a write.
+    forwarded_at: Mutex<Option<Duration>>,
 }
 
 struct Peer {
@@ -93,7 +105,29 @@ impl ServerCheck for ExpectedNode {
 
 impl Transport {
     pub(crate) fn new(cluster: ClusterId, identity: TlsIdentity, registry: Arc<Registry>, clock: Arc<dyn Clock>) -> Self {
-        Self(Arc::new(Inner { cluster, identity, registry, clock, peers: Mutex::default() }))
+        Self(Arc::new(Inner {
+            cluster,
+            identity,
+            registry,
+            clock,
+            peers: Mutex::default(),
+            patient: Mutex::default(),
+            forwarded_at: Mutex::default(),
+        }))
+    }
+
+    pub(super) fn has_forwarded_lately(&self) -> bool {
+        self.0.forwarded_at.lock().is_some_and(|at| self.0.clock.monotonic() < at + FORWARDS_WITHIN)
+    }
+
+    fn read_reply(&self, from: NodeId, reply: RaftReply) -> Bytes {
+        let mut patient = self.0.patient.lock();
+        if reply.commit_may_wait {
+            patient.insert(from);
+        } else {
+            patient.remove(&from);
+        }
+        reply.body
     }
 
     /// Loads the current certificate from its files. All later connections use it.
@@ -160,6 +194,9 @@ impl PeerTransport for Transport {
         request: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        if rpc == PeerRpc::Propose {
+            *self.0.forwarded_at.lock() = Some(self.0.clock.monotonic());
+        }
         let (client, request, clock) = (self.client(to, address, rpc), self.request(to, rpc, request), self.0.clock.clone());
         Box::pin(async move {
             let mut client = client?;
@@ -171,6 +208,10 @@ impl PeerTransport for Transport {
 
     fn pipelines(&self) -> bool {
         true
+    }
+
+    fn commit_may_wait(&self, to: NodeId) -> bool {
+        self.0.patient.lock().contains(&to)
     }
 
     fn appends(
@@ -186,12 +227,13 @@ impl PeerTransport for Transport {
         };
         let transport = self.clone();
         let requests = requests.map(move |body| transport.request(to, PeerRpc::Append, body)).boxed();
+        let transport = self.clone();
         let open: Opening = Box::new(move |sent| {
             async move {
                 let answers = client.append(sent).await.map_err(|status| classify_failure(to, &status))?;
                 Ok(answers
                     .into_inner()
-                    .map(move |answer| answer.map(|reply| reply.body).map_err(|status| classify_failure(to, &status)))
+                    .map(move |answer| answer.map(|reply| transport.read_reply(to, reply)).map_err(|status| classify_failure(to, &status)))
                     .boxed())
             }
             .boxed()
