@@ -385,3 +385,28 @@ fn snapshot_that_comes_twice_or_damaged_leaves_no_file_behind() {
         cluster.agree().await;
     });
 }
+
+#[test]
+fn voters_that_start_again_elect_at_once_but_leave_a_leader_alone() {
+    let rigs = simulate(1, async {
+        let cluster = Cluster::start(1, 0).await;
+        assert!(cluster.write(0).await);
+        cluster.agree().await;
+        cluster.rigs
+    });
+    rigs.iter().for_each(|rig| rig.crash(1));
+    simulate(2, async {
+        let mut cluster = Cluster::start_over(rigs, 2, 0).await;
+        let recovered = futures::future::try_join_all(cluster.voters.iter().map(|voter| voter.recovered()));
+        SimRuntime::timeout(crate::Timing::default().election_min, recovered).await.expect("no election timeout has to pass").unwrap();
+
+        let leader = cluster.leader().await;
+        let (follower, term) = ((leader + 1) % 3, cluster.voters[leader].status().term);
+        cluster.voters[follower].shutdown().await;
+        // The follower can ask both others for votes, but does not hear the leader.
+        cluster.net.cut.lock().insert((cluster.rigs[leader].node, cluster.rigs[follower].node));
+        cluster.voters[follower] = cluster.start_voter(follower).await.1;
+        SimRuntime::sleep(Duration::from_secs(2)).await;
+        assert!(cluster.voters.iter().all(|voter| voter.status().term == term));
+    });
+}
