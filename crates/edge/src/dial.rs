@@ -5,7 +5,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, AtomicUsize, Ordering},
+    atomic::{AtomicBool, Ordering},
 };
 
 use futures::future::BoxFuture;
@@ -29,20 +29,18 @@ const REVOKED_RETRY_MS: u64 = 60_000;
 pub(crate) struct ControlDial {
     endpoints: Vec<HostPort>,
     tls: ClientTls,
-    next: AtomicUsize,
     /// Set to true when a control node does not accept this edge's certificate.
     doubted: Arc<AtomicBool>,
 }
 
 impl ControlDial {
     pub(crate) fn new(endpoints: Vec<HostPort>, tls: ClientTls, doubted: Arc<AtomicBool>) -> Self {
-        Self { endpoints, tls, next: AtomicUsize::new(0), doubted }
+        Self { endpoints, tls, doubted }
     }
 
-    fn open(&self) -> Result<Link<SubscribeUp, SubscribeDown>, DialError> {
+    fn open(&self, peer: usize) -> Result<Link<SubscribeUp, SubscribeDown>, DialError> {
         // The check of the configuration makes sure that there is at least one endpoint.
-        let turn = self.next.fetch_add(1, Ordering::Relaxed);
-        let Some(to) = self.endpoints.get(turn.checked_rem(self.endpoints.len()).unwrap_or_default()) else {
+        let Some(to) = self.endpoints.get(peer) else {
             return Err(DialError { peer: "nobody".to_owned(), source: "control.endpoints is empty".into() });
         };
         let mut client = FeedClient::new(self.tls.channel(to)).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX);
@@ -62,8 +60,8 @@ impl ControlDial {
 }
 
 impl Dial<SubscribeUp, SubscribeDown> for ControlDial {
-    fn dial(&self) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
-        Box::pin(std::future::ready(self.open()))
+    fn dial(&self, peer: usize) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
+        Box::pin(std::future::ready(self.open(peer)))
     }
 
     fn peers(&self) -> usize {

@@ -65,8 +65,7 @@ impl FollowerTask {
         Ok(follower)
     }
 
-    /// Follows until `stop` is cancelled. If a control node proves that this node was revoked, the edge stops serving. Only control nodes
-    /// can send such a proof, because this edge accepts no other certificate (`upstream.rs`).
+    /// Follows until `stop` is cancelled. If an upstream proves that this node was revoked, the edge stops serving.
     pub(crate) async fn run(self, first: Follower, stop: CancellationToken) {
         let mut opened = Ok(first);
         // Only a durable write resets these pauses. Opening the follower only reads, which does not prove that the disk can be written.
@@ -97,12 +96,12 @@ impl FollowerTask {
     async fn run_follower(&self, follower: Follower, pauses: &mut Backoff, stop: &CancellationToken) -> Result<(), FeedError> {
         let status = follower.status();
         let durable = status.borrow().durable;
-        let revoked = self.until_revoked(follower.status());
-        let mut running = std::pin::pin!(follower.run(stop.clone()));
+        let revoked = self.until_revoked(follower.revocation());
+        let mut running = std::pin::pin!(run_on_own_thread(follower, stop.clone()));
         let ended = tokio::select! {
             biased;
-            ended = &mut running => ended,
             () = revoked => running.await,
+            ended = &mut running => ended,
         };
         if status.borrow().durable > durable {
             pauses.reset();
@@ -110,17 +109,30 @@ impl FollowerTask {
         ended
     }
 
-    /// Completes when a control node has proved that this node was revoked, and the edge has recorded that on its disk. The chain says it
-    /// too, but a revoked node is cut off before it can read that (P7).
-    async fn until_revoked(&self, mut status: watch::Receiver<FollowerStatus>) {
-        if status.wait_for(|status| status.revoked).await.is_err() {
-            // The follower has ended. The caller handles that, so this must never complete.
-            std::future::pending::<()>().await;
-        }
+    /// Completes when an upstream has proved that this node was revoked, and the edge has recorded that on its disk. The chain says it too,
+    /// but a revoked node is cut off before it can read that (P7).
+    async fn until_revoked(&self, proved: CancellationToken) {
+        proved.cancelled().await;
         while !self.glue.revoke_node("a control node sent the signed revocation") {
             self.clock.sleep(REOPEN_MAX).await;
         }
     }
+}
+
+/// Gives the follower a thread with an event loop of its own, which also watches its sockets. So a change wakes one thread, once, and no
+/// lookup or stream of a relay waits for its sync. Dropping this future drops the follower, as it would drop a task.
+async fn run_on_own_thread(follower: Follower, stop: CancellationToken) -> Result<(), FeedError> {
+    let dropped = CancellationToken::new();
+    let _guard = dropped.clone().drop_guard();
+    let thread = tokio::task::spawn_blocking(move || {
+        let events = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let events = events.map_err(|source| FeedError::Disk { operation: "opening the follower's event loop", source })?;
+        let ended = events.block_on(dropped.run_until_cancelled(Box::pin(follower.run(stop))));
+        // A lookup of a host's name may still hang.
+        events.shutdown_background();
+        ended.unwrap_or(Err(FeedError::Lost))
+    });
+    thread.await.unwrap_or(Err(FeedError::Lost))
 }
 
 /// The condition of the follower, for status and readiness.

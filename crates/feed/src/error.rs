@@ -170,6 +170,8 @@ pub enum FeedError {
     /// No new change set or checkpoint came for too long.
     #[error("nothing came from {peer} for {silent_ms} ms; the stream is dropped")]
     Silent { peer: String, silent_ms: u64 },
+    #[error("{peer} is silent or behind, and another upstream has newer data")]
+    Behind { peer: String },
     #[error("{peer} refused the subscription ({kind}): {message}")]
     Refused {
         peer: String,
@@ -216,8 +218,6 @@ pub enum FeedError {
     /// The thread that did blocking work panicked or was cancelled, and the core was lost with it.
     #[error("the follower's work was lost: its thread ended early")]
     Lost,
-    #[error("stopping")]
-    Stopping,
 }
 
 impl FeedError {
@@ -235,7 +235,7 @@ impl FeedError {
 
     /// Tells if the follower can continue with the same core after it has dropped the stream.
     pub const fn retryable(&self) -> bool {
-        !self.is_of_disk() && !matches!(self, Self::Lost | Self::Stopping)
+        !self.is_of_disk() && !matches!(self, Self::Lost)
     }
 
     pub(crate) const fn is_of_disk(&self) -> bool {

@@ -1,21 +1,28 @@
 //! The edge half: follow the chain, verify everything, and publish only what is durable.
 //!
-//! A change passes through `run.rs` (the async loop, [`Follower`]), `core.rs` (the synchronous [`FollowerCore`]) and `verify.rs`.
+//! A change passes through `stream.rs` (the async loop of a [`Follower`]), `core.rs` (the synchronous [`FollowerCore`]) and `verify.rs`.
+//! `run.rs` chooses the upstream, and `lookout.rs` decides when to leave it.
 //! `recovery.rs` has the steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the
 //! edge.
 
 mod core;
 #[cfg(feature = "fuzz")]
 mod forms;
+mod lookout;
 mod mark;
 mod mutated;
+mod pace;
 mod past;
+mod probe;
 mod record;
 mod recovery;
 mod run;
 mod snapshots;
+mod status;
+mod stream;
 mod table;
 mod turns;
+mod upward;
 mod values;
 mod verify;
 
@@ -32,8 +39,10 @@ pub use self::forms::{FORMS, Form};
 pub use self::{
     core::{Base, DurablePosition, FollowerCore, HandleOutcome},
     mark::HighWaterMark,
-    run::{Follower, FollowerOptions, FollowerParts, FollowerStatus, SyncState},
+    run::{Follower, FollowerOptions, FollowerParts},
     snapshots::SnapshotJob,
+    status::{FollowerStatus, SyncState},
+    upward::Rider,
     values::LARGE_VALUE_KEY,
 };
 use crate::{Anchor, window::CHAIN_POINT_EVERY_REVISIONS};

@@ -9,8 +9,8 @@
 //! snapshot first ([`Cut`]). [`Acks`] keeps the position that each edge reports as durable, and receipts wait for it.
 //!
 //! **Edge half.** [`FollowerCore`] does the synchronous work: verify, append and fdatasync, swap the state, acknowledge. [`Follower`] is
-//! the async loop around it. It dials a control node, presents what the edge has, hands waiting messages to the core on a thread that may
-//! block, and reconnects with jitter.
+//! the async loop around it. It dials an upstream, presents what the edge has, hands waiting messages to the core, and changes to another
+//! upstream if this one fails or falls behind.
 //!
 //! **Invariants**
 //! 1. Only verified state is published (P4). The chain hash and state root of each published `ServedState` equal those of a signed
@@ -52,7 +52,7 @@ pub use changes::{Changes, Changing};
 pub use error::{Fault, FeedError};
 pub use follower::{
     Base, CoreOptions, CoreParts, DurablePosition, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, HandleOutcome,
-    HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, SnapshotJob, SyncState, Tables, VerifiedCheckpoint,
+    HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Rider, SnapshotJob, SyncState, Tables, VerifiedCheckpoint,
 };
 #[cfg(feature = "fuzz")]
 pub use follower::{FORMS, Form};

@@ -41,12 +41,18 @@ pub struct Link<Out, In> {
     pub peer: String,
 }
 
+/// Opens streams to a list of peers: first the relays in order of preference, then the control nodes.
 pub trait Dial<Out, In>: Send + Sync + 'static {
-    /// Opens a stream to the next peer in turn. So a caller that dials again after a failure reaches another peer, if there is one.
-    fn dial(&self) -> BoxFuture<'_, Result<Link<Out, In>, DialError>>;
+    /// Opens a stream to the peer with this number in the list. Several streams may be open at once.
+    fn dial(&self, peer: usize) -> BoxFuture<'_, Result<Link<Out, In>, DialError>>;
 
-    /// The number of peers that are tried in turn.
+    /// The length of the list.
     fn peers(&self) -> usize {
         1
+    }
+
+    /// The number of relays in the list.
+    fn relays(&self) -> usize {
+        0
     }
 }

@@ -9,10 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     future::poll_fn,
     pin::Pin,
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Mutex},
     task::{Context, Poll, Waker},
     time::Duration,
 };
@@ -406,7 +403,7 @@ impl Network {
 
     /// Returns the dialer that opens streams for an edge.
     pub(super) fn dialer(&self, edge: NodeId) -> Arc<dyn Dial<SubscribeUp, SubscribeDown>> {
-        Arc::new(Dialer { network: self.clone(), edge, next: AtomicUsize::new(edge.get() as usize) })
+        Arc::new(Dialer { network: self.clone(), edge })
     }
 
     /// Draws the delay of a message. Most delays are short, and some are ten times the usual.
@@ -474,15 +471,14 @@ impl Network {
 struct Dialer {
     network: Network,
     edge: NodeId,
-    next: AtomicUsize,
 }
 
 impl Dial<SubscribeUp, SubscribeDown> for Dialer {
-    fn dial(&self) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
+    fn dial(&self, peer: usize) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
         Box::pin(async move {
             let failed = |peer: String, reason: &str| DialError { peer, source: reason.into() };
             let directory = self.network.directory(self.edge);
-            let turn = self.next.fetch_add(1, Ordering::Relaxed);
+            let turn = peer + self.edge.get() as usize;
             let Some(voter) = directory.get(turn % directory.len().max(1)).copied() else {
                 return Err(failed("nobody".to_owned(), "nobody is configured"));
             };

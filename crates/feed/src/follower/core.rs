@@ -9,8 +9,7 @@
 //! 2. Only `held` is published, and only if it contains everything that readers have ever seen (see [`HighWaterMark`]).
 //! 3. If `handle` fails, `held` is the last good state. Everything that was half verified is gone, except the proven chunks of a snapshot.
 //!
-//! **Concurrency**: the core has one owner at a time. Each method may block for the disk, so it runs where [`Offload`](crate::Offload)
-//! says.
+//! **Concurrency**: the core has one owner at a time. Each method may block for the disk.
 //!
 //! **Failure**: after [`FeedError::Fault`] or a refusal, the stream must end. After [`FeedError::Log`], [`FeedError::Disk`] or
 //! [`FeedError::Snapshot`], nobody knows what is durable, so this core must be dropped and opened again. A table that fails is replaced at
@@ -63,6 +62,8 @@ pub struct HandleOutcome {
     pub acknowledge: Option<DurablePosition>,
     /// This is true if something new was verified, which shows that the stream is alive.
     pub fresh: bool,
+    /// This is true if the upstream has said that this edge waits in its queue.
+    pub queued: bool,
     /// Faults that did not end the stream: checkpoints that are not newer than the last one.
     pub passed_over: Vec<Fault>,
 }
@@ -411,6 +412,19 @@ impl FollowerCore {
     /// Returns the time of the last verified checkpoint.
     pub fn checkpoint_time(&self) -> Option<UnixMillis> {
         self.checkpoint.as_ref().map(|checkpoint| checkpoint.statement.time)
+    }
+
+    /// Returns the newest time that the control plane has signed for the held state.
+    pub(super) const fn signed_time(&self) -> UnixMillis {
+        self.proven_time
+    }
+
+    /// Returns the time of a checkpoint if a trusted signer has signed it. Its position may be any, so it says nothing about this copy.
+    pub(super) fn read_checkpoint_time(&self, encoded: &Bytes) -> Option<UnixMillis> {
+        let signed = Signed::<CheckpointStatement>::decode(encoded).ok()?;
+        let CheckpointStatement { cluster, position, time, .. } = signed.statement;
+        let is_ours = cluster == self.options.cluster && position.generation == self.held.state.generation();
+        (is_ours && self.held.trust.verify("checkpoint", position, &signed).is_ok()).then_some(time)
     }
 
     /// Returns the request to continue an unfinished snapshot, if there is one.

@@ -1,154 +1,261 @@
-//! The follower's memory of failed streams. It decides which peer to dial next, and when.
+//! The follower's memory of its upstreams. It decides which one to dial next, and when to try a better one again.
+//!
+//! Relays come first, in their order. Control nodes are equals, and take turns. After a failure the follower dials the best upstream that
+//! it has not tried since it was last up to date. It pauses only when it has tried them all.
 
 use std::time::Duration;
+
+use types::{Backoff, jitter_between};
+use wire::internal::RefusedKind;
 
 use crate::FeedError;
 
 /// A peer can ask the follower to stay away, but for no longer than this.
-const ASKED_MAX: Duration = Duration::from_secs(300);
+const ASKED_MAX: Duration = Duration::from_secs(60);
+/// The pauses before a relay is probed again that could not be reached, or was still behind.
+const AFTER_MISS: Backoff = Backoff::new(Duration::from_secs(4), Duration::from_secs(30));
+/// The pauses for a relay that has failed while it was followed. Each return to it may cost a gap, so they grow much longer.
+const AFTER_STRIKE: Backoff = Backoff::new(Duration::from_secs(8), Duration::from_secs(600));
+/// A stream that lasts this long clears its upstream's record.
+const PROVEN_AFTER: Duration = Duration::from_secs(60);
+/// A relay must pass this many probes in a row. One that is a little late passes some by chance.
+const PASSES: u32 = 2;
 
-/// Counters and deadlines that outlive a stream. The number of peers limits their size.
+#[derive(Clone, Debug, Default)]
+struct Peer {
+    tried: bool,
+    /// The peer has asked the follower to stay away until this time.
+    away_until: Duration,
+    /// The peer has lied or lagged, so it comes last until this time.
+    shunned_until: Duration,
+    /// The follower may try to return from this time on.
+    probe_at: Duration,
+    misses: u32,
+    strikes: u32,
+    passes: u32,
+}
+
+/// The facts about a stream that has ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct StreamRecord {
+    pub(super) lasted: Duration,
+    /// It has brought something new.
+    pub(super) was_fresh: bool,
+    /// It has brought something that was not old.
+    pub(super) was_current: bool,
+}
+
+/// Counters and deadlines that outlive a stream. All times are monotonic.
 #[derive(Debug, Default)]
 pub(super) struct PeerTurns {
-    /// The number of streams in a row that brought nothing new.
-    fruitless: u32,
-    /// The number of streams in a row that ended in silence, and were not refused or lost.
-    silent: u32,
-    peers: u32,
-    /// The peers that asked the follower to stay away, each with the monotonic time at which that ends.
-    away: Vec<(String, Duration)>,
-    /// The monotonic time until which no peer is dialled, because one gave a reason that applies to all.
+    peers: Vec<Peer>,
+    relays: usize,
+    /// The control node whose turn it is, counted from the first one.
+    control_turn: usize,
+    /// The number of times in a row that all peers were tried in vain.
+    rounds: u32,
+    /// The number of streams in a row that were left as too slow, and were never up to date.
+    slow: u32,
+    /// No peer is dialled until this time, because one gave a reason that applies to all.
     all_away: Duration,
 }
 
 impl PeerTurns {
-    pub(super) fn new(peers: usize) -> Self {
-        Self { peers: u32::try_from(peers).unwrap_or(u32::MAX).max(1), ..Self::default() }
+    /// The first `relays` peers are relays. If one fails, `random` spreads its edges over the control nodes.
+    pub(super) fn new(peers: usize, relays: usize, random: u64) -> Self {
+        let control_turn = if relays == 0 { 0 } else { usize::from(random as u16) };
+        let mut turns = Self { relays, control_turn, ..Self::default() };
+        turns.resize(peers);
+        turns
     }
 
-    /// Records how a stream to `peer` ended at `now`. `fresh` tells if it had brought something new.
-    pub(super) fn record_end(&mut self, error: &FeedError, peer: Option<String>, fresh: bool, now: Duration) {
-        self.fruitless = if fresh { 0 } else { self.fruitless.saturating_add(1) };
-        let silent = matches!(error, FeedError::Silent { .. });
-        self.silent = if silent && !fresh { self.silent.saturating_add(1) } else { 0 };
-        self.away.retain(|(_, until)| *until > now);
-        let asked = Duration::from_millis(error.retry_after_ms()).min(ASKED_MAX);
-        let until = now.saturating_add(asked);
-        match (peer, holds_everywhere(error)) {
-            _ if asked.is_zero() => {}
-            (_, true) | (None, _) => self.all_away = until,
-            (Some(peer), false) => {
-                self.away.retain(|(other, _)| *other != peer);
-                self.away.push((peer, until));
-            }
+    pub(super) fn resize(&mut self, peers: usize) {
+        self.peers.resize(peers.max(self.relays).max(1), Peer::default());
+    }
+
+    pub(super) const fn is_relay(&self, peer: usize) -> bool {
+        peer < self.relays
+    }
+
+    /// Returns all peers in the order of preference.
+    fn ranked(&self) -> impl Iterator<Item = usize> {
+        let controls = self.peers.len() - self.relays;
+        (0..self.relays).chain((0..controls).map(move |step| self.relays + (self.control_turn + step) % controls))
+    }
+
+    /// Returns the peer to dial now.
+    pub(super) fn choose(&self, now: Duration) -> usize {
+        let drawbacks = |peer: &usize| (self.peers[*peer].away_until > now, self.peers[*peer].tried, self.is_shunned(*peer, now));
+        self.ranked().min_by_key(drawbacks).unwrap_or_default()
+    }
+
+    pub(super) fn is_shunned(&self, peer: usize, now: Duration) -> bool {
+        self.peers[peer].shunned_until > now
+    }
+
+    /// Returns the peers to ask when the stream from `own` is in doubt, the best first. Another control node leads each time.
+    pub(super) fn list_others(&mut self, own: usize, now: Duration) -> Vec<usize> {
+        let mut others: Vec<usize> = self.ranked().filter(|peer| *peer != own && self.peers[*peer].away_until <= now).collect();
+        others.sort_by_key(|peer| self.is_shunned(*peer, now));
+        self.control_turn += 1;
+        others
+    }
+
+    /// Returns the next relay to probe among those that are better than `own`, and the time for it.
+    pub(super) fn next_return(&self, own: usize) -> Option<(Duration, usize)> {
+        let better = self.peers.iter().take(own.min(self.relays));
+        better.enumerate().map(|(index, peer)| (peer.probe_at.max(peer.away_until), index)).min()
+    }
+
+    /// Records the probe of a better relay. Returns true if the follower should return to it now.
+    pub(super) fn record_probe(&mut self, peer: usize, passed: bool, now: Duration, random: u64) -> bool {
+        let peer = &mut self.peers[peer];
+        if !passed {
+            peer.passes = 0;
+            peer.probe_at = now + take_pause(AFTER_MISS, &mut peer.misses, random);
+            return false;
         }
+        peer.passes += 1;
+        // Probe again at another moment between two checkpoints.
+        peer.probe_at = now + jitter_between(Duration::from_millis(250), Duration::from_millis(1250), random);
+        peer.passes >= PASSES
     }
 
-    /// Returns how often all peers have failed in turn. It is zero while there is another peer to try, so that this one is tried at once.
-    pub(super) const fn failures(&self) -> u32 {
-        if self.fruitless.is_multiple_of(self.peers) { self.fruitless / self.peers } else { 0 }
+    /// Records how a stream from `index` ended. Returns how often all peers have failed in turn, or zero while there is another one to try.
+    pub(super) fn record_end(&mut self, index: usize, error: &FeedError, stream: StreamRecord, now: Duration, random: u64) -> u32 {
+        let is_slow = matches!(error, FeedError::Silent { .. } | FeedError::Behind { .. });
+        self.slow = if stream.was_current { 0 } else { self.slow.saturating_add(u32::from(is_slow)) };
+        if stream.was_current {
+            self.peers.iter_mut().for_each(|peer| peer.tried = false);
+        }
+        if stream.was_fresh {
+            self.rounds = 0;
+        }
+        if let Some(control) = index.checked_sub(self.relays) {
+            self.control_turn = control + 1;
+        }
+        let away_until = now + Duration::from_millis(error.retry_after_ms()).min(ASKED_MAX);
+        if holds_everywhere(error, self.is_relay(index)) {
+            self.all_away = away_until;
+        }
+        self.peers[index].record_end(error, stream, now, random);
+        self.peers[index].away_until = away_until;
+        if self.peers.iter().any(|peer| !peer.tried && peer.away_until <= now) {
+            return 0;
+        }
+        self.peers.iter_mut().for_each(|peer| peer.tried = false);
+        self.rounds = self.rounds.saturating_add(u32::from(!stream.was_fresh));
+        self.rounds
     }
 
     /// Returns how long no peer may be dialled, because the peers asked for it.
     pub(super) fn requested_wait(&self, now: Duration) -> Duration {
-        let soonest = self.away.iter().map(|(_, until)| *until).min().unwrap_or_default();
-        let nobody_left = self.away.len() >= self.peers as usize;
-        self.all_away.max(if nobody_left { soonest } else { Duration::ZERO }).saturating_sub(now)
+        let soonest = self.peers.iter().map(|peer| peer.away_until).min().unwrap_or_default();
+        self.all_away.max(soonest).saturating_sub(now)
     }
 
-    /// Tells if a peer has asked the follower to stay away, and that time is not over at `now`.
-    pub(super) fn is_away(&self, peer: &str, now: Duration) -> bool {
-        self.away.iter().any(|(other, until)| other == peer && *until > now)
+    /// Returns a factor for the follower's patience. It doubles whenever all peers were too slow, since this edge's own link may be so.
+    pub(super) fn lenience(&self) -> u32 {
+        1 << (self.slow as usize / self.peers.len()).min(8)
     }
 
-    /// Returns how long a stream may bring nothing new. With several peers it is `quiet`, which doubles each time that all of them were
-    /// silent, up to `silence`.
-    pub(super) fn silence_limit(&self, quiet: Duration, silence: Duration) -> Duration {
-        match self.peers {
-            0 | 1 => silence,
-            peers => quiet.saturating_mul(1 << (self.silent / peers).min(8)).min(silence),
+    pub(super) fn has_others(&self) -> bool {
+        self.peers.len() > 1
+    }
+}
+
+impl Peer {
+    fn record_end(&mut self, error: &FeedError, stream: StreamRecord, now: Duration, random: u64) {
+        if stream.was_current {
+            self.misses = 0;
+            if stream.lasted >= PROVEN_AFTER {
+                self.strikes = 0;
+            }
+        }
+        // A stream that was only silent is no strike: while the control plane is down, every upstream is silent.
+        let has_failed = matches!(error, FeedError::Behind { .. } | FeedError::Fault(_));
+        let pause = if has_failed || stream.was_current || self.passes >= PASSES {
+            take_pause(AFTER_STRIKE, &mut self.strikes, random)
+        } else {
+            take_pause(AFTER_MISS, &mut self.misses, random)
+        };
+        (self.tried, self.passes, self.probe_at) = (true, 0, now + pause);
+        if has_failed {
+            self.shunned_until = self.probe_at;
         }
     }
 }
 
-/// Tells if any other peer would refuse this node for the same reason. That is not so for a revocation without a proof: one faulty control
-/// node must not keep an edge from the others.
-fn holds_everywhere(error: &FeedError) -> bool {
+/// Counts a failure, and returns a random time between half and all of its pause.
+fn take_pause(pauses: Backoff, failures: &mut u32, random: u64) -> Duration {
+    let pause = pauses.pause_after(*failures);
+    *failures = failures.saturating_add(1);
+    jitter_between(pause / 2, pause, random)
+}
+
+/// Tells if any other peer would refuse this node for the same reason. One faulty peer must not keep an edge from the others. So a
+/// revocation needs a proof, and only a control node is believed that a second machine uses this identity.
+fn holds_everywhere(error: &FeedError, is_relay: bool) -> bool {
     match error {
         FeedError::Revoked { .. } => true,
-        FeedError::Refused { kind, .. } => *kind == wire::internal::RefusedKind::Duplicate.as_str_name(),
+        FeedError::Refused { kind, .. } => !is_relay && *kind == RefusedKind::Duplicate.as_str_name(),
         _ => false,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use types::Position;
-    use wire::internal::RefusedKind;
-
     use super::*;
-    use crate::Fault;
 
     const SECOND: Duration = Duration::from_secs(1);
+    const FRUITLESS: StreamRecord = StreamRecord { lasted: SECOND, was_fresh: false, was_current: false };
+    const GOOD: StreamRecord = StreamRecord { lasted: SECOND, was_fresh: true, was_current: true };
 
     fn refused(kind: RefusedKind, retry_after_ms: u64) -> FeedError {
         FeedError::Refused { peer: "a".into(), kind: kind.as_str_name(), message: String::new(), retry_after_ms }
     }
 
-    fn fork() -> FeedError {
-        Fault::Fork { at: Position::default(), detail: String::new(), retry_after_ms: 60_000 }.into()
+    #[test]
+    fn turns_go_by_rank_and_wait_only_when_all_peers_have_failed() {
+        let mut turns = PeerTurns::new(4, 2, 1);
+        let mut fail = |stream| {
+            let peer = turns.choose(SECOND);
+            (peer, turns.record_end(peer, &refused(RefusedKind::Behind, 0), stream, SECOND, 0))
+        };
+        assert_eq!([FRUITLESS; 8].map(&mut fail), [(0, 0), (1, 0), (3, 0), (2, 1), (0, 0), (1, 0), (3, 0), (2, 2)]);
+        assert_eq!([GOOD; 3].map(&mut fail), [(0, 0), (1, 0), (0, 0)], "relays that die in turn send nobody to a control node");
     }
 
     #[test]
-    fn turns_wait_only_when_all_peers_have_failed_in_turn() {
-        let mut turns = PeerTurns::new(3);
-        let waits: Vec<u32> = (0..7)
-            .map(|_| {
-                turns.record_end(&refused(RefusedKind::Behind, 0), Some("a".into()), false, SECOND);
-                turns.failures()
-            })
-            .collect();
-        assert_eq!(waits, [0, 0, 1, 0, 0, 2, 0]);
-        turns.record_end(&refused(RefusedKind::Behind, 0), Some("a".into()), true, SECOND);
-        assert_eq!(turns.failures(), 0);
-        let mut alone = PeerTurns::new(1);
-        alone.record_end(&refused(RefusedKind::Behind, 0), Some("a".into()), false, SECOND);
-        assert_eq!(alone.failures(), 1);
+    fn turns_believe_a_refusal_for_all_peers_only_with_a_proof_or_from_a_control_node() {
+        let wait = |peer, error: FeedError| {
+            let mut turns = PeerTurns::new(3, 1, 0);
+            turns.record_end(peer, &error, FRUITLESS, SECOND, 0);
+            assert_ne!(turns.choose(SECOND), peer);
+            turns.requested_wait(SECOND).as_secs()
+        };
+        assert_eq!(wait(0, refused(RefusedKind::Duplicate, 10_000)), 0);
+        assert_eq!(wait(1, refused(RefusedKind::Duplicate, 10_000)), 10);
+        assert_eq!(wait(1, refused(RefusedKind::Revoked, 60_000)), 0);
+        assert_eq!(wait(0, FeedError::Revoked { peer: "a".into(), node: types::NodeId::new(1), retry_after_ms: 60_000 }), 60);
     }
 
     #[test]
-    fn turns_leave_alone_who_asks_for_it_and_wait_when_all_do() {
-        let mut turns = PeerTurns::new(2);
-        turns.record_end(&fork(), Some("a".into()), false, SECOND);
-        assert!(turns.is_away("a", SECOND) && !turns.is_away("b", SECOND));
-        assert_eq!(turns.requested_wait(SECOND), Duration::ZERO, "b is left");
-        turns.record_end(&fork(), Some("b".into()), false, 11 * SECOND);
-        assert_eq!(turns.requested_wait(11 * SECOND), 50 * SECOND);
-        assert!(!turns.is_away("a", 61 * SECOND) && turns.is_away("b", 61 * SECOND));
-        let mut revoked = PeerTurns::new(2);
-        revoked.record_end(&refused(RefusedKind::Revoked, 60_000), Some("a".into()), false, SECOND);
-        assert_eq!(revoked.requested_wait(SECOND), Duration::ZERO, "what is not proved is asked of b");
-        let proved = FeedError::Revoked { peer: "b".into(), node: types::NodeId::new(1), retry_after_ms: 60_000 };
-        revoked.record_end(&proved, Some("b".into()), false, SECOND);
-        assert_eq!(revoked.requested_wait(SECOND), 60 * SECOND, "what is proved, all would say");
+    fn turns_wait_for_the_first_peer_when_all_have_asked_for_a_pause() {
+        let mut turns = PeerTurns::new(2, 0, 0);
+        turns.record_end(0, &refused(RefusedKind::Fork, 60_000), FRUITLESS, SECOND, 0);
+        turns.record_end(1, &refused(RefusedKind::Fork, 60_000), FRUITLESS, 11 * SECOND, 0);
+        assert_eq!((turns.requested_wait(11 * SECOND), turns.choose(61 * SECOND)), (50 * SECOND, 0));
     }
 
     #[test]
-    fn turns_grow_patient_when_all_are_silent() {
-        let mut turns = PeerTurns::new(2);
+    fn turns_grow_lenient_when_all_peers_are_too_slow() {
+        let mut turns = PeerTurns::new(2, 0, 0);
         let silent = FeedError::Silent { peer: "a".into(), silent_ms: 3000 };
-        let patience = |turns: &PeerTurns| turns.silence_limit(3 * SECOND, 10 * SECOND).as_secs();
-        let grown: Vec<u64> = (0..6)
-            .map(|_| {
-                turns.record_end(&silent, Some("a".into()), false, SECOND);
-                patience(&turns)
-            })
-            .collect();
-        assert_eq!(grown, [3, 6, 6, 10, 10, 10]);
-        turns.record_end(&silent, Some("a".into()), true, SECOND);
-        assert_eq!(patience(&turns), 3);
-        let mut alone = PeerTurns::new(1);
-        alone.record_end(&silent, Some("a".into()), false, SECOND);
-        assert_eq!(patience(&alone), 10);
+        let grown = [FRUITLESS, FRUITLESS, FRUITLESS, FRUITLESS, GOOD].map(|stream| {
+            turns.record_end(0, &silent, stream, SECOND, 0);
+            turns.lenience()
+        });
+        assert_eq!(grown, [1, 2, 2, 4, 1]);
     }
 }

@@ -191,20 +191,13 @@ async fn follower_names_a_forged_batch_drops_the_stream_and_is_healed_by_the_nex
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Runs each piece of work at once, but keeps the second one until a test takes it.
+/// Keeps a piece of work until a test takes it.
 #[derive(Default)]
-struct SecondWaits(Mutex<(usize, Option<Work>)>);
+struct Postponed(Mutex<Option<Work>>);
 
-impl Offload for SecondWaits {
+impl Offload for Postponed {
     fn run(&self, work: Work) {
-        let mut inner = self.0.lock().unwrap();
-        inner.0 += 1;
-        if inner.0 == 2 {
-            inner.1 = Some(work);
-            return;
-        }
-        drop(inner);
-        work();
+        *self.0.lock().unwrap() = Some(work);
     }
 }
 
@@ -213,15 +206,15 @@ async fn follower_whose_disk_fails_ends_only_when_nothing_writes_to_its_folder_a
     let mut plane = Plane::new();
     let mut edge = Edge::new(&plane.clock);
     edge.snapshot_every_bytes = 1;
-    let offload = Arc::new(SecondWaits::default());
+    let offload = Arc::new(Postponed::default());
     let mut running = start_with(&plane, edge.open(), EDGE, offload.clone());
     let (link, ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
-    // The first piece of work is this batch. The second is the snapshot file that is due after it.
+    // A snapshot file is due after this batch.
     ends.sender.send(batch(&plane.sets, Some(&plane.sign()))).await.unwrap();
     pass_until(&plane, &mut running, "the batch", |status| status.published == Some(at(1))).await;
     settle().await;
-    let snapshot = offload.0.lock().unwrap().1.take().unwrap();
+    let snapshot = offload.0.lock().unwrap().take().unwrap();
     edge.disk.set_faults(DiskFaults { sync_fails: true, ..Default::default() });
     plane.write(1);
     ends.sender.send(batch(&plane.sets[1..], Some(&plane.sign()))).await.unwrap();

@@ -26,7 +26,6 @@ type Named = (&'static str, Option<Arc<Publisher>>);
 #[derive(Clone, Default)]
 struct Nodes {
     nodes: Arc<Mutex<Vec<Named>>>,
-    next: Arc<AtomicUsize>,
     dialled: Arc<AtomicUsize>,
 }
 
@@ -47,10 +46,10 @@ impl Nodes {
 }
 
 impl Dial<SubscribeUp, SubscribeDown> for Nodes {
-    fn dial(&self) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
+    fn dial(&self, peer: usize) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
         self.dialled.fetch_add(1, Ordering::Relaxed);
         let nodes = self.nodes.lock().unwrap();
-        let (name, publisher) = &nodes[self.next.fetch_add(1, Ordering::Relaxed) % nodes.len()];
+        let (name, publisher) = &nodes[peer];
         let dialled = match publisher {
             Some(publisher) => Ok(Link { peer: (*name).into(), ..served(publisher, EDGE, 64).0 }),
             None => Err(DialError { peer: (*name).into(), source: Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)) }),

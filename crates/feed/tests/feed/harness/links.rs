@@ -68,7 +68,7 @@ impl Dialer {
 }
 
 impl Dial<SubscribeUp, SubscribeDown> for Dialer {
-    fn dial(&self) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
+    fn dial(&self, _peer: usize) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
         let next = self.0.lock().unwrap().pop_front();
         let refused = || DialError { peer: "nobody".into(), source: Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)) };
         Box::pin(async move { next.ok_or_else(refused) })

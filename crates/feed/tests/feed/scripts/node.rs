@@ -64,7 +64,7 @@ struct Told {
 struct Exchange(Arc<Mutex<mpsc::Receiver<EdgeLink>>>);
 
 impl Dial<SubscribeUp, SubscribeDown> for Exchange {
-    fn dial(&self) -> BoxFuture<'_, Result<EdgeLink, DialError>> {
+    fn dial(&self, _peer: usize) -> BoxFuture<'_, Result<EdgeLink, DialError>> {
         Box::pin(async move {
             match self.0.lock().await.recv().await {
                 Some(link) => Ok(link),

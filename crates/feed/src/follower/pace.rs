@@ -1,0 +1,183 @@
+//! Decides from when on a stream is in doubt. A stream in doubt is not dropped: the follower asks the other upstreams (`lookout.rs`).
+//!
+//! The control plane signs a time into each change set and checkpoint. The smallest difference between the monotonic clock here and such a
+//! time, the *offset*, belongs to the quickest delivery so far. With it the follower knows how old its newest signed time is, whatever the
+//! skew between the clocks. Silence, a steady delay and a trickle of old checkpoints all make that age grow.
+//!
+//! Old data is excused while the stream catches up, sends a snapshot, or waits in a queue, and while this edge is too slow itself. An
+//! upstream can cause most of these, so each excuse has a limit.
+
+use std::time::Duration;
+
+use types::{Position, UnixMillis, to_millis};
+
+/// A healthy stream brings a checkpoint each second, so its age reaches a second all the time.
+const DOUBT_MIN: Duration = Duration::from_millis(1250);
+/// The doubt begins this long before the follower must have left. That leaves time for the probes.
+const PROBING: Duration = Duration::from_millis(1500);
+/// A queue, a long run of old changes and this edge's own slowness excuse a stream for this long.
+const ALLOWANCE: Duration = Duration::from_secs(120);
+/// A stream that delivers bulk data earns a second for this many bytes.
+const BULK_BYTES: u64 = 64 << 10;
+/// The offset is reviewed this often.
+const REVIEW_EVERY: Duration = Duration::from_secs(60);
+/// The clocks may drift apart by this much between two reviews.
+const DRIFT_MS: i64 = 30;
+
+/// Relates signed times to the monotonic clock. It outlives the streams.
+#[derive(Debug)]
+pub(super) struct Offset {
+    least_ms: i64,
+    /// This much lag is normal until the next review, because no other upstream has less.
+    slack_ms: i64,
+    reviewed: Duration,
+}
+
+impl Offset {
+    /// Begins with the wall clock, so that an upstream which is late from the start is in doubt too. A wrong clock costs only probes.
+    pub(super) fn new(now: Duration, wall: UnixMillis) -> Self {
+        Self { least_ms: difference_ms(now, wall), slack_ms: 0, reviewed: now }
+    }
+
+    pub(super) fn review_if_due(&mut self, now: Duration, wall: impl FnOnce() -> UnixMillis) {
+        if now >= self.reviewed + REVIEW_EVERY {
+            *self = Self { least_ms: difference_ms(now, wall()).min(self.least_ms + DRIFT_MS), slack_ms: 0, reviewed: now };
+        }
+    }
+
+    /// Returns the monotonic time at which the signed `time` is `age` old.
+    fn when_aged(&self, time: UnixMillis, age: Duration) -> Duration {
+        let signed = i64::try_from(time.get()).unwrap_or(i64::MAX);
+        let arrival = signed.saturating_add(self.least_ms).saturating_add(self.slack_ms);
+        Duration::from_millis(u64::try_from(arrival.saturating_add_unsigned(to_millis(age))).unwrap_or(0))
+    }
+}
+
+fn difference_ms(now: Duration, time: UnixMillis) -> i64 {
+    0_i64.saturating_add_unsigned(to_millis(now)).saturating_sub_unsigned(time.get())
+}
+
+/// The follower's state after the core has handled some messages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Progress {
+    /// The newest time that the control plane has signed for the held state.
+    pub(super) signed: UnixMillis,
+    pub(super) checkpoint: Option<UnixMillis>,
+    pub(super) position: Option<Position>,
+    /// The number of proven chunks of an unfinished snapshot.
+    pub(super) chunks: u32,
+}
+
+/// The progress of one stream.
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// The stream is in doubt at this age.
+    doubt: Duration,
+    /// A factor for the excuses. It grows if every upstream seems too slow, since the cause is then here.
+    lenience: u32,
+    best: Progress,
+    /// The difference between the clock and the newest signed time when that came, and the time at which it came.
+    last: Option<(i64, Duration)>,
+    /// The same for the last arrival that had clearly gained on the clock.
+    gained: Option<(i64, Duration)>,
+    excused_until: Duration,
+    allowed_until: Duration,
+    /// The time of the last sign of life.
+    pub(super) heard: Duration,
+    /// True once the stream has brought something new.
+    pub(super) was_fresh: bool,
+    /// True once the stream has brought something that was not old.
+    pub(super) was_current: bool,
+    began_empty: bool,
+    has_checkpoint: bool,
+}
+
+impl Pace {
+    /// Begins a stream that must be left within `patience` if it falls behind.
+    pub(super) fn new(held: Progress, patience: Duration, lenience: u32, now: Duration) -> Self {
+        let doubt = patience.saturating_sub(PROBING).max(DOUBT_MIN);
+        Self {
+            doubt,
+            lenience,
+            best: Progress { chunks: 0, ..held },
+            last: None,
+            gained: None,
+            excused_until: now + doubt,
+            allowed_until: now + ALLOWANCE * lenience,
+            heard: now,
+            was_fresh: false,
+            was_current: false,
+            began_empty: held.position.is_none(),
+            has_checkpoint: false,
+        }
+    }
+
+    /// Returns the time from which the stream is in doubt, if nothing more comes.
+    pub(super) fn doubt_at(&self, offset: &Offset) -> Duration {
+        offset.when_aged(self.best.signed, self.doubt).max(self.excused_until)
+    }
+
+    /// Tells if an empty edge is still getting its first copy.
+    pub(super) fn is_filling(&self, now: Duration) -> bool {
+        self.began_empty && !self.has_checkpoint && now < self.allowed_until
+    }
+
+    /// Records that the upstream has put this edge into its queue. Nobody signs that.
+    pub(super) fn record_queued(&mut self, now: Duration) {
+        if now < self.allowed_until {
+            self.heard = now;
+            self.excused_until = self.excused_until.max(now + 2 * self.doubt);
+        }
+    }
+
+    /// Records messages of `bytes` that brought something new. The core has worked on them for `worked`, until `now`.
+    pub(super) fn record_news(&mut self, offset: &mut Offset, next: Progress, bytes: usize, worked: Duration, now: Duration) {
+        let before = self.best;
+        // An upstream could begin the same snapshot again and again, so count each chunk once.
+        let has_chunks = next.position == before.position && next.chunks > before.chunks;
+        if !has_chunks && next.position == before.position && next.checkpoint == before.checkpoint {
+            return;
+        }
+        self.best = next;
+        (self.heard, self.was_fresh) = (now, true);
+        self.has_checkpoint |= next.checkpoint != before.checkpoint;
+        let is_allowed = now < self.allowed_until;
+        let mut earned = if is_allowed { 2 * worked } else { Duration::ZERO };
+        if has_chunks || is_allowed && !self.has_checkpoint {
+            earned += Duration::from_millis(bytes as u64 * 1000 / BULK_BYTES) * self.lenience;
+        }
+        let from = self.excused_until.max(now.saturating_sub(worked));
+        self.excused_until = self.excused_until.max((from + earned).min(now + 2 * self.doubt));
+        if next.signed > before.signed {
+            self.record_signed_time(offset, now);
+        }
+    }
+
+    fn record_signed_time(&mut self, offset: &mut Offset, now: Duration) {
+        let difference = difference_ms(now, self.best.signed);
+        // Take back slack that is no longer needed.
+        offset.least_ms = offset.least_ms.min(difference);
+        offset.slack_ms = offset.slack_ms.min(difference.saturating_sub(offset.least_ms));
+        self.last = Some((difference, now));
+        // A stream catches up if signed times pass at least a quarter faster than the clock.
+        let gains = |(before, then): (i64, Duration)| difference.saturating_add_unsigned(to_millis(now.saturating_sub(then)) / 4) < before;
+        if self.gained.is_none_or(gains) {
+            self.gained = self.last;
+            self.excused_until = self.excused_until.max(now + self.doubt);
+        }
+        if now < offset.when_aged(self.best.signed, self.doubt) {
+            self.was_current = true;
+            self.allowed_until = now + ALLOWANCE * self.lenience;
+        }
+    }
+
+    /// Takes the stream's lag as normal, because no other upstream has less. If a control node says so, the offset itself was wrong. A
+    /// silent stream shows nothing about the lag.
+    pub(super) fn accept_lag(&self, offset: &mut Offset, by_control: bool, now: Duration) {
+        let Some((difference, _)) = self.last.filter(|(_, came)| now < *came + DOUBT_MIN) else { return };
+        if by_control {
+            offset.least_ms = difference;
+        }
+        offset.slack_ms = difference.saturating_sub(offset.least_ms).max(0);
+    }
+}

@@ -1,0 +1,58 @@
+//! Asks an upstream for its newest checkpoint, without subscribing.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use seams::{BoxFuture, Dial, timeout};
+use wire::internal::{self as proto, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
+
+use super::FollowerParts;
+
+/// The answer waits this long before it is judged. The follower's own stream may bring the same checkpoint just after the probe.
+const GRACE: Duration = Duration::from_millis(250);
+/// An older control node takes a probe for a subscription, and sends changes before the checkpoint. The probe skips this many messages.
+const MESSAGES_MAX: usize = 32;
+
+/// The answer to a probe. Nothing in it is verified.
+#[derive(Debug, Default)]
+pub(super) struct Answer {
+    pub(super) peer: usize,
+    /// None if the upstream could not be reached, or has refused.
+    pub(super) welcome: Option<proto::Welcome>,
+    pub(super) checkpoint: Option<Bytes>,
+}
+
+pub(super) fn probe(parts: &FollowerParts, peer: usize, hello: proto::Hello, within: Duration) -> BoxFuture<'static, Answer> {
+    let (dial, clock) = (Arc::clone(&parts.dial), Arc::clone(&parts.clock));
+    metrics::counter!("cinnabar_feed_probes_total").increment(1);
+    Box::pin(async move {
+        let mut answer = Answer { peer, ..Answer::default() };
+        timeout(&*clock, within, ask(&*dial, hello, &mut answer)).await;
+        if answer.checkpoint.is_some() {
+            clock.sleep(GRACE).await;
+        }
+        answer
+    })
+}
+
+/// Fills in `answer` as far as the upstream gets. A failure is no news: the follower reports the upstreams that it really needs.
+async fn ask(dial: &dyn Dial<SubscribeUp, SubscribeDown>, hello: proto::Hello, answer: &mut Answer) -> Option<()> {
+    let mut link = dial.dial(answer.peer).await.ok()?;
+    link.sender.send(SubscribeUp { message: Some(Up::Hello(hello)) }).await.ok()?;
+    for _ in 0..MESSAGES_MAX {
+        match link.receiver.recv().await.ok()?.message? {
+            Message::Welcome(welcome) => answer.welcome = Some(welcome),
+            Message::Checkpoint(checkpoint) => {
+                answer.checkpoint = Some(checkpoint.checkpoint_encoded);
+                break;
+            }
+            Message::Refused(_) => {
+                answer.welcome = None;
+                break;
+            }
+            Message::SnapshotBegin(_) => break,
+            _ => {}
+        }
+    }
+    Some(())
+}

@@ -1,0 +1,214 @@
+//! One stream of a follower: say hello, hand waiting messages to the core, acknowledge. Each turn waits for one event and handles it.
+
+use std::{convert::Infallible, time::Duration};
+
+use futures::{FutureExt, future::select_all};
+use seams::{Link, LinkClosed, timeout};
+use types::{NodeId, Position, to_millis};
+use wire::internal::{RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
+
+use super::{
+    Follower, Rider, SyncState,
+    core::SET_OVERHEAD,
+    lookout::{Lookout, Surroundings},
+    pace::{Pace, Progress},
+    probe::Answer,
+    run::StreamEnd,
+    turns::StreamRecord,
+};
+use crate::FeedError;
+
+/// A follower whose disk has failed waits at most this long until its report has arrived.
+const LAST_REPORT_WITHIN: Duration = Duration::from_secs(3);
+/// Messages that wait are handled together, up to this many bytes.
+const MERGE_BYTES_MAX: usize = 4 << 20;
+
+type UpstreamLink = Link<SubscribeUp, SubscribeDown>;
+
+enum Event {
+    Message(Result<SubscribeDown, LinkClosed>),
+    Outgoing(Up),
+    Answer(Answer),
+    Snapshot(Result<Position, FeedError>),
+    Alarm,
+}
+
+impl Follower {
+    /// Follows the upstream with the number `peer` until its stream ends.
+    pub(super) async fn follow_link(&mut self, mut link: UpstreamLink, peer: usize) -> (StreamEnd, StreamRecord) {
+        let (began, lenience, options) = (self.parts.clock.monotonic(), self.turns.lenience(), &self.options);
+        let patience = if self.turns.has_others() { (options.quiet_max * lenience).min(options.silence_max) } else { options.silence_max };
+        let mut lookout = Lookout::new(peer, Pace::new(self.read_progress(), patience, lenience, began), patience);
+        let Err(end) = self.handle_events(&mut link, &mut lookout).await;
+        self.riders.iter_mut().for_each(|rider| rider.end());
+        if matches!(&end, StreamEnd::Failed(error) if error.is_of_disk()) {
+            self.report_failed_disk(link).await;
+        }
+        let lasted = self.parts.clock.monotonic().saturating_sub(began);
+        (end, StreamRecord { lasted, was_fresh: lookout.pace.was_fresh, was_current: lookout.pace.was_current })
+    }
+
+    async fn handle_events(&mut self, link: &mut UpstreamLink, lookout: &mut Lookout) -> Result<Infallible, StreamEnd> {
+        let mut hello = self.upward.begin(&self.core);
+        self.riders.iter_mut().for_each(|rider| rider.begin(&mut hello));
+        self.send(link, Up::Hello(hello), lookout.patience).await?;
+        self.status.send_modify(|status| status.peer = Some(link.peer.clone()));
+        let (mut alarm, mut alarm_at) = (self.parts.clock.sleep(Duration::ZERO), Duration::MAX);
+        loop {
+            let now = self.parts.clock.monotonic();
+            let due = lookout.look(&mut self.surroundings(), now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
+            // Each change moves the deadline away. An alarm that rings too early costs less than a new one for each change.
+            let due = due.min(now + self.options.silence_max);
+            if due < alarm_at {
+                (alarm, alarm_at) = (self.parts.clock.sleep(due.saturating_sub(now)), due);
+            }
+            let snapshot = async {
+                match &mut self.snapshot {
+                    Some(running) => running.await.unwrap_or(Err(FeedError::Lost)),
+                    None => std::future::pending().await,
+                }
+            };
+            // No message is lost if another event wins, because all of these are safe to cancel.
+            let event = tokio::select! {
+                biased;
+                written = snapshot => Event::Snapshot(written),
+                answer = lookout.next_answer() => Event::Answer(answer),
+                message = next_outgoing(&mut self.riders) => Event::Outgoing(message),
+                message = link.receiver.recv() => Event::Message(message),
+                () = &mut alarm => Event::Alarm,
+            };
+            match event {
+                Event::Message(first) => self.handle_waiting(link, first, lookout).await?,
+                Event::Outgoing(message) => self.send(link, message, lookout.patience).await?,
+                Event::Answer(mut answer) => {
+                    answer.welcome.take_if(|welcome| !self.riders.iter().all(|rider| rider.accepts(welcome)));
+                    let now = self.parts.clock.monotonic();
+                    lookout.judge(&mut self.surroundings(), answer, now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
+                }
+                Event::Snapshot(written) => self.finish_snapshot(written)?,
+                Event::Alarm => alarm_at = Duration::MAX,
+            }
+            self.core.write_mark_if_due()?;
+        }
+    }
+
+    /// Handles `first` and all messages that wait behind it, so that they cost one append and one swap.
+    async fn handle_waiting(
+        &mut self,
+        link: &mut UpstreamLink,
+        first: Result<SubscribeDown, LinkClosed>,
+        lookout: &mut Lookout,
+    ) -> Result<(), FeedError> {
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        let ended = self.collect_waiting(link, first, &mut messages, &mut bytes);
+        if messages.is_empty() {
+            return ended;
+        }
+        let began = self.parts.clock.monotonic();
+        let handled = self.core.handle(messages).map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+        let now = self.parts.clock.monotonic();
+        for fault in &handled.passed_over {
+            tracing::debug!(fault = fault.name(), "skipped: {fault}");
+        }
+        if handled.queued {
+            lookout.pace.record_queued(now);
+        }
+        if handled.fresh {
+            let progress = self.read_progress();
+            lookout.pace.record_news(&mut self.offset, progress, bytes, now.saturating_sub(began), now);
+        }
+        if let Some(message) = self.upward.after_work(&self.core, &handled) {
+            self.send(link, message, lookout.patience).await?;
+        }
+        self.status.send_modify(|status| status.record_progress(&self.core, SyncState::Following));
+        self.start_snapshot_if_due();
+        ended
+    }
+
+    /// Collects messages until none waits. If it meets the end of the stream, the messages before it are still good.
+    fn collect_waiting(
+        &mut self,
+        link: &mut UpstreamLink,
+        first: Result<SubscribeDown, LinkClosed>,
+        messages: &mut Vec<SubscribeDown>,
+        bytes: &mut usize,
+    ) -> Result<(), FeedError> {
+        let mut next = Some(first);
+        while let Some(received) = next {
+            let message = received.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
+            let observed = self.riders.iter_mut().try_for_each(|rider| rider.observe(&message));
+            observed.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+            *bytes += message_bytes(&message);
+            messages.push(message);
+            next = if *bytes < MERGE_BYTES_MAX { link.receiver.recv().now_or_never() } else { None };
+        }
+        Ok(())
+    }
+
+    /// Tells the upstream that the disk has failed. This is the last chance, because a follower that cannot open its files opens no further
+    /// stream.
+    async fn report_failed_disk(&mut self, mut link: UpstreamLink) {
+        let Some(report) = self.upward.report_failed_disk() else { return };
+        if self.send(&mut link, report, LAST_REPORT_WITHIN).await.is_ok() {
+            // Dropping both halves at once could discard the report. The other side ends the stream when it has read everything.
+            let Link { sender, mut receiver, .. } = link;
+            drop(sender);
+            timeout(&*self.parts.clock, LAST_REPORT_WITHIN, async move { while receiver.recv().await.is_ok() {} }).await;
+        }
+    }
+
+    async fn send(&mut self, link: &mut UpstreamLink, message: Up, within: Duration) -> Result<(), FeedError> {
+        let mut sending = link.sender.send(SubscribeUp { message: Some(message) });
+        // Nearly every send is done at once, and needs no timer.
+        let sent = match (&mut sending).now_or_never() {
+            Some(sent) => Some(sent),
+            None => timeout(&*self.parts.clock, within, sending).await,
+        };
+        let sent = sent.ok_or_else(|| FeedError::Silent { peer: link.peer.clone(), silent_ms: to_millis(within) })?;
+        sent.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })
+    }
+
+    fn read_progress(&self) -> Progress {
+        Progress {
+            signed: self.core.signed_time(),
+            checkpoint: self.core.checkpoint_time(),
+            position: self.core.synced().map(|synced| synced.position),
+            chunks: self.core.resume().map_or(0, |resume| resume.next_chunk),
+        }
+    }
+
+    fn surroundings(&mut self) -> Surroundings<'_> {
+        let Self { options, parts, core, upward, turns, offset, .. } = self;
+        Surroundings { options, parts, core, upward, turns, offset }
+    }
+}
+
+async fn next_outgoing(riders: &mut [Box<dyn Rider>]) -> Up {
+    if riders.is_empty() {
+        return std::future::pending().await;
+    }
+    select_all(riders.iter_mut().map(|rider| rider.next_message())).await.0
+}
+
+/// Returns the size of a message, for the limit on messages that are handled together.
+fn message_bytes(message: &SubscribeDown) -> usize {
+    match &message.message {
+        Some(Message::Batch(batch)) => batch.change_sets_encoded.iter().map(|set| set.len() + SET_OVERHEAD).sum(),
+        Some(Message::SnapshotChunk(chunk)) => chunk.records.len(),
+        _ => 256,
+    }
+}
+
+/// Adds the peer's name to an error. A proof that another node than `own` was revoked counts as an ordinary refusal, because a faulty
+/// server may show any proof that it has.
+fn name_peer(error: FeedError, name: &str, own: NodeId) -> FeedError {
+    match error {
+        FeedError::Revoked { node, retry_after_ms, .. } if node == own => FeedError::Revoked { peer: name.into(), node, retry_after_ms },
+        FeedError::Revoked { node, retry_after_ms, .. } => {
+            let message = format!("it proved that node {node} was revoked, but this is another node");
+            FeedError::Refused { peer: name.into(), kind: RefusedKind::Revoked.as_str_name(), message, retry_after_ms }
+        }
+        FeedError::Refused { kind, message, retry_after_ms, .. } => FeedError::Refused { peer: name.into(), kind, message, retry_after_ms },
+        other => other,
+    }
+}
