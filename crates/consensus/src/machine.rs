@@ -104,7 +104,6 @@ pub(crate) struct Machine<R> {
 /// The results of a batch of entries.
 struct Batch<R: Runtime> {
     entries: usize,
-    commands: usize,
     bytes: usize,
     answers: Vec<(openraft::storage::ApplyResponder<Types<R>>, Answer)>,
     sets: Vec<Arc<ChangeSet>>,
@@ -114,7 +113,7 @@ struct Batch<R: Runtime> {
 
 impl<R: Runtime> Batch<R> {
     fn new() -> Self {
-        Self { entries: 0, commands: 0, bytes: 0, answers: Vec::new(), sets: Vec::new(), audit: Vec::new(), tick: None }
+        Self { entries: 0, bytes: 0, answers: Vec::new(), sets: Vec::new(), audit: Vec::new(), tick: None }
     }
 }
 
@@ -159,7 +158,6 @@ impl<R: Runtime> Machine<R> {
         let index = LogIndex::new(index);
         self.state.check_level(index, &command, self.core.level_max).map_err(|halt| stop(&halt))?;
         let outcome = self.state.apply(index, &command).map_err(|halt| stop(&halt))?;
-        batch.commands += 1;
         batch.bytes += bytes.len();
         batch.sets.extend(outcome.change_set);
         batch.audit.extend(outcome.audit);
@@ -173,10 +171,6 @@ impl<R: Runtime> Machine<R> {
     async fn publish(&mut self, batch: Batch<R>) -> Result<(), StopReason> {
         if batch.entries == 0 {
             return Ok(());
-        }
-        if batch.commands > 0 {
-            // Hash the changes once for the whole batch, before others can see the state.
-            self.state.update_hashes();
         }
         self.emit_audit(batch.audit)
             .await

@@ -61,7 +61,6 @@ pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
             }
         }
     }
-    state.update_hashes();
     Ok(Salvaged { state, audit, unconfirmed, end: last.map_or((0, 0), |id| (id.leader_id.term, id.index)) })
 }
 

@@ -305,7 +305,7 @@ impl KeyReceiver for EdgeKeys {
 /// Returns the epochs of all domains, in the order of their keys in the state.
 fn epochs(state: &Propagated) -> Result<Vec<KekEpochRecord>, FormatError> {
     let prefix = Prefix::keyspace(Keyspace::KekEpoch);
-    state.scan(&prefix).filter_map(|(_, content)| content.inline()).map(|bytes| KekEpochRecord::decode(bytes)).collect()
+    state.scan(&prefix).filter_map(|(_, content)| content.inline()).map(KekEpochRecord::decode).collect()
 }
 
 /// Parses `DOMAIN-EPOCH.envelope`. Only the domain may contain hyphens.

@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use seams::mutation::{self, Mutation};
 use state::{
-    BUCKETS, BatchStatement, ChainHead, Content, Key, LARGE_VALUE_BYTES, Propagated, Signed, bucket_hash, bucket_of, record_weight,
+    BUCKETS, BatchStatement, ChainHead, Content, Key, LARGE_VALUE_BYTES, Propagated, Signed, bucket_hash, record_weight,
     state_root_of_buckets,
 };
 use types::{ClusterId, Hash, Position, UnixMillis};
@@ -170,7 +170,7 @@ pub struct SnapshotBuilder {
     /// The state that the edge held at the beginning. Buckets that have the right hash already are taken from it.
     base: Propagated,
     /// The records of the buckets that have passed the check.
-    proven: BTreeMap<u16, Vec<(Key, Content)>>,
+    proven: BTreeMap<u16, Vec<Content>>,
     state_root: Hash,
     chunks: u32,
     next: u32,
@@ -284,7 +284,7 @@ impl SnapshotBuilder {
             return Err(refuse("its list of buckets is cut off".into()));
         }
         let listed = chunk.proof.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
-        let mut buckets: BTreeMap<u16, Vec<(Key, Bytes)>> = listed.map(|bucket| (bucket, Vec::new())).collect();
+        let mut buckets: BTreeMap<u16, Vec<Content>> = listed.map(|bucket| (bucket, Vec::new())).collect();
         let mut rest = &chunk.records[..];
         let mut bytes = self.bytes;
         while !rest.is_empty() {
@@ -293,23 +293,20 @@ impl SnapshotBuilder {
             if bytes > self.bytes_max {
                 return Err(Fault::IndexFull { at: self.head.position, got: bytes, max: self.bytes_max });
             }
-            let bucket = bucket_of(&key);
+            let content = Content::copied(key, value);
+            let bucket = content.bucket();
             let records = buckets.get_mut(&bucket).ok_or_else(|| refuse(format!("a record of bucket {bucket}, which is not listed")))?;
-            records.push((key, value));
+            records.push(content);
         }
         for (bucket, records) in &mut buckets {
-            records.sort_by(|(one, _), (other, _)| one.cmp(other));
-            let hash = bucket_hash(records.iter().map(|(key, value)| (key, value)));
+            records.sort_by(|one, other| one.key().cmp(other.key()));
+            let hash = bucket_hash(records.iter());
             if self.hashes.get(usize::from(*bucket)) != Some(&hash) && !mutation::is_on(Mutation::SnapshotUnproven) {
                 return Err(refuse(format!("bucket {bucket} has a wrong hash: a record is missing, changed or added")));
             }
         }
         for (bucket, records) in buckets {
-            let records = records.into_iter().map(|(key, value)| {
-                let content = self.base.content(&key, value);
-                (key, content)
-            });
-            self.proven.insert(bucket, records.collect());
+            self.proven.insert(bucket, records.into_iter().map(|content| self.base.hold(content)).collect());
         }
         self.bytes = bytes;
         self.next += 1;
@@ -330,7 +327,7 @@ impl SnapshotBuilder {
         let held = self.base.bucket_hashes();
         let empty = bucket_hash(std::iter::empty());
         let mut loading = self.base.emptied().load();
-        let mut put = |(key, content)| loading.put(key, content);
+        let mut put = |content| loading.put(content);
         for bucket in 0..BUCKETS {
             match proven.remove(&bucket) {
                 Some(bucket) => bucket.into_iter().for_each(&mut put),
@@ -338,7 +335,7 @@ impl SnapshotBuilder {
                 None if self.hashes[usize::from(bucket)] == empty => {}
                 None if held[usize::from(bucket)] == self.hashes[usize::from(bucket)] => {
                     let records = self.base.bucket_records(bucket..bucket + 1);
-                    records.map(|(key, content)| (key.clone(), content.clone())).for_each(&mut put);
+                    records.map(|(_, content)| content.clone()).for_each(&mut put);
                 }
                 None => return Err(missing(format!("bucket {bucket} is missing"))),
             }
@@ -352,11 +349,10 @@ impl SnapshotBuilder {
     }
 }
 
-/// Takes the next record. It is copied, because a slice would keep the whole message in memory.
-fn take_record(rest: &mut &[u8]) -> Option<(Key, Bytes)> {
+fn take_record<'a>(rest: &mut &'a [u8]) -> Option<(Key, &'a [u8])> {
     let key_len = usize::from(rest.try_get_u16_le().ok()?);
     let key = rest.split_off(..key_len)?;
     let value_len = rest.try_get_u32_le().ok()? as usize;
     let value = rest.split_off(..value_len)?;
-    Some((Key::from_bytes(key), Bytes::copy_from_slice(value)))
+    Some((Key::from_bytes(key), value))
 }

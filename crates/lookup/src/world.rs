@@ -163,7 +163,7 @@ impl World {
     fn loaded(&self, position: Position) -> Propagated {
         let mut loading = self.backend.clone().map_or_else(Propagated::empty, Propagated::empty_with).load();
         for (key, bytes) in &self.records {
-            loading.put(key.clone(), bytes.clone().into());
+            loading.put_bytes(key.clone(), bytes);
         }
         loading.finish(ChainHead { position, hash: Hash::from_bytes([9; 32]), time: START, ..ChainHead::default() })
     }

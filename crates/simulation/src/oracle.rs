@@ -431,7 +431,7 @@ impl Oracle {
         for known in &books.chain {
             self.shows_writes(&books, known);
         }
-        let again = Propagated::from_records(state.head(), state.propagated().records().map(|(key, value)| (key.clone(), value.clone())));
+        let again = Propagated::from_records(state.head(), state.records().filter(|(key, _)| key.is_propagated()));
         if again.state_root() != state.state_root() {
             self.history.violated("P3", format_args!("the state root at {} is not the root of its records", state.position()));
         }

@@ -70,7 +70,7 @@ use crate::{
 };
 
 impl State {
-    /// Decides what a command does, and changes the state accordingly. Call [`Self::update_hashes`] before others get the state.
+    /// Decides what a command does, and changes the state accordingly.
     ///
     /// # Errors
     /// [`Halt`] if this build cannot follow the log, or if the state is damaged. Nothing has changed then, and the node must stop.

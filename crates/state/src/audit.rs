@@ -13,7 +13,7 @@ use types::{
 
 use crate::{
     CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission, Refusal,
-    digest::Digest, format,
+    digest::hash_parts, format,
 };
 
 /// The caller, as the state knew it at the index of the command. No token is ever in here.
@@ -162,6 +162,6 @@ impl AuditEntry {
 
     /// The hash of an entry's stored bytes.
     pub fn hash_of(stored: &[u8]) -> Hash {
-        Digest::new("cinnabar audit entry v1").add_part(stored).end()
+        hash_parts("cinnabar audit entry v1", &[stored])
     }
 }

@@ -24,7 +24,7 @@ use types::{ChainId, Generation, Hash, Position, Revision, UnixMillis};
 
 use crate::{
     Key,
-    digest::{Digest, merkle},
+    digest::{hash_parts, merkle},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
 };
 
@@ -68,7 +68,7 @@ impl ChangeSetHeader {
 
     /// The hash that the set must have. It covers a label and the stored bytes of this header.
     pub fn hash(&self) -> Hash {
-        Digest::new("cinnabar change set v1").add_part(&self.encode()).end()
+        hash_parts("cinnabar change set v1", &[&self.encode()])
     }
 }
 
@@ -83,12 +83,11 @@ pub struct Change {
 impl Change {
     /// The leaf of this change in the Merkle tree of its set.
     pub fn leaf(&self) -> Hash {
-        let leaf = Digest::new("cinnabar change v1").add_part(self.key.as_bytes());
+        const LABEL: &str = "cinnabar change v1";
         match &self.value {
-            Some(value) => leaf.add_part(&[1]).add_part(value),
-            None => leaf.add_part(&[0]),
+            Some(value) => hash_parts(LABEL, &[self.key.as_bytes(), &[1], value]),
+            None => hash_parts(LABEL, &[self.key.as_bytes(), &[0]]),
         }
-        .end()
     }
 
     fn encoded_len(&self) -> usize {

@@ -2,33 +2,81 @@
 //!
 //! The label names the kind of data, and the lengths mark where each part ends. Two different inputs can therefore never have the
 //! same bytes, whatever they are.
+//!
+//! The hash comes from AWS-LC, which has vector code for processors without SHA instructions. No plaintext and no usable key is ever in
+//! this crate, so the buffer needs no wiping.
 
-use sha2::{Digest as _, Sha256};
+use aws_lc_rs::digest::{self, Context, SHA256};
 use types::Hash;
 
-/// A hash that is being computed.
-pub(crate) struct Digest(Sha256);
+use crate::Key;
 
-impl Digest {
-    pub(crate) fn new(label: &str) -> Self {
-        Self(Sha256::new()).add_part(label.as_bytes())
+/// Most inputs fit into this many bytes. They are hashed in one call, which allocates nothing.
+const GATHERED_MAX: usize = 1024;
+
+/// The input of a hash.
+struct Input {
+    gathered: [u8; GATHERED_MAX],
+    len: usize,
+    /// The hash of the bytes before the gathered ones, if there are any.
+    before: Option<Context>,
+}
+
+impl Input {
+    fn add(&mut self, bytes: &[u8]) {
+        if self.len + bytes.len() > GATHERED_MAX {
+            let before = self.before.get_or_insert_with(|| Context::new(&SHA256));
+            before.update(&self.gathered[..std::mem::take(&mut self.len)]);
+            if bytes.len() > GATHERED_MAX {
+                return before.update(bytes);
+            }
+        }
+        self.gathered[self.len..self.len + bytes.len()].copy_from_slice(bytes);
+        self.len += bytes.len();
     }
 
-    pub(crate) fn add_part(mut self, bytes: &[u8]) -> Self {
-        self.0.update((bytes.len() as u32).to_be_bytes());
-        self.0.update(bytes);
-        self
+    fn add_part(&mut self, bytes: &[u8]) {
+        self.add(&(bytes.len() as u32).to_be_bytes());
+        self.add(bytes);
     }
+}
 
-    /// Adds hashes without length prefixes. Their number must be fixed, or be part of what was added before.
-    pub(crate) fn hashes<'a>(mut self, hashes: impl Iterator<Item = &'a Hash>) -> Self {
-        hashes.for_each(|hash| self.0.update(hash.as_bytes()));
-        self
-    }
+fn to_hash(digest: &digest::Digest) -> Hash {
+    let mut bytes = [0; 32];
+    bytes.copy_from_slice(digest.as_ref());
+    Hash::from_bytes(bytes)
+}
 
-    pub(crate) fn end(self) -> Hash {
-        Hash::from_bytes(self.0.finalize().into())
-    }
+/// The plain SHA-256 of some bytes, without a label.
+pub(crate) fn sha256(bytes: &[u8]) -> Hash {
+    to_hash(&digest::digest(&SHA256, bytes))
+}
+
+pub(crate) fn hash_parts(label: &str, parts: &[&[u8]]) -> Hash {
+    hash_list(label, parts, [])
+}
+
+/// Like [`hash_parts`], and then adds hashes without length prefixes. Their number must be fixed, or be in one of the parts.
+pub(crate) fn hash_list(label: &str, parts: &[&[u8]], hashes: impl IntoIterator<Item = Hash>) -> Hash {
+    let mut input = Input { gathered: [0; GATHERED_MAX], len: 0, before: None };
+    input.add_part(label.as_bytes());
+    parts.iter().for_each(|part| input.add_part(part));
+    hashes.into_iter().for_each(|hash| input.add(hash.as_bytes()));
+    let rest = &input.gathered[..input.len];
+    let Some(mut before) = input.before else { return sha256(rest) };
+    before.update(rest);
+    to_hash(&before.finish())
+}
+
+/// The hash of a record. The hash of its bucket covers it.
+pub fn leaf(key: &Key, value: &[u8]) -> Hash {
+    hash_parts("cinnabar record v1", &[key.as_bytes(), value])
+}
+
+/// The bucket of a key: the first 12 bits of its SHA-256.
+pub fn bucket_of(key: &Key) -> u16 {
+    let [high, low, ..] = *sha256(key.as_bytes()).as_bytes();
+    u16::from_be_bytes([high, low]) >> 4
 }
 
 /// The root of a binary Merkle tree over `leaves`. As in RFC 6962, the left subtree holds the largest power of two that is less
@@ -36,11 +84,11 @@ impl Digest {
 /// node.
 pub(crate) fn merkle(leaves: &[Hash]) -> Hash {
     match leaves {
-        [] => Digest::new("cinnabar changes empty v1").end(),
+        [] => hash_parts("cinnabar changes empty v1", &[]),
         [leaf] => *leaf,
         _ => {
             let (left, right) = leaves.split_at(leaves.len().next_power_of_two() / 2);
-            Digest::new("cinnabar changes node v1").hashes([merkle(left), merkle(right)].iter()).end()
+            hash_list("cinnabar changes node v1", &[], [merkle(left), merkle(right)])
         }
     }
 }
@@ -51,10 +99,21 @@ mod tests {
 
     #[test]
     fn digest_parts_do_not_run_into_each_other() {
-        let one = Digest::new("l").add_part(b"ab").add_part(b"c").end();
-        assert_ne!(one, Digest::new("l").add_part(b"a").add_part(b"bc").end());
-        assert_ne!(one, Digest::new("la").add_part(b"b").add_part(b"c").end());
-        assert_eq!(one, Digest::new("l").add_part(b"ab").add_part(b"c").end());
+        let one = hash_parts("l", &[b"ab", b"c"]);
+        assert_ne!(one, hash_parts("l", &[b"a", b"bc"]));
+        assert_ne!(one, hash_parts("la", &[b"b", b"c"]));
+        assert_eq!(one, sha256(b"\0\0\0\x01l\0\0\0\x02ab\0\0\0\x01c"));
+    }
+
+    #[test]
+    fn digest_is_the_same_wherever_the_buffer_ends() {
+        let hashes: Vec<Hash> = (0..70).map(|n| Hash::from_bytes([n; 32])).collect();
+        for len in GATHERED_MAX - 50..GATHERED_MAX + 3 {
+            let part = vec![7; len];
+            let mut whole = [b"\0\0\0\x01l", &(len as u32).to_be_bytes()[..], &part].concat();
+            whole.extend(hashes.iter().flat_map(Hash::as_bytes));
+            assert_eq!(hash_list("l", &[&part], hashes.iter().copied()), sha256(&whole));
+        }
     }
 
     #[test]

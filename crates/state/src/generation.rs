@@ -30,7 +30,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, UnixMillis};
 
 use crate::{
@@ -132,7 +131,7 @@ impl SignedGeneration {
 impl SignerSetRecord {
     /// The hash by which others pin the set: SHA-256 over [`SignerSetRecord::signing_bytes`].
     pub fn hash(&self, cluster: ClusterId) -> Hash {
-        Hash::from_bytes(Sha256::digest(self.signing_bytes(cluster)).into())
+        crate::digest::sha256(&self.signing_bytes(cluster))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The content of a record: its bytes in memory, or a reference to where they are stored.
+//! Sealed values that are stored outside memory.
 //!
 //! An edge holds many values, but is asked for few of them. So it gives its state a backend for [`LargeValues`]. For each sealed
 //! value above the backend's bound, the state then holds only a [`LargeValue`], with the length and the hash of the record. The
@@ -16,7 +16,7 @@ use std::{fmt, sync::Arc};
 use bytes::Bytes;
 use types::Hash;
 
-use crate::{Key, Keyspace, propagated::leaf};
+use crate::{Key, Keyspace, digest::leaf};
 
 /// Sealed values with more bytes than this are usually kept outside memory. Reading one from disk costs little compared to decrypting it.
 pub const LARGE_VALUE_BYTES: usize = 2048;
@@ -89,6 +89,11 @@ impl LargeValue {
         self.backend.damaged(&self.leaf);
         Err(Unreadable { detail: "the stored value is damaged: its bytes have changed".to_owned() })
     }
+
+    /// Returns whether the backend has exactly these bytes. This may block for a disk.
+    pub(crate) fn holds(&self, bytes: &[u8]) -> bool {
+        self.backend.read(&self.leaf).is_ok_and(|read| read == bytes)
+    }
 }
 
 impl Drop for LargeValue {
@@ -104,102 +109,11 @@ impl fmt::Debug for LargeValue {
 }
 
 /// Returns whether a record is a sealed value above `bound`.
-fn is_large(key: &Key, len: usize, bound: usize) -> bool {
+pub(crate) fn is_large(key: &Key, len: usize, bound: usize) -> bool {
     len > bound && key.keyspace() == Some(Keyspace::Value)
 }
 
 /// The memory that a record of `len` bytes counts as, if sealed values above `bound` are kept elsewhere.
 pub fn record_weight(key: &Key, len: usize, bound: usize) -> u64 {
     key.as_bytes().len() as u64 + if is_large(key, len, bound) { LARGE_VALUE_WEIGHT } else { len as u64 }
-}
-
-/// The stored bytes of a record, or a handle to them.
-#[derive(Clone)]
-pub enum Content {
-    /// The bytes are in memory.
-    Inline(Bytes),
-    /// The bytes are elsewhere.
-    Large(Arc<LargeValue>),
-}
-
-impl Content {
-    /// Wraps the bytes of the record under `key`. If it is a sealed value above the bound of `backend`, it is stored there.
-    pub fn new(key: &Key, bytes: Bytes, backend: Option<&Arc<dyn LargeValues>>) -> Self {
-        match backend.filter(|backend| is_large(key, bytes.len(), backend.bound())) {
-            Some(backend) => Self::Large(Arc::clone(backend).keep(leaf(key, &bytes), bytes)),
-            None => Self::Inline(bytes),
-        }
-    }
-
-    /// Returns the bytes. This may block for a disk if they are elsewhere.
-    pub fn bytes(&self, key: &Key) -> Result<Bytes, Unreadable> {
-        match self {
-            Self::Inline(bytes) => Ok(bytes.clone()),
-            Self::Large(large) => large.read(key),
-        }
-    }
-
-    /// The bytes, if they are in memory.
-    pub const fn inline(&self) -> Option<&Bytes> {
-        match self {
-            Self::Inline(bytes) => Some(bytes),
-            Self::Large(_) => None,
-        }
-    }
-
-    /// The length of the record, wherever its bytes are.
-    pub fn len(&self) -> usize {
-        match self {
-            Self::Inline(bytes) => bytes.len(),
-            Self::Large(large) => large.len as usize,
-        }
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// The memory that the record counts as.
-    pub fn weight(&self) -> u64 {
-        match self {
-            Self::Inline(bytes) => bytes.len() as u64,
-            Self::Large(_) => LARGE_VALUE_WEIGHT,
-        }
-    }
-
-    /// The hash of the key and the bytes.
-    pub(crate) fn leaf(&self, key: &Key) -> Hash {
-        match self {
-            Self::Inline(bytes) => leaf(key, bytes),
-            Self::Large(large) => large.leaf,
-        }
-    }
-}
-
-/// Compares the bytes, wherever they are. Bytes that cannot be read are equal to nothing. This may block for a disk.
-impl PartialEq for Content {
-    fn eq(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Inline(one), Self::Inline(other)) => one == other,
-            (Self::Large(one), Self::Large(other)) => one.leaf == other.leaf,
-            (Self::Inline(bytes), Self::Large(large)) | (Self::Large(large), Self::Inline(bytes)) => {
-                large.backend.read(&large.leaf).is_ok_and(|read| read == bytes)
-            }
-        }
-    }
-}
-
-impl From<Bytes> for Content {
-    fn from(bytes: Bytes) -> Self {
-        Self::Inline(bytes)
-    }
-}
-
-impl fmt::Debug for Content {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Inline(bytes) => write!(f, "Inline({} bytes)", bytes.len()),
-            Self::Large(large) => large.fmt(f),
-        }
-    }
 }

@@ -28,6 +28,7 @@ mod apply;
 mod audit;
 mod change_set;
 mod command;
+mod content;
 mod digest;
 mod format;
 mod generation;
@@ -37,6 +38,7 @@ pub mod limits;
 mod map;
 mod notes;
 mod packed;
+mod parallel;
 mod propagated;
 mod reads;
 pub mod record;
@@ -56,16 +58,17 @@ pub use command::{
     ResealStep, ResealedValue, Rewrap, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit,
     WorkerLimitsEdit, WorkerUpload,
 };
+pub use content::Content;
+pub use digest::{bucket_of, leaf as record_hash};
 pub use format::FormatError;
 pub use generation::{
     GenerationError, GenerationPlan, GenerationStatement, NewGeneration, REVISIONS_SPARED, SignedGeneration, begin_generation,
 };
 pub use key::{EnvelopeHolder, JobId, Key, KeyError, Keyspace, Prefix, ReminderKind, TypedKey};
-pub use large::{Content, LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};
+pub use large::{LARGE_VALUE_BYTES, LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, record_weight};
 pub use notes::{CallNotes, CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal};
 pub use propagated::{
-    BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, ServedState, StateLoader, bucket_hash, bucket_of, leaf as record_hash,
-    state_root_of_buckets,
+    BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, ServedState, StateLoader, bucket_hash, state_root_of_buckets,
 };
 pub use reads::{Read, trace_reads};
 pub use refusal::{Arguments, Declaration, List, Optional, Reason, Refusal, RefusalKind};

@@ -1,5 +1,5 @@
 //! An ordered map of records that is cheap to clone. A clone shares all nodes with the original, so readers can keep an old state
-//! while a new one is built. Each record is held as a [`Content`]: its bytes, or a reference to where they are stored.
+//! while a new one is built. The map holds only a pointer to each record, a [`Content`], which knows its own key.
 //!
 //! The map is a B+ tree. Leaves hold the records, by rising key. A branch holds its children and, between each two of them, a key
 //! that separates them ([`Branch::bounds`]). All leaves have the same depth. A write copies the nodes on its path that are
@@ -20,11 +20,12 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
+use bytes::Bytes;
+
 use crate::{Content, Key, reads};
 
 /// The most records in a leaf, and the most children of a branch. A write after a clone copies one node for each level, so nodes
-/// should be small. A read visits one node for each level, so there should be few levels. With 12 to 32, reads take the same
-/// time, and writes take 0.9 to 1.4 us over 6,000 records.
+/// should be small. A read visits one node for each level, so there should be few levels.
 const NODE_MAX: usize = 24;
 /// A node with fewer entries than this is joined to a neighbour, if the joined node has room to grow.
 const NODE_SMALL: usize = NODE_MAX / 4;
@@ -40,7 +41,7 @@ pub(crate) struct Records {
 }
 
 enum Node {
-    Leaf(Vec<(Key, Content)>),
+    Leaf(Vec<Content>),
     Branch(Branch),
 }
 
@@ -63,42 +64,76 @@ impl Default for Records {
 }
 
 impl Records {
+    /// Prepares records for [`Records::from_sorted`]. Of two with the same key, it keeps the later one.
+    pub(crate) fn sort(records: &mut Vec<Content>) {
+        if !records.is_sorted_by(|one, next| one.key() < next.key()) {
+            records.reverse();
+            // Sort copies of the keys. Otherwise each comparison would follow two pointers into cold memory.
+            records.sort_by_cached_key(|content| content.key().clone());
+            records.dedup_by(|one, other| one.key() == other.key());
+        }
+    }
+
+    /// Builds the tree from the bottom up, from records with rising keys.
+    pub(crate) fn from_sorted(records: impl ExactSizeIterator<Item = Content>) -> Self {
+        let (len, mut bytes) = (records.len(), 0);
+        let mut level = fill_nodes(records, |records| {
+            bytes += records.iter().map(weigh).sum::<u64>();
+            (records[0].key().clone(), Node::Leaf(records))
+        });
+        while level.len() > 1 {
+            level = fill_nodes(level.into_iter(), |nodes| {
+                let lowest = nodes[0].0.clone();
+                let bounds = Arc::new(nodes[1..].iter().map(|(lowest, _)| lowest.clone()).collect());
+                let children: Vec<_> = nodes.iter().map(|(_, node)| node.clone()).collect();
+                (lowest, Node::Branch(Branch { bounds, records: count_records(&children), children }))
+            });
+        }
+        level.pop().map_or_else(Self::default, |(_, root)| Self { root, len, bytes })
+    }
+
     pub(crate) fn get(&self, key: &Key) -> Option<&Content> {
         reads::note(false, key.as_bytes());
         let mut node = &*self.root;
         loop {
             match node {
-                Node::Leaf(records) => return find(records, key).ok().and_then(|at| records.get(at)).map(|(_, value)| value),
+                Node::Leaf(records) => return find(records, key).ok().and_then(|at| records.get(at)),
                 Node::Branch(branch) => node = branch.children.get(branch.child_index(key))?,
             }
         }
     }
 
-    pub(crate) fn set(&mut self, key: Key, value: Option<impl Into<Content>>) {
-        let value = value.map(Into::into);
-        let key_bytes = key.as_bytes().len() as u64;
-        let added = value.as_ref().map_or(0, |value: &Content| key_bytes + value.weight());
-        let (there, before) = (value.is_some(), self.replace(key, value));
-        self.len = self.len + usize::from(there) - usize::from(before.is_some());
-        let removed = before.map_or(0, |value| key_bytes + value.weight());
-        self.bytes = self.bytes + added - removed;
+    /// Stores a copy of `bytes` under `key`. `None` removes the record.
+    pub(crate) fn set(&mut self, key: Key, bytes: Option<Bytes>) {
+        match bytes {
+            Some(bytes) => self.insert(Content::copied(key, &bytes)),
+            None => drop(self.remove(&key)),
+        }
     }
 
-    fn replace(&mut self, key: Key, value: Option<Content>) -> Option<Content> {
-        let Some(value) = value else {
-            // Check first that the record exists. Otherwise the removal of a missing one would copy nodes.
-            self.get(&key)?;
-            let before = remove(Arc::make_mut(&mut self.root), &key);
-            self.shrink();
-            return before;
-        };
-        let (before, split) = insert(Arc::make_mut(&mut self.root), key, value);
+    /// Adds a record, or replaces the one with the same key.
+    pub(crate) fn insert(&mut self, content: Content) {
+        self.bytes += weigh(&content);
+        let (before, split) = insert(Arc::make_mut(&mut self.root), content);
         if let Some((bound, upper)) = split {
             let children = vec![self.root.clone(), upper];
             let records = count_records(&children);
             self.root = Arc::new(Node::Branch(Branch { bounds: Arc::new(vec![bound]), children, records }));
         }
-        before
+        match before {
+            Some(before) => self.bytes -= weigh(&before),
+            None => self.len += 1,
+        }
+    }
+
+    pub(crate) fn remove(&mut self, key: &Key) -> Option<Content> {
+        // Check first that the record exists. Otherwise the removal of a missing one would copy nodes.
+        self.get(key)?;
+        let before = remove(Arc::make_mut(&mut self.root), key)?;
+        self.shrink();
+        self.len -= 1;
+        self.bytes -= weigh(&before);
+        Some(before)
     }
 
     /// Replaces a root that has a single child with that child.
@@ -151,29 +186,49 @@ fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
+fn weigh(content: &Content) -> u64 {
+    content.key().as_bytes().len() as u64 + content.weight()
+}
+
+/// Spreads entries evenly over as few nodes as possible. `build` makes one node, and names the lowest key under it.
+fn fill_nodes<T>(mut entries: impl ExactSizeIterator<Item = T>, mut build: impl FnMut(Vec<T>) -> (Key, Node)) -> Vec<(Key, Arc<Node>)> {
+    let nodes = (1..=entries.len().div_ceil(NODE_MAX)).rev().map(|nodes_left| {
+        let count = entries.len() / nodes_left;
+        let (lowest, node) = build(entries.by_ref().take(count).collect());
+        (lowest, Arc::new(node))
+    });
+    nodes.collect()
+}
+
+/// The capacity of a leaf with `len` records. It has room for one more, but never for twice as many, because leaves take much memory.
+const fn leaf_capacity(len: usize) -> usize {
+    (len + 1).next_multiple_of(4)
+}
+
 fn count_records(children: &[Arc<Node>]) -> usize {
     children.iter().map(|child| child.records()).sum()
 }
 
 /// The place of a key, or the place where it would have to be inserted.
-fn find(records: &[(Key, Content)], key: &Key) -> Result<usize, usize> {
-    // Compare one key after the other. The processor predicts this loop well, so it is faster than a binary search.
-    let at = records.iter().position(|(own, _)| own >= key).unwrap_or(records.len());
-    if records.get(at).is_some_and(|(own, _)| own == key) { Ok(at) } else { Err(at) }
+fn find(records: &[Content], key: &Key) -> Result<usize, usize> {
+    // Compare one key after the other. The processor then fetches several records at once, which a binary search would wait for in turn.
+    let at = records.iter().position(|own| own.key() >= key).unwrap_or(records.len());
+    if records.get(at).is_some_and(|own| own.key() == key) { Ok(at) } else { Err(at) }
 }
 
-fn insert(node: &mut Node, key: Key, value: Content) -> (Option<Content>, Split) {
+fn insert(node: &mut Node, content: Content) -> (Option<Content>, Split) {
     match node {
-        Node::Leaf(records) => match find(records, &key) {
-            Ok(at) => (Some(std::mem::replace(&mut records[at].1, value)), None),
+        Node::Leaf(records) => match find(records, content.key()) {
+            Ok(at) => (Some(std::mem::replace(&mut records[at], content)), None),
             Err(at) => {
-                records.insert(at, (key, value));
+                records.reserve_exact(leaf_capacity(records.len()) - records.len());
+                records.insert(at, content);
                 (None, split_leaf(records))
             }
         },
         Node::Branch(branch) => {
-            let at = branch.child_index(&key);
-            let (before, split) = insert(Arc::make_mut(&mut branch.children[at]), key, value);
+            let at = branch.child_index(content.key());
+            let (before, split) = insert(Arc::make_mut(&mut branch.children[at]), content);
             if let Some((bound, upper)) = split {
                 Arc::make_mut(&mut branch.bounds).insert(at, bound);
                 branch.children.insert(at + 1, upper);
@@ -187,7 +242,7 @@ fn insert(node: &mut Node, key: Key, value: Content) -> (Option<Content>, Split)
 /// Removes a key that exists. The node may be too small or empty afterwards, and its parent must call [`Branch::rebalance_child`].
 fn remove(node: &mut Node, key: &Key) -> Option<Content> {
     match node {
-        Node::Leaf(records) => find(records, key).ok().map(|at| records.remove(at).1),
+        Node::Leaf(records) => find(records, key).ok().map(|at| records.remove(at)),
         Node::Branch(branch) => {
             let at = branch.child_index(key);
             let before = remove(Arc::make_mut(&mut branch.children[at]), key);
@@ -198,12 +253,13 @@ fn remove(node: &mut Node, key: &Key) -> Option<Content> {
     }
 }
 
-fn split_leaf(records: &mut Vec<(Key, Content)>) -> Split {
+fn split_leaf(records: &mut Vec<Content>) -> Split {
     if records.len() <= NODE_MAX {
         return None;
     }
     let upper = records.split_off(records.len() / 2);
-    let bound = upper.first().map(|(key, _)| key.clone())?;
+    records.shrink_to_fit();
+    let bound = upper.first()?.key().clone();
     Some((bound, Arc::new(Node::Leaf(upper))))
 }
 
@@ -268,7 +324,7 @@ impl Node {
         let (mut below, mut node) = (0, self);
         loop {
             match node {
-                Self::Leaf(records) => return below + records.partition_point(|(key, _)| key.as_bytes() < start),
+                Self::Leaf(records) => return below + records.partition_point(|own| own.key().as_bytes() < start),
                 Self::Branch(branch) => {
                     let at = branch.bounds.partition_point(|bound| bound.as_bytes() <= start);
                     below += count_records(&branch.children[..at]);
@@ -301,7 +357,7 @@ impl Clone for Node {
     fn clone(&self) -> Self {
         match self {
             Self::Leaf(records) => {
-                let mut copy = Vec::with_capacity((records.len() + 1).next_multiple_of(4));
+                let mut copy = Vec::with_capacity(leaf_capacity(records.len()));
                 copy.extend_from_slice(records);
                 Self::Leaf(copy)
             }
@@ -314,7 +370,7 @@ impl Clone for Node {
 struct RecordIter<'a> {
     /// For each branch on the path to the current leaf, the children that are still to come.
     above: Vec<slice::Iter<'a, Arc<Node>>>,
-    leaf: slice::Iter<'a, (Key, Content)>,
+    leaf: slice::Iter<'a, Content>,
 }
 
 impl<'a> RecordIter<'a> {
@@ -328,7 +384,7 @@ impl<'a> RecordIter<'a> {
         loop {
             match node {
                 Node::Leaf(records) => {
-                    let leaf = records[records.partition_point(|(key, _)| before(key))..].iter();
+                    let leaf = records[records.partition_point(|own| before(own.key()))..].iter();
                     return Self { above, leaf };
                 }
                 Node::Branch(branch) => {
@@ -386,8 +442,8 @@ impl<'a> Iterator for RecordIter<'a> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some((key, value)) = self.leaf.next() {
-                return Some((key, value));
+            if let Some(content) = self.leaf.next() {
+                return Some((content.key(), content));
             }
             if !self.next_leaf() {
                 return None;
@@ -400,7 +456,6 @@ impl<'a> Iterator for RecordIter<'a> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
@@ -413,11 +468,11 @@ mod tests {
         u16::from_be_bytes([key[0], key[1]])
     }
 
-    fn held(content: Option<&Content>) -> Option<&Bytes> {
+    fn held(content: Option<&Content>) -> Option<&[u8]> {
         content.and_then(Content::inline)
     }
 
-    fn bytes<'a>(records: impl Iterator<Item = (&'a Key, &'a Content)>) -> impl Iterator<Item = (&'a Key, &'a Bytes)> {
+    fn bytes<'a>(records: impl Iterator<Item = (&'a Key, &'a Content)>) -> impl Iterator<Item = (&'a Key, &'a [u8])> {
         records.filter_map(|(key, content)| content.inline().map(|bytes| (key, bytes)))
     }
 
@@ -427,8 +482,8 @@ mod tests {
         assert!(node.len() <= NODE_MAX);
         match node {
             Node::Leaf(records) => {
-                assert!(records.is_sorted_by(|(one, _), (next, _)| one < next));
-                assert!(records.iter().all(|(key, _)| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high)));
+                assert!(records.is_sorted_by(|one, next| one.key() < next.key()));
+                assert!(records.iter().map(Content::key).all(|key| low.is_none_or(|low| key >= low) && high.is_none_or(|high| key < high)));
                 1
             }
             Node::Branch(branch) => {
@@ -462,7 +517,7 @@ mod tests {
             assert_eq!((records.len(), records.bytes()), (20_000, 80_000));
             assert!(check(&records.root, None, None, true) <= 4);
             for number in 0..19_990_u16 {
-                records.set(key(number.wrapping_mul(spread)), None::<Content>);
+                records.set(key(number.wrapping_mul(spread)), None);
             }
             assert!(check(&records.root, None, None, true) <= 2, "joins make it shallow again");
             assert_eq!((records.len(), records.bytes()), (10, 40));
@@ -484,7 +539,7 @@ mod tests {
     fn records_deleting_what_is_not_there_copies_nothing() {
         let mut records = filled(1000, 1);
         let old = records.clone();
-        records.set(key(5000), None::<Content>);
+        records.set(key(5000), None);
         assert!(Arc::ptr_eq(&records.root, &old.root));
     }
 
@@ -509,14 +564,16 @@ mod tests {
                     kept.push((records.clone(), plain.clone()));
                 }
             }
+            kept.push((Records::from_sorted(records.iter().map(|(_, content)| content.clone()).collect::<Vec<_>>().into_iter()), plain.clone()));
             kept.push((records, plain));
             for (records, plain) in &kept {
                 check(&records.root, None, None, true);
                 prop_assert_eq!(records.len(), plain.len());
-                prop_assert!(bytes(records.iter()).eq(plain.iter()));
+                let all = plain.iter().map(|(key, value)| (key, &value[..]));
+                prop_assert!(bytes(records.iter()).eq(all.clone()));
                 let after = key(after);
                 let after = after.as_bytes();
-                let scanned = plain.iter().filter(|(key, _)| key.as_bytes().starts_with(&prefix));
+                let scanned = all.filter(|(key, _)| key.as_bytes().starts_with(&prefix));
                 prop_assert!(bytes(records.scan(&prefix, None)).eq(scanned.clone()));
                 for skip in [0, 1, NODE_MAX, usize::from(number_of(after))] {
                     let (skipped, rest) = records.scan_skipping(&prefix, skip);
@@ -524,7 +581,7 @@ mod tests {
                     prop_assert!(bytes(rest).eq(scanned.clone().skip(skip)));
                 }
                 prop_assert!(bytes(records.scan(&prefix, Some(after))).eq(scanned.filter(|(key, _)| key.as_bytes() > after)));
-                prop_assert!((0..700_u16).all(|number| held(records.get(&key(number))) == plain.get(&key(number))));
+                prop_assert!((0..700_u16).all(|number| held(records.get(&key(number))) == plain.get(&key(number)).map(|value| &value[..])));
             }
         }
     }

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use types::{AccountId, Hash, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
 
-use crate::{RefusalKind, digest::Digest, format::stored};
+use crate::{RefusalKind, digest::hash_parts, format::stored};
 
 /// The most rows in one note.
 pub const NOTE_ROWS_MAX: usize = 256;
@@ -57,7 +57,7 @@ pub enum NotedPrincipal {
 impl CallNotes {
     /// The hash of a note's stored bytes. The node's next note contains it as `previous`.
     pub fn hash_of(stored: &[u8]) -> Hash {
-        Digest::new("cinnabar note of calls v1").add_part(stored).end()
+        hash_parts("cinnabar note of calls v1", &[stored])
     }
 
     /// Checks that the number of rows and the lengths of texts are within their bounds.

@@ -17,16 +17,17 @@
 mod accept;
 mod buckets;
 mod changed;
+mod load;
 mod readers;
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use types::{ChainId, Generation, Hash, Position, UnixMillis};
 
 pub use accept::ChainError;
-pub use buckets::{BUCKETS, bucket_hash, bucket_of, leaf, state_root_of_buckets};
+pub use buckets::{BUCKETS, bucket_hash, state_root_of_buckets};
 pub use changed::Basis;
+pub use load::StateLoader;
 pub use readers::RecordError;
 pub(crate) use readers::{decode, decode_content};
 
@@ -61,12 +62,6 @@ pub struct Propagated {
     backend: Option<Arc<dyn LargeValues>>,
 }
 
-/// A state that is being loaded from a snapshot or a table.
-pub struct StateLoader {
-    state: Propagated,
-    portion: Vec<(Key, Option<Content>)>,
-}
-
 /// The state that an edge serves, with the verified signature that covers it.
 #[derive(Clone, Debug)]
 pub struct ServedState {
@@ -85,35 +80,19 @@ impl Propagated {
         Self { backend: Some(backend), ..Self::empty() }
     }
 
-    /// Builds the state at `head` from the records of a snapshot or a table, in any order. The caller must compare its
-    /// [`Propagated::state_root`] with a verified signature. Only that shows that no record is missing or changed.
-    pub fn from_records<C: Into<Content>>(head: ChainHead, records: impl IntoIterator<Item = (Key, C)>) -> Self {
-        let mut loading = Self::empty().load();
-        for (key, content) in records {
-            loading.put(key, content.into());
-        }
-        loading.finish(head)
-    }
-
     /// An empty state with the same backend for large values.
     pub fn emptied(&self) -> Self {
         Self { backend: self.backend.clone(), ..Self::empty() }
     }
 
-    /// Wraps the bytes of a record in the way in which this state holds them.
-    pub fn content(&self, key: &Key, bytes: Bytes) -> Content {
-        Content::new(key, bytes, self.backend.as_ref())
+    /// Returns a record in the way in which this state holds it: a large value moves to the backend.
+    pub fn hold(&self, content: Content) -> Content {
+        content.moved_to(self.backend.as_ref())
     }
 
     /// The size of the largest value that this state holds in memory.
     pub fn inline_max(&self) -> usize {
         self.backend.as_ref().map_or(usize::MAX, |backend| backend.bound())
-    }
-
-    /// Like [`Propagated::from_records`], but takes one record at a time, and stores large values in the backend of this state. This
-    /// state must be empty.
-    pub fn load(self) -> StateLoader {
-        StateLoader { state: self, portion: Vec::new() }
     }
 
     pub const fn position(&self) -> Position {
@@ -133,15 +112,9 @@ impl Propagated {
         self.head
     }
 
-    /// The root of the Merkle tree over all records. If records have changed since the last [`Propagated::update_hashes`], this has to
-    /// compute hashes.
+    /// The root of the Merkle tree over all records. The first call after a change hashes the buckets that have changed, for all clones.
     pub fn state_root(&self) -> Hash {
         self.buckets.state_root()
-    }
-
-    /// Computes the hashes that are due. Call this before others get the state: otherwise each clone has to compute them again.
-    pub fn update_hashes(&mut self) {
-        self.buckets.update_hashes();
     }
 
     /// The memory for all keys and values, without the map around them. A value that is stored elsewhere counts as
@@ -185,7 +158,7 @@ impl Propagated {
     /// The records of a range of buckets, by bucket and then by key. This is a chunk of a snapshot. The state root covers
     /// [`Propagated::bucket_hashes`], so each bucket can be verified by itself.
     pub fn bucket_records(&self, range: std::ops::Range<u16>) -> impl Iterator<Item = (&Key, &Content)> {
-        self.buckets.keys(range).filter_map(|key| self.records.get(key).map(|value| (key, value)))
+        self.buckets.records(range)
     }
 
     /// The hashes of all buckets, in order. [`state_root_of_buckets`] computes the state root from them.
@@ -210,51 +183,22 @@ impl Propagated {
 
     /// Applies a change set that was checked, or that `apply` has just made.
     pub(crate) fn advance(&mut self, set: &ChangeSet) {
-        let backend = self.backend.as_ref();
-        let mut changes = Vec::with_capacity(set.changes.len());
         for change in &set.changes {
-            let content = match change.value.clone().map(|value| Content::new(&change.key, value, backend)) {
-                // Small records share the bytes of the change set. Copy them, or each of them would keep the whole set in memory.
-                Some(Content::Inline(bytes)) => Some(Content::Inline(Bytes::copy_from_slice(&bytes))),
-                other => other,
-            };
-            changes.push((change.key.clone(), content));
+            self.change(&change.key, change.value.clone().map(|value| Content::new(&change.key, value, self.backend.as_ref())));
         }
-        self.change(changes);
         let header = &set.header;
         self.head = ChainHead { chain: header.chain, position: header.position, hash: set.hash, time: header.time };
     }
 
-    fn change(&mut self, changes: Vec<(Key, Option<Content>)>) {
-        self.buckets.change(&changes);
-        self.changed.note(changes.iter().map(|(key, _)| key.as_bytes()));
-        for (key, content) in changes {
-            self.records.set(key, content);
+    /// Sets the record under `key`. `None` removes it.
+    fn change(&mut self, key: &Key, content: Option<Content>) {
+        self.changed.note(key);
+        if let Some(content) = content {
+            self.buckets.bucket_mut(content.bucket()).insert(content.clone());
+            self.records.insert(content);
+        } else if let Some(removed) = self.records.remove(key) {
+            self.buckets.bucket_mut(removed.bucket()).remove(key);
         }
-    }
-}
-
-impl StateLoader {
-    /// How many records are taken over at once. Memory thus never holds a second copy of all records.
-    const PORTION: usize = 65_536;
-
-    pub fn put(&mut self, key: Key, content: Content) {
-        let content = match content {
-            Content::Inline(bytes) => Content::new(&key, bytes, self.state.backend.as_ref()),
-            large @ Content::Large(_) => large,
-        };
-        self.portion.push((key, Some(content)));
-        if self.portion.len() == Self::PORTION {
-            self.state.change(std::mem::take(&mut self.portion));
-        }
-    }
-
-    /// Returns the finished state, which is at `head`.
-    pub fn finish(mut self, head: ChainHead) -> Propagated {
-        self.state.change(self.portion);
-        self.state.update_hashes();
-        self.state.head = head;
-        self.state
     }
 }
 

@@ -100,11 +100,6 @@ impl State {
         Self::default()
     }
 
-    /// Computes the hashes that are due. Call this before others get the state: otherwise each clone has to compute them again.
-    pub fn update_hashes(&mut self) {
-        self.propagated.update_hashes();
-    }
-
     /// The bytes of all keys and values. A copy of the state on disk takes about as much.
     pub const fn stored_bytes(&self) -> u64 {
         self.propagated.bytes() + self.control.bytes()
@@ -139,7 +134,7 @@ impl State {
     }
 
     /// The stored bytes of a record. There are none for the head, which [`State::records`] builds when it is needed.
-    pub(crate) fn stored(&self, key: &Key) -> Option<&Bytes> {
+    pub(crate) fn stored(&self, key: &Key) -> Option<&[u8]> {
         // Control nodes hold all values in memory, so this finds every record.
         let content = if key.is_propagated() { self.propagated.get(key) } else { self.control.get(key) };
         content.and_then(Content::inline)

@@ -15,6 +15,7 @@
 
 pub mod log;
 pub mod scripts;
+mod sha256;
 pub mod snapshot;
 pub mod table;
 pub mod values;

@@ -11,7 +11,6 @@ use std::{
 };
 
 use seams::{Disk, OpenMode};
-use sha2::{Digest, Sha256};
 use types::Hash;
 
 /// A folder of scripts. Clones share it. All methods block; [`ScriptFiles::run`] is for callers that may not.
@@ -23,7 +22,9 @@ pub struct ScriptFiles {
 
 /// Returns the name of a script's file.
 pub fn hash_of_script(bytes: &[u8]) -> Hash {
-    Hash::from_bytes(Sha256::digest(bytes).into())
+    let mut hash = crate::sha256::Sha256::new();
+    hash.update(bytes);
+    Hash::from_bytes(hash.hash())
 }
 
 impl ScriptFiles {

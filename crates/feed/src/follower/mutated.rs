@@ -38,6 +38,6 @@ pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Optio
 pub(super) fn merge_snapshot(before: &Propagated, snapshot: &Propagated) -> Propagated {
     let mut loading = before.emptied().load();
     let gone = before.records().filter(|(key, _)| snapshot.get(key).is_none());
-    gone.chain(snapshot.records()).for_each(|(key, content)| loading.put(key.clone(), content.clone()));
+    gone.chain(snapshot.records()).for_each(|(_, content)| loading.put(content.clone()));
     loading.finish(snapshot.head())
 }

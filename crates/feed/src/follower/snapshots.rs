@@ -109,8 +109,7 @@ impl FollowerCore {
         let mut loading = self.held.state.emptied().load();
         while let Some(chunk) = reader.next_chunk().map_err(failed)? {
             for (key, value) in chunk {
-                // Copy the record, because a slice would keep the whole chunk in memory.
-                loading.put(Key::from_bytes(&key[..]), Bytes::copy_from_slice(&value).into());
+                loading.put_bytes(Key::from_bytes(key), &value);
             }
             self.table.spill_values();
         }

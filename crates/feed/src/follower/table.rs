@@ -80,9 +80,7 @@ impl<'a> TableLoader<'a> {
             }
             Some((&RECORD, key)) => {
                 self.records += 1;
-                let key = Key::from_bytes(key);
-                let content = self.read_content(&key, value)?;
-                self.loading.put(key, content);
+                self.load_record(Key::from_bytes(key), value)?;
             }
             Some((&LARGE_VALUE_KEY, leaf)) => {
                 let leaf = leaf.try_into().map(Hash::from_bytes).map_err(|_| damaged("a value whose key is not a hash".into()))?;
@@ -97,18 +95,19 @@ impl<'a> TableLoader<'a> {
         Ok(())
     }
 
-    fn read_content(&mut self, key: &Key, value: &[u8]) -> Result<Content, TableError> {
+    fn load_record(&mut self, key: Key, value: &[u8]) -> Result<(), TableError> {
         let unknown = || damaged("a record of an unknown kind".into());
         match value.split_first() {
-            Some((&INLINE, bytes)) => Ok(Content::Inline(Bytes::copy_from_slice(bytes))),
+            Some((&INLINE, bytes)) => self.loading.put_bytes(key, bytes),
             Some((&LARGE, rest)) => {
                 let (leaf, len) = rest.split_first_chunk::<32>().ok_or_else(unknown)?;
                 let (leaf, len) = (Hash::from_bytes(*leaf), u32::from_le_bytes(len.try_into().map_err(|_| unknown())?));
                 self.named.insert(leaf, (key.clone(), len));
-                Ok(Content::Large(self.values.adopt(leaf, len)))
+                self.loading.put(Content::from_large(key, self.values.adopt(leaf, len)));
             }
-            _ => Err(unknown()),
+            _ => return Err(unknown()),
         }
+        Ok(())
     }
 
     /// Checks the table against its signed statement, after its last entry was visited.
@@ -312,9 +311,9 @@ fn record_key(key: &Key) -> Vec<u8> {
 }
 
 fn encode_content(content: &Content) -> Vec<u8> {
-    match content {
-        Content::Inline(bytes) => [&[INLINE], &bytes[..]].concat(),
-        Content::Large(large) => [&[LARGE][..], large.leaf().as_bytes(), &large.len().to_le_bytes()].concat(),
+    match content.large() {
+        None => [&[INLINE], content.inline().unwrap_or_default()].concat(),
+        Some(large) => [&[LARGE][..], large.leaf().as_bytes(), &large.len().to_le_bytes()].concat(),
     }
 }
 

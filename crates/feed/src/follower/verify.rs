@@ -50,7 +50,6 @@ pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], signed
         }
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
-    next.update_hashes();
     verify_state(next, &held.trust, signed)
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use feed::{Cut, FeedError, FollowerCore};
 use seams::{Disk, Entropy, OpenMode, sim::SimEntropy};
-use state::{Content, Propagated};
+use state::Propagated;
 use wire::internal::{SnapshotEnd, subscribe_down::Message};
 
 use crate::{
@@ -73,7 +73,7 @@ fn send_snapshot(plane: &Plane, core: &mut FollowerCore) {
 }
 
 fn large_in(state: &Propagated) -> usize {
-    state.records().filter(|(_, content)| matches!(content, Content::Large(_))).count()
+    state.records().filter(|(_, content)| content.large().is_some()).count()
 }
 
 #[test]
@@ -414,8 +414,7 @@ fn run(seed: u64) {
 
 fn large_hashes(edge: &Edge) -> std::collections::BTreeSet<types::Hash> {
     let served = edge.seen.served().unwrap();
-    let large =
-        served.state.records().filter_map(|(_, content)| if let Content::Large(large) = content { Some(large.leaf()) } else { None });
+    let large = served.state.records().filter_map(|(_, content)| content.large().map(state::LargeValue::leaf));
     large.collect()
 }
 

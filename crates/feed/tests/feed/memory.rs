@@ -9,7 +9,7 @@ use std::{
 use feed::{CoreOptions, CoreParts, FollowerCore, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Tables, VerifiedCheckpoint};
 use runtime::RealDisk;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
-use state::{Content, ServedState};
+use state::ServedState;
 use storage::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Visit};
 
 use crate::harness::{self, CLUSTER, CONTROL, Plane, anchor, batch, next_set, put, signing_key, take};
@@ -134,7 +134,7 @@ fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read()
     assert_eq!(served.state.state_root(), held);
     let mut read = 0;
     for (key, content) in served.state.records() {
-        if let Content::Large(_) = content {
+        if content.large().is_some() {
             // Reading a value also checks its hash.
             content.bytes(key).unwrap();
             read += 1;

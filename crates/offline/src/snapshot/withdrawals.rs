@@ -232,7 +232,6 @@ impl Withdrawals {
             applied.result.ok().with_context(|| format!("cannot repeat {}", command.body.kind()))?;
             entries.extend(applied.audit);
         }
-        state.update_hashes();
         Ok(entries)
     }
 }

@@ -51,8 +51,8 @@ impl<'a> View<'a> {
         self.stored(&key.into().encode()).is_some()
     }
 
-    pub(super) fn stored(&self, key: &Key) -> Option<&Bytes> {
-        self.overlay.get(key).map_or_else(|| self.state.stored(key), Option::as_ref)
+    pub(super) fn stored(&self, key: &Key) -> Option<&[u8]> {
+        self.overlay.get(key).map_or_else(|| self.state.stored(key), Option::as_deref)
     }
 
     pub(super) fn put<K: RecordKey>(&mut self, key: K, record: &K::Record) {
@@ -67,9 +67,9 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    /// Stores a record under a second key. Both share its bytes.
+    /// Stores a record under a second key.
     pub(super) fn copy_record<K: RecordKey>(&mut self, from: K, to: impl RecordKey<Record = K::Record>) {
-        self.overlay.insert(to.encode(), self.stored(&from.encode()).cloned());
+        self.overlay.insert(to.encode(), self.stored(&from.encode()).map(Bytes::copy_from_slice));
     }
 
     pub(super) fn delete(&mut self, key: impl Into<TypedKey>) {
@@ -170,7 +170,7 @@ impl<'a> View<'a> {
             if size > RECORD_BYTES_MAX {
                 return refuse(Reason::RecordTooLarge { bytes: size, max: RECORD_BYTES_MAX });
             }
-            if key.is_propagated() && self.state.stored(key) != value.as_ref() {
+            if key.is_propagated() && self.state.stored(key) != value.as_deref() {
                 changes.push(Change { key: key.clone(), value: value.clone() });
             }
         }

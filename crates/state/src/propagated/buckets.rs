@@ -4,45 +4,33 @@
 //! rising key. Three levels of nodes, with 16 children each, lead from the buckets to the state root. A change therefore affects one
 //! bucket and the three nodes above it.
 //!
-//! The number of buckets is a compromise. This is the time to hash one change of 150 bytes, as the best of 20 runs on two shared
-//! cores of a development machine:
+//! The number of buckets is a compromise. To hash a bucket again takes 32 bytes for each of its records: 2 KiB in a state of 100,000
+//! secrets, and 23 KiB with a million. But the hashes of all buckets are sent before a snapshot. They take 128 KiB, and would take
+//! 2 MiB with 65,536 buckets.
 //!
-//! | buckets | 3,000 records | 30,000 records | 300,000 records |
-//! |---|---|---|---|
-//! | 256 | 1.2 us | 3.2 us | 23 us |
-//! | 4,096 | 1.4 us | 1.5 us | 2.7 us |
-//! | 65,536 | 1.7 us | 1.7 us | 1.8 us |
+//! A bucket is a small map that points to the same records as the large one, so a change copies only a path through it.
 //!
-//! The hashes of all buckets are sent before a snapshot. They take 128 KiB, but would take 2 MiB with 65,536 buckets.
-//!
-//! A record is hashed when it changes. Buckets and nodes are hashed only when somebody needs the state root, because only the state root
-//! after the last of several change sets is signed or compared. [`Buckets::update_hashes`] updates the hashes in place. Before that, the
-//! first reader of a stale tree computes them on a copy, which later readers share.
+//! **Concurrency**: A record is hashed when it changes. Buckets and nodes are hashed only when somebody needs the state root, because
+//! only the root after the last of several change sets is signed or compared. Each keeps its hash, and all clones share that.
 
 use std::{
-    collections::BTreeSet,
+    array,
+    ops::Range,
     sync::{Arc, OnceLock},
 };
 
-use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
 use types::Hash;
 
-use crate::{Content, Key, digest::Digest};
+use crate::{Content, Key, digest::hash_list, map::Records, parallel};
 
 /// The number of buckets. The state root depends on it, so it can never change.
 pub const BUCKETS: u16 = 4096;
 const FAN: usize = 16;
 
-/// The bucket of a key.
-pub fn bucket_of(key: &Key) -> u16 {
-    let [high, low, ..]: [u8; 32] = Sha256::digest(key.as_bytes()).into();
-    u16::from_be_bytes([high, low]) >> 4
-}
-
 /// The hash of a bucket with these records, which must be sorted by key.
-pub fn bucket_hash<'a>(records: impl IntoIterator<Item = (&'a Key, &'a Bytes)>) -> Hash {
-    hash_of_leaves(records.into_iter().map(|(key, value)| leaf(key, value)).collect::<Vec<_>>().iter())
+pub fn bucket_hash<'a>(records: impl IntoIterator<Item = &'a Content>) -> Hash {
+    let leaves: Vec<Hash> = records.into_iter().map(Content::leaf).collect();
+    hash_of_leaves(leaves.len(), leaves)
 }
 
 /// Computes the state root from the hashes of all buckets, in order. Returns `None` unless there are [`BUCKETS`] of them.
@@ -50,65 +38,74 @@ pub fn state_root_of_buckets(hashes: &[Hash]) -> Option<Hash> {
     if hashes.len() != usize::from(BUCKETS) {
         return None;
     }
-    let up = |hashes: &[Hash]| hashes.chunks(FAN).map(node_hash).collect::<Vec<_>>();
+    let up = |hashes: &[Hash]| hashes.chunks(FAN).map(|children| node_hash(children.iter().copied())).collect::<Vec<_>>();
     up(&up(&up(hashes))).first().copied()
 }
 
-/// The hash of a record. The hash of its bucket covers it.
-pub fn leaf(key: &Key, value: &[u8]) -> Hash {
-    Digest::new("cinnabar record v1").add_part(key.as_bytes()).add_part(value).end()
+fn hash_of_leaves(count: usize, leaves: impl IntoIterator<Item = Hash>) -> Hash {
+    hash_list("cinnabar bucket v1", &[&(count as u32).to_be_bytes()], leaves)
 }
 
-fn hash_of_leaves<'a>(leaves: impl ExactSizeIterator<Item = &'a Hash>) -> Hash {
-    Digest::new("cinnabar bucket v1").add_part(&(leaves.len() as u32).to_be_bytes()).hashes(leaves).end()
+fn node_hash(children: impl Iterator<Item = Hash>) -> Hash {
+    hash_list("cinnabar bucket node v1", &[], children)
 }
 
-fn node_hash(children: &[Hash]) -> Hash {
-    Digest::new("cinnabar bucket node v1").hashes(children.iter()).end()
+/// A bucket or a node.
+trait Part: Clone {
+    fn compute_hash(&self) -> Hash;
 }
 
-/// A bucket: keys and the hashes of their records, by rising key.
-type Bucket = Vec<(Key, Hash)>;
+impl Part for Records {
+    fn compute_hash(&self) -> Hash {
+        hash_of_leaves(self.len(), self.iter().map(|(_, content)| content.leaf()))
+    }
+}
 
-/// A node of the tree: children and their hashes.
+type Node<T> = [Hashed<T>; FAN];
+
+impl<T: Part> Part for Node<T> {
+    fn compute_hash(&self) -> Hash {
+        node_hash(self.iter().map(Hashed::hash))
+    }
+}
+
+/// A part of the tree, with its hash once somebody has asked for it. A clone shares both.
 #[derive(Clone)]
-struct Node<T> {
-    children: [Arc<T>; FAN],
-    hashes: [Hash; FAN],
-}
+struct Hashed<T>(Arc<(T, OnceLock<Hash>)>);
 
-impl<T> Node<T> {
-    fn repeat(hash: Hash, child: T) -> Self {
-        let child = Arc::new(child);
-        Self { children: std::array::from_fn(|_| child.clone()), hashes: [hash; FAN] }
+impl<T: Part> Hashed<T> {
+    fn new(part: T) -> Self {
+        Self(Arc::new((part, OnceLock::new())))
+    }
+
+    fn part(&self) -> &T {
+        &self.0.0
+    }
+
+    /// Returns the part for a change, and forgets its hash. A part that is shared is copied first.
+    fn part_mut(&mut self) -> &mut T {
+        let (part, hash) = Arc::make_mut(&mut self.0);
+        hash.take();
+        part
     }
 
     fn hash(&self) -> Hash {
-        node_hash(&self.hashes)
+        *self.0.1.get_or_init(|| self.part().compute_hash())
+    }
+
+    /// A node that has this as each of its children.
+    fn repeated(self) -> Hashed<Node<T>> {
+        Hashed::new(array::from_fn(|_| self.clone()))
     }
 }
 
-type Tree = Node<Node<Node<Bucket>>>;
-
 /// The tree. A clone shares all of it.
 #[derive(Clone)]
-pub(super) struct Buckets {
-    top: Arc<Tree>,
-    /// The state root, which is out of date while anything is stale.
-    state_root: Hash,
-    /// The buckets that have changed since they were hashed. The nodes above them are out of date too.
-    stale: BTreeSet<u16>,
-    /// A copy of this tree with all hashes up to date, if somebody needed them while buckets were stale.
-    hashed: OnceLock<Arc<Self>>,
-}
+pub(super) struct Buckets(Hashed<Node<Node<Node<Records>>>>);
 
 impl Default for Buckets {
     fn default() -> Self {
-        let low = Node::repeat(hash_of_leaves([].iter()), Bucket::new());
-        let middle = Node::repeat(low.hash(), low);
-        let top = Node::repeat(middle.hash(), middle);
-        let state_root = top.hash();
-        Self { top: Arc::new(top), state_root, stale: BTreeSet::new(), hashed: OnceLock::new() }
+        Self(Hashed::new(Records::default()).repeated().repeated().repeated())
     }
 }
 
@@ -119,91 +116,43 @@ fn path(bucket: u16) -> (usize, usize, usize) {
 }
 
 impl Buckets {
+    /// Builds the tree over records that are sorted by key, and hashes it.
+    pub(super) fn from_sorted(records: &[Content]) -> Self {
+        let mut members = vec![Vec::new(); usize::from(BUCKETS)];
+        records.iter().for_each(|content| members[usize::from(content.bucket())].push(content));
+        let mut buckets = Self::default();
+        let tops = buckets.0.part_mut().iter_mut().zip(members.chunks(FAN * FAN));
+        parallel::for_each(records.len(), tops, |(top, members)| {
+            for (at, members) in members.iter().enumerate().filter(|(_, members)| !members.is_empty()) {
+                let bucket = Hashed::new(Records::from_sorted(members.iter().copied().cloned()));
+                // Hash it now, while its records are in the cache.
+                bucket.hash();
+                top.part_mut()[at / FAN].part_mut()[at % FAN] = bucket;
+            }
+        });
+        buckets
+    }
+
     pub(super) fn state_root(&self) -> Hash {
-        self.hashed().state_root
+        self.0.hash()
     }
 
     pub(super) fn hashes(&self) -> Vec<Hash> {
-        let middles = self.hashed().top.children.iter();
-        middles.flat_map(|middle| middle.children.iter().flat_map(|low| low.hashes)).collect()
+        self.0.part().iter().flat_map(Hashed::part).flat_map(Hashed::part).map(Hashed::hash).collect()
     }
 
-    /// The keys of a range of buckets, in order.
-    pub(super) fn keys(&self, range: std::ops::Range<u16>) -> impl Iterator<Item = &Key> {
+    /// The records of a range of buckets, in order.
+    pub(super) fn records(&self, range: Range<u16>) -> impl Iterator<Item = (&Key, &Content)> {
         (range.start..range.end.min(BUCKETS)).flat_map(|bucket| {
             let (top, middle, low) = path(bucket);
-            self.top.children[top].children[middle].children[low].iter().map(|(key, _)| key)
+            self.0.part()[top].part()[middle].part()[low].part().iter()
         })
     }
 
-    /// Returns this tree if nothing is stale, and otherwise a copy with all hashes up to date.
-    fn hashed(&self) -> &Self {
-        if self.stale.is_empty() {
-            return self;
-        }
-        self.hashed.get_or_init(|| {
-            let mut copy = Self { hashed: OnceLock::new(), ..self.clone() };
-            copy.update_hashes();
-            Arc::new(copy)
-        })
-    }
-
-    /// Applies changes to their buckets, which are stale afterwards. `None` removes a record.
-    pub(super) fn change(&mut self, changes: &[(Key, Option<Content>)]) {
-        if changes.is_empty() {
-            return;
-        }
-        if let Some(hashed) = self.hashed.take() {
-            *self = Arc::unwrap_or_clone(hashed);
-        }
-        let tree = Arc::make_mut(&mut self.top);
-        for (key, content) in changes {
-            let bucket = bucket_of(key);
-            let (top, middle, low) = path(bucket);
-            let entries = Arc::make_mut(&mut Arc::make_mut(&mut Arc::make_mut(&mut tree.children[top]).children[middle]).children[low]);
-            update_bucket(entries, key, content.as_ref());
-            self.stale.insert(bucket);
-        }
-    }
-
-    /// Hashes each stale bucket and each node above one, once.
-    pub(super) fn update_hashes(&mut self) {
-        if let Some(hashed) = self.hashed.take() {
-            *self = Arc::unwrap_or_clone(hashed);
-        }
-        if self.stale.is_empty() {
-            return;
-        }
-        // `change` has copied the nodes on these paths already. So `make_mut` copies nothing here, unless the tree was cloned since.
-        let tree = Arc::make_mut(&mut self.top);
-        let mut middles = BTreeSet::new();
-        for bucket in std::mem::take(&mut self.stale) {
-            let (top, middle, low) = path(bucket);
-            let node = Arc::make_mut(&mut Arc::make_mut(&mut tree.children[top]).children[middle]);
-            let bucket: &Bucket = &node.children[low];
-            node.hashes[low] = hash_of_leaves(bucket.iter().map(|(_, leaf)| leaf));
-            middles.insert((top, middle));
-        }
-        let mut tops = BTreeSet::new();
-        for (top, middle) in middles {
-            let node = Arc::make_mut(&mut tree.children[top]);
-            node.hashes[middle] = node.children[middle].hash();
-            tops.insert(top);
-        }
-        for top in tops {
-            tree.hashes[top] = tree.children[top].hash();
-        }
-        self.state_root = tree.hash();
-    }
-}
-
-fn update_bucket(entries: &mut Bucket, key: &Key, content: Option<&Content>) {
-    let found = entries.binary_search_by(|(own, _)| own.cmp(key));
-    match (content, found) {
-        (Some(content), Ok(at)) => entries[at].1 = content.leaf(key),
-        (Some(content), Err(at)) => entries.insert(at, (key.clone(), content.leaf(key))),
-        (None, Ok(at)) => drop(entries.remove(at)),
-        (None, Err(_)) => {}
+    /// Returns the records of a bucket for a change.
+    pub(super) fn bucket_mut(&mut self, bucket: u16) -> &mut Records {
+        let (top, middle, low) = path(bucket);
+        self.0.part_mut()[top].part_mut()[middle].part_mut()[low].part_mut()
     }
 }
 
@@ -211,28 +160,26 @@ fn update_bucket(entries: &mut Bucket, key: &Key, content: Option<&Content>) {
 mod tests {
     use super::*;
 
-    fn changes(numbers: std::ops::Range<u16>, value: &'static [u8]) -> Vec<(Key, Option<Content>)> {
-        numbers.map(|number| (Key::from_bytes(number.to_be_bytes()), Some(Content::Inline(Bytes::from_static(value))))).collect()
+    fn record(number: u16, value: &[u8]) -> Content {
+        Content::copied(Key::from_bytes(number.to_be_bytes()), value)
     }
 
     #[test]
-    fn buckets_asked_while_stale_have_the_state_root_that_settling_gives() {
-        let (mut eager, mut late, mut asked) = (Buckets::default(), Buckets::default(), Buckets::default());
+    fn buckets_have_the_same_state_root_whenever_they_were_hashed() {
+        let (mut asked, mut late, mut before) = (Buckets::default(), Buckets::default(), Vec::new());
         for round in 0..20 {
-            let changes = changes(round * 7..round * 11 + 3, if round % 2 == 0 { b"even" } else { b"odd" });
-            eager.change(&changes);
-            eager.update_hashes();
-            late.change(&changes);
-            asked.change(&changes);
-            let before = asked.clone();
-            assert_eq!(asked.state_root(), eager.state_root());
-            assert_eq!(state_root_of_buckets(&before.hashes()), Some(eager.state_root()));
+            for content in (round * 7..round * 11 + 3).map(|number| record(number, &[round as u8])) {
+                asked.bucket_mut(content.bucket()).insert(content.clone());
+                late.bucket_mut(content.bucket()).insert(content);
+            }
+            before.push((late.clone(), asked.state_root()));
         }
-        assert_eq!((late.stale.is_empty(), late.state_root()), (false, eager.state_root()));
-        late.update_hashes();
-        assert_eq!((late.stale.is_empty(), late.state_root(), late.hashes()), (true, eager.state_root(), asked.hashes()));
-        let gone: Vec<_> = changes(0..300, b"").into_iter().map(|(key, _)| (key, None)).collect();
-        late.change(&gone);
+        for (late, state_root) in before.iter().rev() {
+            assert_eq!((late.state_root(), state_root_of_buckets(&late.hashes())), (*state_root, Some(*state_root)));
+        }
+        for content in (0..300).map(|number| record(number, b"")) {
+            late.bucket_mut(content.bucket()).remove(content.key());
+        }
         assert_eq!(late.state_root(), Buckets::default().state_root());
     }
 }

@@ -3,19 +3,25 @@
 //!
 //! The records are spread over [`PARTS`] by a hash of their keys, and each part remembers its last change. So a result is sometimes given up because
 //! of another record in the same part, but never kept too long.
+//!
+//! **Concurrency**: A state and all its clones share one table of parts, so a change copies nothing. A change in a newer clone therefore ends a
+//! result in the older ones too, which is only a little early. Whoever gets the newer clone from another thread also sees what it has noted.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicU64, Ordering},
 };
 
 use super::Propagated;
-use crate::reads::{hash_of, trace_reads};
+use crate::{
+    Key,
+    reads::{hash_of, trace_reads},
+};
 
 /// With a hundred changes a second, of four records each, a result that was
 /// read from ten records is given up for nothing after 16 seconds on average.
 const PARTS: usize = 65_536;
-/// The first change after a clone copies so many parts for each record, and not all of them.
+/// Memory is taken for this many parts at a time, when the first of them changes.
 const PARTS_TOGETHER: usize = 1024;
 const GROUPS: usize = PARTS / PARTS_TOGETHER;
 
@@ -37,30 +43,28 @@ pub(super) struct ChangeTracker {
     /// The moment at which this state was empty. Its clones have the same beginning.
     begin: u64,
     last: u64,
-    groups: Arc<[Arc<[u64; PARTS_TOGETHER]>; GROUPS]>,
+    groups: Arc<[OnceLock<Box<[AtomicU64]>>; GROUPS]>,
 }
 
 impl Default for ChangeTracker {
     fn default() -> Self {
         let begin = next_moment();
-        let group = Arc::new([begin; PARTS_TOGETHER]);
-        Self { begin, last: begin, groups: Arc::new(std::array::from_fn(|_| group.clone())) }
+        Self { begin, last: begin, groups: Arc::new([const { OnceLock::new() }; GROUPS]) }
     }
 }
 
 impl ChangeTracker {
-    pub(super) fn note<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
+    pub(super) fn note(&mut self, key: &Key) {
         self.last = next_moment();
-        let groups = Arc::make_mut(&mut self.groups);
-        for key in keys {
-            let part = usize::from(part_of(hash_of(key)));
-            Arc::make_mut(&mut groups[part / PARTS_TOGETHER])[part % PARTS_TOGETHER] = self.last;
-        }
+        let part = usize::from(part_of(hash_of(key.as_bytes())));
+        let group = self.groups[part / PARTS_TOGETHER].get_or_init(|| (0..PARTS_TOGETHER).map(|_| AtomicU64::new(0)).collect());
+        group[part % PARTS_TOGETHER].fetch_max(self.last, Ordering::Relaxed);
     }
 
+    #[inline]
     fn last_change(&self, part: u16) -> u64 {
         let part = usize::from(part);
-        self.groups[part / PARTS_TOGETHER][part % PARTS_TOGETHER]
+        self.groups[part / PARTS_TOGETHER].get().map_or(0, |group| group[part % PARTS_TOGETHER].load(Ordering::Relaxed))
     }
 }
 
@@ -96,14 +100,14 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::{ChainHead, Content, Key, Prefix, TypedKey};
+    use crate::{ChainHead, Content, Prefix, TypedKey};
 
     fn key(node: u64) -> Key {
         TypedKey::Node { node: types::NodeId::new(node) }.encode()
     }
 
-    fn set(state: &mut Propagated, node: u64, value: &'static [u8]) {
-        state.change(vec![(key(node), Some(Content::Inline(Bytes::from_static(value))))]);
+    fn set(state: &mut Propagated, node: u64, value: &[u8]) {
+        state.change(&key(node), Some(Content::copied(key(node), value)));
     }
 
     #[test]
@@ -121,7 +125,6 @@ mod tests {
         assert!(state.is_unchanged_since(&basis), "another record");
         set(&mut state, 2, b"b");
         assert!(!state.is_unchanged_since(&basis), "it was missing, and is there now");
-        assert!(before.is_unchanged_since(&basis), "the state before has not changed");
         let (_, later) = state.with_basis(|| state.get(&key(1)).is_some());
         assert!(!before.is_unchanged_since(&later.unwrap()), "an older state knows nothing of later ones");
     }

@@ -42,9 +42,9 @@ pub(crate) fn decode<T: Stored>(key: &Key, bytes: &[u8]) -> Result<T, RecordErro
 
 /// Decodes a record, wherever its bytes are.
 pub(crate) fn decode_content<T: Stored>(key: &Key, content: &Content) -> Result<T, RecordError> {
-    match content {
-        Content::Inline(bytes) => decode(key, bytes),
-        Content::Large(large) => decode(key, &large.read(key).map_err(|source| RecordError::Unreadable { key: key.clone(), source })?),
+    match content.locate() {
+        Ok(bytes) => decode(key, bytes),
+        Err(large) => decode(key, &large.read(key).map_err(|source| RecordError::Unreadable { key: key.clone(), source })?),
     }
 }
 
@@ -137,7 +137,7 @@ impl Propagated {
 
     /// Returns whether reading this value may block for a disk.
     pub fn value_is_large(&self, secret: SecretId, value: ValueId) -> bool {
-        matches!(self.get(&TypedKey::Value { secret, value }.encode()), Some(Content::Large(_)))
+        self.get(&TypedKey::Value { secret, value }.encode()).and_then(Content::large).is_some()
     }
 
     /// The signer set in force; `None` in an empty state.

@@ -32,7 +32,7 @@ impl State {
     pub fn records(&self) -> impl Iterator<Item = (Key, Bytes)> {
         let head = (self.applied.get() > 0).then(|| (TypedKey::Head.encode(), self.head_record().encode()));
         // Control nodes hold all values in memory, so no record is left out.
-        let own = |(key, content): (&Key, &Content)| content.inline().map(|bytes| (key.clone(), bytes.clone()));
+        let own = |(key, content): (&Key, &Content)| Some((key.clone(), content.bytes(key).ok()?));
         self.propagated.records().filter_map(own).chain(head).chain(self.control.iter().filter_map(own))
     }
 
@@ -42,9 +42,9 @@ impl State {
         self.propagated.len() + self.control.len() + usize::from(self.applied.get() > 0)
     }
 
-    /// Builds a state from records in any order. The propagated ones must have the state root that the head names.
+    /// Builds a state from records in any order, and copies each as it comes. The propagated ones must have the state root that the head names.
     pub fn from_records(records: impl IntoIterator<Item = (Key, Bytes)>) -> Result<Self, LoadError> {
-        let (mut head, mut count, mut control) = (None, 0_usize, Records::default());
+        let (mut head, mut count, mut control) = (None, 0_usize, Vec::new());
         let mut unknown = None;
         let propagated = records.into_iter().filter_map(|(key, value)| {
             count += 1;
@@ -52,7 +52,7 @@ impl State {
                 Err(error) => unknown = Some(error),
                 Ok(TypedKey::Head) => head = Some(HeadRecord::decode(&value)),
                 Ok(_) if key.is_propagated() => return Some((key, value)),
-                Ok(_) => control.set(key, Some(value)),
+                Ok(_) => control.push(Content::copied(key, &value)),
             }
             None
         });
@@ -77,6 +77,7 @@ impl State {
         if level > FEATURE_LEVEL_MAX {
             return Err(LoadError::Level { got: level });
         }
-        Ok(Self { propagated, control, applied: head.applied, time: head.time })
+        Records::sort(&mut control);
+        Ok(Self { propagated, control: Records::from_sorted(control.into_iter()), applied: head.applied, time: head.time })
     }
 }

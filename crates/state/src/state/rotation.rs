@@ -143,7 +143,7 @@ fn read_dek_of_value(key: &Key, content: &Content) -> Result<DekId, RecordError>
         _secret: SecretId,
         dek: DekId,
     }
-    match content.inline().map(|bytes| postcard::take_from_bytes::<Head>(bytes)) {
+    match content.inline().map(postcard::take_from_bytes::<Head>) {
         Some(Ok((Head { format: 1, dek, .. }, _))) => Ok(dek),
         _ => decode::<ValueRecord>(key, content).map(|value| value.dek),
     }

@@ -360,7 +360,7 @@ proptest! {
         let mut records: Vec<_> = world.state.records().collect();
         records.reverse();
         same(&State::from_records(records).unwrap(), &world.state);
-        let of_records = Propagated::from_records(world.follower.head(), world.follower.records().map(|(k, v)| (k.clone(), v.clone())));
+        let of_records = Propagated::from_records(world.follower.head(), world.follower.records().map(|(k, v)| (k.clone(), v.bytes(k).unwrap())));
         prop_assert_eq!(of_records.state_root(), world.follower.state_root());
     }
 
@@ -386,8 +386,7 @@ proptest! {
         for bucket in 0..state::BUCKETS {
             let records: Vec<_> = state.bucket_records(bucket..bucket + 1).collect();
             prop_assert!(records.iter().all(|(key, _)| bucket_of(key) == bucket));
-            let inline = records.iter().filter_map(|(key, content)| content.inline().map(|bytes| (*key, bytes)));
-            prop_assert_eq!(bucket_hash(inline), hashes[usize::from(bucket)]);
+            prop_assert_eq!(bucket_hash(records.iter().map(|(_, content)| *content)), hashes[usize::from(bucket)]);
             seen += records.len();
         }
         prop_assert_eq!(seen, state.len());

@@ -2,12 +2,12 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use seams::{Disk, DiskFile, OpenMode};
-use sha2::{Digest, Sha256};
 
 use super::{
     SnapshotError, SnapshotInfo,
     format::{CHUNK_HEADER_BYTES, ChunkHeader, FOOTER_BYTES, FORMAT, Footer, HEADER_BYTES, Header},
 };
+use crate::sha256::Sha256;
 
 /// Reads one file in chunks. All calls block.
 pub struct SnapshotReader {
@@ -103,7 +103,7 @@ impl SnapshotReader {
     fn check_footer(&mut self) -> Result<(), SnapshotError> {
         let mut bytes = vec![0; FOOTER_BYTES];
         self.file.read_exact_at(&mut bytes, self.end).map_err(SnapshotError::io("read", &self.path))?;
-        let hash: [u8; 32] = self.hash.clone().finalize().into();
+        let hash = self.hash.hash();
         let expected = Footer { chunks: self.chunks, records: self.records, len: self.end, hash };
         match Footer::decode(&bytes) {
             Some(footer) if footer == expected => {

@@ -5,12 +5,12 @@ use std::{
 
 use bytes::Bytes;
 use seams::{Disk, PendingFile};
-use sha2::{Digest, Sha256};
 
 use super::{
     SnapshotError, SnapshotInfo,
     format::{ChunkBuilder, Footer, Header, KEY_BYTES_MAX, META_BYTES_MAX, VALUE_BYTES_MAX},
 };
+use crate::sha256::Sha256;
 
 /// Writes one file, record by record. All calls block. If it is dropped before [`SnapshotWriter::finish`], it removes the unfinished file.
 pub struct SnapshotWriter {
@@ -58,7 +58,7 @@ impl SnapshotWriter {
         if !self.chunk.is_empty() {
             self.end_chunk()?;
         }
-        let hash: [u8; 32] = self.hash.finalize_reset().into();
+        let hash = self.hash.hash();
         let footer = Footer { chunks: self.chunks, records: self.records, len: self.file.written(), hash };
         self.write(&footer.encode())?;
         let Self { path, file, order, meta, records, .. } = self;

@@ -227,10 +227,12 @@ proptest! {
         for (inline, elsewhere) in &kept {
             prop_assert_eq!(inline.len(), elsewhere.len());
             for ((one, bytes), (other, content)) in inline.records().zip(elsewhere.records()) {
-                prop_assert_eq!((one, bytes.inline().cloned()), (other, content.bytes(other).ok()));
+                prop_assert_eq!((one, bytes.inline().map(Bytes::copy_from_slice)), (other, content.bytes(other).ok()));
                 prop_assert_eq!(content.inline().is_some(), content.len() <= 10);
             }
-            let again = Propagated::from_records(elsewhere.head(), elsewhere.records().map(|(key, content)| (key.clone(), content.clone())));
+            let mut loading = elsewhere.emptied().load();
+            elsewhere.records().for_each(|(_, content)| loading.put(content.clone()));
+            let again = loading.finish(elsewhere.head());
             prop_assert_eq!(again.state_root(), inline.state_root());
         }
         prop_assert!(scene.values.trouble().is_none());
@@ -255,7 +257,7 @@ proptest! {
         for (number, len) in lengths.iter().enumerate() {
             let key = key(number as u8);
             expected += key.as_bytes().len() as u64 + if *len > 2048 { state::LARGE_VALUE_WEIGHT } else { *len as u64 };
-            loading.put(key, Bytes::from(vec![7; *len]).into());
+            loading.put_bytes(key, &vec![7; *len]);
         }
         let state = loading.finish(ChainHead { position: Position::new(Generation::new(1), Revision::new(1)), ..ChainHead::default() });
         prop_assert_eq!(state.bytes(), expected);

@@ -1,0 +1,253 @@
+//! A record as the state holds it: its key, its hash, and its bytes or a handle to them.
+//!
+//! The map and the hash buckets both point to the same [`Content`], and so do all versions of the state. Most records take one
+//! allocation, with 60 bytes for the key and the counts:
+//!
+//! ```text
+//! | reference counts 16 | key 40 | bucket 2 | length 2 | bytes | unused | hash 32, if the record is propagated |
+//! ```
+//!
+//! Safe Rust can make such an allocation only in sizes that the compiler knows, so there is a list of sizes. A longer record
+//! keeps its bytes in a second allocation, or in a backend for [`LargeValues`].
+
+use std::{fmt, sync::Arc};
+
+use bytes::Bytes;
+use types::Hash;
+
+use crate::{
+    Key,
+    digest::{bucket_of, leaf},
+    large::{LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, is_large},
+};
+
+const HASH_BYTES: usize = 32;
+/// The bucket of a record that was not hashed. Its bucket and its hash are computed whenever somebody asks.
+const UNHASHED: u16 = u16::MAX;
+
+/// A record with its key. A clone shares it.
+#[derive(Clone)]
+pub struct Content(Repr);
+
+#[derive(Clone)]
+enum Repr {
+    Short(Arc<Short<[u8]>>),
+    Long(Arc<Long>),
+}
+
+struct Short<Room: ?Sized> {
+    key: Key,
+    bucket: u16,
+    len: u16,
+    room: Room,
+}
+
+struct Long {
+    key: Key,
+    bucket: u16,
+    leaf: Hash,
+    place: Place,
+}
+
+enum Place {
+    Memory(Bytes),
+    Backend(Arc<LargeValue>),
+}
+
+fn allocate_short<const ROOM: usize>(key: Key, bytes: &[u8]) -> Repr {
+    let mut room = [0; ROOM];
+    room[..bytes.len()].copy_from_slice(bytes);
+    Repr::Short(Arc::new(Short { key, bucket: UNHASHED, len: bytes.len() as u16, room }))
+}
+
+impl Content {
+    /// Makes the record under `key`. If it is a sealed value above the bound of `backend`, it is stored there. Otherwise the bytes are
+    /// copied, because they may be a slice that keeps a whole change set in memory.
+    pub fn new(key: &Key, bytes: Bytes, backend: Option<&Arc<dyn LargeValues>>) -> Self {
+        match backend.filter(|backend| is_large(key, bytes.len(), backend.bound())) {
+            Some(backend) => Self::from_large(key.clone(), Arc::clone(backend).keep(leaf(key, &bytes), bytes)),
+            None => Self::copied(key.clone(), &bytes),
+        }
+    }
+
+    /// Makes a record that holds a copy of `bytes` in memory.
+    pub fn copied(key: Key, bytes: &[u8]) -> Self {
+        let mut content = Self::unhashed(key, bytes);
+        content.store_hashes();
+        content
+    }
+
+    /// Makes a record whose bytes are in a backend already.
+    pub fn from_large(key: Key, large: Arc<LargeValue>) -> Self {
+        Self(Repr::Long(Arc::new(Long { bucket: bucket_of(&key), key, leaf: large.leaf(), place: Place::Backend(large) })))
+    }
+
+    /// Like [`Content::copied`], but leaves the hashing to [`Content::store_hashes`], which another thread may call.
+    pub(crate) fn unhashed(key: Key, bytes: &[u8]) -> Self {
+        let needed = bytes.len() + if key.is_propagated() { HASH_BYTES } else { 0 };
+        macro_rules! smallest_of {
+            ($($room:literal),*) => {
+                $(if needed <= $room {
+                    return Self(allocate_short::<$room>(key, bytes));
+                })*
+            };
+        }
+        // With the 60 bytes before them, these are the sizes of the allocator's blocks.
+        smallest_of!(20, 36, 52, 68, 100, 132, 164, 196, 260, 324, 388, 452, 580, 708, 836, 964);
+        Self(Repr::Long(Arc::new(Long { key, bucket: UNHASHED, leaf: Hash::ZERO, place: Place::Memory(Bytes::copy_from_slice(bytes)) })))
+    }
+
+    /// Computes the bucket and the hash of a propagated record, and keeps them. It does nothing once the record is shared.
+    pub(crate) fn store_hashes(&mut self) {
+        if !self.key().is_propagated() || self.stored_bucket().is_some() {
+            return;
+        }
+        let (bucket, leaf) = (self.bucket(), self.leaf());
+        match &mut self.0 {
+            Repr::Short(short) => {
+                if let Some(short) = Arc::get_mut(short)
+                    && let Some(place) = short.room.last_chunk_mut()
+                {
+                    (*place, short.bucket) = (*leaf.as_bytes(), bucket);
+                }
+            }
+            Repr::Long(long) => {
+                if let Some(long) = Arc::get_mut(long) {
+                    (long.leaf, long.bucket) = (leaf, bucket);
+                }
+            }
+        }
+    }
+
+    /// Moves the bytes to `backend` if they belong there.
+    pub(crate) fn moved_to(self, backend: Option<&Arc<dyn LargeValues>>) -> Self {
+        let belongs_there = |backend: &&Arc<dyn LargeValues>| self.inline().is_some() && is_large(self.key(), self.len(), backend.bound());
+        if let Some(backend) = backend.filter(belongs_there)
+            && let Ok(bytes) = self.bytes(self.key())
+        {
+            return Self::from_large(self.key().clone(), Arc::clone(backend).keep(self.leaf(), bytes));
+        }
+        self
+    }
+
+    #[inline]
+    pub fn key(&self) -> &Key {
+        match &self.0 {
+            Repr::Short(short) => &short.key,
+            Repr::Long(long) => &long.key,
+        }
+    }
+
+    /// The bytes, if they are in memory.
+    #[inline]
+    pub fn inline(&self) -> Option<&[u8]> {
+        self.locate().ok()
+    }
+
+    /// The handle, if the bytes are in a backend.
+    pub fn large(&self) -> Option<&LargeValue> {
+        self.locate().err()
+    }
+
+    #[inline]
+    pub(crate) fn locate(&self) -> Result<&[u8], &LargeValue> {
+        match &self.0 {
+            Repr::Short(short) => Ok(&short.room[..usize::from(short.len)]),
+            Repr::Long(long) => match &long.place {
+                Place::Memory(bytes) => Ok(bytes),
+                Place::Backend(large) => Err(large),
+            },
+        }
+    }
+
+    /// Returns the bytes. Those of a short record are copied. This may block for a disk if they are elsewhere.
+    pub fn bytes(&self, key: &Key) -> Result<Bytes, Unreadable> {
+        match &self.0 {
+            Repr::Long(long) if let Place::Memory(bytes) = &long.place => Ok(bytes.clone()),
+            _ => self.locate().map(Bytes::copy_from_slice).or_else(|large| large.read(key)),
+        }
+    }
+
+    /// The length of the record, wherever its bytes are.
+    pub fn len(&self) -> usize {
+        self.locate().map_or_else(|large| large.len() as usize, <[u8]>::len)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// The memory that the record counts as, without its key.
+    pub fn weight(&self) -> u64 {
+        self.inline().map_or(LARGE_VALUE_WEIGHT, |bytes| bytes.len() as u64)
+    }
+
+    fn stored_bucket(&self) -> Option<u16> {
+        let bucket = match &self.0 {
+            Repr::Short(short) => short.bucket,
+            Repr::Long(long) => long.bucket,
+        };
+        (bucket != UNHASHED).then_some(bucket)
+    }
+
+    pub fn bucket(&self) -> u16 {
+        self.stored_bucket().unwrap_or_else(|| bucket_of(self.key()))
+    }
+
+    /// The hash of the key and the bytes, which the state root covers.
+    pub fn leaf(&self) -> Hash {
+        match &self.0 {
+            Repr::Short(short)
+                if short.bucket != UNHASHED
+                    && let Some(hash) = short.room.last_chunk() =>
+            {
+                Hash::from_bytes(*hash)
+            }
+            Repr::Long(long) if long.bucket != UNHASHED => long.leaf,
+            _ => self.locate().map_or_else(LargeValue::leaf, |bytes| leaf(self.key(), bytes)),
+        }
+    }
+}
+
+/// Compares the bytes, wherever they are. Bytes that cannot be read are equal to nothing. This may block for a disk.
+impl PartialEq for Content {
+    fn eq(&self, other: &Self) -> bool {
+        match (self.locate(), other.locate()) {
+            (Ok(one), Ok(other)) => one == other,
+            (Err(one), Err(other)) => one.leaf() == other.leaf(),
+            (Ok(bytes), Err(large)) | (Err(large), Ok(bytes)) => large.holds(bytes),
+        }
+    }
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.locate() {
+            Ok(bytes) => write!(f, "Inline({} bytes)", bytes.len()),
+            Err(large) => large.fmt(f),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn content_of_any_length_has_its_bytes_and_its_hash() {
+        let all: Vec<u8> = (0..1100_u32).map(|number| (number % 251) as u8).collect();
+        for key in [Key::from_bytes([0x09, 1]), Key::from_bytes([0x84, 1])] {
+            for bytes in (0..all.len()).map(|len| &all[..len]) {
+                for content in [Content::copied(key.clone(), bytes), Content::unhashed(key.clone(), bytes)] {
+                    assert_eq!((content.key(), content.inline()), (&key, Some(bytes)));
+                    assert_eq!((content.bucket(), content.leaf()), (bucket_of(&key), leaf(&key, bytes)));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn content_fills_a_block_of_the_allocator() {
+        assert_eq!((size_of::<Content>(), 16 + size_of::<Short<[u8; 388]>>()), (16, 448));
+    }
+}
