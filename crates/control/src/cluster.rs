@@ -4,6 +4,7 @@
 pub(crate) mod bootstrap;
 pub(crate) mod doctor;
 pub(crate) mod enrol;
+pub(crate) mod former;
 pub(crate) mod hand_over;
 pub(crate) mod live;
 pub(crate) mod majority;

@@ -5,6 +5,7 @@ pub(crate) mod epochs;
 pub(crate) mod exposure;
 pub(crate) mod jobs;
 pub(crate) mod keepers;
+pub(crate) mod recipients;
 mod reseal;
 pub(crate) mod retire;
 pub(crate) mod root_key;
@@ -16,11 +17,12 @@ use seams::Entropy;
 use state::{
     EnvelopeHolder, NewDek, NewEpoch, SealedInput, SealingDek, State,
     limits::PAGE_MAX,
-    record::{DekRecord, EnvelopeRecord, KekEpochRecord, KekState, NodeRole, WrappedDek},
+    record::{DekRecord, EnvelopeRecord, KekEpochRecord, KekState, WrappedDek},
 };
 use types::{AccountId, DekId, Hash, KekEpoch, KeyDomain, NodeId, SecretId, SecretName, StoreId, UnixMillis, ValueId};
 use wire::{ErrorKind, PublicError, internal};
 
+use self::recipients::Addressee;
 use crate::{
     core::Core,
     error::{damaged, not_sealed},
@@ -167,29 +169,25 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
         Ok(epochs) => epochs,
         Err(error) => return vec![types::with_causes(&error)],
     };
+    for (domain, epoch) in core.ring.epochs() {
+        if KekEpochRecord::is_destroyed_among(&epochs, &domain, epoch) && core.ring.remove_kek(&domain, epoch) {
+            tracing::info!(%domain, %epoch, "dropped a key epoch that was destroyed");
+        }
+    }
     let mut problems = Vec::new();
-    for epoch in epochs {
-        match (epoch.state, core.ring.has_epoch(&epoch.domain, epoch.n)) {
-            (KekState::Destroyed, true) => {
-                core.ring.remove_kek(&epoch.domain, epoch.n);
-                tracing::info!(domain = %epoch.domain, epoch = %epoch.n, "dropped a key epoch that was destroyed");
+    for epoch in epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed && !core.ring.has_epoch(&epoch.domain, epoch.n)) {
+        let envelope = match state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(core.node)) {
+            Ok(Some(envelope)) => envelope,
+            Ok(None) => continue,
+            Err(error) => {
+                problems.push(types::with_causes(&error));
+                continue;
             }
-            (KekState::Destroyed, false) | (_, true) => {}
-            (_, false) => {
-                let envelope = match state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(core.node)) {
-                    Ok(Some(envelope)) => envelope,
-                    Ok(None) => continue,
-                    Err(error) => {
-                        problems.push(types::with_causes(&error));
-                        continue;
-                    }
-                };
-                let (key, commitment) = (&core.enrolment.envelope_key, Hash::from_bytes(epoch.commitment));
-                match core.ring.open_envelope(core.node, key, &epoch.domain, epoch.n, &commitment, &envelope.bytes) {
-                    Ok(()) => tracing::info!(domain = %epoch.domain, epoch = %epoch.n, "opened a key epoch"),
-                    Err(error) => problems.push(format!("epoch {} of domain {}: {}", epoch.n, epoch.domain, types::with_causes(&error))),
-                }
-            }
+        };
+        let (key, commitment) = (&core.enrolment.envelope_key, Hash::from_bytes(epoch.commitment));
+        match core.ring.open_envelope(core.node, key, &epoch.domain, epoch.n, &commitment, &envelope.bytes) {
+            Ok(()) => tracing::info!(domain = %epoch.domain, epoch = %epoch.n, "opened a key epoch"),
+            Err(error) => problems.push(format!("epoch {} of domain {}: {}", epoch.n, epoch.domain, types::with_causes(&error))),
         }
     }
     problems
@@ -304,21 +302,13 @@ impl NewKek {
     }
 }
 
-/// Makes the epoch that follows the newest one of a domain, and returns it with its key. The command is shared by `domains` new epochs, so
-/// it may not have room for all recipients. The control nodes and the recovery key go first, and [`epochs`] adds the rest.
+/// Makes the epoch that follows the newest one of a domain, and returns it with its key.
 pub(crate) async fn make_next_epoch(
     core: &Core,
     state: &State,
     domain: &KeyDomain,
-    mut recipients: Vec<(seal::Recipient, NodePublicKey)>,
-    domains: usize,
+    recipients: Vec<Addressee>,
 ) -> Result<(NewEpoch, Kek), PublicError> {
-    const ENVELOPES_AT_ONCE: usize = 3000;
-    // The recovery key is the last recipient.
-    let room = ENVELOPES_AT_ONCE / domains;
-    if recipients.len() > room {
-        recipients.drain(room - 1..recipients.len() - 1);
-    }
     let newest = all_epochs(state).map_err(damaged)?.into_iter().filter(|epoch| epoch.domain == *domain).map(|epoch| epoch.n).max();
     let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
     let epoch = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next).ok_or_else(full)?;
@@ -333,7 +323,7 @@ pub(crate) async fn make_next_epoch(
 }
 
 /// Runs work off the async threads. An envelope takes a tenth of a millisecond, and there can be thousands of them.
-async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PublicError> {
+pub(crate) async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, PublicError> {
     tokio::task::spawn_blocking(work).await.map_err(|_| PublicError::new(ErrorKind::Unavailable, "the node is shutting down"))
 }
 
@@ -343,35 +333,6 @@ pub(crate) const fn stored_recipient(recipient: seal::Recipient) -> EnvelopeHold
         seal::Recipient::Node(node) => EnvelopeHolder::Node(node),
         seal::Recipient::Recovery => EnvelopeHolder::Recovery,
     }
-}
-
-/// Lists the recipients of a domain's epochs: first the control nodes, then the domain's edges, then the recovery key. Revoked nodes get
-/// none.
-pub(crate) fn recipients(state: &State, domain: &KeyDomain) -> Result<Vec<(seal::Recipient, NodePublicKey)>, PublicError> {
-    // Skip a node whose key cannot be read. It gets no epoch, but it must not hold up the others, least of all during a revocation.
-    let readable = |bytes: &[u8], of: seal::Recipient| {
-        NodePublicKey::decode(bytes)
-            .inspect_err(|error| tracing::error!(?of, %error, "an envelope key in the registry cannot be read"))
-            .ok()
-    };
-    let (mut control, mut others) = (Vec::new(), Vec::new());
-    for node in state.each_node() {
-        let (node, record) = node.map_err(damaged)?;
-        let list = match record.role {
-            _ if record.revoked.is_some() => continue,
-            NodeRole::Control => &mut control,
-            NodeRole::Edge if state.domains_of_node(node).map_err(damaged)?.contains(domain) => &mut others,
-            NodeRole::Edge | NodeRole::Relay => continue,
-        };
-        let recipient = seal::Recipient::Node(node);
-        list.extend(readable(&record.envelope_key, recipient).map(|key| (recipient, key)));
-    }
-    control.append(&mut others);
-    if let Some(recovery) = state.recovery().map_err(damaged)? {
-        let recipient = seal::Recipient::Recovery;
-        control.extend(readable(&recovery.envelope_key, recipient).map(|key| (recipient, key)));
-    }
-    Ok(control)
 }
 
 /// Returns the time for checks that this node makes before `apply` repeats them by log time.

@@ -186,12 +186,15 @@ impl EdgeKeys {
     }
 
     fn drop_destroyed(&self, inner: &mut Inner) {
-        for record in inner.announced.iter().filter(|record| record.state == KekState::Destroyed) {
-            let epoch = (record.domain.clone(), record.n);
+        // The state has no records of epochs that were destroyed long ago, so look at what this edge holds, too.
+        let mut destroyed: BTreeSet<_> = inner.announced.iter().map(|record| (record.domain.clone(), record.n)).collect();
+        destroyed.extend(self.ring.epochs().into_iter().chain(inner.waiting.keys().cloned()));
+        destroyed.retain(|(domain, epoch)| KekEpochRecord::is_destroyed_among(&inner.announced, domain, *epoch));
+        for epoch in destroyed {
             inner.waiting.remove(&epoch);
             inner.unfiled.remove(&epoch);
-            if self.ring.remove_kek(&record.domain, record.n) {
-                tracing::info!(domain = %record.domain, epoch = %record.n, "KEK epoch destroyed: its key was dropped");
+            if self.ring.remove_kek(&epoch.0, epoch.1) {
+                tracing::info!(domain = %epoch.0, epoch = %epoch.1, "KEK epoch destroyed: its key was dropped");
             }
             inner.filed.remove(&epoch);
             // Try to remove the file in any case. If it could not be read, `filed` does not know it.

@@ -218,7 +218,7 @@ fn check_history(publisher: &Publisher, greeting: &Greeting) -> Result<(), Serve
 /// Refuses a revoked node. This runs at the start of a stream and whenever the registry changes ([`watch_registry`]). The transport decides
 /// about nodes without a record, so they pass here.
 fn check_not_revoked(publisher: &Publisher, node: NodeId) -> Result<(), ServeEnd> {
-    match publisher.state().propagated().node(node) {
+    match publisher.state().node_even_former(node) {
         Ok(Some(record)) if record.revoked.is_some() => Err(refuse(RefusedKind::Revoked, "the node has been revoked")),
         Ok(_) => Ok(()),
         Err(_) => Err(refuse(RefusedKind::Unavailable, "the node's record cannot be read here")),

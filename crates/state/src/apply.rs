@@ -24,6 +24,7 @@ mod cascade;
 mod consumers;
 mod deks;
 mod deleted;
+mod departures;
 mod domain_commands;
 mod domains;
 mod enrolment;
@@ -36,6 +37,7 @@ mod nodes;
 mod operators;
 mod own_secrets;
 mod readers;
+mod registry;
 mod reminders;
 mod requests;
 mod reseal;
@@ -263,6 +265,8 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::RevokeLostNode { node, epochs, signer_set } => {
             nodes::revoke(view, *node, epochs, signer_set.as_ref(), nodes::NodeKeys::Lost)
         }
+        CommandBody::RemoveNode { node } | CommandBody::LeaveCluster { node } => departures::remove(view, *node),
+        CommandBody::UnlistNodes { nodes } => departures::unlist(view, nodes),
         CommandBody::SetSignerSet { set } => nodes::set_signers(view, set),
         CommandBody::CreateOperatorToken { token, hash, name, grants, expires } => {
             operators::create(view, &operators::NewToken { token: *token, hash: *hash, expires: *expires }, name, grants)

@@ -108,6 +108,7 @@ stored_values! {
     [u8; 32], "a token hash";
     types::StoreId, "a store's id";
     types::SecretId, "a secret's id";
+    types::NodeId, "a node's id";
     types::WorkerName, "a worker's name";
     types::ScopeSet, "a store's scopes";
     types::KeyDomain, "a key domain";

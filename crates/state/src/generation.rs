@@ -36,7 +36,10 @@ use crate::{
     AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, Change, ChangeSet, CommandKind, EnvelopeHolder, Key, Keyspace, NewNode, Origin,
     Prefix, Propagated, RecordError, State, Statement, StatementError, TypedKey, Write,
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, SIGNERS_MAX},
-    record::{AuditHeadRecord, GenerationRecord, MemberKey, NodeRecord, SettingsRecord, SignerSetRecord},
+    record::{
+        AuditHeadRecord, DeparturesRecord, GenerationRecord, KekEpochRecord, KekState, MemberKey, NodeRecord, SettingsRecord,
+        SignerSetRecord,
+    },
     statement::Fields,
 };
 
@@ -308,6 +311,9 @@ fn collect_records(
             records.insert(key.clone(), None);
         }
     }
+    // The indexes of the registry lack the new nodes. Without the summary, `apply` completes them.
+    records.insert(TypedKey::Registry.encode(), None);
+    note_replaced_epochs(restored, &mut records, time)?;
     // The archive may hold sessions that have ended since.
     for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil] {
         records.extend(restored.scan_control(&Prefix::keyspace(keyspace)).map(|(key, _)| (key.clone(), None)));
@@ -323,6 +329,19 @@ fn collect_records(
     Ok((records, set))
 }
 
+/// Notes that the restorer's new epochs are unknown to the nodes that had left.
+fn note_replaced_epochs(restored: &State, records: &mut Records, time: UnixMillis) -> Result<(), RecordError> {
+    let epochs = records.iter().filter(|(key, _)| key.keyspace() == Some(Keyspace::KekEpoch));
+    let epochs: Vec<_> = epochs.filter_map(|(_, value)| KekEpochRecord::decode(value.as_ref()?).ok()).collect();
+    for active in epochs.iter().filter(|epoch| epoch.state == KekState::Active) {
+        for (epoch, departures) in restored.list_waiting_departures(&active.domain)?.into_iter().filter(|(epoch, _)| *epoch < active.n) {
+            let replaced = DeparturesRecord { replaced: Some(time), ..departures };
+            records.insert(TypedKey::Departures { domain: active.domain.clone(), epoch }.encode(), Some(replaced.encode()));
+        }
+    }
+    Ok(())
+}
+
 /// The node records that change, and those of the signers.
 fn collect_nodes(restored: &State, beginning: &GenerationPlan, time: UnixMillis) -> Result<BTreeMap<NodeId, NodeRecord>, GenerationError> {
     let mut nodes = BTreeMap::new();
@@ -333,7 +352,7 @@ fn collect_nodes(restored: &State, beginning: &GenerationPlan, time: UnixMillis)
         nodes.insert(*node, NodeRecord { revoked: record.revoked.or(Some(time)), ..record });
     }
     for new in &beginning.nodes {
-        if restored.node(new.id)?.is_some() || nodes.insert(new.id, new.to_record(time)).is_some() {
+        if restored.node_even_former(new.id)?.is_some() || nodes.insert(new.id, new.to_record(time)).is_some() {
             return Err(GenerationError::Nodes(format!("node {} is registered already; ids are never given again", new.id)));
         }
     }

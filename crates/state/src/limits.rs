@@ -25,8 +25,14 @@ pub const BINDINGS_PER_CONSUMER_MAX: u32 = 1000;
 pub const TOKENS_PER_CONSUMER_MAX: u32 = 16;
 pub const CONSUMERS_PER_ACCOUNT_MAX: u32 = 10_000;
 pub const ACCOUNTS_MAX: u32 = 100_000;
-/// The most nodes in the registry. Revoked nodes stay there and count.
+/// The most nodes in the registry below feature level 8. Revoked nodes stay there and count.
 pub const NODES_MAX: u32 = 10_000;
+/// The most nodes in good standing, since feature level 8.
+pub const MEMBER_NODES_MAX: u32 = 200_000;
+/// The registry lists an edge or relay for this time after it has left or was revoked. Relays tell it so by that record.
+pub const FORMER_NODES_LISTED_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+/// The leader announces a new epoch this long after the first departure that waits for one. The rest of the hour is for the envelopes.
+pub const DEPARTURES_SHARED_FOR: Duration = Duration::from_secs(50 * 60);
 pub const OPERATOR_TOKENS_MAX: u32 = 10_000;
 pub const GRANTS_MAX: usize = 64;
 /// The most scopes that restrict one operator token.
@@ -88,8 +94,10 @@ pub const SCRIPT_QUOTA_USUAL: u64 = 2 << 30;
 pub const WORKER_LABELS_MAX: usize = 100;
 /// The most join tokens of one cluster. Expired ones count while they are still listed.
 pub const JOIN_TOKENS_MAX: usize = 1000;
-/// The most nodes that can join with one token.
-pub const JOIN_TOKEN_USES_MAX: u32 = 1000;
+/// The most nodes that can join with one token, since feature level 8.
+pub const JOIN_TOKEN_USES_MAX: u32 = 1_000_000;
+/// The record of a join token lists this many nodes, the last that have joined. Below feature level 8, no more can join with it.
+pub const JOIN_TOKEN_NODES_LISTED: u32 = 1000;
 /// The longest lifetime of a join token.
 pub const JOIN_TOKEN_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 /// An expired join token stays listed for this time, in log time.
@@ -101,6 +109,8 @@ pub const OPEN_EPOCHS_MAX: usize = 64;
 pub const LABELS_MAX: usize = 32;
 /// The most envelopes in one command for a KEK epoch.
 pub const ENVELOPES_MAX: usize = 4000;
+/// Since feature level 8, each key domain keeps the records of this many destroyed epochs. A changing fleet destroys one each hour.
+pub const DESTROYED_EPOCHS_KEPT: usize = 8;
 /// The most former certificate authorities that stay trusted. When one more is replaced, the oldest is dropped.
 pub const FORMER_AUTHORITIES_MAX: usize = 3;
 pub const SIGNERS_MAX: usize = 64;

@@ -8,6 +8,7 @@ mod keys;
 mod members;
 mod nodes;
 mod readers;
+mod registry;
 mod rotation;
 mod secrets;
 mod sessions;
@@ -28,6 +29,7 @@ pub use keys::{
 pub use members::{HoldingsRecord, LimitsRecord, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
+pub use registry::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord};
 pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use secrets::{AccountRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};
 pub use sessions::{SessionRecord, SessionStage};

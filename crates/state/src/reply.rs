@@ -152,4 +152,8 @@ pub enum ReplyBody {
     SessionStarted { expires: UnixMillis },
     /// The session has ended. It may have ended before.
     SessionEnded,
+    /// The node has no identity any more. It may have lost it before.
+    NodeRemoved { node: NodeId },
+    /// This many former nodes were deleted from the registry.
+    NodesUnlisted { count: u32 },
 }

@@ -10,6 +10,7 @@ mod load;
 mod operators;
 mod preview;
 mod readers;
+mod registry;
 mod root;
 mod rotation;
 mod workers;

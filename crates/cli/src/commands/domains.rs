@@ -68,7 +68,7 @@ pub(super) fn print_rows<T: Serialize>(
 /// Names the edges that hold the domain `from`, but not `to`.
 pub(super) async fn list_losing_edges(client: &Client, from: &String, to: &String) -> Result<Vec<String>, Failure> {
     let nodes = fetch::all_pages(|page| async {
-        let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page) }).await?;
+        let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former: false }).await?;
         Ok((reply.nodes, reply.next_page))
     });
     let nodes = nodes.await?;

@@ -93,7 +93,7 @@ pub(super) async fn run(session: &Session, command: NodeCommand) -> Result<(), F
 async fn list(session: &Session) -> Result<(), Failure> {
     let client = session.control()?;
     let nodes = fetch::all_pages(|page| async {
-        let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page) }).await?;
+        let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former: false }).await?;
         Ok((reply.nodes, reply.next_page))
     });
     let rows: Vec<NodeRow> = nodes.await?.into_iter().map(NodeRow::from).collect();

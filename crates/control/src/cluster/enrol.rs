@@ -1,8 +1,8 @@
 //! Enrolment: how nodes become members, and how they renew their certificates.
 //!
-//! The gRPC service `Enrol` answers three calls. A stranger with a join token calls `Join`. The holder of the recovery key calls `Recover`.
-//! A member calls `Renew`, even if its certificate has expired. `apply` decides in one command who becomes a member. The certificate is
-//! made afterwards, from the resulting state.
+//! The gRPC service `Enrol` answers four calls. A stranger with a join token calls `Join`. The holder of the recovery key calls `Recover`.
+//! A member calls `Renew` and `Leave`, even if its certificate has expired. `apply` decides in one command who becomes a member. The
+//! certificate is made afterwards, from the resulting state.
 //!
 //! **Invariants**
 //! 1. Another node gets a certificate only for a key that the newest state has registered and not revoked.
@@ -12,6 +12,7 @@
 pub(crate) mod authority;
 pub(crate) mod enrolment;
 pub(crate) mod join;
+pub(crate) mod leave;
 mod limits;
 mod names;
 mod own;

@@ -83,7 +83,8 @@ impl Core {
 
     pub(crate) fn name_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {
         let state = self.consensus.local_state();
-        let name = |node: NodeId| state.node(node).ok().flatten().map_or_else(|| node.to_string(), |record| record.name.to_string());
+        let name =
+            |node: NodeId| state.node_even_former(node).ok().flatten().map_or_else(|| node.to_string(), |record| record.name.to_string());
         nodes.into_iter().map(name).collect()
     }
 }

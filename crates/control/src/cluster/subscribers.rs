@@ -16,9 +16,9 @@ pub(crate) async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Res
         return Err(Caller::expired());
     }
     // The key in the registry identifies the node. The certificate is only a lease on that.
-    let record = match core.consensus.local_state().node(node).map_err(damaged)? {
+    let record = match core.consensus.local_state().node_even_former(node).map_err(damaged)? {
         // The node may have joined at another control node a moment ago.
-        None => core.newest_state().await?.node(node).map_err(damaged)?,
+        None => core.newest_state().await?.node_even_former(node).map_err(damaged)?,
         known => known,
     };
     let reason = match record {

@@ -12,13 +12,13 @@ use state::{
     CommandBody, EnvelopeHolder, KekStep, State,
     record::{EnvelopeRecord, KekState},
 };
-use types::{KekEpoch, KeyDomain};
+use types::{KekEpoch, KeyDomain, NodeId};
 use wire::PublicError;
 
 use crate::{
     core::Core,
     error::{damaged, not_sealed},
-    keys,
+    keys::{self, recipients},
 };
 
 /// Look at the state this often.
@@ -28,10 +28,31 @@ const ROUNDS_IF_NOT_LEADING: u32 = 60;
 /// After this many rounds, every node looks again, even if nothing seems to have changed.
 const ROUNDS_AT_MOST: u32 = 120;
 /// A command has at most this many envelopes, which take about 300 KiB.
-const ENVELOPES_AT_A_TIME: usize = 256;
+pub(super) const ENVELOPES_AT_A_TIME: usize = 256;
 
-/// The number of nodes, and the epochs with their states. Envelopes can be missing only after this has changed.
-type Inventory = (u32, Vec<(KeyDomain, KekEpoch, KekState)>);
+/// Envelopes can be missing only after something in here has changed.
+#[derive(PartialEq)]
+struct Inventory {
+    /// The number of nodes that were ever registered.
+    nodes: u32,
+    highest: NodeId,
+    epochs: Vec<(KeyDomain, KekEpoch, KekState)>,
+}
+
+impl Inventory {
+    fn read(state: &State) -> Option<Self> {
+        let epochs = keys::all_epochs(state).ok()?.into_iter().map(|epoch| (epoch.domain, epoch.n, epoch.state)).collect();
+        Some(Self { nodes: state.totals().ok()?.nodes, highest: state.highest_node().ok()?, epochs })
+    }
+
+    /// Returns the id up to which all nodes still have their envelopes, given that nobody lacked one at `complete`. So a join does not
+    /// cost a scan of the fleet.
+    fn find_served_since(&self, complete: &Self) -> Option<NodeId> {
+        let joined = u64::from(self.nodes.saturating_sub(complete.nodes));
+        let has_only_grown = self.epochs == complete.epochs && self.highest.get().checked_sub(complete.highest.get()) == Some(joined);
+        has_only_grown.then_some(complete.highest)
+    }
+}
 
 /// Runs until the node stops. `unlocked` reports whether this node holds the active epochs.
 pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
@@ -53,11 +74,17 @@ pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
         }
         rounds = rounds.saturating_add(1);
         let leads = core.is_leader();
-        let inventory = read_inventory(&state);
+        let inventory = Inventory::read(&state);
+        drop(state);
         let due = inventory != complete && (leads || rounds >= ROUNDS_IF_NOT_LEADING) || rounds >= ROUNDS_AT_MOST;
         if is_unlocked && due {
-            rounds = 0;
-            match complete_envelopes(&core, &state).await {
+            let since = inventory.as_ref().zip(complete.as_ref()).filter(|_| rounds < ROUNDS_AT_MOST);
+            let served = since.and_then(|(now, complete)| now.find_served_since(complete));
+            // A look at the new nodes alone does not put off the next look at all of them.
+            if served.is_none() || !leads {
+                rounds = 0;
+            }
+            match complete_envelopes(&core, served).await {
                 Ok(()) => complete = inventory,
                 Err(error) => {
                     tracing::warn!(
@@ -79,30 +106,32 @@ pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
     state.has_domain(&KeyDomain::global()) && matches!(keys::find_missing_epoch(core, state), Ok(None))
 }
 
-fn read_inventory(state: &State) -> Option<Inventory> {
-    let epochs = keys::all_epochs(state).ok()?.into_iter().map(|epoch| (epoch.domain, epoch.n, epoch.state)).collect();
-    Some((state.totals().ok()?.nodes, epochs))
-}
-
-/// Adds all missing envelopes that this node can make.
-async fn complete_envelopes(core: &Core, state: &State) -> Result<(), PublicError> {
+/// Adds all missing envelopes that this node can make, for the nodes with ids above `served`.
+async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), PublicError> {
     for (domain, epoch) in core.ring.epochs() {
-        let open = state.kek_epoch(&domain, epoch).map_err(damaged)?.is_some_and(|record| record.state != KekState::Destroyed);
-        if !open {
-            continue;
-        }
-        let mut missing = Vec::new();
-        for (recipient, key) in keys::recipients(state, &domain)? {
-            if state.envelope(&domain, epoch, keys::stored_recipient(recipient)).map_err(damaged)?.is_none() {
-                missing.push((recipient, key));
+        let mut after = served;
+        while !core.tasks.token().is_cancelled() {
+            // Read the state anew for each command: `apply` refuses an envelope for a node that has left meanwhile.
+            let state = core.consensus.local_state();
+            if state.kek_epoch(&domain, epoch).map_err(damaged)?.is_none_or(|record| record.state == KekState::Destroyed) {
+                break;
             }
-        }
-        for portion in missing.chunks(ENVELOPES_AT_A_TIME) {
-            let envelopes = seal_envelopes(core, &domain, epoch, portion.to_vec()).await?;
-            add_envelopes(core, &domain, epoch, envelopes).await?;
-        }
-        if let Some(envelope) = missing_for_root(core, state, &domain, epoch)? {
-            add_envelopes(core, &domain, epoch, vec![envelope]).await?;
+            let lacking = recipients::list_lacking(&state, (&domain, epoch), after, ENVELOPES_AT_A_TIME).await?;
+            let next = match lacking.last() {
+                Some((seal::Recipient::Node(node), _)) if lacking.len() == ENVELOPES_AT_A_TIME => Some(*node),
+                _ => None,
+            };
+            let for_root = missing_for_root(core, &state, &domain, epoch)?;
+            drop(state);
+            let mut envelopes = seal_envelopes(core, &domain, epoch, lacking).await?;
+            envelopes.extend(for_root);
+            if !envelopes.is_empty() {
+                add_envelopes(core, &domain, epoch, envelopes).await?;
+            }
+            if next.is_none() {
+                break;
+            }
+            after = next;
         }
     }
     Ok(())

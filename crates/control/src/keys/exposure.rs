@@ -1,8 +1,9 @@
 //! Lists the values that a node could open. They count as known to everyone who has that node.
 //!
 //! A node gets every key epoch of its domains that is not destroyed while it is a member. So it could open each plaintext that was sealed
-//! for one of these domains before its revocation, even if nobody ever asked it to. The age of a value's data key says nothing about that:
-//! a copy, a reseal or a move to another domain seals the same plaintext under a new key. So the list goes by the value's origin.
+//! for one of these domains before its revocation, even if nobody ever asked it to. For a node that has left, that time ends only with the
+//! next epoch. The age of a value's data key says nothing about that: a copy, a reseal or a move to another domain seals the same plaintext
+//! under a new key. So the list goes by the value's origin.
 //!
 //! Deleted secrets that can be brought back are listed last, because they would return with these values. The node could also open values
 //! that are gone by now, but nothing is left of them to list.
@@ -12,9 +13,9 @@ use std::collections::BTreeMap;
 use state::{
     Key, State, TypedKey,
     limits::PAGE_MAX,
-    record::{DomainSet, NodeRecord, NodeRole, SecretRecord, ValueRecord},
+    record::{SecretRecord, ValueRecord},
 };
-use types::{NodeId, SecretId, UnixMillis, ValueId};
+use types::{KeyDomain, NodeId, SecretId, UnixMillis, ValueId};
 use wire::{PublicError, v1};
 
 use crate::error::damaged;
@@ -22,11 +23,11 @@ use crate::error::damaged;
 /// Returns a page of the secrets whose values the node could open, and the key at which the next page begins.
 pub(crate) fn list_exposed(
     state: &State,
-    (node, record): (NodeId, &NodeRecord),
+    node: NodeId,
     after: Option<&Key>,
     limit: usize,
 ) -> Result<(Vec<v1::ExposedSecret>, Option<Key>), PublicError> {
-    let held = &Held { domains: state.domains_of_node(node).map_err(damaged)?, until: record.revoked.unwrap_or(UnixMillis::new(u64::MAX)) };
+    let held = &state.domains_held_until(node).map_err(damaged)?;
     let some = |versions: Vec<u64>| Some(versions).filter(|versions| !versions.is_empty());
     let deleted_before = after.filter(|key| matches!(key.decode(), Ok(TypedKey::Deleted { .. })));
     let mut exposed = Vec::new();
@@ -81,11 +82,8 @@ fn show_exposed(
     })
 }
 
-/// The domains that a node holds or held, and the time until which it did.
-struct Held {
-    domains: DomainSet,
-    until: UnixMillis,
-}
+/// The domains that a node holds or held, each with the time at which that ended.
+type Held = BTreeMap<KeyDomain, Option<UnixMillis>>;
 
 /// Lists the versions whose plaintext was sealed for a domain while the node held it, or before. `sealed` finds the value of a version.
 fn list_exposed_versions(
@@ -98,7 +96,7 @@ fn list_exposed_versions(
     for entry in &record.versions {
         let Some(value) = sealed(entry.value_id)? else { continue };
         let origin = state.origin(value.secret, entry, &value.domain)?;
-        if origin.domains.iter().any(|(domain, since)| held.domains.contains(domain) && *since <= held.until) {
+        if origin.domains.iter().any(|(domain, since)| held.get(domain).is_some_and(|until| until.is_none_or(|until| *since <= until))) {
             versions.push(entry.version.get());
         }
     }
@@ -106,12 +104,19 @@ fn list_exposed_versions(
 }
 
 /// Counts the secrets whose current value a revoked node could open, up to `most`. The counts are by the last revoked node that could.
+/// Nodes that have left in good faith do not count.
 pub(crate) fn count_exposed(state: &State, most: usize) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
     // The node that lost a domain last could open all that the ones before it could.
     let mut last_holders = BTreeMap::new();
+    for domain in state.domains() {
+        last_holders.extend(state.last_revoked(&domain)?.map(|last| (domain, (last.until, last.node))));
+    }
     for node in state.each_node() {
         let (node, record) = node?;
-        let Some(revoked) = record.revoked.filter(|_| record.role != NodeRole::Relay) else { continue };
+        let Some(revoked) = record.revoked else { continue };
+        if state.former_node(node)?.is_some() {
+            continue;
+        }
         for domain in state.domains_of_node(node)? {
             let last = last_holders.entry(domain).or_insert((revoked, node));
             *last = (revoked, node).max(*last);

@@ -6,7 +6,7 @@
 //! **Invariants**
 //! 1. A data key moves to an epoch only when every node of its domain has an envelope of that epoch.
 //! 2. An epoch is kept as long as requests from its time are remembered, because their fingerprints need the key of `global`. If there are
-//!    too many epochs, it is not kept that long, and those of other domains go first.
+//!    too many epochs or envelopes, it is not kept that long, and those of other domains go first.
 
 use state::{
     CommandBody, KekStep, Rewrap, State,
@@ -18,20 +18,30 @@ use wire::PublicError;
 use crate::{
     core::Core,
     error::{damaged, not_sealed},
-    keys,
+    keys::{self, recipients},
 };
 
 /// Data keys move to an epoch only after it was active for this long. By then, the control nodes have opened it.
 const SETTLED_MS: u64 = 5_000;
 /// If more epochs than this are open, do not wait until their requests are forgotten.
 const CROWDED: usize = OPEN_EPOCHS_MAX / 2;
+/// A changing fleet retires an epoch each hour, with an envelope for every node. The oldest goes early if the later ones have more
+/// envelopes than this, which take 60 MB.
+const RETIRED_ENVELOPES_MAX: u64 = 50_000;
 /// A command has at most this many data keys, which take about 100 KiB.
 const KEYS_AT_A_TIME: usize = 500;
 
 /// Proposes one command for the oldest epoch that is due. Returns false if there is nothing to do.
 pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
-    let Some((over, active)) = find_due(core, &state)? else { return Ok(false) };
+    let epochs = keys::all_epochs(&state).map_err(damaged)?;
+    // The envelopes of a large fleet go in several steps.
+    if let Some(left) = epochs.iter().find(|epoch| epoch.state == KekState::Destroyed && state.has_envelopes(&epoch.domain, epoch.n)) {
+        drop(state);
+        core.propose_own(CommandBody::KekEpoch { domain: left.domain.clone(), epoch: left.n, step: KekStep::Destroy }).await?;
+        return Ok(true);
+    }
+    let Some((over, active)) = find_due(core, &state, &epochs).await? else { return Ok(false) };
     let keys = state.deks_under(&over.domain, over.n, KEYS_AT_A_TIME).map_err(damaged)?;
     let body = if keys.is_empty() {
         CommandBody::KekEpoch { domain: over.domain.clone(), epoch: over.n, step: KekStep::Destroy }
@@ -60,15 +70,17 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
 }
 
 /// Finds the oldest epoch that is due, and the active epoch of its domain. A domain is skipped while one of its nodes lacks the active one.
-fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpochRecord)>, PublicError> {
-    let epochs = keys::all_epochs(state).map_err(damaged)?;
+async fn find_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<(KekEpochRecord, KekEpochRecord)>, PublicError> {
     let now = keys::now(core, state);
-    let crowded = is_crowded(&epochs);
+    let crowded = is_crowded(epochs);
     let rotation = state.kek_rotation().map_err(damaged)?.unwrap_or_default();
     let mut due = Vec::new();
     for epoch in epochs.iter().filter(|epoch| epoch.state == KekState::Retired) {
         let next = epochs.iter().find(|next| next.domain == epoch.domain && next.n > epoch.n);
-        let is_over = next.is_some_and(|next| crowded || next.created.plus(REQUEST_AGE) <= now);
+        let later = epochs.iter().filter(|later| later.domain == epoch.domain && later.n > epoch.n && later.state == KekState::Retired);
+        let later = later.count() as u64;
+        let is_too_costly = later > 0 && later * u64::from(state.count_members().map_err(damaged)?) > RETIRED_ENVELOPES_MAX;
+        let is_over = next.is_some_and(|next| crowded || is_too_costly || next.created.plus(REQUEST_AGE) <= now);
         // A rotation moves the data keys at once, although their epoch is kept.
         let is_rotated = rotation.replaces_epoch(&epoch.domain, epoch.n);
         if is_over || is_rotated && state.epoch_uses(&epoch.domain, epoch.n).map_err(damaged)? > 0 {
@@ -81,7 +93,7 @@ fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpo
     for over in due {
         let Some(active) = state.active_kek_epoch(&over.domain).map_err(damaged)? else { continue };
         let is_settled = now.get().saturating_sub(active.created.get()) >= SETTLED_MS;
-        if is_settled && held(&active) && held(over) && has_all_envelopes(state, &active)? {
+        if is_settled && held(&active) && held(over) && recipients::has_all_envelopes(state, &active).await? {
             return Ok(Some((over.clone(), active)));
         }
     }
@@ -90,14 +102,4 @@ fn find_due(core: &Core, state: &State) -> Result<Option<(KekEpochRecord, KekEpo
 
 pub(super) fn is_crowded(epochs: &[KekEpochRecord]) -> bool {
     epochs.iter().filter(|epoch| epoch.state != KekState::Destroyed).count() > CROWDED
-}
-
-/// Returns true if every recipient of the epoch's domain has its envelope.
-pub(crate) fn has_all_envelopes(state: &State, epoch: &KekEpochRecord) -> Result<bool, PublicError> {
-    for (recipient, _) in keys::recipients(state, &epoch.domain)? {
-        if state.envelope(&epoch.domain, epoch.n, keys::stored_recipient(recipient)).map_err(damaged)?.is_none() {
-            return Ok(false);
-        }
-    }
-    Ok(true)
 }

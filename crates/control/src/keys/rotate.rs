@@ -1,4 +1,4 @@
-//! Replaces KEKs while the cluster serves: when an operator asks for it, and when a KEK has reached its age.
+//! Replaces KEKs while the cluster serves: when an operator asks for it, when a KEK has reached its age, and after edges have left.
 //!
 //! 1. The leader announces a new epoch, with envelopes. [`epochs`](super::epochs) adds those that did not fit.
 //! 2. When every node has an envelope, and has had the time to open it, the leader activates the epoch. From then on, values get new data
@@ -6,11 +6,14 @@
 //! 3. [`retire`] wraps the existing data keys under the new epoch. That ends the rotation.
 //! 4. A day later, `retire` destroys the old epoch.
 //!
+//! Departures need only steps 1, 2 and 4. The edges that left had the data keys, so it gains nothing to wrap these anew.
+//!
 //! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the key. If it
 //! has missed an epoch that is destroyed by now, it gets a snapshot instead of the changes.
 
 use state::{
     CommandBody, KekStep, NewEpoch, State,
+    limits::DEPARTURES_SHARED_FOR,
     record::{KekEpochRecord, KekRotationRecord, KekState},
 };
 use types::{KeyDomain, UnixMillis};
@@ -19,7 +22,7 @@ use wire::PublicError;
 use crate::{
     core::Core,
     error::damaged,
-    keys::{self, retire},
+    keys::{self, epochs::ENVELOPES_AT_A_TIME, recipients, retire},
 };
 
 /// An epoch is announced for this long before it becomes active. By then, the control nodes have opened it.
@@ -32,7 +35,11 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
         return Ok(false);
     }
     let epochs = keys::all_epochs(&state).map_err(damaged)?;
-    let body = match (advance_announced(core, &state, &epochs)?, state.kek_rotation().map_err(damaged)?) {
+    let urgent = match advance_announced(core, &state, &epochs).await? {
+        None => follow_departures(core, &state, &epochs).await?,
+        step => step,
+    };
+    let body = match (urgent, state.kek_rotation().map_err(damaged)?) {
         (Some(body), _) => Some(body),
         (None, Some(rotation)) => continue_rotation(core, &state, &epochs, &rotation).await?,
         (None, None) => request_if_due(core, &state, &epochs)?,
@@ -47,18 +54,44 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
 
 /// Activates an announced epoch that is ready. Retires one that a revocation or a restore has overtaken, because the nodes that were shut
 /// out may have it.
-fn advance_announced(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
+async fn advance_announced(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
     for announced in epochs.iter().filter(|epoch| epoch.state == KekState::Announced) {
         let is_overtaken = epochs.iter().any(|other| other.domain == announced.domain && other.n > announced.n);
         let has_waited = keys::now(core, state).get().saturating_sub(announced.created.get()) >= ANNOUNCED_MS;
-        let step = match () {
-            () if is_overtaken => KekStep::Retire,
-            () if has_waited && retire::has_all_envelopes(state, announced)? => KekStep::Activate,
-            () => continue,
+        let step = if is_overtaken {
+            KekStep::Retire
+        } else if has_waited && recipients::has_all_envelopes(state, announced).await? {
+            KekStep::Activate
+        } else {
+            continue;
         };
         return Ok(Some(CommandBody::KekEpoch { domain: announced.domain.clone(), epoch: announced.n, step }));
     }
     Ok(None)
+}
+
+/// Announces one epoch for all edges that have left a domain, once the first of them has waited long enough.
+async fn follow_departures(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
+    for active in epochs.iter().filter(|epoch| epoch.state == KekState::Active) {
+        let is_due = find_departures_due(state, &active.domain)?.is_some_and(|due| due <= keys::now(core, state));
+        let is_under_way = epochs.iter().any(|epoch| epoch.domain == active.domain && epoch.state == KekState::Announced);
+        if is_due && !is_under_way && !retire::is_crowded(epochs) {
+            return announce_next(core, state, &active.domain).await.map(Some);
+        }
+    }
+    Ok(None)
+}
+
+/// Returns when the leader announces the epoch that the departures from a domain share, or none if no departure waits for one.
+pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<Option<UnixMillis>, PublicError> {
+    let waiting = state.list_waiting_departures(domain).map_err(damaged)?;
+    Ok(waiting.iter().map(|(_, departures)| departures.first.plus(DEPARTURES_SHARED_FOR)).min())
+}
+
+async fn announce_next(core: &Core, state: &State, domain: &KeyDomain) -> Result<CommandBody, PublicError> {
+    let first = recipients::list_first(state, domain, ENVELOPES_AT_A_TIME).map_err(damaged)?;
+    let (NewEpoch { domain, epoch, commitment, envelopes }, _) = keys::make_next_epoch(core, state, domain, first).await?;
+    Ok(CommandBody::KekEpoch { domain, epoch, step: KekStep::Announce { commitment, envelopes } })
 }
 
 /// Announces the next epoch that the rotation needs, or ends the rotation when all is done.
@@ -72,9 +105,7 @@ async fn continue_rotation(
         let newest = epochs.iter().rfind(|epoch| epoch.domain == *domain);
         // While the epochs are crowded, the room that is left belongs to revocations.
         if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced) && !retire::is_crowded(epochs) {
-            let recipients = keys::recipients(state, domain)?;
-            let (NewEpoch { domain, epoch, commitment, envelopes }, _) = keys::make_next_epoch(core, state, domain, recipients, 1).await?;
-            return Ok(Some(CommandBody::KekEpoch { domain, epoch, step: KekStep::Announce { commitment, envelopes } }));
+            return announce_next(core, state, domain).await.map(Some);
         }
     }
     Ok(state.find_unfinished_domain(rotation).map_err(damaged)?.is_none().then_some(CommandBody::FinishKekRotation))

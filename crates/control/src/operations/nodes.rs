@@ -1,7 +1,8 @@
-//! Nodes: list the registry, let new nodes join by token, and revoke nodes.
+//! Nodes: list the registry, let new nodes join by token, and remove or revoke nodes.
 //!
 //! Nodes and join tokens belong to the whole cluster, so only administrators of the cluster see them. A read-only token is enough for that.
 
+mod remove;
 mod revoke;
 
 use std::{
@@ -23,6 +24,7 @@ use wire::{
     v1,
 };
 
+pub(crate) use self::remove::{REMOVE, REMOVE_UNSEEN};
 use super::{page_token, parse_page};
 use crate::{
     api::{
@@ -42,6 +44,8 @@ const USUAL_LIFETIME_MS: u64 = 60 * 60 * 1000;
 /// After the certificate authority was replaced, wait this long for this node's new certificate, and look for it this often.
 const TRADES_WITHIN: Duration = Duration::from_secs(8);
 const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// An autoscaler may use a name thousands of times.
+const NAMESAKES_MAX: usize = 20;
 
 pub(super) const fn show_role(record: NodeRole) -> v1::NodeRole {
     match record {
@@ -70,7 +74,8 @@ fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node
         labels: record.labels.into_iter().collect(),
         created_ms: record.created.get(),
         revoked_ms: record.revoked.map_or(0, UnixMillis::get),
-        domains: show::domains(state.domains_of_node(node).map_err(damaged)?),
+        domains: show::domains(state.domains_held_until(node).map_err(damaged)?.into_keys().collect::<DomainSet>()),
+        left: state.has_left(node).map_err(damaged)?,
     })
 }
 
@@ -141,7 +146,8 @@ pub(crate) static LIST: Operation<v1::ListNodesRequest, v1::ListNodesReply> =
 async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
-    let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
+    let found = if message.former { state.unlisted_nodes(after.as_ref(), size) } else { state.nodes(after.as_ref(), size) };
+    let found = found.map_err(damaged)?;
     let nodes = found.items.into_iter().map(|(node, record)| show_node(state, node, record)).collect::<Result<_, _>>()?;
     Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
 }
@@ -217,8 +223,8 @@ pub(crate) static REVOKE: Operation<v1::RevokeNodeRequest, v1::RevokeNodeReply> 
 async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> Result<v1::RevokeNodeReply, PublicError> {
     let (node, reply) = revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
     let state = core.consensus.local_state();
-    let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
-    let void = revoke::list_join_tokens(&state, node)?.into_iter().filter(|token| token.revoked.is_some());
+    let record = state.node_even_former(node).map_err(damaged)?.ok_or_else(unexpected)?;
+    let void = revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = void.map(|token| token.token_id.to_string()).collect();
     Ok(v1::RevokeNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()), join_tokens })
 }
@@ -231,9 +237,10 @@ async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> 
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
     let (node, record) = revoke::find_node(state, &target)?;
-    let (secrets, last) = exposure::list_exposed(state, (node, &record), after.as_ref(), size)?;
-    let nodes: Vec<_> = state.each_node().collect::<Result<_, _>>().map_err(damaged)?;
-    let namesakes = nodes.iter().filter(|(other, named)| *other != node && named.name == record.name && named.revoked.is_some());
-    let revoked_namesakes = namesakes.map(|(other, _)| other.get()).collect();
-    Ok(v1::ExposureReply { secrets, next_page: page_token(last), node_id: node.get(), revoked_namesakes })
+    let (secrets, last) = exposure::list_exposed(state, node, after.as_ref(), size)?;
+    let namesakes = revoke::list_gone_named(state, &record.name)?;
+    let mut revoked_namesakes: Vec<_> = namesakes.into_iter().filter(|other| *other != node).map(NodeId::get).collect();
+    revoked_namesakes.drain(..revoked_namesakes.len().saturating_sub(NAMESAKES_MAX));
+    let new_keys_ms = remove::find_new_keys_ms(state, node)?;
+    Ok(v1::ExposureReply { secrets, next_page: page_token(last), node_id: node.get(), revoked_namesakes, new_keys_ms })
 }

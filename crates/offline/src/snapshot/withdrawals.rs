@@ -106,7 +106,9 @@ impl Withdrawals {
         let (target, detail) = (&entry.target, entry.detail.clone().unwrap_or_default());
         let (consumer, role) = (target.consumer.clone(), detail.member.clone().zip(detail.grant));
         let body = match entry.action {
-            CommandKind::RevokeNode => return target.node.map_or(Ok(()), |node| self.add_node(state, node)),
+            CommandKind::RevokeNode | CommandKind::RemoveNode | CommandKind::LeaveCluster => {
+                return target.node.map_or(Ok(()), |node| self.add_node(state, node));
+            }
             CommandKind::RevokeOperatorToken => target.token.map(|token| CommandBody::RevokeOperatorToken { token }),
             CommandKind::RollOperatorToken => detail.replaced.map(|token| CommandBody::RevokeOperatorToken { token }),
             CommandKind::DeleteMember => detail.member.map(|member| CommandBody::DeleteMember { member }),
@@ -191,7 +193,7 @@ impl Withdrawals {
                 self.left.extend(target.node.map(describe_join));
                 return Ok(());
             }
-            CommandKind::RevokeNode | CommandKind::RevokeLostNode => {
+            CommandKind::RevokeNode | CommandKind::RevokeLostNode | CommandKind::RemoveNode | CommandKind::LeaveCluster => {
                 if let Some(node) = target.node {
                     self.left.remove(&describe_join(node));
                 }

@@ -2,11 +2,11 @@
 
 use types::{NodeId, TokenId};
 
-use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, refuse};
+use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, refuse, registry};
 use crate::{
     EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody, key,
-    limits::{JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, WRAP_BYTES_MAX},
-    record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekState, NodeRole},
+    limits::{JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_NODES_LISTED, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, WRAP_BYTES_MAX},
+    record::{AuthorityRecord, EnvelopeRecord, JoinTokenRecord, KekState, NodeKeyRecord, NodeRole},
 };
 
 pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJoinToken, hash: [u8; 32]) -> Verdict<ReplyBody> {
@@ -44,8 +44,9 @@ fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
     if new.expires <= view.time || new.expires > view.time.plus(JOIN_TOKEN_AGE_MAX) {
         return refuse(Reason::JoinTokenLifetime { max_hours: JOIN_TOKEN_AGE_MAX.as_secs() / 3600 });
     }
-    if new.uses == 0 || new.uses > JOIN_TOKEN_USES_MAX {
-        return refuse(Reason::JoinTokenUses { max: JOIN_TOKEN_USES_MAX, count: new.uses });
+    let max = if view.level()? >= registry::LEVEL { JOIN_TOKEN_USES_MAX } else { JOIN_TOKEN_NODES_LISTED };
+    if new.uses == 0 || new.uses > max {
+        return refuse(Reason::JoinTokenUses { max, count: new.uses });
     }
     if new.name.is_some() && new.uses != 1 {
         return refuse(Reason::NamedJoinTokenUses);
@@ -87,21 +88,28 @@ pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<Reply
 pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let key = key::JoinToken { hash: enrol.token };
     let Some(mut token) = view.read(key.clone())? else { return refuse_token() };
-    if let Some(node) = find_enrolled_node(view, &token, &enrol.node.public_key)? {
+    if let Some(node) = view.state.find_enrolled_node(&token, &enrol.node.public_key)? {
         return Ok(ReplyBody::NodeEnrolled { node });
     }
     if !token.is_usable(view.time) {
         return refuse_token();
     }
     check_node_matches_token(&token, &enrol.node)?;
-    if view.has(key::Node { node: enrol.node.id }) {
+    if registry::is_id_taken(view, enrol.node.id) {
         return refuse(Reason::JoiningIdTaken { node: enrol.node.id });
     }
     nodes::register(view, &enrol.node)?;
     if let Some(domains) = view.read(key::JoinTokenDomains { token: token.token_id })? {
         view.put(key::NodeDomains { node: enrol.node.id }, &domains);
     }
+    if view.level()? >= registry::LEVEL {
+        let owner = NodeKeyRecord { node: enrol.node.id, token: Some(token.token_id) };
+        view.put(key::NodeKey::for_public_key(&enrol.node.public_key), &owner);
+    }
     token.uses_left -= 1;
+    if token.enrolled.len() >= JOIN_TOKEN_NODES_LISTED as usize {
+        token.enrolled.remove(0);
+    }
     token.enrolled.push(enrol.node.id);
     view.put(key, &token);
     hand_over_keys(view, enrol)?;
@@ -112,17 +120,6 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
 /// The answer for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing from it.
 fn refuse_token<T>() -> Verdict<T> {
     refuse(Reason::JoinTokenInvalid)
-}
-
-/// Finds the node that has joined with this token and this key, unless it was revoked.
-fn find_enrolled_node(view: &View<'_>, token: &JoinTokenRecord, public_key: &[u8]) -> Result<Option<NodeId>, Halt> {
-    for node in &token.enrolled {
-        let record = view.read(key::Node { node: *node })?;
-        if record.is_some_and(|record| record.public_key == public_key && record.revoked.is_none()) {
-            return Ok(Some(*node));
-        }
-    }
-    Ok(None)
 }
 
 fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<()> {

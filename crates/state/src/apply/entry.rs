@@ -294,6 +294,8 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::RegisterNode { node } => AuditTarget { node: Some(node.id), ..none },
         CommandBody::RevokeNode { node, .. }
         | CommandBody::RevokeLostNode { node, .. }
+        | CommandBody::RemoveNode { node }
+        | CommandBody::LeaveCluster { node }
         | CommandBody::UpdateNode { node, .. }
         | CommandBody::NoteCertificate { node, .. } => AuditTarget { node: Some(*node), ..none },
         CommandBody::NoteMembership(note) => {
@@ -323,6 +325,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::FinishKekRotation
         | CommandBody::StartReseal
         | CommandBody::DeleteUnusedDeks
+        | CommandBody::UnlistNodes { .. }
         | CommandBody::NoteReads { .. }
         | CommandBody::NoteArchive { .. }
         | CommandBody::CreateSignInCode { .. }

@@ -2,10 +2,10 @@
 
 use types::{KekEpoch, KeyDomain};
 
-use super::{Verdict, View, deks, domains, refuse, rotation};
+use super::{Verdict, View, deks, departures, domains, refuse, registry, rotation};
 use crate::{
     EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, key,
-    limits::{ENVELOPES_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
+    limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, ITEMS_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
     record::{EnvelopeRecord, KekEpochRecord, KekState, NodeRole},
 };
 
@@ -90,18 +90,43 @@ fn activate(view: &mut View<'_>, record: KekEpochRecord) -> Verdict<()> {
     if let Some(before) = view.state.active_kek_epoch(&record.domain)? {
         put_epoch(view, KekEpochRecord { state: KekState::Retired, ..before });
     }
+    departures::note_replacement(view, &record.domain, record.n)?;
     put_epoch(view, KekEpochRecord { state: KekState::Active, ..record });
     Ok(())
 }
 
 fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<()> {
-    let record = find_epoch(view, domain, epoch, &[KekState::Retired])?;
+    let is_paced = view.level()? >= registry::LEVEL;
+    // The envelopes of a large fleet go in steps, so that no command takes long. The leader repeats the command until none is left.
+    let is_repeatable = is_paced && view.state.has_envelopes(domain, epoch);
+    let states: &[KekState] = if is_repeatable { &[KekState::Retired, KekState::Destroyed] } else { &[KekState::Retired] };
+    let record = find_epoch(view, domain, epoch, states)?;
     let uses = view.read(key::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
     if uses > 0 {
         return refuse(Reason::EpochInUse { epoch, domain: domain.clone(), count: uses });
     }
-    view.state.keys(&Prefix::envelopes(domain, epoch)).for_each(|key| view.delete(key));
+    let most = if is_paced { ENVELOPES_MAX } else { usize::MAX };
+    view.state.keys(&Prefix::envelopes(domain, epoch)).take(most).for_each(|key| view.delete(key));
     put_epoch(view, KekEpochRecord { state: KekState::Destroyed, ..record });
+    if is_paced {
+        delete_old_records(view, domain)?;
+    }
+    Ok(())
+}
+
+/// Deletes the records of all but the newest destroyed epochs. Every edge holds these records, and every write scans them.
+fn delete_old_records(view: &mut View<'_>, domain: &KeyDomain) -> Verdict<()> {
+    let mut destroyed = Vec::new();
+    for key in view.state.keys_of::<key::KekEpoch>(&Prefix::kek_epochs(domain)) {
+        if view.read(key.clone())?.is_some_and(|record| record.state == KekState::Destroyed) {
+            destroyed.push(key);
+        }
+    }
+    for key in destroyed.into_iter().rev().skip(DESTROYED_EPOCHS_KEPT).take(ITEMS_MAX) {
+        if !view.any(&Prefix::envelopes(domain, key.epoch)) {
+            view.delete(key);
+        }
+    }
     Ok(())
 }
 

@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{FeatureLevel, NodeId, VALUE_BYTES_MAX};
+use types::{FeatureLevel, KekEpoch, KeyDomain, NodeId, VALUE_BYTES_MAX};
 
-use super::{Verdict, View, authorities, deks, enrolment, keks, limits, readers, refuse};
+use super::{Verdict, View, authorities, deks, departures, enrolment, keks, limits, readers, refuse, registry};
 use crate::{
     CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode,
-    NewSignerSet, Prefix, Reason, ReplyBody, Role, TypedKey, key,
-    limits::{ADDRESS_BYTES_MAX, LABELS_MAX, NODES_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
-    record::{KekState, NodeRecord, NodeRole, OperatorTokenRecord, SettingsRecord, SignerSetRecord},
+    NewSignerSet, Prefix, Reason, ReplyBody, Role, key,
+    limits::{ADDRESS_BYTES_MAX, LABELS_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
+    record::{DomainSet, KekState, NodeRecord, NodeRole, OperatorTokenRecord, SettingsRecord, SignerSetRecord},
 };
 
 /// The most bytes of the reason in a note of a failed change.
@@ -55,12 +55,8 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
         }
         view.put(key::Recovery, recovery);
     }
-    let epoch = NewEpoch {
-        domain: init.domain.clone(),
-        epoch: types::KekEpoch::new(1),
-        commitment: init.commitment,
-        envelopes: init.envelopes.clone(),
-    };
+    let epoch =
+        NewEpoch { domain: init.domain.clone(), epoch: KekEpoch::new(1), commitment: init.commitment, envelopes: init.envelopes.clone() };
     keks::announce(view, &epoch, KekState::Active)?;
     let token = OperatorTokenRecord {
         token_id: init.operator_token_id,
@@ -96,23 +92,12 @@ fn check_settings(init: &InitCluster) -> Verdict<()> {
 
 pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody> {
     check_node(node)?;
-    if view.has(key::Node { node: node.id }) {
+    if registry::is_id_taken(view, node.id) {
         return refuse(Reason::NodeIdTaken { node: node.id });
     }
-    for key in view.state.keys_of::<key::Node>(&Prefix::keyspace(Keyspace::Node)) {
-        let Some(other) = view.read(key)? else { continue };
-        if other.public_key == node.public_key {
-            return refuse(Reason::NodeKeyTaken { node: other.name.clone() });
-        }
-        if other.name == node.name && other.revoked.is_none() {
-            return refuse(Reason::NodeNameTaken { node: node.name.clone() });
-        }
-    }
+    registry::admit(view, node)?;
     let mut totals = view.totals()?;
-    if totals.nodes >= NODES_MAX {
-        return refuse(Reason::TooManyNodes { max: NODES_MAX });
-    }
-    totals.nodes += 1;
+    totals.nodes = totals.nodes.saturating_add(1);
     view.put(key::Totals, &totals);
     view.put(key::Node { node: node.id }, &node.to_record(view.time));
     Ok(ReplyBody::NodeRegistered { node: node.id })
@@ -172,17 +157,18 @@ pub(super) fn revoke(
     signer_set: Option<&NewSignerSet>,
     keys: NodeKeys,
 ) -> Verdict<ReplyBody> {
+    if let Some(former) = view.read(key::FormerNode { node })? {
+        return departures::revoke(view, node, former, epochs);
+    }
     let record = view.node(node)?;
     if record.revoked.is_some() {
         return refuse(Reason::NodeRevokedAlready { node });
     }
-    if record.role == NodeRole::Control && control_nodes(view)?.iter().all(|(other, _)| *other == node) {
+    if record.role == NodeRole::Control && view.state.control_nodes()?.iter().all(|(other, _)| *other == node) {
         return refuse(Reason::LastControlNode { node });
     }
-    let domains: BTreeSet<_> = epochs.iter().map(|epoch| &epoch.domain).collect();
-    if domains.len() != epochs.len() {
-        return refuse(Reason::RevocationRepeatsDomain);
-    }
+    check_one_epoch_per_domain(epochs)?;
+    registry::release(view, node, &record)?;
     view.put(key::Node { node }, &NodeRecord { revoked: Some(view.time), ..record });
     deks::begin_era(view)?;
     if enrolment::unshare_authority(view, node)? && keys == NodeKeys::Exposed {
@@ -190,7 +176,23 @@ pub(super) fn revoke(
     }
     view.delete(key::Certified { node });
     stop_signing(view, node, signer_set)?;
-    let opened = drop_envelopes(view, node)?;
+    let mut opened = DomainSet::new();
+    for (domain, epoch) in drop_envelopes(view, node) {
+        if view.state.active_kek_epoch(&domain)?.is_some_and(|active| active.n == epoch) {
+            opened.insert(domain);
+        }
+    }
+    replace_epochs(view, node, epochs, &opened)?;
+    Ok(ReplyBody::NodeRevoked)
+}
+
+pub(super) fn check_one_epoch_per_domain(epochs: &[NewEpoch]) -> Verdict<()> {
+    let domains: BTreeSet<_> = epochs.iter().map(|epoch| &epoch.domain).collect();
+    if domains.len() == epochs.len() { Ok(()) } else { refuse(Reason::RevocationRepeatsDomain) }
+}
+
+/// Makes the epochs of a revocation active. There must be one for each domain in `opened`.
+pub(super) fn replace_epochs(view: &mut View<'_>, node: NodeId, epochs: &[NewEpoch], opened: &DomainSet) -> Verdict<()> {
     for epoch in epochs {
         if epoch.envelopes.iter().any(|(recipient, _)| *recipient == EnvelopeHolder::Node(node)) {
             return refuse(Reason::EnvelopeForRevokedNode { node });
@@ -199,7 +201,7 @@ pub(super) fn revoke(
     }
     match opened.iter().find(|domain| epochs.iter().all(|epoch| epoch.domain != **domain)) {
         Some(domain) => refuse(Reason::RevocationNeedsEpoch { node, domain: domain.clone() }),
-        None => Ok(ReplyBody::NodeRevoked),
+        None => Ok(()),
     }
 }
 
@@ -213,20 +215,17 @@ fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSigner
     }
 }
 
-/// Deletes a node's envelopes. Returns the domains whose active epoch it could open.
-fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Verdict<BTreeSet<types::KeyDomain>> {
-    let mut opened = BTreeSet::new();
-    for key in view.state.keys(&Prefix::keyspace(Keyspace::Envelope)) {
-        if let TypedKey::Envelope { domain, epoch, recipient } = &key
-            && *recipient == EnvelopeHolder::Node(node)
-        {
-            if view.state.active_kek_epoch(domain)?.is_some_and(|active| active.n == *epoch) {
-                opened.insert(domain.clone());
-            }
+/// Deletes a node's envelopes. Returns their epochs, in rising order.
+pub(super) fn drop_envelopes(view: &mut View<'_>, node: NodeId) -> Vec<(KeyDomain, KekEpoch)> {
+    let mut dropped = Vec::new();
+    for key::KekEpoch { domain, epoch } in view.state.keys_of(&Prefix::keyspace(Keyspace::KekEpoch)) {
+        let key = key::Envelope { domain: domain.clone(), epoch, recipient: EnvelopeHolder::Node(node) };
+        if view.has(key.clone()) {
             view.delete(key);
+            dropped.push((domain, epoch));
         }
     }
-    Ok(opened)
+    dropped
 }
 
 /// Adopts the next signer set. The proposer has verified the signatures, because that takes keys and time. Here only their number
@@ -276,7 +275,7 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
     if settings.feature_level.next() != Some(to) {
         return refuse(Reason::LevelNotNext { level: settings.feature_level, to });
     }
-    for (_, NodeRecord { name, feature_level, .. }) in control_nodes(view)? {
+    for (_, NodeRecord { name, feature_level, .. }) in view.state.control_nodes()? {
         if feature_level < to {
             return refuse(Reason::NodeBelowLevel { node: name.clone(), level: feature_level, to });
         }
@@ -293,11 +292,4 @@ pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<Repl
         super::worker_uploads::migrate_workers(view)?;
     }
     Ok(ReplyBody::LevelRaised)
-}
-
-/// The control nodes that were in good standing before this command.
-fn control_nodes(view: &View<'_>) -> Verdict<Vec<(NodeId, NodeRecord)>> {
-    let mut nodes = view.state.each_node().collect::<Result<Vec<_>, _>>()?;
-    nodes.retain(|(_, record)| record.is_active_control());
-    Ok(nodes)
 }

@@ -35,12 +35,7 @@ pub(super) fn retire_root_key(view: &mut View<'_>) -> Verdict<ReplyBody> {
 
 /// Checks that no epoch needs a root key file: the recovery key and every control node can open each of them.
 fn check_other_envelopes(view: &View<'_>) -> Verdict<()> {
-    let mut controls = Vec::new();
-    for key::Node { node } in view.state.keys_of(&Prefix::keyspace(Keyspace::Node)) {
-        if view.is_active_control_node(node)? {
-            controls.push(node);
-        }
-    }
+    let controls: Vec<_> = view.state.control_nodes()?.into_iter().map(|(node, _)| node).collect();
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::keyspace(Keyspace::KekEpoch)) {
         let Some(record) = view.read(key)?.filter(|record| record.state != KekState::Destroyed) else { continue };
         let (domain, epoch) = (record.domain, record.n);

@@ -448,6 +448,7 @@ pub enum CommandBody {
     RegisterNode { node: NewNode },
     /// Revokes a node. Its envelopes are deleted, and no current data key may seal anything more. `epochs` must bring a new epoch for each
     /// domain whose active epoch the node could open. `signer_set` must be the set without the node, if the node is a signer.
+    /// A node that has left can still be revoked.
     RevokeNode { node: NodeId, epochs: Vec<NewEpoch>, signer_set: Option<NewSignerSet> },
     /// Adopts the next signer set.
     SetSignerSet { set: NewSignerSet },
@@ -597,6 +598,12 @@ pub enum CommandBody {
     StartSession { code: [u8; 32], session: [u8; 32] },
     /// Ends a session of the caller's token, if it has not ended yet.
     EndSession { session: [u8; 32] },
+    /// Ends the identity of an edge or relay that is no longer needed. The leader replaces the epochs that it knows within an hour.
+    RemoveNode { node: NodeId },
+    /// Does the same as `RemoveNode`, because the node itself has asked. The proposer has checked that it holds the registered key.
+    LeaveCluster { node: NodeId },
+    /// Deletes edges and relays from the registry that left or were revoked a day ago. Control nodes go on knowing them.
+    UnlistNodes { nodes: Vec<NodeId> },
 }
 
 impl fmt::Debug for CommandBody {

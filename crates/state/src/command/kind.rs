@@ -137,6 +137,9 @@ kinds! {
     FinishReseal = 90, "finish-reseal", level 8, needs Housekeep;
     DeleteUnusedDeks = 91, "delete-unused-deks", level 8, needs Housekeep;
     NoteArchive = 92, "note-archive", level 8, needs Housekeep;
+    RemoveNode = 93, "remove-node", level 8, needs ManageNodes;
+    LeaveCluster = 94, "leave-cluster", level 8, needs EnrolNodes;
+    UnlistNodes = 95, "unlist-former-nodes", level 8, needs Housekeep;
     // These three touch only the caller's own token. They have no reach, so every valid token passes the check of rights.
     CreateSignInCode = 100, "create-sign-in-code", level 8, needs ReadMetadata;
     StartSession = 101, "sign-in", level 8, needs ReadMetadata;

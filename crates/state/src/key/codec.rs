@@ -3,7 +3,7 @@
 use std::str::FromStr;
 
 use types::{
-    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, KekEpoch, KeyDomain, LogIndex, NodeId,
+    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, KekEpoch, KeyDomain, LogIndex, NodeId, NodeName,
     PrincipalName, RequestId, RootKeyId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis, ValueId, WorkerName,
     WorkerVersionId,
 };
@@ -176,7 +176,7 @@ parts!(
     |id, key| key.put_bytes(id.as_bytes()), |key| key.take_bytes().map(Self::from_bytes)
 );
 parts!(
-    BindingName, ConsumerName, KeyDomain, PrincipalName, SecretName, StoreName, WorkerName:
+    BindingName, ConsumerName, KeyDomain, NodeName, PrincipalName, SecretName, StoreName, WorkerName:
     |name, key| key.name(name.as_str()), |key| key.name()
 );
 parts!(ConsumerKind: |kind, key| key.part(&u8::from(*kind)), |key| Self::try_from(key.next::<u8>()?).ok());

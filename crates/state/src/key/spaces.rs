@@ -262,6 +262,18 @@ keyspaces! {
     0xc9 => SessionOf { token: TokenId, made: LogIndex }: [u8; 32],
     /// Sessions and codes by the time at which they expire.
     0xca => SessionUntil { until: UnixMillis, hash: [u8; 32] }: (),
+    /// The summary of the node registry, one record.
+    0xd0 => Registry: record::RegistryRecord,
+    /// The nodes in good standing by name.
+    0xd1 => NodeName { name: types::NodeName }: NodeId,
+    /// All nodes that were ever registered, by the hash of their identity key.
+    0xd2 => NodeKey { hash: [u8; 32] }: record::NodeKeyRecord,
+    /// Edges and relays that have left, and revoked ones that the registry no longer lists.
+    0xd3 => FormerNode { node: NodeId }: record::FormerNodeRecord,
+    /// Departures of nodes, by the newest epoch that they knew.
+    0xd4 => Departures { domain: KeyDomain, epoch: types::KekEpoch }: record::DeparturesRecord,
+    /// The revoked former node that held a key domain for the longest.
+    0xd5 => LastRevoked { domain: KeyDomain }: record::LastRevokedRecord,
 }
 
 impl Keyspace {

@@ -113,7 +113,7 @@ stored!(UsageRecord, "a usage record");
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TotalsRecord {
     pub accounts: u32,
-    /// The nodes in the registry, including revoked ones.
+    /// The nodes that were ever registered.
     pub nodes: u32,
     pub operator_tokens: u32,
     pub requests: u32,

@@ -150,7 +150,7 @@ pub struct JoinTokenRecord {
     pub uses_left: u32,
     /// When it was revoked, in log time.
     pub revoked: Option<UnixMillis>,
-    /// The nodes that have joined with it, in order. If one of them asks again, it gets the same answer.
+    /// The last nodes that have joined with it, in order: [`JOIN_TOKEN_NODES_LISTED`](crate::limits::JOIN_TOKEN_NODES_LISTED) at most.
     pub enrolled: Vec<NodeId>,
 }
 stored!(JoinTokenRecord, "a join token record");

@@ -38,6 +38,15 @@ pub struct KekEpochRecord {
 }
 stored!(KekEpochRecord, "a KEK epoch record");
 
+impl KekEpochRecord {
+    /// Returns true if an epoch is destroyed, given all records of a state. Old records are deleted, so a node that was away may find only
+    /// later epochs in their place.
+    pub fn is_destroyed_among(records: &[Self], domain: &KeyDomain, epoch: KekEpoch) -> bool {
+        let first_since = records.iter().find(|record| record.domain == *domain && record.n >= epoch);
+        first_since.is_some_and(|record| record.n > epoch || record.state == KekState::Destroyed)
+    }
+}
+
 /// A data key that is wrapped under a KEK epoch. This crate cannot open it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrappedDek {

@@ -62,7 +62,8 @@ pub enum NodeRole {
     Relay,
 }
 
-/// A node of the cluster, stored under its id. Propagated. A revoked node stays in the registry, so that its id is never used again.
+/// A node of the cluster, stored under its id. Propagated. An edge or relay that has left or was revoked stays for a day, and is then
+/// known only by its [`FormerNodeRecord`](super::FormerNodeRecord).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRecord {
     pub name: NodeName,
@@ -79,7 +80,7 @@ pub struct NodeRecord {
     pub feature_level: FeatureLevel,
     /// When it was registered, in log time.
     pub created: UnixMillis,
-    /// When it was revoked, in log time.
+    /// When it left or was revoked, in log time.
     pub revoked: Option<UnixMillis>,
 }
 stored!(NodeRecord, "a node record");

@@ -237,6 +237,7 @@ reasons! {
     530 SignerSetMalformed { max: usize }: InvalidArgument,
         "a signer set needs 1 to {max} members by rising node id, and a threshold from 1 to their number";
     531 SignerNoControlNode { node: NodeId }: InvalidArgument, "signer {node} is revoked, or is not a control node";
+    540 ControlNodeCannotLeave { node: NodeName }: Precondition, "{node} is a control node, and those can only be revoked";
 
     // Joining, and the certificate authority.
     600 JoinTokenNeedsOperator: Denied, "join tokens are made by people";

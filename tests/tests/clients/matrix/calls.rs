@@ -309,6 +309,8 @@ fn cluster() -> Vec<Call> {
         call("Nodes.ListJoinTokens", |_, _| v1::ListJoinTokensRequest::default().encode_to_vec()),
         call("Nodes.RevokeJoinToken", |_, _| v1::RevokeJoinTokenRequest { token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()),
         call("Nodes.Revoke", |_, _| v1::RevokeNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Nodes.Remove", |_, _| v1::RemoveNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Nodes.RemoveUnseen", |_, _| v1::RemoveUnseenNodesRequest { unseen_for_ms: 3_600_000, dry_run: true }.encode_to_vec()),
         call("Nodes.Exposure", |_, _| v1::ExposureRequest { node: NONE.into(), page: None }.encode_to_vec()),
         call("Sessions.CreateCode", |_, _| v1::CreateSignInCodeRequest {}.encode_to_vec()),
         // These two work only through the dashboard.

@@ -1,4 +1,4 @@
-//! `Enrol` serves nodes that join or renew, and operators who have lost their tokens. Each call has its own checks.
+//! `Enrol` serves nodes that join, renew or leave, and operators who have lost their tokens. Each call has its own checks.
 
 use std::{net::IpAddr, sync::Arc};
 
@@ -7,7 +7,9 @@ use seal::JoinToken;
 use tonic::{Request, Response, Status, async_trait};
 use wire::{
     PublicError,
-    internal::{JoinReply, JoinRequest, RecoverReply, RecoverRequest, RenewReply, RenewRequest, enrol_server::Enrol},
+    internal::{
+        JoinReply, JoinRequest, LeaveReply, LeaveRequest, RecoverReply, RecoverRequest, RenewReply, RenewRequest, enrol_server::Enrol,
+    },
 };
 
 use super::{Services, answer_grpc};
@@ -55,6 +57,12 @@ async fn renew(core: Arc<Core>, call: Call, (peer, message): (Option<Peer>, Rene
     enrol::renew::renew(&core, &call, peer.as_ref(), message).await
 }
 
+static LEAVE: Operation<Option<Peer>, LeaveReply> = Operation::repeatable_change("enrol.leave", Need::OwnProof, &leave);
+
+async fn leave(core: Arc<Core>, call: Call, peer: Option<Peer>) -> Result<LeaveReply, PublicError> {
+    enrol::leave::leave(&core, &call, peer.as_ref()).await
+}
+
 #[async_trait]
 impl Enrol for Services {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
@@ -70,5 +78,10 @@ impl Enrol for Services {
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
         answer_grpc(&self.0, &RENEW, request.map(|message| (peer, message))).await
+    }
+
+    async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveReply>, Status> {
+        let peer = request.extensions().get::<Peer>().cloned();
+        answer_grpc(&self.0, &LEAVE, request.map(|_| peer)).await
     }
 }

@@ -63,12 +63,8 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     let (next, pkcs8) = (made.0, Plaintext::from_vec(made.1));
     let crossed = before.cross_sign(&next, validity).map_err(not_issued)?;
     let mut envelopes = Vec::new();
-    for (recipient, key) in keys::recipients(state, &types::KeyDomain::global())? {
-        let meant = match recipient {
-            seal::Recipient::Node(node) => state.node(node).map_err(damaged)?.is_some_and(|record| record.role == NodeRole::Control),
-            seal::Recipient::Recovery => record.envelope(EnvelopeHolder::Recovery).is_some(),
-        };
-        if meant {
+    for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0).map_err(damaged)? {
+        if recipient != seal::Recipient::Recovery || record.envelope(EnvelopeHolder::Recovery).is_some() {
             let bytes = seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(not_issued)?;
             envelopes.push((keys::stored_recipient(recipient), EnvelopeRecord { bytes }));
         }

@@ -3,7 +3,7 @@
 use runtime::config::HostPort;
 use seal::{JoinToken, NodePublicKey};
 use state::{
-    CommandBody, EnrolNode, NewNode, NodeEnvelope, Principal, ReplyBody, State,
+    CommandBody, CommandKind, EnrolNode, NewNode, NodeEnvelope, Principal, ReplyBody, State,
     record::{EnvelopeRecord, JoinTokenRecord, KekState, MemberKey, NodeRole},
 };
 use types::{FeatureLevel, NodeId, NodeName};
@@ -54,7 +54,8 @@ pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Resu
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
         let token = state.join_token(visitor.token).map_err(damaged)?.ok_or_else(no_token)?;
-        if let Some(node) = enrolled_before(&state, &token, &visitor)? {
+        // The node may have joined already, and missed the answer.
+        if let Some(node) = state.find_enrolled_node(&token, &visitor.public_key).map_err(damaged)? {
             return build_reply(core, &state, node, &visitor);
         }
         if !token.is_usable(keys::now(core, &state)) {
@@ -67,14 +68,7 @@ pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Resu
         match core.propose(call, Principal::Node { node: core.node }, CommandBody::EnrolNode(Box::new(enrol))).await {
             // Another node took the number, or the signer set or a key epoch has changed.
             Err(error) if error.kind == ErrorKind::Precondition => continue,
-            Err(error) if error.kind == ErrorKind::AlreadyExists => {
-                // A control node that is still a voter cannot be revoked.
-                let first = if role == NodeRole::Control { format!("`cinnabar cluster remove {name}` and ") } else { String::new() };
-                let message = format!(
-                    "a node named {name} is already registered. If this node replaces it, run {first}`cinnabar node revoke {name}`. That can end this join token too, so make a new one afterwards, and start this node again with it. Otherwise give this node another name (`node.name`)"
-                );
-                return Err(PublicError::new(ErrorKind::AlreadyExists, message));
-            }
+            Err(error) if error.kind == ErrorKind::AlreadyExists => return Err(explain_taken(&core.newest_state().await?, &name, role)?),
             Err(error) => return Err(error),
             Ok(done) => {
                 let ReplyBody::NodeEnrolled { node: enrolled } = done.body else { return Err(unexpected()) };
@@ -86,6 +80,28 @@ pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Resu
         }
     }
     Err(PublicError::new(ErrorKind::Busy, "too many nodes joined at the same moment: ask again"))
+}
+
+/// Says how to go on if the name or the key of a new node is taken.
+fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<PublicError, PublicError> {
+    if state.member_named(name).map_err(damaged)?.is_none() {
+        let message = "this node's key was registered before, and no key is accepted twice: empty its data folder, and start it again";
+        return Ok(PublicError::new(ErrorKind::AlreadyExists, message));
+    }
+    let can_be_removed = role != NodeRole::Control && state.feature_level().map_err(damaged)? >= CommandKind::RemoveNode.level();
+    let step = if can_be_removed {
+        format!("`cinnabar node remove {name}`, and start this node again")
+    } else {
+        // A control node that is still a voter cannot be revoked.
+        let first = if role == NodeRole::Control { format!("`cinnabar cluster remove {name}` and ") } else { String::new() };
+        format!(
+            "{first}`cinnabar node revoke {name}`. That can end this join token too, so make a new one afterwards, and start this node again with it"
+        )
+    };
+    let message = format!(
+        "a node named {name} is already registered. If this node replaces it, run {step}. Otherwise give this node another name (`node.name`)"
+    );
+    Ok(PublicError::new(ErrorKind::AlreadyExists, message))
 }
 
 impl Visitor {
@@ -145,17 +161,6 @@ fn check_role(token: &JoinTokenRecord, visitor: &Visitor) -> Result<(), PublicEr
         )),
         _ => Ok(()),
     }
-}
-
-/// Finds the member that this node already is: it joined with this token and this key, but the answer was lost.
-fn enrolled_before(state: &State, token: &JoinTokenRecord, visitor: &Visitor) -> Result<Option<NodeId>, PublicError> {
-    for node in &token.enrolled {
-        let record = state.node(*node).map_err(damaged)?;
-        if record.is_some_and(|record| record.public_key == visitor.public_key && record.revoked.is_none()) {
-            return Ok(Some(*node));
-        }
-    }
-    Ok(None)
 }
 
 /// Makes everything that the node needs as a member: its row in the registry and its envelopes. A control node also gets the certificate

@@ -1,6 +1,6 @@
 //! Reads certificate requests, and finds in the registry what joining and renewing nodes need to know.
 
-use state::{State, record::NodeRole};
+use state::{State, record::NodeRecord};
 use types::NodeId;
 use wire::{ErrorKind, PublicError, internal::ControlNode};
 
@@ -11,29 +11,18 @@ const CONTROL_NODES_MAX: usize = state::limits::SIGNERS_MAX;
 
 /// Lists the control nodes that are not revoked.
 pub(super) fn control_nodes(state: &State) -> Result<Vec<ControlNode>, PublicError> {
-    let mut found = Vec::new();
-    for node in state.each_node() {
-        let (node, record) = node.map_err(damaged)?;
-        if record.role != NodeRole::Control || record.revoked.is_some() {
-            continue;
-        }
-        found.push(ControlNode {
-            node: node.get(),
-            name: record.name.to_string(),
-            public_key: record.public_key.into(),
-            address: record.address.unwrap_or_default(),
-        });
-        if found.len() >= CONTROL_NODES_MAX {
-            break;
-        }
-    }
-    Ok(found)
+    let show = |(node, record): (NodeId, NodeRecord)| ControlNode {
+        node: node.get(),
+        name: record.name.to_string(),
+        public_key: record.public_key.into(),
+        address: record.address.unwrap_or_default(),
+    };
+    Ok(state.control_nodes().map_err(damaged)?.into_iter().take(CONTROL_NODES_MAX).map(show).collect())
 }
 
 /// Returns the number of the next node: one more than the highest that was ever used.
 pub(super) fn next_id(state: &State) -> Result<NodeId, PublicError> {
-    let last = state.each_node().last().transpose().map_err(damaged)?;
-    let highest = last.map_or(0, |(node, _)| node.get());
+    let highest = state.highest_node().map_err(damaged)?.get();
     let full = || PublicError::new(ErrorKind::Precondition, "there is no number left for another node");
     highest.checked_add(1).map(NodeId::new).ok_or_else(full)
 }

@@ -33,9 +33,9 @@ pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message
     }
     // Use the newest state. A node that was revoked a moment ago must not get a certificate from a control node that is behind.
     let state = core.newest_state().await?;
-    let record = match state.node(node).map_err(damaged)? {
+    let record = match state.node_even_former(node).map_err(damaged)? {
         None => return Err(PublicError::new(ErrorKind::Denied, "this node is not registered: let it join with a join token")),
-        Some(record) if record.revoked.is_some() => return Err(PublicError::new(ErrorKind::Revoked, "this node was revoked")),
+        Some(record) if record.revoked.is_some() => return Err(PublicError::new(ErrorKind::Revoked, "this node was revoked or removed")),
         Some(record) if record.public_key != public_key => {
             return Err(PublicError::new(ErrorKind::Denied, "the certificate's key is not the one registered for this node"));
         }

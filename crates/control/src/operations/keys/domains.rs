@@ -24,8 +24,9 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateDomainRequest) -
     let domain: KeyDomain = parse::name("name", message.name)?;
     let (_, state) = core.require_everywhere(&call).await?;
     // No edge holds a new domain. If the name is taken, `apply` refuses the command or repeats its first answer, so it needs no envelopes.
-    let recipients = if state.has_domain(&domain) { Vec::new() } else { keys::recipients(&state, &domain)? };
-    let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients, 1).await?;
+    let recipients =
+        if state.has_domain(&domain) { Vec::new() } else { keys::recipients::list_first(&state, &domain, 0).map_err(damaged)? };
+    let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients).await?;
     let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::CreateDomain { epoch: epoch.clone() })).await?;
     // This node, too, takes the key from its envelope.
     keys::refresh_ring(&core, &core.consensus.local_state());

@@ -3,10 +3,10 @@
 use seal::Kek;
 use state::{
     CommandBody, NewEpoch, NewSignerSet, State,
-    limits::OPEN_EPOCHS_MAX,
+    limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
     record::{JoinTokenRecord, KekState, NodeRecord, NodeRole},
 };
-use types::{Hash, KekEpoch, KeyDomain, NodeId};
+use types::{Hash, KekEpoch, KeyDomain, NodeId, NodeName};
 use wire::{ErrorKind, PublicError, parse::IdOrName, reason};
 
 use crate::{
@@ -19,6 +19,8 @@ use crate::{
 
 /// If the key epoch or the signer set changes meanwhile, the command must be made again. Try this many times.
 const ATTEMPTS_MAX: u32 = 4;
+/// The command has envelopes for this many edges, over all its epochs. The leader adds those of the others right afterwards.
+const EDGES_AT_ONCE: usize = 3000;
 
 /// A new epoch, with its key until that is in the key ring.
 struct PendingKek {
@@ -33,7 +35,7 @@ struct PendingKek {
 pub(crate) async fn revoke(
     core: &Core,
     call: &Call,
-    target: &IdOrName<NodeId, types::NodeName>,
+    target: &IdOrName<NodeId, NodeName>,
     keep_authority: bool,
 ) -> Result<(NodeId, state::Reply), PublicError> {
     if let Some(reply) = core.first_answer(call).await? {
@@ -49,12 +51,12 @@ pub(crate) async fn revoke(
             return Err(PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::NODE_NEVER_HAD_AUTHORITY));
         }
         // Revoke the node's join tokens first. Otherwise it could join again right after its revocation.
-        for token in list_join_tokens(&state, node)?.into_iter().filter(|token| token.is_usable(keys::now(core, &state))) {
+        for token in list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.is_usable(keys::now(core, &state))) {
             // Propose this without the request id, which belongs to the revocation.
             let call = Call { sent: None, ..call.clone() };
             core.propose(&call, caller.principal(), CommandBody::RevokeJoinToken { token: token.token_id }).await?;
         }
-        let (epochs, fresh) = make_epochs(core, &state, node, &record).await?;
+        let (epochs, fresh) = make_epochs(core, &state, node).await?;
         let signer_set = signer_set_without(core, &state, node)?;
         let body = match keep_authority {
             false => CommandBody::RevokeNode { node, epochs, signer_set },
@@ -81,7 +83,7 @@ pub(crate) async fn revoke(
                 if let Err(error) = replace::rotate_if_exposed(core).await {
                     tracing::warn!(reason = error.message, "the certificate authority has not been replaced yet; this node will try again");
                 }
-                tracing::warn!(%node, name = %record.name, "a node was revoked: it is shut out, and all data keys are replaced");
+                tracing::warn!(%node, name = %record.name, "a node was revoked: it is shut out, and its keys open no new value");
                 return Ok((node, reply));
             }
         }
@@ -90,26 +92,40 @@ pub(crate) async fn revoke(
 }
 
 /// Lists the join tokens with which a node has joined. Whoever has its disk may have these tokens, too.
-pub(crate) fn list_join_tokens(state: &State, node: NodeId) -> Result<Vec<JoinTokenRecord>, PublicError> {
-    let tokens = state::read_all_pages(|after| state.join_tokens(after, state::limits::PAGE_MAX));
-    let tokens: Vec<_> = tokens.collect::<Result<_, _>>().map_err(damaged)?;
-    Ok(tokens.into_iter().filter(|token| token.enrolled.contains(&node)).collect())
-}
-
-/// Finds a node by number or name. If several nodes have the name, this returns the one in good standing, or else the newest.
-pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, types::NodeName>) -> Result<(NodeId, NodeRecord), PublicError> {
-    let mut found: Option<(NodeId, NodeRecord)> = None;
-    for node in state.each_node() {
-        let (node, record) = node.map_err(damaged)?;
-        if target.id == Some(node) {
-            return Ok((node, record));
-        }
-        let stands = found.as_ref().is_some_and(|(_, other)| other.revoked.is_none());
-        if target.name.as_ref() == Some(&record.name) && !stands {
-            found = Some((node, record));
+pub(crate) fn list_join_tokens(state: &State, node: NodeId, record: &NodeRecord) -> Result<Vec<JoinTokenRecord>, PublicError> {
+    let mut found = Vec::new();
+    for token in state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)) {
+        let token = token.map_err(damaged)?;
+        if state.has_joined_with(node, &record.public_key, &token).map_err(damaged)? {
+            found.push(token);
         }
     }
+    Ok(found)
+}
+
+/// Finds a node by number or name, even a former one. If several nodes have had the name, this returns the one in good standing, or else
+/// the newest.
+pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, NodeName>) -> Result<(NodeId, NodeRecord), PublicError> {
+    let read = |node| state.node_even_former(node).map_err(damaged).map(|record| record.map(|record| (node, record)));
+    let mut found = target.id.map(read).transpose()?.flatten();
+    if let (None, Some(name)) = (&found, &target.name) {
+        found = match state.member_named(name).map_err(damaged)? {
+            None => list_gone_named(state, name)?.pop().map(read).transpose()?.flatten(),
+            member => member,
+        };
+    }
     found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no such node").with_reason(reason::UNKNOWN_NODE))
+}
+
+/// Lists the nodes that had this name until they left or were revoked, by rising id. This reads every node that there ever was.
+pub(super) fn list_gone_named(state: &State, name: &NodeName) -> Result<Vec<NodeId>, PublicError> {
+    let mut found = Vec::new();
+    for node in state.each_node().chain(state::read_all_pages(|after| state.unlisted_nodes(after, PAGE_MAX))) {
+        let (node, record) = node.map_err(damaged)?;
+        found.extend((record.name == *name && record.revoked.is_some()).then_some(node));
+    }
+    found.sort_unstable();
+    Ok(found)
 }
 
 /// Refuses to revoke a control node that is still a member. If it votes, it would still count for majorities, but never answer.
@@ -122,17 +138,9 @@ fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(),
     Ok(())
 }
 
-/// Makes a new epoch for each domain that the node holds.
-async fn make_epochs(
-    core: &Core,
-    state: &State,
-    node: NodeId,
-    record: &NodeRecord,
-) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), PublicError> {
-    if record.role == NodeRole::Relay || record.revoked.is_some() {
-        return Ok((Vec::new(), Vec::new()));
-    }
-    let domains = state.domains_of_node(node).map_err(damaged)?;
+/// Makes a new epoch for each domain whose new values the node can open.
+async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), PublicError> {
+    let domains = state.domains_still_held(node).map_err(damaged)?;
     let open = keys::all_epochs(state).map_err(damaged)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
     // The leader destroys old epochs within seconds. `apply` would refuse for good, but clients try again when a node is busy.
     if open + domains.len() > OPEN_EPOCHS_MAX {
@@ -141,9 +149,9 @@ async fn make_epochs(
     }
     let (mut made, mut fresh) = (Vec::new(), Vec::new());
     for domain in &domains {
-        let mut recipients = keys::recipients(state, domain)?;
+        let mut recipients = keys::recipients::list_first(state, domain, EDGES_AT_ONCE / domains.len()).map_err(damaged)?;
         recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));
-        let (new, kek) = keys::make_next_epoch(core, state, domain, recipients, domains.len()).await?;
+        let (new, kek) = keys::make_next_epoch(core, state, domain, recipients).await?;
         fresh.push(PendingKek { domain: domain.clone(), epoch: new.epoch, commitment: new.commitment, kek });
         made.push(new);
     }
@@ -161,9 +169,9 @@ fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option
 
 /// Returns true if the refusal may be due to a change in the meantime, so that another attempt may succeed.
 fn has_state_moved_on(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
-    let epochs = |state: &State| keys::all_epochs(state).map_err(damaged).map(|epochs| epochs.len());
+    let epochs = |state: &State| keys::all_epochs(state).map_err(damaged);
     let signers = |state: &State| state.settings().map_err(damaged).map(|settings| settings.map(|settings| settings.signer_set));
-    let stands = now.node(node).map_err(damaged)?.is_some_and(|record| record.revoked.is_none());
-    let nodes = |state: &State| state.totals().map_err(damaged).map(|totals| totals.nodes);
+    let stands = now.node(node).map_err(damaged)?.is_some_and(|record| record.revoked.is_none()) || now.has_left(node).map_err(damaged)?;
+    let nodes = |state: &State| Ok::<_, PublicError>((state.totals().map_err(damaged)?.nodes, state.count_members().map_err(damaged)?));
     Ok(stands && (epochs(now)? != epochs(before)? || signers(now)? != signers(before)? || nodes(now)? != nodes(before)?))
 }

@@ -1,0 +1,75 @@
+//! Clears away what is left of edges and relays that have left or were revoked, so that a changing fleet does not slow anything down.
+
+use std::{sync::Arc, time::Duration};
+
+use state::{CommandBody, CommandKind, RecordError, limits::ITEMS_MAX};
+use wire::PublicError;
+
+use crate::{core::Core, error::damaged, keys};
+
+/// Receipts that wait only for an edge that has vanished end this soon after its removal.
+const EVERY: Duration = Duration::from_secs(2);
+/// The leader reads the whole registry this often.
+const UNLIST_EVERY: Duration = Duration::from_secs(10 * 60);
+
+/// Runs until the node stops.
+pub(crate) async fn run(core: Arc<Core>) {
+    let (mut gone, mut unlist_at) = (None, Duration::ZERO);
+    while core.pause(EVERY).await {
+        let gone_now = count_gone(&core).ok();
+        if std::mem::replace(&mut gone, gone_now) != gone_now {
+            forget_acknowledgements(&core);
+        }
+        if !core.is_leader() || core.clock.monotonic() < unlist_at {
+            continue;
+        }
+        match unlist_due_nodes(&core).await {
+            Ok(true) => continue,
+            Ok(false) => {}
+            Err(error) => {
+                let (kind, reason) = (error.kind.name(), error.message);
+                tracing::warn!(kind, reason, "cannot take former nodes out of the registry; the leader will try again");
+            }
+        }
+        unlist_at = core.clock.monotonic() + UNLIST_EVERY;
+    }
+}
+
+fn count_gone(core: &Core) -> Result<u32, RecordError> {
+    let state = core.consensus.local_state();
+    Ok(state.totals()?.nodes.saturating_sub(state.count_members()?))
+}
+
+/// A row with an open stream stays for now, because that stream is about to tell its node.
+fn forget_acknowledgements(core: &Core) {
+    let (state, acks) = (core.consensus.local_state(), core.publisher.acks());
+    for row in acks.rows().iter().filter(|row| !row.connected) {
+        if state.node_even_former(row.node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
+            acks.forget(row.node);
+        }
+    }
+}
+
+/// Proposes one command. Returns true if more nodes may be due.
+async fn unlist_due_nodes(core: &Core) -> Result<bool, PublicError> {
+    let state = core.consensus.local_state();
+    if state.feature_level().map_err(damaged)? < CommandKind::UnlistNodes.level() {
+        return Ok(false);
+    }
+    let now = keys::now(core, &state);
+    let list = move || -> Result<Vec<_>, RecordError> {
+        let (highest, mut due) = (state.highest_node()?, Vec::new());
+        for node in state.each_node() {
+            let (node, record) = node?;
+            due.extend((node != highest && record.is_due_to_be_unlisted(now)).then_some(node));
+        }
+        due.truncate(ITEMS_MAX);
+        Ok(due)
+    };
+    let nodes = keys::run_blocking(list).await?.map_err(damaged)?;
+    let is_full = nodes.len() == ITEMS_MAX;
+    if !nodes.is_empty() {
+        core.propose_own(CommandBody::UnlistNodes { nodes }).await?;
+    }
+    Ok(is_full)
+}

@@ -1,0 +1,139 @@
+//! Removes edges and relays that are no longer needed: one by name, or all edges that have vanished.
+
+use std::{sync::Arc, time::Duration};
+
+use futures::future::join_all;
+use state::{
+    CommandBody, CommandKind, GrantScope, ReplyBody, State,
+    record::{NodeRecord, NodeRole},
+};
+use types::{NodeId, UnixMillis};
+use wire::{
+    ErrorKind, PublicError,
+    parse::{FieldError, IdOrName},
+    v1,
+};
+
+use super::{revoke::find_node, show_node};
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::{damaged, unexpected},
+    keys::rotate,
+    operations::write,
+};
+
+/// An edge that was seen within this time still counts for receipts, so it has not vanished.
+const UNSEEN_MIN: Duration = Duration::from_secs(10 * 60);
+/// Each removal is a command, so that the audit log names each node. One call proposes at most this many.
+const REMOVED_AT_ONCE: usize = 100;
+
+pub(crate) static REMOVE: Operation<v1::RemoveNodeRequest, v1::RemoveNodeReply> =
+    Operation::change("nodes.remove", Need::Everywhere(CommandKind::RemoveNode.right()), &remove);
+
+async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> Result<v1::RemoveNodeReply, PublicError> {
+    let target = IdOrName::parse("node", message.node)?;
+    // Wait for the newest state. In an older one, the name may still belong to the machine's predecessor.
+    core.require_everywhere(&call).await?;
+    let plan = |state: &State, caller: &Caller| {
+        caller.require(GrantScope::Cluster)?;
+        Ok(CommandBody::RemoveNode { node: find_node(state, &target)?.0 })
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let ReplyBody::NodeRemoved { node } = reply.body else { return Err(unexpected()) };
+    let state = core.consensus.local_state();
+    let record = state.node_even_former(node).map_err(damaged)?.ok_or_else(unexpected)?;
+    let new_keys_ms = find_new_keys_ms(&state, node)?;
+    Ok(v1::RemoveNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()), new_keys_ms })
+}
+
+/// Returns when the leader begins to replace the last of the epochs that a node knew when it left, or 0 if none is in use.
+pub(super) fn find_new_keys_ms(state: &State, node: NodeId) -> Result<u64, PublicError> {
+    let mut latest = None;
+    if state.has_left(node).map_err(damaged)? {
+        for domain in state.domains_still_held(node).map_err(damaged)? {
+            latest = latest.max(rotate::find_departures_due(state, &domain)?);
+        }
+    }
+    Ok(latest.map_or(0, UnixMillis::get))
+}
+
+pub(crate) static REMOVE_UNSEEN: Operation<v1::RemoveUnseenNodesRequest, v1::RemoveUnseenNodesReply> =
+    Operation::repeatable_change("nodes.remove_unseen", Need::Everywhere(CommandKind::RemoveNode.right()), &remove_unseen);
+
+async fn remove_unseen(
+    core: Arc<Core>,
+    call: Call,
+    message: v1::RemoveUnseenNodesRequest,
+) -> Result<v1::RemoveUnseenNodesReply, PublicError> {
+    let unseen_for = Duration::from_millis(message.unseen_for_ms);
+    if unseen_for < UNSEEN_MIN {
+        return Err(FieldError::new("unseen_for_ms", "must be at least ten minutes").into());
+    }
+    let (caller, state) = core.require_everywhere(&call).await?;
+    if !core.heard_elsewhere().is_empty() {
+        let message = "this control node does not hear all others, so it cannot tell which edges they see: try again";
+        return Err(PublicError::new(ErrorKind::Unavailable, message));
+    }
+    let mut unseen = list_unseen(&core, &state, unseen_for)?;
+    let remaining = unseen.len().saturating_sub(REMOVED_AT_ONCE) as u64;
+    unseen.truncate(REMOVED_AT_ONCE);
+    drop(state);
+    if !message.dry_run {
+        let removals = unseen.iter().map(|node| core.propose(&call, caller.principal(), CommandBody::RemoveNode { node: *node }));
+        join_all(removals).await.into_iter().try_for_each(|removed| removed.map(drop))?;
+    }
+    let state = core.consensus.local_state();
+    let show = |node| show_node(&state, node, state.node_even_former(node).map_err(damaged)?.ok_or_else(unexpected)?);
+    Ok(v1::RemoveUnseenNodesReply { nodes: unseen.into_iter().map(show).collect::<Result<_, _>>()?, remaining })
+}
+
+fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<NodeId>, PublicError> {
+    let (mut unseen, now, running_for) = (Vec::new(), core.now(), core.clock.monotonic());
+    for node in state.each_node() {
+        let (node, record) = node.map_err(damaged)?;
+        let row = core.publisher.acks().row(node);
+        if row.as_ref().is_none_or(|row| !row.active) {
+            let absence = measure_absence(&record, row.and_then(|row| row.unseen_for), now, running_for);
+            unseen.extend(absence.is_some_and(|absence| absence >= at_least).then_some(node));
+        }
+    }
+    Ok(unseen)
+}
+
+/// Returns for how long an edge in good standing is certain to be unseen. Control nodes know that only from memory. If none remembers the
+/// edge, the time counts from this node's start or from the edge's joining, whichever was later.
+fn measure_absence(record: &NodeRecord, unseen_for: Option<Duration>, now: UnixMillis, running_for: Duration) -> Option<Duration> {
+    let is_edge = record.role == NodeRole::Edge && record.revoked.is_none();
+    is_edge.then(|| unseen_for.unwrap_or_else(|| running_for.min(now.since(record.created))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn edge_that_nobody_remembers_is_absent_only_since_the_later_of_start_and_joining() {
+        let hours = |count: u64| Duration::from_secs(count * 3600);
+        let edge = NodeRecord {
+            name: "edge-1".parse().unwrap(),
+            role: NodeRole::Edge,
+            public_key: Vec::new(),
+            envelope_key: Vec::new(),
+            labels: Default::default(),
+            address: None,
+            feature_level: state::FEATURE_LEVEL_MAX,
+            created: UnixMillis::new(0),
+            revoked: None,
+        };
+        let now = edge.created.plus(hours(5));
+        assert_eq!(measure_absence(&edge, Some(hours(3)), now, hours(1)), Some(hours(3)));
+        assert_eq!(measure_absence(&edge, None, now, hours(1)), Some(hours(1)));
+        assert_eq!(measure_absence(&edge, None, now, hours(9)), Some(hours(5)));
+        assert_eq!(measure_absence(&NodeRecord { role: NodeRole::Control, ..edge }, None, now, hours(9)), None);
+    }
+}

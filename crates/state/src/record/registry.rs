@@ -1,0 +1,68 @@
+//! Records that let a fleet change all day: indexes of the registry, and the nodes that are gone. Control only. They exist since feature
+//! level 8.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use types::{KekEpoch, KeyDomain, NodeId, TokenId, UnixMillis};
+
+use super::{DomainSet, NodeRecord};
+use crate::format::stored;
+
+/// A summary of the registry, one record. It exists only while the indexes of names and keys are complete.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegistryRecord {
+    /// The highest id that was ever given.
+    pub highest: NodeId,
+    /// The number of nodes in good standing.
+    pub members: u32,
+    /// The control nodes in good standing.
+    pub controls: BTreeSet<NodeId>,
+}
+stored!(RegistryRecord, "a summary of the registry");
+
+/// The owner of an identity key, stored under the key's hash. It is never deleted, so that no key is accepted twice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeKeyRecord {
+    pub node: NodeId,
+    /// The token with which the node joined. Its own record lists only the last nodes.
+    pub token: Option<TokenId>,
+}
+stored!(NodeKeyRecord, "a record of a node's key");
+
+/// An edge or relay that has left, or that was revoked and is no longer in the registry. It is stored under the node's id for ever.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FormerNodeRecord {
+    /// Its last record in the registry, without envelope key and labels. `revoked` says when its identity ended.
+    pub node: NodeRecord,
+    pub domains: DomainSet,
+    /// `None` if the node was revoked while it was a member.
+    pub departure: Option<Departure>,
+}
+stored!(FormerNodeRecord, "a record of a former node");
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Departure {
+    /// The newest epoch that the node knew in each domain, unless that epoch was replaced before the node left.
+    pub epochs: Vec<(KeyDomain, KekEpoch)>,
+    /// When the node was revoked after it had left, in log time.
+    pub revoked: Option<UnixMillis>,
+}
+
+/// The nodes that have left with knowledge of a KEK epoch, stored under that epoch. They can open new values until a later one is active.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeparturesRecord {
+    /// When the first of them left, in log time.
+    pub first: UnixMillis,
+    /// When a later epoch became active, in log time.
+    pub replaced: Option<UnixMillis>,
+}
+stored!(DeparturesRecord, "a record of departures");
+
+/// The revoked former node that could open a key domain's new values for the longest. It could open all that the others could.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LastRevokedRecord {
+    pub until: UnixMillis,
+    pub node: NodeId,
+}
+stored!(LastRevokedRecord, "a record of the last revoked node");

@@ -1,0 +1,161 @@
+//! Reads about a fleet that changes. None of them grows with the number of former nodes, except their list.
+
+use std::collections::BTreeMap;
+
+use types::{KekEpoch, KeyDomain, NodeId, NodeName, UnixMillis};
+
+use super::{Page, State, lists::page};
+use crate::{
+    Key, Keyspace, Prefix, RecordError, TypedKey,
+    digest::Digest,
+    key,
+    propagated::decode_content as decode,
+    record::{DeparturesRecord, DomainSet, FormerNodeRecord, JoinTokenRecord, LastRevokedRecord, NodeRecord},
+};
+
+impl key::NodeKey {
+    pub(crate) fn for_public_key(public_key: &[u8]) -> Self {
+        Self { hash: *Digest::new("cinnabar node key v1").add_part(public_key).end().as_bytes() }
+    }
+}
+
+impl State {
+    pub fn former_node(&self, node: NodeId) -> Result<Option<FormerNodeRecord>, RecordError> {
+        self.read_control(key::FormerNode { node })
+    }
+
+    /// Finds a node, even if it has been gone for so long that the registry no longer lists it.
+    pub fn node_even_former(&self, node: NodeId) -> Result<Option<NodeRecord>, RecordError> {
+        match self.node(node)? {
+            None => Ok(self.former_node(node)?.map(|former| former.node)),
+            listed => Ok(listed),
+        }
+    }
+
+    /// Returns true if the node has left, and was not revoked afterwards.
+    pub fn has_left(&self, node: NodeId) -> Result<bool, RecordError> {
+        Ok(self.former_node(node)?.and_then(|former| former.departure).is_some_and(|departure| departure.revoked.is_none()))
+    }
+
+    /// The former nodes that the registry no longer lists, by id.
+    pub fn unlisted_nodes(&self, after: Option<&Key>, limit: usize) -> Result<Page<(NodeId, NodeRecord)>, RecordError> {
+        page(self.scan_control_after(&Prefix::keyspace(Keyspace::FormerNode), after), limit, |key, content| match key.decode() {
+            Ok(TypedKey::FormerNode { node }) if self.stored(&key_of_node(node)).is_none() => {
+                Ok(Some((node, decode::<FormerNodeRecord>(key, content)?.node)))
+            }
+            _ => Ok(None),
+        })
+    }
+
+    /// The ids in the registry, in rising order.
+    pub fn list_node_ids(&self, after: Option<NodeId>) -> Vec<NodeId> {
+        let (all, after) = (Prefix::keyspace(Keyspace::Node), after.map(key_of_node));
+        let ids = self.scan_after(&all, after.as_ref()).filter_map(|(key, _)| match key.decode() {
+            Ok(TypedKey::Node { node }) => Some(node),
+            _ => None,
+        });
+        ids.collect()
+    }
+
+    /// The highest id that was ever given; 0 in an empty state.
+    pub fn highest_node(&self) -> Result<NodeId, RecordError> {
+        Ok(match self.read_control(key::Registry)? {
+            Some(registry) => registry.highest,
+            None => self.list_node_ids(None).pop().unwrap_or_default(),
+        })
+    }
+
+    /// The number of nodes in good standing. Where that is not counted, as below feature level 8, revoked nodes are included.
+    pub fn count_members(&self) -> Result<u32, RecordError> {
+        match self.read_control(key::Registry)? {
+            Some(registry) => Ok(registry.members),
+            None => Ok(u32::try_from(self.scan(&Prefix::keyspace(Keyspace::Node)).count()).unwrap_or(u32::MAX)),
+        }
+    }
+
+    /// The control nodes in good standing, by id.
+    pub fn control_nodes(&self) -> Result<Vec<(NodeId, NodeRecord)>, RecordError> {
+        let candidates = match self.read_control(key::Registry)? {
+            Some(registry) => registry.controls.into_iter().collect(),
+            None => self.list_node_ids(None),
+        };
+        let read = |node| Ok(self.node(node)?.filter(NodeRecord::is_active_control).map(|record| (node, record)));
+        candidates.into_iter().map(read).filter_map(Result::transpose).collect()
+    }
+
+    /// Finds the node in good standing that has this name.
+    pub fn member_named(&self, name: &NodeName) -> Result<Option<(NodeId, NodeRecord)>, RecordError> {
+        let candidates = match self.read_control(key::Registry)? {
+            Some(_) => self.read_control(key::NodeName { name: name.clone() })?.into_iter().collect(),
+            None => self.list_node_ids(None),
+        };
+        let read =
+            |node| Ok(self.node(node)?.filter(|record| record.name == *name && record.revoked.is_none()).map(|record| (node, record)));
+        candidates.into_iter().map(read).find_map(Result::transpose).transpose()
+    }
+
+    /// Finds the node in good standing that has joined with this token and this identity key.
+    pub fn find_enrolled_node(&self, token: &JoinTokenRecord, public_key: &[u8]) -> Result<Option<NodeId>, RecordError> {
+        let candidates = match self.read_control(key::Registry)? {
+            Some(_) => self.read_control(key::NodeKey::for_public_key(public_key))?.map(|owner| owner.node).into_iter().collect(),
+            None => token.enrolled.clone(),
+        };
+        for node in candidates {
+            let is_member = self.node(node)?.is_some_and(|record| record.public_key == public_key && record.revoked.is_none());
+            if is_member && self.has_joined_with(node, public_key, token)? {
+                return Ok(Some(node));
+            }
+        }
+        Ok(None)
+    }
+
+    /// `public_key` is the node's identity key.
+    pub fn has_joined_with(&self, node: NodeId, public_key: &[u8], token: &JoinTokenRecord) -> Result<bool, RecordError> {
+        let owner = self.read_control(key::NodeKey::for_public_key(public_key))?;
+        Ok(owner.is_some_and(|owner| owner.token == Some(token.token_id)) || token.enrolled.contains(&node))
+    }
+
+    /// Returns true if an epoch has any envelopes. Those of a large fleet outlast the destruction of their epoch by a few commands.
+    pub fn has_envelopes(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
+        self.scan_control(&Prefix::envelopes(domain, epoch)).next().is_some()
+    }
+
+    /// The departures that wait for a new epoch of a domain, each with the newest epoch that those nodes know.
+    pub fn list_waiting_departures(&self, domain: &KeyDomain) -> Result<Vec<(KekEpoch, DeparturesRecord)>, RecordError> {
+        let mut waiting = Vec::new();
+        for key::KekEpoch { domain, epoch } in self.keys_of(&Prefix::kek_epochs(domain)) {
+            let departures = self.read_control(key::Departures { domain, epoch })?;
+            waiting.extend(departures.filter(|departures| departures.replaced.is_none()).map(|departures| (epoch, departures)));
+        }
+        Ok(waiting)
+    }
+
+    /// Returns the domains that a node holds or held, each with the time up to which the node could open new values. There is no time
+    /// while it still can. For a node that has left, that ends with the next epoch.
+    pub fn domains_held_until(&self, node: NodeId) -> Result<BTreeMap<KeyDomain, Option<UnixMillis>>, RecordError> {
+        let Some(former) = self.former_node(node)? else {
+            let revoked = self.node(node)?.and_then(|record| record.revoked);
+            return Ok(self.domains_of_node(node)?.into_iter().map(|domain| (domain, revoked)).collect());
+        };
+        let mut held: BTreeMap<_, _> = former.domains.into_iter().map(|domain| (domain, former.node.revoked)).collect();
+        for (domain, epoch) in former.departure.into_iter().flat_map(|departure| departure.epochs) {
+            let departures = self.read_control(key::Departures { domain: domain.clone(), epoch })?;
+            held.insert(domain, departures.and_then(|departures| departures.replaced));
+        }
+        Ok(held)
+    }
+
+    /// The domains whose new values a node can still open. Its revocation must bring a new epoch for each.
+    pub fn domains_still_held(&self, node: NodeId) -> Result<DomainSet, RecordError> {
+        Ok(self.domains_held_until(node)?.into_iter().filter(|(_, until)| until.is_none()).map(|(domain, _)| domain).collect())
+    }
+
+    /// Among the former nodes that were revoked, finds the one that held a domain for the longest.
+    pub fn last_revoked(&self, domain: &KeyDomain) -> Result<Option<LastRevokedRecord>, RecordError> {
+        self.read_control(key::LastRevoked { domain: domain.clone() })
+    }
+}
+
+fn key_of_node(node: NodeId) -> Key {
+    TypedKey::Node { node }.encode()
+}
