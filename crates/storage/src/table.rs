@@ -31,7 +31,7 @@ mod sled;
 #[cfg(test)]
 mod tests;
 
-pub use behind::{Durable, WriteBehind, WriteBehindError, WriteBehindOptions};
+pub use behind::{Deferred, Durable, WriteBehind, WriteBehindError, WriteBehindOptions};
 pub use memory::MemTable;
 pub use open::{OpenedTable, SetAside, Visit, open_anew, open_or_set_aside};
 use seams::{TableBatch, TableError};

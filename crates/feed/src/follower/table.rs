@@ -10,13 +10,16 @@
 //!
 //! A large value is written before the record that names it, and removed after it. A rewrite that takes several batches first removes the
 //! head, and writes it again at the end. So a table without a head is unfinished.
+//!
+//! sled is much slower than the rest of the follower, which therefore does not wait for it. A batch only points to the state's own records,
+//! and the table's thread encodes them. So the table can be far behind at little cost, and an empty edge is ready before it is filled.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use seams::{Table, TableBatch, TableError, TableRead};
-use state::{BUCKETS, ChainHead, ChangeSet, Content, Key, Propagated, StateLoader, record_hash};
-use storage::{Drive, WriteBehind, WriteBehindOptions};
+use state::{ChainHead, ChangeSet, Content, Key, Propagated, StateLoader, record_hash};
+use storage::{Drive, WriteBehind, WriteBehindOptions, table::Deferred};
 use types::Hash;
 
 use super::{
@@ -34,8 +37,11 @@ const INLINE: u8 = 0;
 /// This byte comes before the hash and length of a record whose bytes are stored under that hash.
 const LARGE: u8 = 1;
 
-/// One batch of a rewrite has about this many bytes.
-const REWRITE_BYTES: usize = 4 << 20;
+/// One batch of a rewrite has this many records.
+const REWRITE_RECORDS: usize = 1000;
+
+/// A changed record that waits takes this much room in the queue. So the table is at most about 65,000 records behind.
+const WAITING_RECORD_BYTES: usize = 64;
 
 /// Large values go to the table's writer when there are this many bytes of them, even if their records come much later.
 const RELIEVE_BYTES: usize = 1 << 20;
@@ -136,13 +142,15 @@ pub(super) struct TableBehind {
     drive: Drive,
     /// The number of the last batch.
     number: u64,
+    /// The number of the batch that ends the last rewrite of this table.
+    rewritten: u64,
     /// This is true if large values were lost with a failed table. The next start gets them from the snapshot file and the log.
     lost: bool,
 }
 
 impl TableBehind {
     pub(super) fn new(table: Option<Box<dyn Table>>, values: Arc<Values>, drive: Drive) -> Self {
-        let mut behind = Self { behind: None, values, drive, number: 0, lost: false };
+        let mut behind = Self { behind: None, values, drive, number: 0, rewritten: 0, lost: false };
         let reader = table.and_then(|table| behind.start_writer(table));
         behind.values.attach(reader);
         behind
@@ -150,16 +158,13 @@ impl TableBehind {
 
     /// Hands changes to the table's writer. If the table has failed, it is replaced and filled again.
     pub(super) fn push(&mut self, sets: &[Arc<ChangeSet>], held: &VerifiedState, tables: &mut dyn Tables) {
-        let mut batch = TableBatch::default();
+        let mut writes = Writes::default();
         for change in sets.iter().flat_map(|set| &set.changes) {
             // Take the record from the held state, because a later change set may have changed it again.
-            match held.state.get(&change.key) {
-                Some(content) => batch.put(record_key(&change.key), encode_content(content)),
-                None => batch.delete(record_key(&change.key)),
-            }
+            writes.add(&change.key, held.state.get(&change.key));
         }
-        put_head(&mut batch, held);
-        if !(self.put_values() && self.hand_over(batch) && self.remove_values()) {
+        put_head(&mut writes.batch, held);
+        if !(self.put_values() && self.hand_over_writes(writes, WAITING_RECORD_BYTES) && self.remove_values()) {
             self.rebuild(held, tables);
         }
     }
@@ -244,7 +249,7 @@ impl TableBehind {
                 values.release_written(number);
             }
         });
-        self.behind = Some(behind);
+        (self.behind, self.rewritten) = (Some(behind), 0);
         Some(reader)
     }
 
@@ -261,41 +266,71 @@ impl TableBehind {
     }
 
     fn hand_over(&mut self, batch: TableBatch) -> bool {
+        self.hand_over_writes(Writes { batch, shared: Vec::new() }, 0)
+    }
+
+    /// Queues a batch. Each of its shared records takes `record_bytes` of room there.
+    fn hand_over_writes(&mut self, Writes { batch, shared }: Writes, record_bytes: usize) -> bool {
         self.number += 1;
         let Some(behind) = &self.behind else { return true };
-        let queued = block_on(behind.push(self.number, batch));
+        let records = shared.len();
+        let encode = move |batch: &mut TableBatch| {
+            for content in shared {
+                batch.put(record_key(content.key()), encode_content(&content));
+            }
+        };
+        let deferred = Deferred { records, bytes: records * record_bytes, encode: Box::new(encode) };
+        let queued = block_on(behind.push_with(self.number, batch, Some(deferred)));
         queued.inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the table refused a batch")).is_ok()
     }
 
-    /// Writes the differences between two states, bucket by bucket.
+    /// Writes the differences between two states in the order of their keys. sled then fills one page after another, and reads none back.
     fn rewrite(&mut self, before: &Propagated, held: &VerifiedState) -> bool {
+        // A rewrite takes almost no room in the queue, but keeps the records of its state in memory. So only one may wait.
+        if let Some(behind) = &self.behind {
+            block_on(behind.wait_for(self.rewritten));
+        }
         if !self.put_values() {
             return false;
         }
         let (old, new) = (before.bucket_hashes(), held.state.bucket_hashes());
-        let mut batch = TableBatch::default();
-        batch.delete(HEAD_KEY);
-        let mut bytes = 0;
-        for bucket in (0..BUCKETS).filter(|bucket| old[usize::from(*bucket)] != new[usize::from(*bucket)]) {
-            let gone = before.bucket_records(bucket..bucket + 1).filter(|(key, _)| held.state.get(key).is_none());
-            for (key, _) in gone {
-                batch.delete(record_key(key));
-            }
-            let come = held.state.bucket_records(bucket..bucket + 1).filter(|(key, content)| before.get(key) != Some(*content));
-            for (key, content) in come {
-                let value = encode_content(content);
-                bytes += key.as_bytes().len() + value.len();
-                batch.put(record_key(key), value);
-            }
-            if bytes > REWRITE_BYTES {
-                bytes = 0;
-                if !self.hand_over(std::mem::take(&mut batch)) {
-                    return false;
-                }
+        let may_differ = |content: &Content| old[usize::from(content.bucket())] != new[usize::from(content.bucket())];
+        let gone = before.records().filter(|&(key, content)| may_differ(content) && held.state.get(key).is_none());
+        let come = held.state.records().filter(|&(key, content)| may_differ(content) && before.get(key) != Some(content));
+        let mut writes = Writes::default();
+        writes.batch.delete(HEAD_KEY);
+        for (key, content) in gone.map(|(key, _)| (key, None)).chain(come.map(|(key, content)| (key, Some(content)))) {
+            writes.add(key, content);
+            if writes.len() >= REWRITE_RECORDS && !self.hand_over_writes(std::mem::take(&mut writes), 0) {
+                return false;
             }
         }
-        put_head(&mut batch, held);
-        self.hand_over(batch) && self.remove_values()
+        put_head(&mut writes.batch, held);
+        let is_queued = self.hand_over_writes(writes, 0);
+        self.rewritten = self.number;
+        is_queued && self.remove_values()
+    }
+}
+
+/// The writes of one batch. They all come from one state, so their order does not matter.
+#[derive(Default)]
+struct Writes {
+    batch: TableBatch,
+    /// Records that are not encoded yet. Large values are not among them, because their handles would keep them from being removed.
+    shared: Vec<Content>,
+}
+
+impl Writes {
+    fn add(&mut self, key: &Key, content: Option<&Content>) {
+        match content {
+            Some(content) if content.large().is_none() => self.shared.push(content.clone()),
+            Some(content) => self.batch.put(record_key(key), encode_content(content)),
+            None => self.batch.delete(record_key(key)),
+        }
+    }
+
+    fn len(&self) -> usize {
+        self.batch.writes.len() + self.shared.len()
     }
 }
 

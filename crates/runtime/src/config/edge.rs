@@ -228,7 +228,7 @@ impl Default for EdgeLimits {
             // Replaying it at the start takes a few seconds at most.
             log_bytes_max: ByteSize::from_mib(256),
             // sled is read only at the start.
-            table_cache_bytes: ByteSize::from_mib(64),
+            table_cache_bytes: ByteSize::from_mib(16),
             // An account has one or two data keys.
             deks_cached_max: 10_000,
             lookups_pipelined_max: LOOKUPS_PIPELINED_MAX,

@@ -22,6 +22,18 @@ use crate::log::Drive;
 const BATCH_WEIGHT: usize = 128;
 /// The weight of a record, in addition to its bytes.
 const RECORD_WEIGHT: usize = 64;
+/// A deferred record counts for this much when batches are merged. While sled takes a batch, it keeps what it replaces in memory, about
+/// 10 KiB a record. So this limits a merged batch to about a thousand records.
+const DEFERRED_WEIGHT: usize = 2 << 10;
+
+/// Records that the sender has in memory anyway. The writer encodes them when their turn comes, so they wait without a second copy.
+pub struct Deferred {
+    pub records: usize,
+    /// The room that they take in the queue.
+    pub bytes: usize,
+    /// Adds the records to their batch.
+    pub encode: Box<dyn FnOnce(&mut TableBatch) + Send>,
+}
 
 #[derive(Clone, Debug)]
 pub struct WriteBehindOptions {
@@ -36,7 +48,7 @@ pub struct WriteBehindOptions {
 
 impl Default for WriteBehindOptions {
     /// 64 MiB, 2 MiB and two seconds. After a crash, a start must replay up to two more seconds of the log, which is about 0.2 s of work if
-    /// there were many writes. While sled takes a batch, it keeps what it replaces in memory, about 10 KiB a record.
+    /// there were many writes.
     fn default() -> Self {
         Self { queue_bytes_max: 64 << 20, merge_bytes_max: 2 << 20, linger: Duration::from_secs(2) }
     }
@@ -101,15 +113,16 @@ struct Inner {
     /// `None` while a thread writes to it, after a failure, and after the end.
     table: Option<Box<dyn Table>>,
     closing: bool,
-    /// True while a sender waits for room.
+    /// True from when a sender needs room until the queue is empty.
     hurried: bool,
 }
 
 struct Queued {
     mark: u64,
     batch: TableBatch,
+    deferred: Option<Deferred>,
     weight: usize,
-    _permit: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
 }
 
 impl Shared {
@@ -124,8 +137,9 @@ impl Shared {
             return false;
         }
         let Some(mut table) = inner.table.take() else { return false };
-        let (mark, batch, permits) = self.merge(&mut inner);
+        let taken = self.take_batches(&mut inner);
         drop(inner);
+        let (mark, batch, permits) = merge(taken);
         let written = if batch.writes.is_empty() { Ok(()) } else { write_and_flush(&mut *table, &batch) };
         match written {
             Ok(()) => {
@@ -144,20 +158,16 @@ impl Shared {
         true
     }
 
-    /// Takes the first batches from the queue and merges them into one. The last write of a key counts.
-    fn merge(&self, inner: &mut Inner) -> (u64, TableBatch, Vec<OwnedSemaphorePermit>) {
-        let (mut records, mut permits, mut mark, mut bytes) = (BTreeMap::new(), Vec::new(), 0, 0usize);
-        while let Some(queued) = inner.queue.pop_front_if(|next| permits.is_empty() || bytes + next.weight <= self.options.merge_bytes_max)
-        {
+    /// Takes the first batches from the queue, up to the merge limit.
+    fn take_batches(&self, inner: &mut Inner) -> Vec<Queued> {
+        let (mut taken, mut bytes) = (Vec::new(), 0usize);
+        while let Some(queued) = inner.queue.pop_front_if(|next| taken.is_empty() || bytes + next.weight <= self.options.merge_bytes_max) {
             bytes += queued.weight;
-            mark = queued.mark;
-            permits.push(queued._permit);
-            records.extend(queued.batch.writes);
+            taken.push(queued);
         }
         inner.bytes -= bytes;
-        inner.hurried = false;
-        metrics::counter!("cinnabar_table_merged_batches_total").increment(permits.len() as u64);
-        (mark, TableBatch { writes: records.into_iter().collect() }, permits)
+        inner.hurried &= !inner.queue.is_empty();
+        taken
     }
 
     /// Makes the thread write now, because a sender waits for room.
@@ -190,7 +200,8 @@ impl Shared {
             let lingers = |inner: &mut Inner| !inner.closing && !inner.hurried && inner.bytes < self.options.enough_bytes();
             self.wake.wait_while_for(&mut inner, lingers, self.options.linger);
             drop(inner);
-            while self.write_merged() {}
+            // Batches that come meanwhile linger too. Otherwise a steady stream would keep the thread flushing a few records at a time.
+            self.write_merged();
         }
         self.drop_table();
     }
@@ -206,6 +217,21 @@ impl Shared {
             None => Ok(()),
         }
     }
+}
+
+/// Merges batches into one. The last write of a key counts.
+fn merge(taken: Vec<Queued>) -> (u64, TableBatch, Vec<OwnedSemaphorePermit>) {
+    let (mut records, mut permits, mut last_mark) = (BTreeMap::new(), Vec::new(), 0);
+    for Queued { mark, mut batch, deferred, permit, .. } in taken {
+        if let Some(deferred) = deferred {
+            (deferred.encode)(&mut batch);
+        }
+        records.extend(batch.writes);
+        permits.push(permit);
+        last_mark = mark;
+    }
+    metrics::counter!("cinnabar_table_merged_batches_total").increment(permits.len() as u64);
+    (last_mark, TableBatch { writes: records.into_iter().collect() }, permits)
 }
 
 fn write_and_flush(table: &mut dyn Table, batch: &TableBatch) -> Result<(), TableError> {
@@ -255,9 +281,16 @@ impl WriteBehind {
     /// # Errors
     /// [`WriteBehindError`]. The batch was not taken.
     pub async fn push(&self, mark: u64, batch: TableBatch) -> Result<(), WriteBehindError> {
+        self.push_with(mark, batch, None).await
+    }
+
+    /// Like [`WriteBehind::push`], for a batch to which the writer adds more records.
+    pub async fn push_with(&self, mark: u64, batch: TableBatch, deferred: Option<Deferred>) -> Result<(), WriteBehindError> {
         let weigh = |(key, value): &(Vec<u8>, Option<Vec<u8>>)| RECORD_WEIGHT + key.len() + value.as_ref().map_or(0, Vec::len);
-        let weight = BATCH_WEIGHT + batch.writes.iter().map(weigh).sum::<usize>();
-        let permits = weight.min(permits_max(&self.shared.options)) as u32;
+        let own = BATCH_WEIGHT + batch.writes.iter().map(weigh).sum::<usize>();
+        let (records, bytes) = deferred.as_ref().map_or((0, 0), |deferred| (deferred.records, deferred.bytes));
+        let weight = own + records * DEFERRED_WEIGHT;
+        let permits = (own + bytes).min(permits_max(&self.shared.options)) as u32;
         let permit = match self.shared.permits.clone().try_acquire_many_owned(permits) {
             Err(TryAcquireError::NoPermits) => {
                 self.shared.hurry();
@@ -274,7 +307,7 @@ impl WriteBehind {
             let (first, enough) = (inner.queue.is_empty(), self.shared.options.enough_bytes());
             let before = inner.bytes;
             inner.bytes += weight;
-            inner.queue.push_back(Queued { mark, batch, weight, _permit: permit });
+            inner.queue.push_back(Queued { mark, batch, deferred, weight, permit });
             first || (before < enough && inner.bytes >= enough)
         };
         match self.shared.drive {
@@ -290,6 +323,15 @@ impl WriteBehind {
 
     pub fn durable(&self) -> Durable {
         self.shared.durable.borrow().clone()
+    }
+
+    /// Waits until the batch with this mark is durable, or the table has failed.
+    pub async fn wait_for(&self, mark: u64) {
+        let mut durable = self.watch();
+        if durable.borrow().mark < mark {
+            self.shared.hurry();
+            let _ = durable.wait_for(|durable| durable.mark >= mark || durable.error.is_some()).await;
+        }
     }
 
     /// Returns a receiver that sees each change of [`WriteBehind::durable`].

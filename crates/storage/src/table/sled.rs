@@ -1,7 +1,6 @@
 //! A table in sled 0.34. We do not trust sled: each record carries its own checksum, and sled's errors and panics are caught.
 
 use std::{
-    collections::BTreeMap,
     fs::File,
     ops::Bound,
     os::unix::fs::DirBuilderExt,
@@ -338,12 +337,11 @@ impl Table for SledTable {
     fn write(&mut self, batch: &TableBatch) -> Result<(), TableError> {
         check_sizes(batch)?;
         // If a batch writes a key more than once, the last write counts.
-        let writes: BTreeMap<&[u8], Option<&[u8]>> = batch.writes.iter().map(|(key, value)| (key.as_slice(), value.as_deref())).collect();
         let mut sled_batch = sled::Batch::default();
-        for (key, value) in writes {
+        for (key, value) in &batch.writes {
             match value {
-                Some(value) => sled_batch.insert(key, encode_record(key, value)),
-                None => sled_batch.remove(key),
+                Some(value) => sled_batch.insert(key.as_slice(), encode_record(key, value)),
+                None => sled_batch.remove(key.as_slice()),
             }
         }
         let count = batch.writes.len();
