@@ -118,7 +118,6 @@ impl Upward {
         proto::Ack {
             position: Some(synced.position.into()),
             chain_hash: Bytes::copy_from_slice(synced.chain_hash.as_bytes()),
-            signature: Bytes::new(),
             keepers: self.keepers.as_mut().filter(|keepers| has_changed(keepers)).map(|keepers| keepers.borrow_and_update().clone()),
             feature_level: self.options.level.get(),
             condition: self
