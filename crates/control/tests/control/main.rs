@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "helpers of tests fail as tests do")]
 mod again;
+mod allocations;
 mod audit;
 mod browse;
 mod cluster;

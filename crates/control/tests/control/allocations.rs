@@ -1,0 +1,35 @@
+//! Counts what one write allocates. Each test runs in a process of its own, so only this node and its client count.
+
+use std::alloc::System;
+
+use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
+
+use crate::harness::{Ground, create, item, set, with_store};
+
+#[global_allocator]
+static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+/// These are about a tenth above what a write takes. Everything that is freed is wiped first, so the bytes matter too.
+const ALLOCATIONS_MAX: usize = 600;
+const BYTES_MAX: usize = 200_000;
+
+#[tokio::test]
+async fn write_at_the_leader_allocates_little() {
+    let ground = Ground::new();
+    let node = ground.start().await;
+    let client = node.operator();
+    with_store(&client).await;
+    client.create_secrets(create(vec![item("A", "first")])).await.unwrap();
+
+    // Background work only adds to a write, so the cheapest of many shows the write alone.
+    let (mut allocations, mut bytes) = (usize::MAX, usize::MAX);
+    for number in 0..40 {
+        let (request, region) = (set("A", vec![number; 100]), Region::new(ALLOCATOR));
+        client.set_value(request).await.unwrap();
+        let made = region.change();
+        allocations = allocations.min(made.allocations + made.reallocations);
+        bytes = bytes.min(made.bytes_allocated);
+    }
+    println!("a write takes {allocations} allocations with {bytes} bytes");
+    assert!(allocations <= ALLOCATIONS_MAX && bytes <= BYTES_MAX);
+}
