@@ -23,6 +23,8 @@ data:
     path = "/run/cinnabar/edge.sock"
     [join]
     token_file = "/join/token"
+    # A machine that is made anew takes the place of its former edge.
+    replace = true
     [certificates]
     names = ["cinnabar-edge.cinnabar.svc"]
     [[keeper]]

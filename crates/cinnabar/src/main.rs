@@ -15,8 +15,8 @@ mod workers;
 use std::{io::Write, process::ExitCode};
 
 use clap::CommandFactory;
-use cli::{Cli, ClusterCommand, Command, Failure, GatewayCommand, Output, TokenCommand, WorkerCommand};
-use offline::{audit, init, keepers, recover, snapshot};
+use cli::{Cli, ClusterCommand, Command, Failure, GatewayCommand, NodeCommand, Output, TokenCommand, WorkerCommand};
+use offline::{audit, init, keepers, leave, recover, snapshot};
 use runtime::listen::PassedSockets;
 
 #[global_allocator]
@@ -49,6 +49,7 @@ fn main() -> ExitCode {
             Command::Edge(arguments) => servers::edge(&arguments, passed).await,
             Command::Cluster(ClusterCommand::Init(arguments)) => Box::pin(init::run(&global, &arguments)).await,
             Command::Keeper(command) => Box::pin(keepers::run(&global, command)).await,
+            Command::Node(NodeCommand::Leave { config }) => Box::pin(leave::run(&global, &config)).await,
             Command::Config(command) => servers::config(&global, command),
             Command::Completion { shell } => {
                 // Write the script into memory first. The generator panics if it cannot write, and the reader of a pipe may stop early.

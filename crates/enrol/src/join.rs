@@ -40,6 +40,8 @@ pub struct JoinOptions<'a> {
     pub role: NodeRole,
     /// The name that the node would like to have.
     pub name: &'a NodeName,
+    /// Takes the name from an edge that has vanished.
+    pub replace: bool,
     /// The names that the node would like to have in its certificate.
     pub names: &'a [String],
     /// The address at which others will reach the node. Only control nodes have one.
@@ -105,6 +107,7 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
         address: options.address.map(ToString::to_string).unwrap_or_default(),
         software: env!("CARGO_PKG_VERSION").to_owned(),
         role: encode_role(options.role).into(),
+        replace: options.replace,
     };
     let tls = ClientTls::joining(options.token.cluster(), options.token.ca())?;
     let (endpoint, reply) = ask_until_admitted(options, &tls, &request).await?;
@@ -297,6 +300,7 @@ mod tests {
             endpoints: &[],
             role: NodeRole::Edge,
             name: &name,
+            replace: false,
             names: &[],
             address: None,
             signing_key: None,

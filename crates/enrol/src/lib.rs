@@ -4,7 +4,7 @@
 //! default. [`Layout`] says where the node's files are. [`join()`] trades a join token for a place in the registry and the first
 //! certificate. [`Renewal`] replaces each certificate at two thirds of its life, and has its users load the new one. [`Issuer`] makes
 //! certificates for everyone who has the CA's key: control nodes, and `cluster init`, which leaves a [`Founding`] for the first start.
-//! [`KeyUpkeep`] tests the keepers of a running node, and follows rotations of the root.
+//! [`KeyUpkeep`] tests the keepers of a running node, and follows rotations of the root. [`leave()`] ends the membership.
 //!
 //! **Invariants**
 //! 1. Private keys are made on this machine and stay here. The caller stores them with the crate `keeper` before it joins, so that an
@@ -22,6 +22,7 @@ mod founding;
 mod join;
 mod keys;
 mod layout;
+mod leave;
 mod peers;
 mod renewal;
 mod trust;
@@ -33,6 +34,7 @@ pub use founding::{Founding, RecoveryKeys};
 pub use join::{JoinOptions, Joined, envelope_key, join, read_token};
 pub use keys::{CertificateRequest, NodeKey};
 pub use layout::Layout;
+pub use leave::leave;
 pub use peers::{Peer, Peers};
 pub use renewal::{Believed, Reload, Remote, Renewal, Renewed, Source};
 pub use runtime::tls::{AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem};

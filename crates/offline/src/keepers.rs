@@ -99,7 +99,7 @@ async fn unlock(global: &Global, config: &Path, recovery_key_file: Option<&Path>
 }
 
 /// Ends the work at Ctrl-C. A keeper's program has a process group of its own, so the terminal's signal does not reach it.
-async fn unless_interrupted<T>(work: impl Future<Output = Result<T, KeeperError>>) -> Result<T, Failure> {
+pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, KeeperError>>) -> Result<T, Failure> {
     let signals = process::cancelled_by_signals(Hangup::Ends).map_err(failed)?;
     signals.run_until_cancelled(Box::pin(work)).await.ok_or_else(|| Failure::failed("stopped by a signal"))?.map_err(failed)
 }

@@ -6,6 +6,7 @@
 //! | `cluster init` | [`init`], with the keys and certificates of [`identity`] |
 //! | `snapshot verify`, `snapshot restore` | [`snapshot`] |
 //! | `keeper test`, `keeper unlock` | [`keepers`] |
+//! | `node leave` | [`leave`] |
 //! | `audit verify` | [`audit`] |
 //! | `snapshot save` and `audit export` with `--from-data` | the same two, with the folder that `stopped` reads |
 //! | `token recover` | [`recover`] |
@@ -18,6 +19,7 @@ pub mod identity;
 pub mod init;
 pub mod keepers;
 mod key_files;
+pub mod leave;
 pub mod recover;
 pub mod snapshot;
 mod stopped;

@@ -39,7 +39,7 @@ redacted_debug! { v1::StartedSession { session as Length, expires_ms } }
 redacted_debug! { v1::WorkerValue { value as Length } }
 redacted_debug! { internal::JoinRequest {
     token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length, address,
-    software, role
+    software, role, replace
 } }
 redacted_debug! { internal::HandOverRequest {
     cluster, from, to, operation, message as Length, token as Length, peer, request, within_ms, first_try

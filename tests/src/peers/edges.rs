@@ -113,6 +113,7 @@ impl Edges {
             role: NodeRole::Edge,
             name: &config.node.name,
             names: &config.certificate_names(),
+            replace: false,
             address: None,
             key: &enrol::NodeKey::read_or_create(&layout.tls.key).expect("a key"),
             envelope_key: &enrol::envelope_key(&layout.envelope_key, &OsEntropy).expect("a key").public().clone(),

@@ -49,6 +49,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&[reason::LEVEL_NEEDED], "Upgrade all nodes, then run `cinnabar cluster level raise`; `cinnabar cluster level` shows who is missing."),
     (&[reason::MEMBERSHIP_REFUSED], "`cinnabar cluster members` lists the members. `cinnabar cluster add` adds one, and `cinnabar cluster promote` makes it a voter. `cinnabar cluster remove` takes --force."),
     (&[reason::UNKNOWN_NODE], "`cinnabar node list` shows the nodes."),
+    (&["control_node_cannot_leave"], "Run `cinnabar cluster remove {node}`, and then `cinnabar node revoke {node}`."),
     (&[reason::NODE_IS_MEMBER], "Run `cinnabar cluster remove {node}` first."),
     (&[reason::NODE_NEVER_HAD_AUTHORITY], "Revoke it without `--keep-authority`."),
     (&[reason::DEVELOPMENT_AUTHORITY], "Start `cinnabar dev` with a new folder (--data)."),

@@ -262,7 +262,7 @@ mod tests {
         let diagnosis = Diagnosis::from(v1::DiagnoseReply { node: "control-1".into(), summary: Some(Default::default()), findings });
         let lines = describe(&diagnosis, false);
         assert!(lines.len() <= 24 && lines.iter().all(|line| line.len() <= COLUMNS), "{lines:#?}");
-        assert!(!diagnosis.safe && lines.concat().contains("997") && lines.concat().contains("`cinnabar node revoke NODE`"), "{lines:#?}");
+        assert!(!diagnosis.safe && lines.concat().contains("997") && lines.concat().contains("`cinnabar node remove NODE`"), "{lines:#?}");
         assert!(describe(&diagnosis, true).concat().contains("edge-999"));
     }
 }

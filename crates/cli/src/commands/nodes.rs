@@ -1,14 +1,17 @@
-//! Runs `node`, which lists nodes, manages join tokens, and revokes nodes.
+//! Runs `node`, which lists nodes, manages join tokens, and removes or revokes nodes.
 
-use std::collections::HashMap;
+use std::{collections::HashMap, time::Duration};
 
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
-use words::{format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no};
+use words::{format_duration, format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no};
 
 use super::{Session, domains, fetch, snapshots};
 use crate::{Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind};
+
+/// The table of join tokens shows the last nodes that have joined with each.
+const NODES_SHOWN_MAX: usize = 5;
 
 #[derive(Serialize)]
 struct NodeRow {
@@ -19,7 +22,9 @@ struct NodeRow {
     feature_level: u32,
     labels: Vec<String>,
     joined: String,
+    /// The time at which its identity ended.
     revoked: Option<String>,
+    left: bool,
     domains: Vec<String>,
 }
 
@@ -34,6 +39,7 @@ impl From<v1::Node> for NodeRow {
             feature_level: node.feature_level,
             joined: format_time(node.created_ms),
             revoked: time_or_none(node.revoked_ms),
+            left: node.left,
             domains: node.domains,
         }
     }
@@ -83,20 +89,30 @@ fn format_labels(labels: HashMap<String, String>) -> Vec<String> {
 
 pub(super) async fn run(session: &Session, command: NodeCommand) -> Result<(), Failure> {
     match command {
-        NodeCommand::List => list(session).await,
+        NodeCommand::List { former } => list(session, former).await,
+        NodeCommand::Remove { unseen_for: Some(unseen_for), dry_run, yes, .. } => remove_unseen(session, unseen_for, dry_run, yes).await,
+        NodeCommand::Remove { node, yes, .. } => remove(session, node.unwrap_or_default(), yes).await,
+        NodeCommand::Leave { .. } => Err(Failure::failed("this is not an operator command")),
         NodeCommand::Token(command) => run_token(session, command).await,
         NodeCommand::Revoke { node, keep_authority, yes } => revoke(session, node, keep_authority, yes).await,
         NodeCommand::Exposure { node } => print_exposure(session, node).await,
     }
 }
 
-async fn list(session: &Session) -> Result<(), Failure> {
+async fn list(session: &Session, former: bool) -> Result<(), Failure> {
     let client = session.control()?;
     let nodes = fetch::all_pages(|page| async {
-        let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former: false }).await?;
+        let reply = client.list_nodes(v1::ListNodesRequest { page: Some(page), former }).await?;
         Ok((reply.nodes, reply.next_page))
     });
-    let rows: Vec<NodeRow> = nodes.await?.into_iter().map(NodeRow::from).collect();
+    let mut nodes = nodes.await?;
+    // An older control node ignores the field, and lists the registry.
+    nodes.retain(|node| !former || node.revoked_ms != 0);
+    print_nodes(session, nodes)
+}
+
+fn print_nodes(session: &Session, nodes: Vec<v1::Node>) -> Result<(), Failure> {
+    let rows: Vec<NodeRow> = nodes.into_iter().map(NodeRow::from).collect();
     let headers = ["node", "id", "role", "address", "level", "labels", "joined", "revoked"];
     domains::print_rows(session, ("domains", |row: &NodeRow| &row.domains), &headers, &rows, |row| {
         vec![
@@ -107,7 +123,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             row.feature_level.to_string(),
             or_dash(&row.labels.join(",")),
             row.joined.clone(),
-            some_or_dash(row.revoked.as_ref()),
+            some_or_dash(row.revoked.as_ref()) + if row.left { " (left)" } else { "" },
         ]
     })
 }
@@ -164,7 +180,9 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
             let rows: Vec<TokenRow> = tokens.await?.into_iter().map(TokenRow::from).collect();
             let headers = ["token id", "role", "name", "state", "uses left", "nodes", "made by", "expires"];
             domains::print_rows(session, ("domains", |row: &TokenRow| &row.domains), &headers, &rows, |row| {
-                let nodes: Vec<String> = row.node_ids.iter().map(u64::to_string).collect();
+                let earlier = row.node_ids.len().saturating_sub(NODES_SHOWN_MAX);
+                let last = row.node_ids.iter().skip(earlier).map(u64::to_string);
+                let nodes: Vec<String> = (earlier > 0).then(|| "...".to_owned()).into_iter().chain(last).collect();
                 vec![
                     row.token_id.clone(),
                     row.role.to_owned(),
@@ -209,6 +227,44 @@ impl From<v1::JoinToken> for TokenRow {
     }
 }
 
+async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failure> {
+    session.confirm(&format!("removing {node}"), yes)?;
+    let reply = session.control()?.remove_node(v1::RemoveNodeRequest { node, ..Default::default() }).await?;
+    let row = NodeRow::from(reply.node.unwrap_or_default());
+    if !row.left {
+        session.out.say(&format!("{} (number {}) is revoked already", row.node, row.node_id));
+        return Ok(());
+    }
+    session.out.say(&format!("removed {} (number {}): it is shut out, and its name is free", row.node, row.node_id));
+    if reply.new_keys_ms != 0 {
+        let (at, node) = (format_time(reply.new_keys_ms), row.node_id);
+        session.out.say(&format!("its keys are replaced from {at} on. If it may be in the wrong hands, run `cinnabar node revoke {node}`"));
+    }
+    Ok(())
+}
+
+async fn remove_unseen(session: &Session, unseen_for: Duration, dry_run: bool, yes: bool) -> Result<(), Failure> {
+    let (client, unseen_for_ms) = (session.control()?, to_millis(unseen_for));
+    let ask = |dry_run| client.remove_unseen_nodes(v1::RemoveUnseenNodesRequest { unseen_for_ms, dry_run });
+    let found = ask(true).await?;
+    let (count, time) = (found.nodes.len() as u64 + found.remaining, format_duration(unseen_for_ms));
+    if dry_run || count == 0 {
+        session.out.say(&format!("edges that have been unseen for {time}: {count}"));
+        return print_nodes(session, found.nodes);
+    }
+    session.confirm(&format!("removing the edges that have been unseen for {time} ({count} in all)"), yes)?;
+    let mut removed = Vec::new();
+    loop {
+        let reply = ask(false).await?;
+        removed.extend(reply.nodes);
+        if reply.remaining == 0 {
+            break;
+        }
+    }
+    session.out.say(&format!("edges removed: {}. Their keys are replaced within an hour", removed.len()));
+    print_nodes(session, removed)
+}
+
 async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool) -> Result<(), Failure> {
     if keep_authority {
         session.out.say(&format!(
@@ -223,7 +279,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     let node = reply.node.unwrap_or_default();
     let issued = node.role() == v1::NodeRole::Control && !keep_authority;
     let row = NodeRow::from(node);
-    session.out.say(&format!("revoked {} (number {}): it is shut out, and all data keys are replaced", row.node, row.node_id));
+    session.out.say(&format!("revoked {} (number {}): it is shut out, and its keys open no new value", row.node, row.node_id));
     if !reply.join_tokens.is_empty() {
         let tokens = reply.join_tokens.join(", ");
         session.out.say(&format!("the join token of this node no longer works: {tokens}. If other nodes should join with it, create a new one with `cinnabar node token create`"));
@@ -272,11 +328,17 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
     let secrets = fetch::all_pages(|page| async {
         let reply = client.node_exposure(v1::ExposureRequest { node: node.clone(), page: Some(page) }).await?;
         if reply.next_page.is_empty() {
+            let shown = reply.node_id;
+            if reply.new_keys_ms != 0 {
+                let at = format_time(reply.new_keys_ms);
+                session.out.warn(&format!(
+                    "this node has left, but its keys open new values until {at}. `cinnabar node revoke {shown}` replaces them now"
+                ));
+            }
             for other in &reply.revoked_namesakes {
-                let shown = reply.node_id;
                 session
                     .out
-                    .warn(&format!("this is node {shown}. The revoked node {other} had the same name: `cinnabar node exposure {other}`"));
+                    .warn(&format!("this is node {shown}. The former node {other} had the same name: `cinnabar node exposure {other}`"));
             }
         }
         Ok((reply.secrets, reply.next_page))

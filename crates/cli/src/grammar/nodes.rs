@@ -17,11 +17,42 @@ pub enum NodeKind {
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// List all nodes, including revoked ones
-    List,
+    /// List the nodes, with the edges that left or were revoked within the last day
+    List {
+        /// List the edges and relays that left or were revoked before that
+        #[arg(long)]
+        former: bool,
+    },
     /// Manage join tokens, with which new nodes join the cluster
     #[command(subcommand)]
     Token(JoinTokenCommand),
+    /// Remove an edge or relay that is no longer needed, or all edges that have vanished.
+    ///
+    /// Its identity ends at once, its name is free, and its join token stays valid. All removals share new keys, which come within an
+    /// hour. If somebody else may have the machine or its disk, use `node revoke`, which also works afterwards.
+    Remove {
+        /// The name or number of the node
+        #[arg(required_unless_present = "unseen_for")]
+        node: Option<String>,
+        /// Remove all edges that no control node has heard of for this time, at least 10m
+        #[arg(long, conflicts_with = "node", value_name = "D", value_parser = parse_duration)]
+        unseen_for: Option<Duration>,
+        /// Only list the edges that --unseen-for would remove
+        #[arg(long, conflicts_with = "node")]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Remove the edge or relay of this machine from its cluster, for good.
+    ///
+    /// This does what `node remove` does, but with the node's own identity, so a shutdown hook needs no token. Run it as the node's user.
+    /// The node may be running or stopped.
+    Leave {
+        /// The node's configuration file
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+    },
     /// Shut a node out for good, and replace all keys that it could open.
     ///
     /// Its connections are cut and its certificate is not renewed. For a control node, the certificate authority is replaced too. Remove
@@ -36,7 +67,7 @@ pub enum NodeCommand {
         #[arg(long)]
         yes: bool,
     },
-    /// List the secrets whose values a node can open, or could before it was revoked.
+    /// List the secrets whose values a node can open, or could before it left or was revoked.
     ///
     /// After a theft, give these secrets new values. Deleted secrets that can be brought back come last.
     Exposure {

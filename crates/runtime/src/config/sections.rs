@@ -122,6 +122,9 @@ pub struct Join {
     pub token_file: Option<PathBuf>,
     /// Existing control nodes, which the node asks in turn.
     pub endpoints: Vec<HostPort>,
+    /// Only for edges whose machines are made anew under the same name. If an edge of this name is registered, the new one waits until
+    /// that has been silent for a minute, and then removes it. Both must have the same labels and key domains.
+    pub replace: bool,
 }
 
 /// Checks that the names fit into a certificate.

@@ -15,7 +15,7 @@ use wire::{
 use zeroize::Zeroize;
 
 use super::{
-    authority, names,
+    authority, leave, names,
     registry::{certificate_request, control_nodes, next_id},
     signers,
 };
@@ -46,6 +46,8 @@ struct Visitor {
     software: String,
     /// The server's role, if the request names one.
     role: Option<NodeRole>,
+    /// True if the node takes the name of an edge that has vanished.
+    replace: bool,
 }
 
 /// Admits a node that shows a valid join token. A node that was admitted before gets its answer again.
@@ -65,6 +67,9 @@ pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Resu
         let enrol = plan_enrolment(core, &state, &token, &visitor)?;
         let (node, role) = (enrol.node.id, enrol.node.role);
         let name = enrol.node.name.clone();
+        if visitor.replace {
+            leave::remove_predecessor(core, call, &state, &token, &name).await?;
+        }
         match core.propose(call, Principal::Node { node: core.node }, CommandBody::EnrolNode(Box::new(enrol))).await {
             // Another node took the number, or the signer set or a key epoch has changed.
             Err(error) if error.kind == ErrorKind::Precondition => continue,
@@ -136,6 +141,7 @@ impl Visitor {
             feature_level: FeatureLevel::new(message.feature_level),
             software,
             role,
+            replace: message.replace,
         })
     }
 }

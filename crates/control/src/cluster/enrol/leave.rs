@@ -1,10 +1,20 @@
-//! `Leave`: an edge or relay removes itself, so that the shutdown hook of its machine needs no operator's token.
+//! `Leave`: an edge or relay removes itself, so that the shutdown hook of its machine needs no operator's token. An edge whose
+//! machine has vanished can also be removed by its successor, when that joins under the same name.
+
+use std::time::Duration;
 
 use runtime::listen::Peer;
-use state::{CommandBody, Principal};
+use state::{
+    CommandBody, CommandKind, Principal, State,
+    record::{JoinTokenRecord, NodeRole},
+};
+use types::NodeName;
 use wire::{ErrorKind, PublicError, internal::LeaveReply};
 
 use crate::{api::call::Call, core::Core, error::damaged};
+
+/// An edge that was heard within this time may only be restarting.
+const SILENT_FOR: Duration = Duration::from_secs(60);
 
 pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Result<LeaveReply, PublicError> {
     // The handshake has proved the key, even if the certificate has expired.
@@ -14,7 +24,7 @@ pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Resu
             "only nodes leave: connect with a node's certificate, even an expired one",
         ));
     };
-    let find_own_record = |state: &state::State| {
+    let find_own_record = |state: &State| {
         let record = state.node_even_former(node).map_err(damaged)?;
         Ok::<_, PublicError>(record.filter(|record| record.public_key == certificate.public_key))
     };
@@ -28,4 +38,31 @@ pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Resu
         tracing::info!(%node, name = %record.name, peer = call.origin.peer, "a node left");
     }
     Ok(LeaveReply { name: record.name.to_string() })
+}
+
+/// Frees the name for a new edge. A token can displace only an edge like those that it admits, and never one that runs. If the name stays
+/// taken, `apply` refuses the new edge.
+pub(super) async fn remove_predecessor(
+    core: &Core,
+    call: &Call,
+    state: &State,
+    token: &JoinTokenRecord,
+    name: &NodeName,
+) -> Result<(), PublicError> {
+    let Some((node, record)) = state.member_named(name).map_err(damaged)? else { return Ok(()) };
+    let is_alike = (token.role, record.role) == (NodeRole::Edge, NodeRole::Edge)
+        && record.labels == token.labels
+        && state.domains_of_node(node).map_err(damaged)? == state.domains_of_join_token(token).map_err(damaged)?;
+    if !is_alike || state.feature_level().map_err(damaged)? < CommandKind::RemoveNode.level() {
+        return Ok(());
+    }
+    // After the control nodes have started, an edge counts as active although nobody has seen it yet.
+    let is_silent = core.publisher.acks().row(node).is_none_or(|row| row.unseen_for.map_or(!row.active, |unseen| unseen >= SILENT_FOR));
+    if !is_silent || core.now().since(record.created) < SILENT_FOR || !core.heard_elsewhere().is_empty() {
+        let message = format!("the edge {name} may still be running. This node takes its place once it has been silent for a minute");
+        return Err(PublicError::new(ErrorKind::Busy, message));
+    }
+    core.propose(call, Principal::Node { node: core.node }, CommandBody::RemoveNode { node }).await?;
+    tracing::info!(%node, %name, peer = call.origin.peer, "removed a silent edge, because a new one takes its name");
+    Ok(())
 }
