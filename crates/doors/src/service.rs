@@ -1,5 +1,5 @@
 //! This service offers lookups over gRPC: `Get`, `GetMany`, `List`, `Watch` and the pipelined `Stream`. It also answers lookups in frames
-//! (`frames.rs`) and over plain HTTP (`http.rs`).
+//! (`frames.rs`) and over plain HTTP (`http.rs`, `plain_get.rs`).
 //!
 //! The server that mounts [`Service`] puts a [`ProvenPeer`](lookup::ProvenPeer) into the extensions of each request. The other part of a
 //! credential is the `authorization` metadata. `Stream` has no task and no channel of its own. Its reply stream pulls the request stream,
@@ -19,6 +19,7 @@ mod http;
 mod patient;
 mod permits;
 mod pipeline;
+mod plain_get;
 #[cfg(test)]
 mod tests;
 
@@ -42,7 +43,6 @@ use wire::{
     v1,
 };
 
-pub(crate) use self::frames::FrameLimits;
 use self::{
     bounds::BoundedRequests,
     credential::CallId,
@@ -50,6 +50,7 @@ use self::{
     pipeline::{Pipeline, StreamLookups},
 };
 pub use self::{credential::Credential, http::build_error_response};
+pub(crate) use self::{frames::FrameLimits, plain_get::GET};
 
 /// The bytes that a reply counts in addition to its values.
 const REPLY_WEIGHT: usize = 1024;

@@ -17,13 +17,13 @@ use wire::frames;
 use crate::{
     grpc::{convert_peer, wait_for_cutoff},
     http2::AnyAuthority,
-    service::{FrameLimits, Service},
+    service::{FrameLimits, GET, Service},
 };
 
 /// The number of connections that may wait for the gRPC server. The server takes them at once, so any limit is enough.
 const READY_MAX: usize = 64;
 
-/// Serves connections in frames, and returns a stream of the others. It ends with `incoming`. The number of connections is limited where
+/// Serves connections in frames and plain reads of values, and returns a stream of the others. It ends with `incoming`. The number of connections is limited where
 /// they are accepted.
 pub(crate) fn split_protocols(
     incoming: impl Stream<Item = io::Result<UnixConnection>> + Send + 'static,
@@ -63,6 +63,17 @@ pub(crate) fn split_protocols(
                     tokio::select! {
                         () = service.serve_frames(accepted, proved, limits, || peer.keep_slot()) => {}
                         () = wait_for_cutoff(&cancel, &*clock) => {}
+                    }
+                } else if preface == GET {
+                    let peer = accepted.peer().clone();
+                    let proved = convert_peer(&peer);
+                    let unanswered = tokio::select! {
+                        biased;
+                        unanswered = service.serve_plain_gets(&mut accepted, &proved, limits, |token| peer.keep_slot_of(token)) => unanswered,
+                        () = wait_for_cutoff(&cancel, &*clock) => None,
+                    };
+                    if let Some(unanswered) = unanswered {
+                        let _ = ready.send(Ok(AnyAuthority::new(&unanswered, accepted))).await;
                     }
                 } else {
                     // The HTTP server also handles invalid data, and reports what is wrong. If that server is gone, the connection

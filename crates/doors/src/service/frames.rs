@@ -42,7 +42,7 @@ pub(crate) struct FrameLimits {
 }
 
 /// The reason why a connection ends.
-enum End {
+pub(super) enum End {
     /// The other side has closed or broken the connection, or does not read. Nobody would receive a reason.
     Silent,
     /// The other side gets this error.
@@ -133,7 +133,7 @@ impl Service {
     }
 
     /// Writes the replies, and wipes the buffer, because it holds values.
-    async fn flush<S: AsyncWrite + Unpin>(&self, io: &mut S, out: &mut Vec<u8>, timeout: Duration) -> Result<(), End> {
+    pub(super) async fn flush<S: AsyncWrite + Unpin>(&self, io: &mut S, out: &mut Vec<u8>, timeout: Duration) -> Result<(), End> {
         if out.is_empty() {
             return Ok(());
         }

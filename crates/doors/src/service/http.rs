@@ -46,11 +46,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 
 /// The parsed path and query of a request.
 #[derive(Debug, Default)]
-struct UrlTarget {
-    consumer: Option<ConsumerTarget>,
+pub(super) struct UrlTarget {
+    pub(super) consumer: Option<ConsumerTarget>,
     /// The secret to read. None asks for the list of names.
-    wanted: Option<LookupTarget>,
-    freshness: FreshnessTarget,
+    pub(super) wanted: Option<LookupTarget>,
+    pub(super) freshness: FreshnessTarget,
     wait: Option<Duration>,
 }
 
@@ -201,7 +201,7 @@ impl Service {
 }
 
 /// The reason why there is no value.
-enum Refusal {
+pub(super) enum Refusal {
     /// The request itself is wrong.
     Request(PublicError),
     /// The method would change something, which is not possible here.
@@ -221,7 +221,7 @@ impl From<LookupError> for Refusal {
     }
 }
 
-fn read_path(path: &str) -> Result<UrlTarget, Refusal> {
+pub(super) fn read_path(path: &str) -> Result<UrlTarget, Refusal> {
     let unknown = || {
         let message = "this path does not exist: read a secret at /v1/secrets/NAME, or list all names at /v1/secrets";
         Refusal::Request(PublicError::new(ErrorKind::NotFound, message))
@@ -278,7 +278,7 @@ fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), Refusal> {
 }
 
 /// Tells if the caller accepts only JSON. Many libraries name JSON first, but accept anything.
-fn wants_json(accept: &[u8]) -> bool {
+pub(super) fn wants_json(accept: &[u8]) -> bool {
     accept.starts_with(b"application/json") && !accept.windows(3).any(|part| part == b"*/*")
 }
 

@@ -1,14 +1,17 @@
 //! These tests use plain HTTP. They check the headers and errors of answers, and waiting for another value.
 
+use std::time::Duration;
+
 use http_body_util::BodyExt;
 use lookup::{
     Authenticator, LocalUserRule, PeerPattern, ProvenPeer,
     world::{ACCOUNT, at},
 };
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::codegen::http::{Request, Response, StatusCode};
 
 use super::grpc::{Grpc, grpc};
-use crate::service::{Service, ServiceOptions};
+use crate::service::{FrameLimits, Service, ServiceOptions};
 
 struct Http {
     grpc: Grpc,
@@ -27,6 +30,20 @@ impl Http {
     async fn ask(&self, path: &str, headers: &[(&str, &str)]) -> (StatusCode, Response<()>, Vec<u8>) {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         ask(self.service.clone(), path.to_owned(), headers).await
+    }
+
+    /// Sends requests on the short way. Returns the answers, and the text that is left for the HTTP server.
+    async fn ask_plainly(&self, requests: &str) -> (String, String) {
+        let long = Duration::from_secs(600);
+        let limits = FrameLimits { hello_timeout: long, write_timeout: long, age_min: long, age_max: long };
+        let (mut caller, mut server) = tokio::io::duplex(1 << 16);
+        caller.write_all(requests.strip_prefix("GET ").unwrap().as_bytes()).await.unwrap();
+        caller.shutdown().await.unwrap();
+        let left = self.service.serve_plain_gets(&mut server, &ProvenPeer::default(), limits, |_| ()).await;
+        drop(server);
+        let mut answers = String::new();
+        caller.read_to_string(&mut answers).await.unwrap();
+        (answers, String::from_utf8(left.unwrap_or_default().to_vec()).unwrap())
     }
 
     fn token(&self) -> String {
@@ -83,6 +100,38 @@ async fn value_stands_alone_in_the_body_and_its_version_position_and_tag_in_head
     assert_eq!((status, &*body), (StatusCode::OK, &b"second"[..]));
     let (.., previous) = http.ask("/v1/secrets/API_KEY?previous", &authorized).await;
     assert_eq!(previous, b"first");
+}
+
+#[tokio::test]
+async fn short_way_answers_like_the_long_one_and_leaves_all_else_to_it() {
+    let http = Http::new(vec![]).await;
+    let token = http.token();
+    let get = |path: &str, more: &str| format!("GET /v1/secrets/{path} HTTP/1.1\r\nAuthorization: {token}\r\n{more}\r\n");
+    let plain = get("API_KEY", "Connection: keep-alive\r\n");
+    let (answer, left) = http.ask_plainly(&plain).await;
+    let (_, head, _) = http.ask("/v1/secrets/API_KEY", &[("authorization", &token)]).await;
+    let mut expected: Vec<_> = head.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
+    expected.extend(["HTTP/1.1 200 OK", "content-length: 5", "", "first"].map(String::from));
+    let mut lines: Vec<_> = answer.lines().filter(|line| !line.starts_with("date: ")).collect();
+    expected.sort();
+    lines.sort_unstable();
+    assert_eq!(lines, expected);
+    assert_eq!(left, "");
+
+    let headers = [
+        "Content-Length: 1",
+        "Transfer-Encoding: chunked",
+        "Connection: close",
+        "If-None-Match: *",
+        "Accept: application/json",
+        "Authorization: x",
+    ];
+    let mut others = headers.map(|header| get("API_KEY", &format!("{header}\r\n"))).to_vec();
+    others.extend([get("API_KEY?previous", ""), get("NOTHING", ""), get("", ""), plain.replace("cbc_", "cbc_0"), plain[..30].to_owned()]);
+    others.extend([plain.replace("GET", "HEAD"), plain.replace("1.1", "1.0")]);
+    for other in others {
+        assert_eq!(http.ask_plainly(&format!("{plain}{plain}{other}")).await, (answer.repeat(2), other));
+    }
 }
 
 #[tokio::test]

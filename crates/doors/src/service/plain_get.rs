@@ -1,0 +1,135 @@
+//! The short way for the most common request: a plain `GET` of one value, in HTTP/1.1 on the UNIX socket. The HTTP server and its layers
+//! cost several times as much as the lookup.
+//!
+//! This module only ever answers with a value. At the first request of any other kind, and at the first that would be refused, it hands
+//! the connection to the HTTP server for good. So all errors, waits and bodies are handled in one place, `http.rs`.
+//!
+//! **Invariant**: an answer from here has the same status, headers and body as the one from there.
+
+use std::{
+    io::Write,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use bytes::{Buf, BytesMut};
+use httparse::{EMPTY_HEADER, Header, Request, Status};
+use httpdate::HttpDate;
+use lookup::{Allowed, ProvenPeer, Query};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use wire::v1;
+use zeroize::Zeroize;
+
+use super::{
+    FrameLimits, Service,
+    credential::Credential,
+    http::{UrlTarget, read_path, wants_json},
+};
+
+/// A connection that begins with these bytes may take the short way.
+pub(crate) const GET: [u8; 4] = *b"GET ";
+const READ_BYTES: usize = 2 << 10;
+const HEADERS_MAX: usize = 24;
+/// These headers change how a request is read or answered.
+const SPECIAL_HEADERS: [&str; 6] = ["content-length", "transfer-encoding", "content-type", "expect", "upgrade", "if-none-match"];
+
+/// A request that needs nothing but a lookup.
+struct PlainGet<'a> {
+    path: &'a str,
+    authorization: Option<&'a [u8]>,
+    /// The length of the whole request.
+    bytes: usize,
+}
+
+impl Service {
+    /// Serves a connection whose first bytes were [`GET`]. `known` gets the `authorization` header of each request that succeeds.
+    ///
+    /// Returns the bytes that were read and not answered, if the HTTP server must go on. Returns none if the connection has ended.
+    pub(crate) async fn serve_plain_gets<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        io: &mut S,
+        connection: &ProvenPeer,
+        limits: FrameLimits,
+        known: impl Fn(Option<&[u8]>),
+    ) -> Option<BytesMut> {
+        let clock = self.lookup.serving().clock();
+        // The HTTP server tells the caller of an older connection that it ends.
+        let young_until = clock.monotonic() + limits.age_max / 2;
+        let (mut old, mut stop) = (clock.sleep(limits.age_max), std::pin::pin!(self.stop.cancelled()));
+        let (mut received, mut out) = (BytesMut::from(&GET[..]), Vec::new());
+        loop {
+            received.reserve(READ_BYTES);
+            tokio::select! {
+                biased;
+                () = &mut stop => return Some(received),
+                read = io.read_buf(&mut received) => read.ok().filter(|count| *count > 0)?,
+                () = &mut old => return None,
+            };
+            while !received.is_empty() {
+                let request = PlainGet::read(&received).filter(|_| clock.monotonic() < young_until);
+                let Some(request) = request.filter(|request| self.write_answer(request, connection, &mut out).is_some()) else {
+                    return Some(received);
+                };
+                known(request.authorization);
+                let used = request.bytes;
+                self.flush(io, &mut out, limits.write_timeout).await.ok()?;
+                received[..used].zeroize();
+                received.advance(used);
+            }
+        }
+    }
+
+    /// Returns none, and counts no refusal, if the request is not allowed or its value is on the disk.
+    fn allow_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Allowed> {
+        let UrlTarget { consumer, wanted, freshness, .. } = read_path(request.path).ok()?;
+        let credential = Credential::in_frames(connection.clone(), request.authorization.unwrap_or_default());
+        let (caller, wanted) = (credential.verify_caller(&self.authenticator, consumer).ok()?, wanted?);
+        self.lookup.allow_again(&caller, (&wanted).into()).or_else(|| {
+            let query = Query { caller: &caller, wanted: &wanted, freshness };
+            self.lookup.peek(&query).ok()?;
+            self.lookup.allow_at_once(&query)?.ok()
+        })
+    }
+
+    fn write_answer(&self, request: &PlainGet<'_>, connection: &ProvenPeer, out: &mut Vec<u8>) -> Option<()> {
+        let allowed = self.allow_plain_get(request, connection)?;
+        let mut found = v1::Found::default();
+        allowed.describe(&mut found);
+        let (tag, version, position, length) = (found.tag, found.version, found.position?, allowed.value_bytes());
+        let date = HttpDate::from(UNIX_EPOCH + Duration::from_millis(self.lookup.serving().clock().wall().get()));
+        write!(out, "HTTP/1.1 200 OK\r\netag: \"{tag:016x}\"\r\ncinnabar-version: {version}\r\n").ok()?;
+        write!(out, "cinnabar-position: {}\r\n", types::Position::from(position)).ok()?;
+        if let Some(age) = found.age_ms {
+            write!(out, "cinnabar-age-ms: {age}\r\n").ok()?;
+        }
+        out.extend_from_slice(b"content-type: application/octet-stream\r\ncache-control: no-store\r\nx-content-type-options: nosniff\r\n");
+        write!(out, "content-length: {length}\r\ndate: {date}\r\n\r\n").ok()?;
+        let head = out.len();
+        out.resize(head + length, 0);
+        self.lookup.open_into(&allowed, &mut out[head..]).ok()
+    }
+}
+
+impl<'a> PlainGet<'a> {
+    /// Returns none for every other request, and for one that has not arrived whole.
+    fn read(received: &'a [u8]) -> Option<Self> {
+        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+        let mut request = Request::new(&mut headers);
+        let Ok(Status::Complete(bytes)) = request.parse(received) else { return None };
+        let path = request.path.filter(|path| path.starts_with("/v1/") && !path.contains(['?', '#']))?;
+        if request.method != Some("GET") || request.version != Some(1) {
+            return None;
+        }
+        let mut authorization = None;
+        for &Header { name, value } in request.headers.iter() {
+            let is_named = |other: &str| name.eq_ignore_ascii_case(other);
+            let is_special = SPECIAL_HEADERS.into_iter().any(is_named)
+                || (is_named("connection") && !value.eq_ignore_ascii_case(b"keep-alive"))
+                || (is_named("accept") && wants_json(value))
+                || (is_named("authorization") && (value.is_empty() || authorization.replace(value).is_some()));
+            if is_special {
+                return None;
+            }
+        }
+        Some(Self { path, authorization, bytes })
+    }
+}
