@@ -211,7 +211,7 @@ impl Lookout {
             }
             Some(Question::Newer { denied, by_control }) => {
                 let Some(head) = welcome.and_then(|welcome| welcome.head).map(Position::from) else { return Ok(()) };
-                if proven > Some(around.core.signed_time()) {
+                if proven > Some(self.pace.signed_time()) {
                     return if now >= self.pace.doubt_at(around.offset) { Err(Leave::Overtaken(peer)) } else { Ok(()) };
                 }
                 let is_ahead = Some(head) > around.core.synced().map(|synced| synced.position);

@@ -117,6 +117,11 @@ impl Pace {
         offset.when_aged(self.best.signed, self.doubt).max(self.excused_until)
     }
 
+    /// Returns the newest signed time that counts for this stream.
+    pub(super) const fn signed_time(&self) -> UnixMillis {
+        self.best.signed
+    }
+
     /// Tells if an empty edge is still getting its first copy.
     pub(super) fn is_filling(&self, now: Duration) -> bool {
         self.began_empty && !self.has_checkpoint && now < self.allowed_until
@@ -179,5 +184,44 @@ impl Pace {
             offset.least_ms = difference;
         }
         offset.slack_ms = difference.saturating_sub(offset.least_ms).max(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+    const WALL: UnixMillis = UnixMillis::new(1_000_000_000);
+
+    /// Calls `step` once a second on the stream of an edge that is an hour behind. Returns the second in which the doubt begins.
+    fn doubted_after(step: impl Fn(&mut Pace, &mut Offset, Progress, u32)) -> Option<u32> {
+        let held = Progress { signed: UnixMillis::new(WALL.get() - 3_600_000), position: Some(Position::default()), ..Progress::default() };
+        let (mut pace, mut offset) = (Pace::new(held, 3 * SECOND, 1, Duration::ZERO), Offset::new(Duration::ZERO, WALL));
+        (1..600).find(|second| {
+            let is_doubted = pace.doubt_at(&offset) <= SECOND * *second;
+            step(&mut pace, &mut offset, held, *second);
+            is_doubted
+        })
+    }
+
+    #[test]
+    fn old_data_is_excused_by_real_progress_and_by_a_queue_for_a_while() {
+        let snapshot = |bytes, chunks: fn(u32) -> u32| {
+            doubted_after(|pace, offset, held, second| {
+                pace.record_news(offset, Progress { chunks: chunks(second), ..held }, bytes, Duration::ZERO, SECOND * second);
+            })
+        };
+        assert_eq!(snapshot(256 << 10, |second| second), None);
+        assert_eq!(snapshot(1 << 10, |second| second), Some(2), "a trickle");
+        assert_eq!(snapshot(256 << 10, |second| second % 5), Some(7), "the same chunks again and again");
+        let checkpoints = |speed: u32| {
+            doubted_after(|pace, offset, held, second| {
+                let signed = held.signed.plus(SECOND * second * speed);
+                pace.record_news(offset, Progress { signed, checkpoint: Some(signed), ..held }, 256, Duration::ZERO, SECOND * second);
+            })
+        };
+        assert_eq!((checkpoints(1), checkpoints(2)), (Some(3), None), "it must gain on the clock");
+        assert_eq!(doubted_after(|pace, _, _, second| pace.record_queued(SECOND * second)), Some(122));
     }
 }

@@ -12,6 +12,7 @@ mod large;
 mod memory;
 mod mutations;
 mod power;
+mod ranking;
 mod recovery;
 mod scripts;
 mod serving;

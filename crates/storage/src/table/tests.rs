@@ -525,6 +525,21 @@ fn write_behind_thread_lingers_until_there_is_enough_or_it_closes() {
 }
 
 #[test]
+fn write_behind_takes_deferred_records_without_room_and_writes_them_in_their_turn() {
+    let medium = MemTable::new();
+    let options = WriteBehindOptions { queue_bytes_max: 1000, ..WriteBehindOptions::default() };
+    let behind = WriteBehind::start(Box::new(medium.clone()), options, Drive::Manual).unwrap();
+    let encode = |batch: &mut TableBatch| (0..2000).for_each(|key: u32| batch.put(key.to_string(), *b"old"));
+    let deferred = super::Deferred { records: 2000, bytes: 0, encode: Box::new(encode) };
+    now(behind.push_with(1, TableBatch::default(), Some(deferred))).unwrap();
+    now(behind.push(2, batch(&[("7", Some("new"))]))).unwrap();
+    assert!(behind.run_pending());
+    assert_eq!((behind.durable().mark, records(&medium).len()), (1, 2000));
+    behind.close().unwrap();
+    assert_eq!(medium.get(b"7").unwrap().as_deref(), Some(&b"new"[..]));
+}
+
+#[test]
 fn write_behind_crashed_at_any_moment_leaves_records_of_their_mark() {
     for seed in 0..100 {
         let random = SimEntropy::new(seed);

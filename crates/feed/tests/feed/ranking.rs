@@ -1,0 +1,222 @@
+//! An edge has two relays and a control node. They send only genuine data, but some send it late, or not at all.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use feed::{Follower, FollowerOptions, FollowerParts, FollowerStatus, Inline, NoKeys};
+use seams::{
+    BoxFuture, Clock, Dial, DialError, Link,
+    sim::{ManualClock, SimEntropy},
+};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use types::UnixMillis;
+use wire::internal::{SubscribeDown, SubscribeUp, Welcome, subscribe_down::Message, subscribe_up::Message as Up};
+
+use crate::harness::{CLUSTER, EDGE, Edge, Line, Plane, START_MS, batch, checkpoint, down, line};
+
+const NAMES: [&str; 3] = ["first", "second", "control"];
+const STEP_MS: u64 = 50;
+
+#[derive(Clone, Copy, Default)]
+struct Upstream {
+    is_dead: bool,
+    /// Streams get each checkpoint this much later.
+    delay_ms: u64,
+    /// Probes get the newest checkpoint anyway.
+    flatters: bool,
+    streams: u32,
+    probes: u32,
+}
+
+struct Connection {
+    peer: usize,
+    line: Line<SubscribeDown, SubscribeUp>,
+    sent_ms: u64,
+}
+
+#[derive(Default)]
+struct Network {
+    upstreams: Mutex<[Upstream; 3]>,
+    connections: Mutex<Vec<Connection>>,
+}
+
+impl Dial<SubscribeUp, SubscribeDown> for Network {
+    fn dial(&self, peer: usize) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
+        Box::pin(async move {
+            if self.upstreams.lock().unwrap()[peer].is_dead {
+                return Err(DialError { peer: NAMES[peer].into(), source: "nobody listens".into() });
+            }
+            let (link, line) = line(64);
+            self.connections.lock().unwrap().push(Connection { peer, line, sent_ms: 0 });
+            Ok(Link { peer: NAMES[peer].into(), ..link })
+        })
+    }
+
+    fn peers(&self) -> usize {
+        3
+    }
+
+    fn relays(&self) -> usize {
+        2
+    }
+}
+
+struct Tree {
+    plane: Plane,
+    /// The edge's clock.
+    clock: Arc<ManualClock>,
+    network: Arc<Network>,
+    /// The times of all checkpoints.
+    ticks: Vec<u64>,
+    is_ticking: bool,
+    status: watch::Receiver<FollowerStatus>,
+}
+
+impl Tree {
+    /// Starts an empty edge whose wall clock is ahead by `skew_ms`.
+    fn start(skew_ms: i64) -> Self {
+        let clock = Arc::new(ManualClock::at(UnixMillis::new(START_MS.saturating_add_signed(skew_ms))));
+        let network = Arc::new(Network::default());
+        let parts = FollowerParts {
+            dial: network.clone(),
+            clock: clock.clone(),
+            entropy: Arc::new(SimEntropy::new(5)),
+            offload: Arc::new(Inline),
+            keys: Arc::new(NoKeys),
+        };
+        let follower = Follower::new(Edge::new(&clock).open(), FollowerOptions::new(CLUSTER, EDGE), parts);
+        let status = follower.status();
+        tokio::spawn(follower.run(CancellationToken::new()));
+        Self { plane: Plane::new(), clock, network, ticks: vec![START_MS], is_ticking: true, status }
+    }
+
+    fn change(&self, peer: usize, change: impl FnOnce(&mut Upstream)) {
+        change(&mut self.network.upstreams.lock().unwrap()[peer]);
+    }
+
+    fn count(&self, what: impl Fn(Upstream) -> u32) -> [u32; 3] {
+        self.network.upstreams.lock().unwrap().map(what)
+    }
+
+    /// Sends what is due on a connection. Returns false if it has ended.
+    fn serve(&self, connection: &mut Connection) -> bool {
+        let mut upstreams = self.network.upstreams.lock().unwrap();
+        let upstream = &mut upstreams[connection.peer];
+        if upstream.is_dead {
+            return false;
+        }
+        let (mut messages, mut is_probe) = (Vec::new(), false);
+        while let Ok(up) = connection.line.receiver.try_recv() {
+            let Some(Up::Hello(hello)) = up.message else { continue };
+            is_probe = hello.probe;
+            *(if is_probe { &mut upstream.probes } else { &mut upstream.streams }) += 1;
+            let (cluster, head) = (CLUSTER.as_bytes().to_vec().into(), Some(self.plane.position().into()));
+            messages.push(down(Message::Welcome(Welcome { cluster, head, ..Welcome::default() })));
+            if !is_probe && hello.position.is_none() {
+                messages.push(batch(&self.plane.sets, Some(&self.plane.sign())));
+            }
+        }
+        let until = self.plane.clock.wall().get() - if is_probe && upstream.flatters { 0 } else { upstream.delay_ms };
+        let newest = self.ticks.iter().rfind(|time| **time <= until).copied().unwrap_or(START_MS);
+        if newest > connection.sent_ms {
+            connection.sent_ms = newest;
+            messages.push(checkpoint(&self.plane.checkpoint(newest)));
+        }
+        messages.into_iter().all(|message| connection.line.sender.try_send(message).is_ok()) && !is_probe
+    }
+
+    async fn step(&mut self) {
+        for _ in 0..4 {
+            tokio::task::yield_now().await;
+        }
+        self.network.connections.lock().unwrap().retain_mut(|connection| self.serve(connection));
+        for _ in 0..4 {
+            tokio::task::yield_now().await;
+        }
+        self.plane.clock.advance(Duration::from_millis(STEP_MS));
+        self.clock.advance(Duration::from_millis(STEP_MS));
+        let now = self.plane.clock.wall().get();
+        if self.is_ticking && now.is_multiple_of(1000) {
+            self.ticks.push(now);
+        }
+    }
+
+    /// Lets time pass, and returns the greatest age of the edge's checkpoint in milliseconds.
+    async fn pass(&mut self, seconds: u64) -> u64 {
+        let mut oldest = 0;
+        for _ in 0..seconds * 1000 / STEP_MS {
+            self.step().await;
+            let seen = self.status.borrow().checkpoint.map_or(START_MS, UnixMillis::get);
+            oldest = oldest.max(self.plane.clock.wall().get() - seen);
+        }
+        oldest
+    }
+
+    fn upstream(&self) -> String {
+        self.status.borrow().peer.clone().unwrap_or_default()
+    }
+}
+
+#[tokio::test]
+async fn relay_that_dies_is_left_within_a_second_and_followed_again_when_it_is_back() {
+    let mut tree = Tree::start(0);
+    tree.pass(5).await;
+    tree.change(0, |first| first.is_dead = true);
+    tree.pass(1).await;
+    assert_eq!(tree.upstream(), "second");
+    assert!(tree.pass(20).await < 1200, "probes leave no gap");
+    tree.change(0, |first| first.is_dead = false);
+    assert!(tree.pass(35).await < 1200);
+    assert_eq!((tree.upstream().as_str(), tree.count(|upstream| upstream.streams)), ("first", [2, 1, 0]));
+    assert_eq!(tree.count(|upstream| upstream.probes), [2, 0, 0], "the control node has felt nothing");
+}
+
+#[tokio::test]
+async fn relay_that_is_late_or_silent_is_left_within_three_seconds_whatever_the_clock_shows() {
+    for (skew_ms, delay_ms) in [(0, 2000), (3_600_000, 2000), (-3_600_000, 2000), (0, 3_600_000)] {
+        let mut tree = Tree::start(skew_ms);
+        tree.pass(10).await;
+        assert_eq!(tree.count(|upstream| upstream.streams), [1, 0, 0], "a wrong clock is no reason to leave: {skew_ms}");
+        tree.change(0, |first| first.delay_ms = delay_ms);
+        assert!(tree.pass(40).await < 3000, "{skew_ms}, {delay_ms}");
+        assert_eq!((tree.upstream().as_str(), tree.count(|upstream| upstream.streams)), ("second", [1, 1, 0]), "{skew_ms}, {delay_ms}");
+    }
+}
+
+#[tokio::test]
+async fn relays_that_both_fall_behind_slowly_are_left_for_the_control_node() {
+    let mut tree = Tree::start(0);
+    for second in 0..40 {
+        (0..2).for_each(|relay| tree.change(relay, |relay| relay.delay_ms = second * 100));
+        assert!(tree.pass(1).await < 3000, "after {second} s");
+    }
+    assert_eq!(tree.upstream(), "control");
+}
+
+#[tokio::test]
+async fn relay_that_passes_probes_and_stalls_streams_is_tried_ever_more_rarely() {
+    let mut tree = Tree::start(0);
+    tree.pass(2).await;
+    tree.change(0, |first| (first.delay_ms, first.flatters) = (3_600_000, true));
+    assert!(tree.pass(120).await < 3300);
+    let [first, _, control] = tree.count(|upstream| upstream.streams);
+    assert!((3..=5).contains(&first) && control == 0, "{first} and {control} streams");
+}
+
+#[tokio::test]
+async fn control_plane_that_is_down_makes_nobody_reconnect_and_an_empty_edge_still_fills() {
+    let mut tree = Tree::start(0);
+    tree.is_ticking = false;
+    tree.change(2, |control| control.is_dead = true);
+    tree.pass(120).await;
+    assert_eq!(tree.status.borrow().published, Some(tree.plane.position()));
+    assert_eq!(tree.count(|upstream| upstream.streams), [1, 0, 0]);
+    assert!(tree.count(|upstream| upstream.probes)[1] < 30);
+    tree.is_ticking = true;
+    tree.pass(2).await;
+    assert!(tree.pass(10).await < 1200);
+    assert_eq!(tree.count(|upstream| upstream.streams), [1, 0, 0]);
+}
