@@ -10,13 +10,16 @@
 //! Safe Rust can make such an allocation only in sizes that the compiler knows, so there is a list of sizes. A longer record
 //! keeps its bytes in a second allocation, or in a backend for [`LargeValues`].
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use bytes::Bytes;
 use types::Hash;
 
 use crate::{
-    Key,
+    Key, Keyspace,
     digest::{bucket_of, leaf},
     large::{LARGE_VALUE_WEIGHT, LargeValue, LargeValues, Unreadable, is_large},
 };
@@ -45,13 +48,22 @@ struct Short<Room: ?Sized> {
 struct Long {
     key: Key,
     bucket: u16,
-    leaf: Hash,
+    leaf: OnceLock<Hash>,
     place: Place,
 }
 
 enum Place {
     Memory(Bytes),
     Backend(Arc<LargeValue>),
+}
+
+impl Long {
+    fn leaf(&self) -> Hash {
+        match &self.place {
+            Place::Memory(bytes) => *self.leaf.get_or_init(|| leaf(&self.key, bytes)),
+            Place::Backend(large) => large.leaf(),
+        }
+    }
 }
 
 fn allocate_short<const ROOM: usize>(key: Key, bytes: &[u8]) -> Repr {
@@ -79,7 +91,7 @@ impl Content {
 
     /// Makes a record whose bytes are in a backend already.
     pub fn from_large(key: Key, large: Arc<LargeValue>) -> Self {
-        Self(Repr::Long(Arc::new(Long { bucket: bucket_of(&key), key, leaf: large.leaf(), place: Place::Backend(large) })))
+        Self(Repr::Long(Arc::new(Long { bucket: bucket_of(&key), key, leaf: OnceLock::new(), place: Place::Backend(large) })))
     }
 
     /// Like [`Content::copied`], but leaves the hashing to [`Content::store_hashes`], which another thread may call.
@@ -94,26 +106,35 @@ impl Content {
         }
         // With the 60 bytes before them, these are the sizes of the allocator's blocks.
         smallest_of!(20, 36, 52, 68, 100, 132, 164, 196, 260, 324, 388, 452, 580, 708, 836, 964);
-        Self(Repr::Long(Arc::new(Long { key, bucket: UNHASHED, leaf: Hash::ZERO, place: Place::Memory(Bytes::copy_from_slice(bytes)) })))
+        Self(Repr::Long(Arc::new(Long {
+            key,
+            bucket: UNHASHED,
+            leaf: OnceLock::new(),
+            place: Place::Memory(Bytes::copy_from_slice(bytes)),
+        })))
     }
 
-    /// Computes the bucket and the hash of a propagated record, and keeps them. It does nothing once the record is shared.
+    /// Computes the bucket and the hash of a propagated record, and keeps them. Call it before the record is shared.
     pub(crate) fn store_hashes(&mut self) {
         if !self.key().is_propagated() || self.stored_bucket().is_some() {
             return;
         }
-        let (bucket, leaf) = (self.bucket(), self.leaf());
         match &mut self.0 {
             Repr::Short(short) => {
                 if let Some(short) = Arc::get_mut(short)
-                    && let Some(place) = short.room.last_chunk_mut()
+                    && let Some((room, place)) = short.room.split_last_chunk_mut()
                 {
-                    (*place, short.bucket) = (*leaf.as_bytes(), bucket);
+                    *place = *leaf(&short.key, &room[..usize::from(short.len)]).as_bytes();
+                    short.bucket = bucket_of(&short.key);
                 }
             }
             Repr::Long(long) => {
                 if let Some(long) = Arc::get_mut(long) {
-                    (long.leaf, long.bucket) = (leaf, bucket);
+                    long.bucket = bucket_of(&long.key);
+                }
+                // A secret's record is long if it has many versions. It is then likely to change again before anybody needs the state root.
+                if long.key.keyspace() != Some(Keyspace::Secret) {
+                    long.leaf();
                 }
             }
         }
@@ -203,8 +224,8 @@ impl Content {
             {
                 Hash::from_bytes(*hash)
             }
-            Repr::Long(long) if long.bucket != UNHASHED => long.leaf,
-            _ => self.locate().map_or_else(LargeValue::leaf, |bytes| leaf(self.key(), bytes)),
+            Repr::Long(long) => long.leaf(),
+            Repr::Short(short) => leaf(&short.key, &short.room[..usize::from(short.len)]),
         }
     }
 }

@@ -46,9 +46,13 @@ impl Flavor for Buffer {
     }
 }
 
-/// Encodes a format byte and a postcard body. The result has no spare capacity, because most records stay in memory for long.
+/// Encodes a format byte and a postcard body. The result has no spare capacity, because `Bytes` would need a second allocation for that.
 pub(crate) fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
-    encode_behind(&[format], value).into_boxed_slice().into()
+    let mut short = [format; BUFFER_BYTES];
+    match postcard::to_slice(value, &mut short[1..]).map(|body| body.len()) {
+        Ok(len) => Bytes::copy_from_slice(&short[..=len]),
+        Err(_) => encode_behind(&[format], value).into_boxed_slice().into(),
+    }
 }
 
 /// Encodes a value as postcard behind the bytes of `head`.

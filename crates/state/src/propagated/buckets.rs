@@ -10,7 +10,7 @@
 //!
 //! A bucket is a small map that points to the same records as the large one, so a change copies only a path through it.
 //!
-//! **Concurrency**: A record is hashed when it changes. Buckets and nodes are hashed only when somebody needs the state root, because
+//! **Concurrency**: Most records are hashed when they change. Buckets and nodes are hashed only when somebody needs the state root, because
 //! only the root after the last of several change sets is signed or compared. Each keeps its hash, and all clones share that.
 
 use std::{

@@ -7,7 +7,7 @@ use types::{KekEpoch, KeyDomain, NodeId, NodeName, UnixMillis};
 use super::{Page, State, lists::page};
 use crate::{
     Key, Keyspace, Prefix, RecordError, TypedKey,
-    digest::Digest,
+    digest::hash_parts,
     key,
     propagated::decode_content as decode,
     record::{DeparturesRecord, DomainSet, FormerNodeRecord, JoinTokenRecord, LastRevokedRecord, NodeRecord},
@@ -15,7 +15,7 @@ use crate::{
 
 impl key::NodeKey {
     pub(crate) fn for_public_key(public_key: &[u8]) -> Self {
-        Self { hash: *Digest::new("cinnabar node key v1").add_part(public_key).end().as_bytes() }
+        Self { hash: *hash_parts("cinnabar node key v1", &[public_key]).as_bytes() }
     }
 }
 
