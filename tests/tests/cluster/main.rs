@@ -4,6 +4,7 @@ mod authority;
 mod cables;
 mod contexts;
 mod damage;
+mod departures;
 mod doctor;
 mod domains;
 mod faults;

@@ -71,7 +71,7 @@ pub(super) async fn state(fleet: &Fleet) -> State {
 }
 
 /// Waits until an edge refuses a lookup because it is revoked.
-async fn until_refused(fleet: &Fleet, edge: &str) {
+pub(super) async fn until_refused(fleet: &Fleet, edge: &str) {
     let reader = fleet.reader(edge);
     until(&format!("{edge} to refuse lookups"), async || match reader.get("A").await {
         Err(error) if error.error.message.contains("this edge has been revoked") => {

@@ -7,6 +7,7 @@ mod audit;
 mod browse;
 mod cluster;
 mod deleted;
+mod departures;
 mod description;
 mod doors;
 mod enrolment;

@@ -130,6 +130,11 @@ fn destroyed_epoch_is_dropped_from_the_ring_and_the_disk() {
     keys.drop_old_keys();
     assert_eq!(keys.ring.epochs(), [(domain(), KekEpoch::new(2))]);
     assert_eq!(node.files(), ["global-eu-2.envelope"]);
+
+    // After a long absence, the state has no record of the edge's epoch any more.
+    keys.follow(&chain(&[&node.epoch(40, KekState::Active).1]));
+    keys.drop_old_keys();
+    assert!(keys.ring.is_locked() && node.files().is_empty());
 }
 
 #[test]

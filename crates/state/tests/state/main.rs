@@ -1,6 +1,7 @@
 //! Tests the public interface of `state` with golden scripts, random logs, and stored logs whose results must never change.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 
+mod churn;
 mod expired_tokens;
 mod fixtures;
 mod formats;

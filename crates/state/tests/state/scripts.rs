@@ -77,6 +77,7 @@ scripts! {
     enrolment;
     authorities;
     lost_nodes;
+    departures;
     cascades;
     audit;
     rights;
@@ -287,6 +288,11 @@ impl Script {
                     "revoke-node" => CommandBody::RevokeNode { node, epochs, signer_set },
                     _ => CommandBody::RevokeLostNode { node, epochs, signer_set },
                 }
+            }
+            "remove-node" => CommandBody::RemoveNode { node: NodeId::new(args.parse()?) },
+            "leave-cluster" => CommandBody::LeaveCluster { node: NodeId::new(args.parse()?) },
+            "unlist-nodes" => {
+                CommandBody::UnlistNodes { nodes: args.rest().iter().map(|node| node.parse().map(NodeId::new)).collect::<Result<_, _>>()? }
             }
             "set-signers" => {
                 let (version, threshold) = (args.parse()?, args.number("threshold")?.unwrap_or(1) as u32);

@@ -102,7 +102,7 @@ async fn replace_authority(site: &mut Site) {
 }
 
 pub(super) async fn remove_edge(fleet: &mut Fleet) {
-    fleet.cli.ok(&["node", "revoke", "edge-3", "--yes"]).await;
+    fleet.cli.ok(&["node", "remove", "edge-3", "--yes"]).await;
     fleet.until_health("edge-3", "/readyz", 503).await;
 }
 
@@ -113,7 +113,8 @@ async fn shut_thief_out(site: &mut Site) {
     log_in_as_new(fleet, "ops").await;
     fleet.cli.ok(&["token", "revoke", "first-operator"]).await;
     fleet.cli.ok(&["consumer", "token", "revoke", "worker/web", &token]).await;
-    remove_edge(fleet).await;
+    fleet.cli.ok(&["node", "revoke", "edge-3", "--yes"]).await;
+    fleet.until_health("edge-3", "/readyz", 503).await;
     fleet.cli.ok(&["audit", "list", "--principal", "first-operator", "--since", "2d"]).await;
     fleet.cli.ok(&["snapshot", "save", &text(&fleet.folder().join("after.cbsnap"))]).await;
     fleet.cli.ok(&["node", "exposure", "edge-3"]).await;

@@ -236,6 +236,16 @@ impl Script {
                 }
                 None => "none".into(),
             },
+            "held" => {
+                let show =
+                    |(domain, until): (types::KeyDomain, Option<UnixMillis>)| format!("{domain} until {:?}", until.map(UnixMillis::get));
+                format!("[{}]", state.domains_held_until(NodeId::new(args.parse()?))?.into_iter().map(show).collect::<Vec<_>>().join(", "))
+            }
+            "waiting" => {
+                let waiting = state.list_waiting_departures(&types::KeyDomain::global())?;
+                let shown: Vec<_> = waiting.iter().map(|(epoch, left)| format!("epoch {epoch} since {}", left.first.get())).collect();
+                format!("[{}]", shown.join(", "))
+            }
             "position" => format!("{} at {}", state.position(), state.last_time().get()),
             _ => return Ok(None),
         }))

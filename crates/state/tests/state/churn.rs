@@ -1,0 +1,106 @@
+//! A fleet that changes for days: the registry has no end, and what every edge holds does not grow.
+
+use std::time::Duration;
+
+use state::{
+    Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, KekStep, Keyspace, NewJoinToken, NewNode, NodeEnvelope, Origin, Prefix, Principal,
+    Refusal, State,
+    limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, JOIN_TOKEN_NODES_LISTED, NODES_MAX},
+    record::NodeRole,
+};
+use types::{KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis};
+
+use crate::world::{envelope, hash, init, new_node, operator, token};
+
+const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
+
+/// Unlike [`World`](crate::world::World), this has no follower to compare after each of its many commands.
+struct Cluster {
+    state: State,
+    now: UnixMillis,
+}
+
+impl Cluster {
+    fn found() -> Self {
+        let (mut cluster, mut init) = (Self { state: State::empty(), now: UnixMillis::new(1000) }, init());
+        init.settings.feature_level = FEATURE_LEVEL_MAX;
+        cluster.apply(Principal::System, CommandBody::InitCluster(Box::new(init))).unwrap();
+        cluster
+    }
+
+    fn apply(&mut self, principal: Principal, body: CommandBody) -> Result<(), Refusal> {
+        let level = self.state.feature_level().unwrap();
+        let command = Command { level, principal, stamp: self.now, request: None, origin: Origin::default(), body };
+        self.state.apply(LogIndex::new(self.state.applied_index().get() + 1), &command).unwrap().result.map(drop)
+    }
+
+    fn step_epoch(&mut self, epoch: u32, step: KekStep) {
+        self.apply(LEADER, CommandBody::KekEpoch { domain: KeyDomain::global(), epoch: KekEpoch::new(epoch), step }).unwrap();
+    }
+
+    fn replace_epoch(&mut self, epoch: u32) {
+        self.step_epoch(epoch + 1, KekStep::Announce { commitment: [0; 32], envelopes: vec![envelope(1)] });
+        self.step_epoch(epoch + 1, KekStep::Activate);
+        self.step_epoch(epoch, KekStep::Destroy);
+    }
+
+    fn count(&self, keyspace: Keyspace) -> usize {
+        self.state.scan(&Prefix::keyspace(keyspace)).count()
+    }
+}
+
+fn new_edge(number: u64, name: &str) -> NewNode {
+    NewNode { public_key: number.to_be_bytes().to_vec(), ..new_node(number, name, NodeRole::Edge) }
+}
+
+fn enrol(node: NewNode, epoch: u32) -> CommandBody {
+    let envelopes = vec![NodeEnvelope { domain: KeyDomain::global(), epoch: KekEpoch::new(epoch), envelope: envelope(0).1 }];
+    CommandBody::EnrolNode(Box::new(EnrolNode { token: hash("fleet"), node, envelopes, authority: None, signer_set: None }))
+}
+
+#[test]
+fn more_than_ten_thousand_edges_join_and_leave_and_the_copy_of_an_edge_does_not_grow() {
+    const A_DAY: u64 = 750;
+    const DAYS: u32 = 14;
+    let mut cluster = Cluster::found();
+    let (labels, expires) = (new_edge(3, "any").labels, cluster.now.plus(Duration::from_secs(29 * 86_400)));
+    let fleet = NewJoinToken { id: token("fleet"), role: NodeRole::Edge, name: None, labels, uses: 100_000, expires };
+    cluster.apply(operator("root"), CommandBody::CreateJoinToken { token: fleet, hash: hash("fleet") }).unwrap();
+    let mut numbers = 3..;
+    for day in 1..=DAYS {
+        for number in numbers.by_ref().take(A_DAY as usize) {
+            cluster.apply(LEADER, enrol(new_edge(number, "scaled"), day)).unwrap();
+            cluster.apply(LEADER, CommandBody::LeaveCluster { node: NodeId::new(number) }).unwrap();
+        }
+        cluster.replace_epoch(day);
+        cluster.now = cluster.now.plus(Duration::from_secs(86_400));
+        cluster.apply(LEADER, CommandBody::UnlistNodes { nodes: cluster.state.list_node_ids(None) }).unwrap();
+        // The two founders stay, and so does the node with the highest id.
+        assert_eq!(cluster.count(Keyspace::Node), 3);
+        assert!(cluster.count(Keyspace::KekEpoch) <= DESTROYED_EPOCHS_KEPT + 1);
+    }
+    assert!(cluster.state.totals().unwrap().nodes > NODES_MAX);
+    assert_eq!(cluster.state.count_members().unwrap(), 2);
+
+    let (first, fleet) = (new_edge(3, "scaled"), cluster.state.join_token(hash("fleet")).unwrap().unwrap());
+    assert_eq!(fleet.enrolled.len(), JOIN_TOKEN_NODES_LISTED as usize);
+    assert!(cluster.state.has_joined_with(first.id, &first.public_key, &fleet).unwrap(), "its revocation would end the token");
+    assert_eq!(cluster.state.domains_held_until(first.id).unwrap()[&KeyDomain::global()], Some(UnixMillis::new(1000)));
+    let with_old_key = NewNode { id: NodeId::new(numbers.start), ..first };
+    let refusal = cluster.apply(LEADER, enrol(with_old_key, DAYS + 1)).unwrap_err();
+    assert_eq!(refusal.reason().unwrap().0, "node_key_taken");
+}
+
+#[test]
+fn envelopes_of_a_large_fleet_are_destroyed_in_steps() {
+    let (mut cluster, domain) = (Cluster::found(), KeyDomain::global());
+    let numbers = 3..3 + ENVELOPES_MAX as u64;
+    for number in numbers.clone() {
+        cluster.apply(LEADER, CommandBody::RegisterNode { node: new_edge(number, &format!("edge-{number}")) }).unwrap();
+    }
+    cluster.step_epoch(1, KekStep::AddEnvelopes { envelopes: numbers.map(envelope).collect() });
+    cluster.replace_epoch(1);
+    assert!(cluster.state.has_envelopes(&domain, KekEpoch::new(1)));
+    cluster.step_epoch(1, KekStep::Destroy);
+    assert!(!cluster.state.has_envelopes(&domain, KekEpoch::new(1)));
+}
