@@ -229,13 +229,6 @@ impl Handover for Envelopes {
         }
         Ok(envelopes)
     }
-
-    fn has_missed_epoch(&self, state: &State, node: NodeId, holds: &[internal::KeyEpoch]) -> Result<bool, state::RecordError> {
-        let domains = state.domains_of_node(node)?;
-        let is_missed =
-            |epoch: &KekEpochRecord| !holds.iter().any(|held| held.domain == epoch.domain.as_str() && held.epoch >= epoch.n.get());
-        Ok(all_epochs(state)?.iter().any(|epoch| epoch.state == KekState::Destroyed && domains.contains(&epoch.domain) && is_missed(epoch)))
-    }
 }
 
 /// Opens a sealed value so that it can be duplicated. The plaintext never leaves this node, and no reply contains it.

@@ -17,6 +17,7 @@ mod probe;
 mod record;
 mod recovery;
 mod run;
+mod sender;
 mod snapshots;
 mod status;
 mod stream;
@@ -40,6 +41,7 @@ pub use self::{
     core::{Base, DurablePosition, FollowerCore, HandleOutcome},
     mark::HighWaterMark,
     run::{Follower, FollowerOptions, FollowerParts},
+    sender::SnapshotProgress,
     snapshots::SnapshotJob,
     status::{FollowerStatus, SyncState},
     upward::Rider,

@@ -12,6 +12,8 @@
 //! the async loop around it. It dials an upstream, presents what the edge has, hands waiting messages to the core, and changes to another
 //! upstream if this one fails or falls behind.
 //!
+//! **Relays.** A [`Relay`] joins both halves. Its follower hands it what it has verified, and [`serve_subscriber`] serves that unchanged.
+//!
 //! **Invariants**
 //! 1. Only verified state is published (P4). The chain hash and state root of each published `ServedState` equal those of a signed
 //!    statement, and its signer set descends from the pinned one.
@@ -28,8 +30,8 @@
 //!
 //! **Failure**: a [`Fault`] is input that a follower refuses; it drops the stream and syncs again. A [`FeedError`] stops an operation.
 //!
-//! **Not built**: relays, staged rollouts, edges that hold a part of the state, and threshold signatures over batches. The formats have
-//! room for them.
+//! **Not built**: staged rollouts, edges that hold a part of the state, and threshold signatures over batches. The formats have room for
+//! them.
 
 mod acks;
 mod blocking;
@@ -39,7 +41,9 @@ mod error;
 mod follower;
 mod head;
 mod messages;
+mod outlet;
 mod publisher;
+mod relay;
 mod serve;
 mod sign;
 mod snapshot;
@@ -52,12 +56,15 @@ pub use changes::{Changes, Changing};
 pub use error::{Fault, FeedError};
 pub use follower::{
     Base, CoreOptions, CoreParts, DurablePosition, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, HandleOutcome,
-    HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Rider, SnapshotJob, SyncState, Tables, VerifiedCheckpoint,
+    HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Rider, SnapshotJob, SnapshotProgress, SyncState, Tables,
+    VerifiedCheckpoint,
 };
 #[cfg(feature = "fuzz")]
 pub use follower::{FORMS, Form};
+pub use messages::Frame;
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
-pub use serve::{ServeEnd, Session, serve_subscriber};
+pub use relay::{Relay, RelayOptions, RelayParts};
+pub use serve::{ServeEnd, Session, Source, serve_subscriber};
 pub use sign::{
     Anchor, SigningKey, SigningKeyError, anchor_by_recovery_key, is_valid_signature, sign_signer_set, verify_signed, verify_successor,
 };

@@ -1,8 +1,39 @@
 //! Conversions between protocol messages and our own types, for both ends of the feed.
 
+use std::sync::{Arc, OnceLock};
+
 use bytes::Bytes;
+use prost::Message as _;
+use state::{Keyspace, Prefix, Propagated, record::KekEpochRecord};
 use types::{ChainId, Hash, Position};
-use wire::internal as proto;
+use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
+
+/// A message to subscribers. Clones share it, so it is encoded once however many streams send it.
+#[derive(Clone, Debug)]
+pub struct Frame(Arc<(SubscribeDown, OnceLock<Bytes>)>);
+
+impl Frame {
+    pub fn message(&self) -> &SubscribeDown {
+        &self.0.0
+    }
+
+    /// Returns the message as protobuf, without a length in front.
+    pub fn encoded(&self) -> &Bytes {
+        self.0.1.get_or_init(|| self.message().encode_to_vec().into())
+    }
+}
+
+impl From<Message> for Frame {
+    fn from(message: Message) -> Self {
+        Self(Arc::new((SubscribeDown { message: Some(message) }, OnceLock::new())))
+    }
+}
+
+impl From<Frame> for SubscribeDown {
+    fn from(frame: Frame) -> Self {
+        Arc::try_unwrap(frame.0).map_or_else(|shared| shared.0.clone(), |(message, _)| message)
+    }
+}
 
 /// The id of the only chain that exists today.
 pub(crate) const CHAIN: ChainId = ChainId::new(0);
@@ -32,4 +63,14 @@ pub(crate) fn chain_points_from_proto(chain_points: &[proto::ChainMark], until: 
 
 pub(crate) fn hash_from_bytes(bytes: &[u8]) -> Result<Hash, std::array::TryFromSliceError> {
     bytes.try_into().map(Hash::from_bytes)
+}
+
+/// Returns the key epochs of all domains. It leaves out damaged records, which the node that needs the key reports.
+pub(crate) fn read_epochs(state: &Propagated) -> Vec<KekEpochRecord> {
+    let prefix = Prefix::keyspace(Keyspace::KekEpoch);
+    state.scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.inline()?).ok()).collect()
+}
+
+pub(crate) fn epoch_to_proto(epoch: &KekEpochRecord) -> proto::KeyEpoch {
+    proto::KeyEpoch { domain: epoch.domain.to_string(), epoch: epoch.n.get() }
 }

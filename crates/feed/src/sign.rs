@@ -128,8 +128,11 @@ pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &Signer
 
 /// Tells if `signature` is a valid Ed25519 signature of `bytes` by `key`.
 pub fn is_valid_signature(key: &[u8; 32], bytes: &[u8], signature: &[u8]) -> bool {
-    let Ok(signature) = Signature::from_slice(signature) else { return false };
-    VerifyingKey::from_bytes(key).is_ok_and(|key| key.verify_strict(bytes, &signature).is_ok())
+    VerifyingKey::from_bytes(key).is_ok_and(|key| is_signed_by(&key, bytes, signature))
+}
+
+fn is_signed_by(key: &VerifyingKey, bytes: &[u8], signature: &[u8]) -> bool {
+    Signature::from_slice(signature).is_ok_and(|signature| key.verify_strict(bytes, &signature).is_ok())
 }
 
 /// The facts that an edge believes from the start: the hash of a signer set, and the recovery key if the edge knows it.
@@ -190,6 +193,8 @@ pub(crate) struct Trust {
     /// The newest set that descends from the anchor, or none before the first state was verified. Revoked members stay in it: they may have
     /// signed the next set while they were trusted, and an edge that joins later must be able to check that.
     set: Option<Arc<SignerSetRecord>>,
+    /// The keys of `set`, ready for use. Parsing one costs a tenth of a verification.
+    keys: Arc<[VerifyingKey]>,
     /// The generation of `set`.
     generation: Generation,
     /// The verified statement of a newer generation, if the current stream brought one. It allows the follower to take a snapshot of that
@@ -204,7 +209,7 @@ pub(crate) struct Trust {
 impl Trust {
     pub(crate) fn new(cluster: ClusterId, anchor: Anchor) -> Self {
         let none = Generation::default();
-        Self { cluster, anchor, set: None, generation: none, announced: None, floor: none, revoked: Arc::default() }
+        Self { cluster, anchor, set: None, keys: Arc::default(), generation: none, announced: None, floor: none, revoked: Arc::default() }
     }
 
     /// Pins the recovery key if none is pinned yet, and refuses generations older than `followed` from now on.
@@ -273,7 +278,11 @@ impl Trust {
         }
         let revoked = set.keys.iter().map(|member| member.node).filter(|node| is_revoked(state, *node)).collect();
         let floor = self.floor.max(generation);
-        Ok(Self { cluster: self.cluster, anchor: self.anchor, set: Some(set), generation, announced: None, floor, revoked })
+        let keys = match known {
+            Some(known) if known.version == version => self.keys.clone(),
+            _ => set.keys.iter().filter_map(|member| VerifyingKey::from_bytes(&member.key).ok()).collect(),
+        };
+        Ok(Self { cluster: self.cluster, anchor: self.anchor, set: Some(set), keys, generation, announced: None, floor, revoked })
     }
 
     /// Returns the set at which the generation of `state` starts for this edge: the one that the signed statement names, or the pinned one.
@@ -328,7 +337,10 @@ impl Trust {
         if self.revoked.contains(&signer) {
             return Err(Fault::RevokedSigner { what, at, signer });
         }
-        if is_valid_signature(key, &signed.statement.signing_bytes(), &signed.signature) || mutation::is_on(Mutation::SignatureUnchecked) {
+        let key = self.keys.iter().find(|parsed| parsed.as_bytes() == key);
+        if key.is_some_and(|key| is_signed_by(key, &signed.statement.signing_bytes(), &signed.signature))
+            || mutation::is_on(Mutation::SignatureUnchecked)
+        {
             Ok(())
         } else {
             Err(Fault::BadSignature { what, at, signer })
@@ -417,7 +429,7 @@ pub(crate) fn may_sign(state: &Propagated, node: NodeId, key: &[u8; 32]) -> bool
 }
 
 /// Tells if the registry has revoked a node. A node whose record does not decode counts as revoked.
-fn is_revoked(state: &Propagated, node: NodeId) -> bool {
+pub(crate) fn is_revoked(state: &Propagated, node: NodeId) -> bool {
     state.node(node).map_or(true, |record| record.is_some_and(|record| record.revoked.is_some()))
 }
 

@@ -285,6 +285,10 @@ impl SnapshotBuilder {
         }
         let listed = chunk.proof.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
         let mut buckets: BTreeMap<u16, Vec<Content>> = listed.map(|bucket| (bucket, Vec::new())).collect();
+        // Each chunk must bring the snapshot nearer to its end. Otherwise a sender could look alive for ever.
+        if buckets.is_empty() || buckets.keys().any(|bucket| self.proven.contains_key(bucket)) {
+            return Err(refuse("it has no bucket, or one that came before".into()));
+        }
         let mut rest = &chunk.records[..];
         let mut bytes = self.bytes;
         while !rest.is_empty() {

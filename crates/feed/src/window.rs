@@ -2,7 +2,7 @@
 //!
 //! The window holds change sets with consecutive revisions, as encoded bytes that all streams share. It does not keep the decoded records,
 //! because old values would then be in memory twice. Some change sets also have the state root that followed them. A signed statement needs
-//! it, so a batch can end only there.
+//! it, so a batch can end only there. A relay cannot sign, so its window keeps the signed statement that came with those change sets.
 //!
 //! The window also keeps *chain points*, which are pairs of revision and chain hash. They show if an edge has another history, however far
 //! behind it is. There is one chain point for every 1,024th revision, and they are kept for ever. From the point where a window begins up
@@ -11,22 +11,27 @@
 //!
 //! **Invariants**
 //! 1. The change sets form one chain: each names the hash of the one before, and the last one's hash is that of the tip.
-//! 2. The window never exceeds its limits, except that the newest applied run always stays.
+//! 2. The window never exceeds its limits, except that the newest applied run stays until it is old.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use state::ChangeSet;
-use types::{Hash, Position, Revision};
+use types::{Hash, Position, Revision, UnixMillis};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WindowLimits {
     /// The most bytes of encoded change sets.
     pub bytes_max: usize,
     pub sets_max: usize,
+    /// The newest change sets stay up to this many bytes, however old they are. They spare a snapshot to an edge that was away.
+    pub bytes_kept: usize,
+    /// Other change sets are dropped at this age, unless a subscriber is catching up.
+    pub age_max: Duration,
     /// The window keeps a chain point for each multiple of this revision. A chain point takes about 48 bytes.
     pub chain_point_every: u64,
 }
@@ -38,10 +43,18 @@ pub(crate) const CHAIN_POINT_EVERY_REVISIONS: u64 = 1024;
 /// points.
 const DENSE_RUNS_KEPT: usize = 16;
 
+/// An edge can verify nothing of a batch before its end. If the next point for a signature is further away than this, it gets a snapshot.
+const UNSIGNED_BYTES_MAX: usize = 16 << 20;
+
 impl Default for WindowLimits {
-    /// 64 MiB and 65,536 change sets, which is minutes of heavy writing, and a chain point for every 1,024th revision.
     fn default() -> Self {
-        Self { bytes_max: 64 << 20, sets_max: 65_536, chain_point_every: CHAIN_POINT_EVERY_REVISIONS }
+        Self {
+            bytes_max: 64 << 20,
+            sets_max: 65_536,
+            bytes_kept: 4 << 20,
+            age_max: Duration::from_secs(5),
+            chain_point_every: CHAIN_POINT_EVERY_REVISIONS,
+        }
     }
 }
 
@@ -66,6 +79,8 @@ pub(crate) struct Tail {
     pub(crate) sets: Vec<Bytes>,
     /// The point that the signed statement covers.
     pub(crate) end: SigningPoint,
+    /// The signed statement, if this node has received one.
+    pub(crate) seal: Option<Bytes>,
 }
 
 /// A point of the chain at which a batch can be signed, with the values that the signed statement covers.
@@ -88,9 +103,12 @@ struct Entry {
     /// The state root and the signer set version after this change set. Only the last change set of an applied run has them, and only if
     /// this node may sign.
     signable: Option<(Hash, u32)>,
+    /// The signed statement that a relay has received for this point.
+    seal: Option<Bytes>,
+    time: UnixMillis,
 }
 
-/// The window. It has no lock of its own; [`Publisher`](crate::Publisher) holds one around it.
+/// The window. It has no lock of its own; its owner holds one around it.
 pub(crate) struct Window {
     limits: WindowLimits,
     entries: VecDeque<Entry>,
@@ -130,7 +148,8 @@ impl Window {
             self.add_chain_point_if_due(position, set.hash);
             self.tip.position = position;
             self.tip.chain_hash = set.hash;
-            self.entries.push_back(Entry { position, previous, hash: set.hash, encoded: set.encoded().clone(), signable: None });
+            let (encoded, time) = (set.encoded().clone(), set.header.time);
+            self.entries.push_back(Entry { position, previous, hash: set.hash, encoded, signable: None, seal: None, time });
         }
         if tip.chain_hash != self.tip.chain_hash {
             // No change set leads to `tip`: the whole state was replaced.
@@ -143,7 +162,24 @@ impl Window {
         if let Some(last) = self.entries.back_mut().filter(|_| may_sign) {
             last.signable = Some((tip.state_root, tip.signer_set));
         }
-        self.trim();
+        self.trim(sets.len());
+    }
+
+    /// Keeps the signed statement for the tip.
+    pub(crate) fn keep_seal(&mut self, seal: Bytes) {
+        if let Some(last) = self.entries.back_mut() {
+            last.seal = Some(seal);
+        }
+    }
+
+    /// Drops the change sets that are too old at the log time `now`.
+    pub(crate) fn drop_old(&mut self, now: UnixMillis) {
+        while self.bytes > self.limits.bytes_kept && self.entries.front().is_some_and(|first| now.since(first.time) > self.limits.age_max) {
+            self.drop_first();
+        }
+        if self.entries.capacity() > 4 * self.entries.len().max(1024) {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
     }
 
     /// Returns the newest two regular chain points at or before a position, oldest first.
@@ -198,7 +234,7 @@ impl Window {
         if position > self.tip.position {
             return After::Ahead;
         }
-        if self.hash_at(position.revision).is_some_and(|ours| ours != hash) {
+        if self.contradicts(position, hash) {
             return After::Fork;
         }
         if position == self.tip.position {
@@ -208,6 +244,12 @@ impl Window {
         skip.and_then(|skip| self.collect_tail(skip as usize, bytes_max)).map_or(After::Behind, After::Tail)
     }
 
+    /// Tells if this node has another hash than `hash` for a position.
+    pub(crate) fn contradicts(&self, position: Position, hash: Hash) -> bool {
+        let is_known = position.generation == self.tip.position.generation && position <= self.tip.position;
+        is_known && self.hash_at(position.revision).is_some_and(|ours| ours != hash)
+    }
+
     /// Tells if the window still has everything that follows `position`.
     pub(crate) fn reaches(&self, position: Position, hash: Hash) -> bool {
         matches!(self.after(position, hash, 0), After::Tail(_) | After::Current)
@@ -215,9 +257,9 @@ impl Window {
 
     fn collect_tail(&self, skip: usize, bytes_max: usize) -> Option<Tail> {
         let (mut bytes, mut take, mut end) = (0, 0, None);
-        for (index, entry) in self.entries.iter().enumerate().skip(skip) {
+        for (index, entry) in (skip..).zip(self.entries.range(skip.min(self.entries.len())..)) {
             bytes += entry.encoded.len();
-            if end.is_some() && bytes > bytes_max {
+            if bytes > if end.is_some() { bytes_max } else { UNSIGNED_BYTES_MAX } {
                 break;
             }
             if let Some((state_root, signer_set)) = entry.signable {
@@ -225,8 +267,9 @@ impl Window {
                 end = Some(SigningPoint { position: entry.position, chain_hash: entry.hash, state_root, signer_set });
             }
         }
-        let sets = self.entries.iter().take(take).skip(skip).map(|entry| entry.encoded.clone()).collect();
-        end.map(|end| Tail { sets, end })
+        let end = end?;
+        let sets = self.entries.range(skip..take).map(|entry| entry.encoded.clone()).collect();
+        Some(Tail { sets, end, seal: self.entries[take - 1].seal.clone() })
     }
 
     /// Returns the chain hash at a revision, if the window or a chain point has it.
@@ -274,17 +317,15 @@ impl Window {
         self.add_chain_point_if_due(self.tip.position, self.tip.chain_hash);
     }
 
-    /// Drops the oldest runs, and never a part of one, so that the window begins where a batch can be signed.
-    fn trim(&mut self) {
-        while self.bytes > self.limits.bytes_max || self.entries.len() > self.limits.sets_max {
-            // If nothing here can be signed, nothing can be sent either, so the window may begin anywhere.
-            let run = self.entries.iter().position(|entry| entry.signable.is_some()).map_or(1, |index| index + 1);
-            if run >= self.entries.len() {
-                break;
-            }
-            let cut: usize = self.entries.drain(..run).map(|entry| entry.encoded.len()).sum();
-            self.bytes -= cut;
+    /// Drops the oldest change sets until the window is within its limits, but keeps the newest `kept`.
+    fn trim(&mut self, kept: usize) {
+        while (self.bytes > self.limits.bytes_max || self.entries.len() > self.limits.sets_max) && self.entries.len() > kept {
+            self.drop_first();
         }
+    }
+
+    fn drop_first(&mut self) {
+        self.bytes -= self.entries.pop_front().map_or(0, |entry| entry.encoded.len());
     }
 }
 

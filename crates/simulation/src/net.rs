@@ -50,6 +50,7 @@ impl Told for SubscribeUp {
             Some(Up::Hello(hello)) => format!("hello at {:?}, resumes {:?}", hello.position, hello.resume),
             Some(Up::Ack(ack)) => format!("ack of {:?}", ack.position.map(|at| at.revision)),
             Some(Up::Reports(reports)) => format!("{} reports, {} streams ended", reports.signed.len(), reports.ended.len()),
+            Some(Up::KeysWanted(wanted)) => format!("keys of {:?} wanted", wanted.added),
             None => "nothing".to_owned(),
         }
     }
@@ -67,7 +68,9 @@ impl Told for SubscribeDown {
             Some(Down::SnapshotChunk(chunk)) => format!("chunk {} with {} buckets", chunk.index, chunk.proof.len() / 2),
             Some(Down::SnapshotEnd(_)) => "snapshot ends".to_owned(),
             Some(Down::Refused(refused)) => format!("refused: {}", refused.message),
-            Some(Down::Envelopes(_) | Down::AckWanted(_) | Down::Generation(_)) => "more".to_owned(),
+            Some(Down::Path(path)) => format!("path {:?}", path.nodes),
+            Some(Down::Queued(queued)) => format!("queued at {}", queued.place),
+            Some(Down::Envelopes(_) | Down::KeysBelow(_) | Down::AckWanted(_) | Down::Generation(_)) => "more".to_owned(),
             None => "nothing".to_owned(),
         }
     }

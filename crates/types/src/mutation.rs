@@ -70,6 +70,12 @@ pub enum Mutation {
     ReportUnchecked,
     /// A control node takes a report from a relay however old it is.
     ReportRepeated,
+    /// A relay ignores the paths that show a loop.
+    LoopUnnoticed,
+    /// A relay goes on feeding a node that was revoked.
+    RevokedFed,
+    /// An edge keeps the unsigned chain points that a relay sends with a snapshot.
+    RelayPointsBelieved,
     /// An edge checks neither that a change set continues the chain nor that the result has the signed hashes.
     ChainUnchecked,
     /// An edge applies change sets as they arrive, before the signature that covers them.
@@ -131,6 +137,9 @@ impl Mutation {
         Self::RateIgnored,
         Self::RefusalUnnoted,
         Self::ReceiptEarly,
+        Self::LoopUnnoticed,
+        Self::RevokedFed,
+        Self::RelayPointsBelieved,
         Self::ReportUnchecked,
         Self::ReportRepeated,
         Self::ChainUnchecked,

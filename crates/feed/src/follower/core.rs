@@ -1,7 +1,7 @@
 //! The synchronous part of an edge's follower: verify, append and fdatasync, swap the state, acknowledge.
 //!
-//! [`FollowerCore::handle`] takes all messages that wait on the stream. It first verifies each batch in memory against the batch's own
-//! signed statement. Everything that passed then costs one append with one fdatasync, one swap of the state, and one acknowledgement. The
+//! [`FollowerCore::handle`] takes all messages that wait on the stream. It first verifies the batches in memory against their
+//! signed statements. A relay passes them on at this point. Everything that passed then costs one append with one fdatasync, one swap of the state, and one acknowledgement. The
 //! table on disk is updated later.
 //!
 //! **Invariants**
@@ -15,7 +15,7 @@
 //! [`FeedError::Snapshot`], nobody knows what is durable, so this core must be dropped and opened again. A table that fails is replaced at
 //! once. If large values were lost with it, the error is [`FeedError::Table`], and the core must be opened again too.
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use seams::{
@@ -33,11 +33,12 @@ use super::{
     mutated,
     past::{Past, PastFile},
     record,
+    sender::Sender,
     table::TableBehind,
     values::Values,
-    verify::{StagedChanges, VerifiedState, read_change_set, verify_batch, verify_checkpoint},
+    verify::{StagedChanges, VerifiedState, join_batches, read_change_set, verify_batch, verify_checkpoint},
 };
-use crate::{Fault, FeedError, SnapshotBuilder, blocking::block_on, sign::level_in_force};
+use crate::{Fault, FeedError, Relay, SnapshotBuilder, blocking::block_on, sign::level_in_force};
 
 /// Each change set counts for this much memory on top of its bytes, so that empty ones count too.
 pub(super) const SET_OVERHEAD: usize = 64;
@@ -91,6 +92,8 @@ pub struct FollowerCore {
     /// The change sets of a batch whose signature has not come yet.
     pub(super) unsigned: Vec<Bytes>,
     pub(super) builder: Option<SnapshotBuilder>,
+    pub(super) sender: Sender,
+    pub(super) relay: Option<Arc<Relay>>,
     pub(super) log_bytes: u64,
     pub(super) base: Base,
     /// A lower bound for the real time, and the monotonic time at which it was set. It holds even if the wall clock is set back.
@@ -123,13 +126,37 @@ impl FollowerCore {
         let began = self.parts.clock.monotonic();
         let mut handled = HandleOutcome::default();
         let mut staged = StagedChanges::new(self.held.clone());
-        let result = messages.into_iter().try_for_each(|message| self.handle_message(message, &mut staged, &mut handled));
+        let result = self.handle_messages(messages.into(), &mut staged, &mut handled);
         if result.is_err() {
             self.unsigned.clear();
         }
         self.make_durable(staged, &mut handled, began)?;
         self.check_large_values()?;
+        handled.fresh &= !self.are_keys_withheld();
+        self.log_progress();
         result.map(|()| handled)
+    }
+
+    fn handle_messages(
+        &mut self,
+        mut messages: VecDeque<SubscribeDown>,
+        staged: &mut StagedChanges,
+        handled: &mut HandleOutcome,
+    ) -> Result<(), FeedError> {
+        let mut may_join = true;
+        loop {
+            if may_join
+                && self.unsigned.is_empty()
+                && let Some((count, joined)) = join_batches(&messages)
+            {
+                // If this fails, take the batches one by one, so that the good ones before the fault still count.
+                may_join = self.stage_batch(joined, staged, handled).is_ok();
+                messages.drain(..if may_join { count } else { 0 });
+                continue;
+            }
+            let Some(message) = messages.pop_front() else { return Ok(()) };
+            self.handle_message(message, staged, handled)?;
+        }
     }
 
     fn handle_message(&mut self, message: SubscribeDown, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
@@ -157,8 +184,12 @@ impl FollowerCore {
                 self.parts.keys.received(envelopes.envelopes);
                 Ok(())
             }
-            // No control node sends this yet.
-            Message::AckWanted(_) => Ok(()),
+            Message::Queued(queued) => {
+                (self.sender.place, handled.queued) = (Some(queued.place), true);
+                Ok(())
+            }
+            // These are for the follower's riders.
+            Message::AckWanted(_) | Message::KeysBelow(_) | Message::Path(_) => Ok(()),
             Message::Generation(begun) => {
                 self.flush_staged(staged, handled)?;
                 self.accept_generation(&begun)?;
@@ -166,7 +197,10 @@ impl FollowerCore {
                 Ok(())
             }
             Message::Refused(refused) => Err(match self.held.trust.verify_revocation(&refused) {
-                Some(node) => FeedError::Revoked { peer: String::new(), node, retry_after_ms: refused.retry_after_ms },
+                Some(node) => {
+                    self.relay.iter().for_each(|relay| relay.shut_if_named(node));
+                    FeedError::Revoked { peer: String::new(), node, retry_after_ms: refused.retry_after_ms }
+                }
                 None => refusal_to_error(&refused, self.held.state.position()),
             }),
         }
@@ -176,7 +210,7 @@ impl FollowerCore {
     fn stage_batch(&mut self, batch: proto::Batch, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         let have = staged.held.state.position();
         // Change sets continue the held state. An unfinished snapshot might now lead back behind them.
-        self.builder = None;
+        (self.builder, self.sender.place) = (None, None);
         if batch.change_sets_encoded.is_empty() {
             return Err(Fault::Protocol("a batch without change sets").into());
         }
@@ -197,6 +231,9 @@ impl FollowerCore {
         let sets = mem::take(&mut self.unsigned).into_iter().map(read_change_set).collect::<Result<Vec<_>, _>>()?;
         let verified = verify_batch(&staged.held, &sets, &batch.seal_encoded)?;
         self.check_limits(&staged.held.state, &verified.state)?;
+        if let Some(relay) = &self.relay {
+            relay.pass_on(&sets, &verified.state, Bytes::copy_from_slice(&batch.seal_encoded));
+        }
         for (index, set) in sets.iter().enumerate() {
             let signed = (index + 1 == sets.len()).then_some(&batch.seal_encoded[..]);
             staged.entries.push(record::encode(set.encoded(), signed));
@@ -229,7 +266,7 @@ impl FollowerCore {
 
     fn stage_checkpoint(&mut self, encoded: &Bytes, staged: &mut StagedChanges, handled: &mut HandleOutcome) -> Result<(), FeedError> {
         // The control node confirms the held state, so it is not sending a snapshot. Drop an unfinished one.
-        self.builder = None;
+        (self.builder, self.sender.place) = (None, None);
         if staged.held.signed.is_none() {
             return Err(Fault::Protocol("a checkpoint arrived before any state").into());
         }
@@ -237,6 +274,7 @@ impl FollowerCore {
         let last = newest.map(|checkpoint| checkpoint.statement.time).unwrap_or_default();
         match verify_checkpoint(&staged.held, last, encoded) {
             Ok(checkpoint) => {
+                self.relay.iter().for_each(|relay| relay.outlet.add_checkpoint(&checkpoint));
                 staged.checkpoint = Some(checkpoint);
                 handled.fresh = true;
             }
@@ -436,6 +474,7 @@ impl FollowerCore {
     pub fn forget_stream(&mut self) {
         self.unsigned.clear();
         self.held.trust.forget_announced();
+        self.sender = Sender::default();
     }
 
     /// Tells if the mark is a minute old, or if [`FollowerCore::write_mark_if_due`] has a failure to report.

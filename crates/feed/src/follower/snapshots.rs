@@ -27,6 +27,7 @@ const SNAPSHOTS_KEPT: usize = 2;
 
 impl FollowerCore {
     pub(super) fn begin_receiving(&mut self, begin: &proto::SnapshotBegin) -> Result<(), FeedError> {
+        self.sender.begin_snapshot()?;
         // A snapshot that is smaller than the held state passes even if memory is full. See `check_limits`.
         let bytes_max = self.options.index_bytes_max.max(self.held.state.bytes());
         let builder = SnapshotBuilder::begin(begin, &self.held.state, &self.held.trust, bytes_max, self.builder.take())?;
@@ -55,7 +56,10 @@ impl FollowerCore {
         let builder = self.builder.take().ok_or(Fault::Protocol("a snapshot ended before it began"))?;
         // The held state may have moved on since the snapshot began.
         self.check_newer(builder.position())?;
-        let chain_points = builder.chain_points();
+        self.sender.sends_snapshot = false;
+        // Nobody signs these. With false ones, every honest upstream would take this edge for a fork.
+        let is_trusted = !self.sender.is_relay || mutation::is_on(Mutation::RelayPointsBelieved);
+        let chain_points = if is_trusted { builder.chain_points() } else { Vec::new() };
         let (state, signed) = builder.finish(self.newest_time())?;
         let mut verified = verify_state(state, &self.held.trust, &signed)?;
         if mutation::is_on(Mutation::SnapshotPutOnTop) {
@@ -63,6 +67,9 @@ impl FollowerCore {
         }
         self.check_limits(&self.held.state, &verified.state)?;
         let begun = read_generation_start(&verified.state, verified.state.generation())?;
+        if let Some(relay) = &self.relay {
+            relay.replace(&verified.state, Bytes::copy_from_slice(&signed));
+        }
         let before = mem::replace(&mut self.held, verified);
         if let Err(error) = self.write_snapshot().and_then(|()| self.restart_log()) {
             self.held = before;

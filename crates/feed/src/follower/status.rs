@@ -2,7 +2,7 @@
 
 use types::{Position, UnixMillis};
 
-use super::FollowerCore;
+use super::{FollowerCore, SnapshotProgress};
 use crate::FeedError;
 
 /// The state of a follower towards the control plane.
@@ -27,6 +27,8 @@ pub struct FollowerStatus {
     pub checkpoint: Option<UnixMillis>,
     /// The upstream that sends the stream now.
     pub peer: Option<String>,
+    /// The progress of the snapshot that this stream brings.
+    pub progress: Option<SnapshotProgress>,
     /// The reason why the last stream ended, with all causes.
     pub last_error: Option<String>,
     /// The name of the last fault that ended a stream.
@@ -41,6 +43,7 @@ impl FollowerStatus {
         self.durable = core.synced().map(|synced| synced.position);
         self.published = core.published();
         self.checkpoint = core.checkpoint_time();
+        self.progress = core.progress();
         self.sync = if self.published.is_some() { sync } else { SyncState::NotSynced };
     }
 

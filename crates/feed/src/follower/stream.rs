@@ -5,7 +5,7 @@ use std::{convert::Infallible, time::Duration};
 use futures::{FutureExt, future::select_all};
 use seams::{Link, LinkClosed, timeout};
 use types::{NodeId, Position, to_millis};
-use wire::internal::{RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
+use wire::internal::{Hello, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
 use super::{
     Follower, Rider, SyncState,
@@ -39,6 +39,7 @@ impl Follower {
         let (began, lenience, options) = (self.parts.clock.monotonic(), self.turns.lenience(), &self.options);
         let patience = if self.turns.has_others() { (options.quiet_max * lenience).min(options.silence_max) } else { options.silence_max };
         let mut lookout = Lookout::new(peer, Pace::new(self.read_progress(), patience, lenience, began), patience);
+        self.core.begin_stream(self.turns.is_relay(peer));
         let Err(end) = self.handle_events(&mut link, &mut lookout).await;
         self.riders.iter_mut().for_each(|rider| rider.end());
         if matches!(&end, StreamEnd::Failed(error) if error.is_of_disk()) {
@@ -49,7 +50,7 @@ impl Follower {
     }
 
     async fn handle_events(&mut self, link: &mut UpstreamLink, lookout: &mut Lookout) -> Result<Infallible, StreamEnd> {
-        let mut hello = self.upward.begin(&self.core);
+        let mut hello = Hello { queues: true, ..self.upward.begin(&self.core) };
         self.riders.iter_mut().for_each(|rider| rider.begin(&mut hello));
         self.send(link, Up::Hello(hello), lookout.patience).await?;
         self.status.send_modify(|status| status.peer = Some(link.peer.clone()));

@@ -1,14 +1,15 @@
 //! The verification of everything that comes from a stream or a disk. These functions are pure: they take a trusted state and untrusted
 //! bytes, and return the next trusted state.
 
-use std::sync::Arc;
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use seams::mutation::{self, Mutation};
 use state::{BatchStatement, ChainError, ChangeSet, CheckpointStatement, Propagated, Signed};
 use types::{ClusterId, Position, UnixMillis};
+use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
-use crate::{Fault, messages::CHAIN, sign::Trust};
+use crate::{Fault, messages::CHAIN, outlet::Touched, sign::Trust};
 
 /// A state with its signed statement, and the signers that are trusted there.
 #[derive(Clone)]
@@ -34,6 +35,26 @@ impl StagedChanges {
     }
 }
 
+/// Batches are joined up to this size. A relay passes the result on as one batch, and a node below it must see progress in time.
+const JOINED_BYTES_MAX: usize = 256 << 10;
+
+/// Joins the signed batches at the front of `messages`, and tells how many messages that are. The last signed statement covers all their
+/// change sets, so the others are dropped: they are neither verified, nor stored, nor passed on. None if there is nothing to join.
+pub(super) fn join_batches(messages: &VecDeque<SubscribeDown>) -> Option<(usize, proto::Batch)> {
+    let mut bytes = 0;
+    let batches = messages.iter().map_while(|message| match &message.message {
+        Some(Message::Batch(batch)) if !batch.change_sets_encoded.is_empty() && !batch.seal_encoded.is_empty() => {
+            bytes += batch.change_sets_encoded.iter().map(Bytes::len).sum::<usize>();
+            (bytes <= JOINED_BYTES_MAX).then_some(batch)
+        }
+        _ => None,
+    });
+    let batches: Vec<&proto::Batch> = batches.collect();
+    let [_, .., last] = batches[..] else { return None };
+    let change_sets_encoded = batches.iter().flat_map(|batch| &batch.change_sets_encoded).cloned().collect();
+    Some((batches.len(), proto::Batch { change_sets_encoded, seal_encoded: last.seal_encoded.clone() }))
+}
+
 pub(super) fn read_change_set(encoded: Bytes) -> Result<Arc<ChangeSet>, Fault> {
     let set = ChangeSet::decode(encoded).map_err(|error| Fault::malformed("change set", error))?;
     Ok(Arc::new(set))
@@ -50,12 +71,18 @@ pub(super) fn verify_batch(held: &VerifiedState, sets: &[Arc<ChangeSet>], signed
         }
         next.accept(set).map_err(|error| chain_fault(error, next.position(), position))?;
     }
-    verify_state(next, &held.trust, signed)
+    // Most batches change neither the signer set nor a node, so the same signers count.
+    let has_same_signers = held.signed.is_some() && next.generation() == held.state.generation() && !Touched::by(sets).has_registry();
+    check_statement(next, &held.trust, signed, has_same_signers)
 }
 
 /// Checks a state against its signed statement. The signer set in force comes from that state itself, so it must descend from the trusted
 /// one.
 pub(super) fn verify_state(state: Propagated, trust: &Trust, signed: &Bytes) -> Result<VerifiedState, Fault> {
+    check_statement(state, trust, signed, false)
+}
+
+fn check_statement(state: Propagated, trust: &Trust, signed: &Bytes, has_same_signers: bool) -> Result<VerifiedState, Fault> {
     let signed = Signed::<BatchStatement>::decode(signed).map_err(|error| Fault::malformed("batch", error))?;
     let statement = &signed.statement;
     let at = statement.position;
@@ -63,7 +90,7 @@ pub(super) fn verify_state(state: Propagated, trust: &Trust, signed: &Bytes) -> 
     if at != state.position() {
         return Err(Fault::StatementElsewhere { signed: at, have: state.position() });
     }
-    let trust = trust.follow(&state)?;
+    let trust = if has_same_signers { trust.clone() } else { trust.follow(&state)? };
     trust.verify("batch", at, &signed)?;
     if statement.chain_hash != state.chain_hash() && !mutation::is_on(Mutation::ChainUnchecked) {
         return Err(Fault::SignedChainHash { at });

@@ -130,6 +130,18 @@ fn window_is_bounded_by_bytes_and_keeps_the_newest_run() {
 }
 
 #[test]
+fn window_drops_old_change_sets_down_to_the_bytes_that_it_keeps() {
+    let sets = chain(8, 1000);
+    let limits = WindowLimits { bytes_kept: 2 * sets[0].encoded().len(), age_max: Duration::from_millis(10), ..WindowLimits::default() };
+    let mut window = window(limits, &sets, &[4, 4]);
+    for (now, left) in [(11, 8), (14, 5), (1000, 2)] {
+        window.drop_old(UnixMillis::new(now));
+        assert_eq!(window.entries.len(), left, "at {now} ms");
+    }
+    assert_eq!(short(&window.after(at(6), sets[5].hash, 0)), "7,8");
+}
+
+#[test]
 fn window_begins_anew_when_the_state_was_replaced_and_passes_over_what_comes_again() {
     let sets = chain(6, 10);
     let mut window = window(WindowLimits::default(), &sets[..4], &[4]);

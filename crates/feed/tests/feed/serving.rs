@@ -425,7 +425,8 @@ async fn envelopes_are_handed_over_on_subscribing_and_when_they_change() {
         plane.commit_run((0..10).map(|number| vec![put(number, "x")]).collect());
         settle().await;
     }
-    plane.tick();
+    let record = plane.propagated().node(EDGE).unwrap().unwrap();
+    plane.commit(vec![Change { key: TypedKey::Node { node: EDGE }.encode(), value: Some(record.encode()) }]);
     settle().await;
     while let Some(Ok(message)) = link.receiver.recv().now_or_never() {
         if let Some(Message::Envelopes(envelopes)) = message.message {

@@ -33,7 +33,7 @@ impl Feed for Services {
         let (sender, frames) = mpsc::channel(FRAMES_MAX);
         let peer = peer.map_or_else(String::new, |peer| peer.to_string());
         let link = Link { sender: Box::new(FrameSender(sender)), receiver: Box::new(FrameReceiver(request.into_inner())), peer };
-        let session = feed::Session { node, hello_within: HELLO_WITHIN, send_within: SEND_WITHIN };
+        let session = feed::Session { hello_within: HELLO_WITHIN, send_within: SEND_WITHIN, ..feed::Session::new(node) };
         self.0.spawn("feed subscriber", async move {
             tokio::select! {
                 biased;

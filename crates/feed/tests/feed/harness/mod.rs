@@ -125,6 +125,7 @@ pub fn options() -> PublisherOptions {
     options.window.chain_point_every = 4;
     options.batch_bytes_max = 2000;
     options.chunk_bytes = 2000;
+    options.pause_max = Duration::ZERO;
     options
 }
 

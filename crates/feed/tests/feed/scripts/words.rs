@@ -38,6 +38,7 @@ pub(super) fn up(message: &SubscribeUp) -> String {
         }
         Some(Up::Ack(ack)) => format!("ack {}", position(ack.position)),
         Some(Up::Reports(reports)) => format!("{} reports", reports.signed.len()),
+        Some(Up::KeysWanted(wanted)) => format!("keys of {:?} are wanted", wanted.added),
         None => "nothing".into(),
     }
 }
@@ -75,6 +76,9 @@ pub(super) fn down(message: &SubscribeDown) -> String {
         Some(Message::SnapshotEnd(_)) => "end of the snapshot".into(),
         Some(Message::Envelopes(envelopes)) => format!("{} envelopes", envelopes.envelopes.len()),
         Some(Message::AckWanted(_)) => "a signed ack is wanted".into(),
+        Some(Message::KeysBelow(below)) => format!("keys of {} nodes", below.nodes.len()),
+        Some(Message::Path(path)) => format!("the path is {:?}", path.nodes),
+        Some(Message::Queued(queued)) => format!("queued at place {}", queued.place),
         Some(Message::Generation(begun)) => match state::SignedGeneration::decode(&begun.signed_encoded) {
             Ok(signed) => format!("generation begins at {}, restored at {}", signed.statement.begins, signed.statement.restored),
             Err(_) => "a generation that is none".into(),

@@ -1,0 +1,442 @@
+//! The part that a control node and a relay have in common: the chain as they offer it to all their streams.
+//!
+//! An outlet has the newest state, a window of recent change sets, the last checkpoints, and some snapshots. At a control node it has a key
+//! too. The first stream that needs a signature makes it, and the others reuse it. So a node without edges signs nothing, and a node with a
+//! thousand edges signs once. At a relay, the signatures come with the data. Encoded messages are shared in both cases.
+//!
+//! **Invariants**
+//! 1. The tip of the window is the position of the state.
+//! 2. A stream learns of a change of nodes or keys no later than of the change set that made it: one lock covers both.
+//! 3. The owner never waits for a stream. It takes one short lock, and never the lock for signing.
+
+mod cuts;
+mod news;
+mod queue;
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use seams::Clock;
+use state::{BatchStatement, ChangeSet, CheckpointStatement, Propagated, Signed};
+use types::{Hash, NodeId, Position, UnixMillis};
+use wire::internal::{self as proto, subscribe_down::Message};
+
+use self::{cuts::Cuts, news::News, queue::Queue};
+pub(crate) use self::{
+    news::{Round, Touched},
+    queue::Ticket,
+};
+use crate::{
+    Acks, Frame, Offload, PublisherOptions, SigningKey,
+    changes::Changing,
+    messages::{CHAIN, ChainPoint},
+    sign::{is_revoked, read_generation_start, set_in_force},
+    window::{After, SigningPoint, Tail, Window},
+};
+
+/// The outlet keeps this many signatures and messages of each kind. Streams that are up to date need the newest ones, and those that catch
+/// up need older ones.
+const KEPT: usize = 32;
+
+/// A snapshot begins with 128 KiB of hashes. From this size of the window on, it is cheaper for an empty edge than all change sets.
+const REPLAYED_BYTES_MAX: usize = 256 << 10;
+
+pub(crate) struct Outlet {
+    pub(crate) options: PublisherOptions,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) offload: Arc<dyn Offload>,
+    pub(crate) acks: Arc<Acks>,
+    /// A relay has none.
+    key: Option<Arc<SigningKey>>,
+    inner: Mutex<Inner>,
+    /// This lock is held while signing. A stream that needs the same signature waits 21 us instead of making it again.
+    signed: Mutex<SignedCache>,
+    cuts: Cuts,
+    /// Streams wait here for their turn to send a snapshot.
+    pub(crate) queue: Queue,
+    streams: AtomicUsize,
+    catching_up: AtomicUsize,
+    /// Wakes the streams when they have something to do.
+    pub(crate) wake: Changing<()>,
+    /// Changes with the node registry and the settings. Every stream then checks if its node is revoked, even while it waits for a send.
+    pub(crate) registry: Changing<()>,
+}
+
+struct Inner {
+    window: Window,
+    state: Propagated,
+    /// The signed statement for `state` that a relay has received.
+    seal: Option<Bytes>,
+    /// This is true if subscribers would accept the signatures that this node can send.
+    may_serve: bool,
+    /// The last ticks, newest at the end. A subscriber that is always a little behind gets the checkpoint of an older one.
+    ticks: VecDeque<Arc<Tick>>,
+    news: News,
+    /// The key epochs have not changed after this position.
+    epochs_changed: Position,
+}
+
+/// A moment at which the control plane was alive.
+struct Tick {
+    point: SigningPoint,
+    time: UnixMillis,
+    signer: NodeId,
+    checkpoint: OnceLock<Frame>,
+}
+
+/// Signed statements and messages that streams can reuse, newest at the end.
+#[derive(Default)]
+struct SignedCache {
+    statements: VecDeque<(SigningPoint, Bytes)>,
+    batches: VecDeque<(Run, Arc<[Frame]>)>,
+}
+
+/// The position before the first change set of a run, and the position of the last.
+type Run = (Position, Position);
+
+/// The way in which the tip of the chain gets its signature.
+pub(crate) enum Sealing {
+    /// This node signs when a stream needs it.
+    Own,
+    /// No batch will end here, so the state root need not be computed.
+    Skipped,
+    Received(Bytes),
+}
+
+/// The next step of a stream.
+pub(crate) struct Next {
+    pub(crate) after: After,
+    /// The stream must handle this round before it sends `after`.
+    pub(crate) round: Round,
+    pub(crate) head: Position,
+}
+
+/// This node has no signatures that subscribers would accept.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CannotServe {
+    #[error("this control node may not sign changes yet, or it was revoked: use another control node")]
+    NoSigner,
+    #[error("this relay has no copy of the state yet, or it was revoked: use another upstream")]
+    NoCopy,
+}
+
+impl Outlet {
+    /// Makes an outlet that serves nothing until [`Outlet::replace`] gives it a state.
+    pub(crate) fn new(
+        options: PublisherOptions,
+        key: Option<Arc<SigningKey>>,
+        clock: Arc<dyn Clock>,
+        offload: Arc<dyn Offload>,
+        acks: Arc<Acks>,
+    ) -> Arc<Self> {
+        let state = Propagated::empty();
+        let window = Window::new(options.window, signing_point(&state, &Sealing::Skipped));
+        let (ticks, news, epochs_changed) = Default::default();
+        Arc::new(Self {
+            queue: Queue::new(options.turns_max),
+            options,
+            clock,
+            offload,
+            acks,
+            key,
+            inner: Mutex::new(Inner { window, state, seal: None, may_serve: false, ticks, news, epochs_changed }),
+            signed: Mutex::default(),
+            cuts: Cuts::default(),
+            streams: AtomicUsize::new(0),
+            catching_up: AtomicUsize::new(0),
+            wake: Changing::new(()),
+            registry: Changing::new(()),
+        })
+    }
+
+    /// Starts anew at `state`, to which no change sets lead.
+    pub(crate) fn replace(&self, state: &Propagated, sealing: Sealing) {
+        self.lock().ticks.clear();
+        // The window keeps its chain points. A subscriber with another history must still be noticed after a replacement.
+        self.advance(&[], state, sealing, &Touched::everything());
+        self.restore_chain_points(generation_chain_point(state));
+    }
+
+    /// Takes the change sets that lead to `state`, and wakes the streams.
+    pub(crate) fn advance(&self, sets: &[Arc<ChangeSet>], state: &Propagated, sealing: Sealing, touched: &Touched) {
+        let (point, is_sealed) = (signing_point(state, &sealing), !matches!(sealing, Sealing::Skipped));
+        let may_serve = touched.has_registry().then(|| match &self.key {
+            Some(key) => crate::sign::may_sign(state, self.options.node, &key.public()),
+            None => is_sealed && !is_revoked(state, self.options.node),
+        });
+        let mut inner = self.lock();
+        let before = std::mem::replace(&mut inner.state, state.clone());
+        if let Some(may_serve) = may_serve {
+            inner.may_serve = may_serve;
+            inner.ticks.retain(|tick| tick.point.position.generation == state.generation() && !is_revoked(state, tick.signer));
+        }
+        let may_end_here = is_sealed && inner.may_serve;
+        inner.window.push(sets, point, may_end_here);
+        inner.seal = None;
+        if let Sealing::Received(seal) = sealing {
+            inner.window.keep_seal(seal.clone());
+            inner.seal = Some(seal);
+        }
+        inner.news.record(touched);
+        if touched.has_epochs() {
+            inner.epochs_changed = point.position;
+        }
+        self.trim(&mut inner, sets.last().map(|set| set.header.time).unwrap_or_default());
+        drop((inner, before));
+        if touched.has_registry() {
+            self.registry.change(|()| ());
+        }
+        self.wake_streams();
+    }
+
+    /// Takes a tick that this control node has applied at `state`.
+    pub(crate) fn add_own_tick(&self, state: &Propagated, time: UnixMillis) {
+        self.add_tick(Tick { point: signing_point(state, &Sealing::Own), time, signer: self.options.node, checkpoint: OnceLock::new() });
+    }
+
+    /// Takes a checkpoint that this relay has verified.
+    pub(crate) fn add_checkpoint(&self, signed: &Signed<CheckpointStatement>) {
+        let CheckpointStatement { position, chain_hash, state_root, time, .. } = signed.statement;
+        let point = SigningPoint { position, chain_hash, state_root, signer_set: signed.signer_set };
+        let frame = Frame::from(Message::Checkpoint(proto::Checkpoint { checkpoint_encoded: signed.encode() }));
+        self.add_tick(Tick { point, time, signer: signed.signer, checkpoint: frame.into() });
+        self.drop_old(time);
+    }
+
+    fn add_tick(&self, tick: Tick) {
+        let mut inner = self.lock();
+        if inner.ticks.back().is_none_or(|before| before.time < tick.time) {
+            push_bounded(&mut inner.ticks, Arc::new(tick));
+        }
+        inner.news.round.ticks += 1;
+        drop(inner);
+        self.wake_streams();
+    }
+
+    /// Frees the change sets, messages and snapshots that no stream is likely to need after the log time `now`.
+    pub(crate) fn drop_old(&self, now: UnixMillis) {
+        self.trim(&mut self.lock(), now);
+        if let Some(mut signed) = self.signed.try_lock() {
+            signed.batches.clear();
+        }
+        self.drop_old_cuts();
+    }
+
+    fn trim(&self, inner: &mut Inner, now: UnixMillis) {
+        if self.catching_up.load(Ordering::Relaxed) == 0 {
+            inner.window.drop_old(now);
+        }
+        metrics::gauge!("cinnabar_feed_window_bytes").set(inner.window.bytes() as f64);
+    }
+
+    /// Makes the streams look again for the keys of these nodes.
+    pub(crate) fn announce_keys(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        self.lock().news.record_nodes(nodes);
+        self.wake_streams();
+    }
+
+    /// Makes the streams look again at the path above this relay.
+    pub(crate) fn announce_path(&self) {
+        self.lock().news.round.path += 1;
+        self.wake_streams();
+    }
+
+    pub(crate) fn wake_streams(&self) {
+        self.wake.change(|()| ());
+    }
+
+    pub(crate) fn head(&self) -> Position {
+        self.lock().window.tip().position
+    }
+
+    pub(crate) fn state(&self) -> Propagated {
+        self.lock().state.clone()
+    }
+
+    pub(crate) fn round(&self) -> Round {
+        self.lock().news.round
+    }
+
+    /// Returns the nodes whose records or keys have changed since a round, or none if that may be all of them.
+    pub(crate) fn nodes_changed_since(&self, seen: Round) -> Option<Vec<NodeId>> {
+        self.lock().news.nodes_since(seen)
+    }
+
+    pub(crate) fn have_epochs_changed_after(&self, position: Position) -> bool {
+        self.lock().epochs_changed > position
+    }
+
+    pub(crate) fn chain_points(&self) -> Vec<ChainPoint> {
+        self.lock().window.chain_points().collect()
+    }
+
+    pub(crate) fn restore_chain_points(&self, chain_points: impl IntoIterator<Item = ChainPoint>) {
+        self.lock().window.restore_chain_points(chain_points);
+    }
+
+    /// Returns the newest chain points up to a position, for an edge that gets there by a snapshot.
+    pub(crate) fn chain_points_until(&self, position: Position) -> Vec<ChainPoint> {
+        self.lock().window.chain_points_until(position)
+    }
+
+    pub(crate) fn subscribers(&self) -> usize {
+        self.streams.load(Ordering::Relaxed)
+    }
+
+    /// Takes a place for one more stream, or returns none if all are taken.
+    pub(crate) fn take_permit(&self) -> Option<StreamPermit<'_>> {
+        let room = |open: usize| (open < self.options.subscribers_max).then_some(open + 1);
+        self.streams.fetch_update(Ordering::Relaxed, Ordering::Relaxed, room).ok()?;
+        metrics::gauge!("cinnabar_feed_subscribers").set(self.subscribers() as f64);
+        Some(StreamPermit(self))
+    }
+
+    /// Keeps old change sets in the window until the result is dropped. Otherwise a slow subscriber would get one snapshot after another.
+    pub(crate) fn hold_window(&self) -> WindowHold<'_> {
+        self.catching_up.fetch_add(1, Ordering::Relaxed);
+        WindowHold(self)
+    }
+
+    /// Tells what follows for a subscriber that holds this point of the chain, or nothing.
+    pub(crate) fn find_next(&self, held: Option<ChainPoint>) -> Result<Next, CannotServe> {
+        // A subscriber that holds nothing starts before the first change set, where the chain hash is zero.
+        let (position, hash) = held.unwrap_or((Position::default(), Hash::ZERO));
+        let inner = self.lock();
+        let after = match inner.window.after(position, hash, self.options.batch_bytes_max) {
+            After::Tail(_) | After::Current | After::Behind if !inner.may_serve => return Err(self.cannot_serve()),
+            After::Tail(_) if held.is_none() && inner.window.bytes() > REPLAYED_BYTES_MAX => After::Behind,
+            after => after,
+        };
+        Ok(Next { after, round: inner.news.round, head: inner.window.tip().position })
+    }
+
+    /// Tells if this node has another hash than `hash` for a position.
+    pub(crate) fn contradicts(&self, position: Position, hash: Hash) -> bool {
+        self.lock().window.contradicts(position, hash)
+    }
+
+    pub(crate) fn check_may_serve(&self) -> Result<(), CannotServe> {
+        if self.lock().may_serve { Ok(()) } else { Err(self.cannot_serve()) }
+    }
+
+    const fn cannot_serve(&self) -> CannotServe {
+        if self.key.is_some() { CannotServe::NoSigner } else { CannotServe::NoCopy }
+    }
+
+    /// Tells if this is a control node that has applied a current tick since it started or since its state was replaced. Only then does it
+    /// surely know the generation that its cluster is in.
+    pub(crate) fn knows_generation(&self) -> bool {
+        self.key.is_some() && !self.lock().ticks.is_empty()
+    }
+
+    /// Returns the newest checkpoint that is later than `after` and does not go beyond `position`.
+    pub(crate) fn find_checkpoint(&self, position: Position, after: UnixMillis) -> Option<(UnixMillis, Frame)> {
+        let inner = self.lock();
+        // After a change of the signer set, wait for the next tick: edges refuse a signature under the old set.
+        let in_force = inner.window.tip().signer_set;
+        let mut newer = inner.ticks.iter().rev().take_while(|tick| inner.may_serve && tick.time > after);
+        let tick = Arc::clone(newer.find(|tick| tick.point.position <= position && tick.point.signer_set == in_force)?);
+        drop(inner);
+        let checkpoint = tick.checkpoint.get_or_init(|| {
+            let BatchStatement { cluster, chain, position, chain_hash, state_root } = self.statement(tick.point);
+            let statement = CheckpointStatement { cluster, chain, position, chain_hash, state_root, time: tick.time };
+            metrics::counter!("cinnabar_feed_checkpoints_signed_total").increment(1);
+            Message::Checkpoint(proto::Checkpoint { checkpoint_encoded: self.sign(statement, tick.point) }).into()
+        });
+        Some((tick.time, checkpoint.clone()))
+    }
+
+    /// Returns the messages for a run of change sets, each with about [`PublisherOptions::batch_bytes_max`] bytes. The last one has the
+    /// signed statement. All streams share them.
+    pub(crate) fn batch_frames(&self, from: Position, tail: Tail) -> Arc<[Frame]> {
+        let signed = &mut *self.signed.lock();
+        get_or_make(&mut signed.batches, (from, tail.end.position), || {
+            let (mut batches, mut batch, mut bytes) = (Vec::new(), proto::Batch::default(), 0);
+            for set in tail.sets {
+                if bytes > 0 && bytes + set.len() > self.options.batch_bytes_max {
+                    batches.push(std::mem::take(&mut batch));
+                    bytes = 0;
+                }
+                bytes += set.len();
+                batch.change_sets_encoded.push(set);
+            }
+            batch.seal_encoded = tail.seal.unwrap_or_else(|| self.sign_statement(&mut signed.statements, tail.end));
+            batches.push(batch);
+            batches.into_iter().map(|batch| Frame::from(Message::Batch(batch))).collect()
+        })
+    }
+
+    fn sign_statement(&self, statements: &mut VecDeque<(SigningPoint, Bytes)>, point: SigningPoint) -> Bytes {
+        get_or_make(statements, point, || {
+            metrics::counter!("cinnabar_feed_seals_signed_total").increment(1);
+            self.sign(self.statement(point), point)
+        })
+    }
+
+    /// Signs as this control node. A relay never gets here, because it has received a signature for each point that it offers.
+    fn sign<T: state::Statement>(&self, statement: T, point: SigningPoint) -> Bytes {
+        self.key.as_ref().map(|key| key.sign(statement, self.options.node, point.signer_set).encode()).unwrap_or_default()
+    }
+
+    fn statement(&self, point: SigningPoint) -> BatchStatement {
+        let SigningPoint { position, chain_hash, state_root, .. } = point;
+        BatchStatement { cluster: self.options.cluster, chain: CHAIN, position, chain_hash, state_root }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Inner> {
+        self.inner.lock()
+    }
+}
+
+/// Permits one open stream. Dropping it makes room for another.
+pub(crate) struct StreamPermit<'a>(&'a Outlet);
+
+impl Drop for StreamPermit<'_> {
+    fn drop(&mut self) {
+        self.0.streams.fetch_sub(1, Ordering::Relaxed);
+        metrics::gauge!("cinnabar_feed_subscribers").set(self.0.subscribers() as f64);
+    }
+}
+
+pub(crate) struct WindowHold<'a>(&'a Outlet);
+
+impl Drop for WindowHold<'_> {
+    fn drop(&mut self) {
+        self.0.catching_up.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+fn signing_point(state: &Propagated, sealing: &Sealing) -> SigningPoint {
+    let state_root = if matches!(sealing, Sealing::Skipped) { Hash::ZERO } else { state.state_root() };
+    SigningPoint { position: state.position(), chain_hash: state.chain_hash(), state_root, signer_set: set_in_force(state) }
+}
+
+/// Returns the beginning of the state's generation as a chain point. Two control planes that were recovered from the same archive differ in
+/// this chain point.
+fn generation_chain_point(state: &Propagated) -> Option<ChainPoint> {
+    let signed = read_generation_start(state, state.generation()).ok().flatten()?;
+    Some((signed.statement.begins, signed.statement.chain_hash))
+}
+
+fn push_bounded<T>(kept: &mut VecDeque<T>, new: T) {
+    if kept.len() >= KEPT {
+        kept.pop_front();
+    }
+    kept.push_back(new);
+}
+
+fn get_or_make<K: PartialEq, V: Clone>(cache: &mut VecDeque<(K, V)>, key: K, make: impl FnOnce() -> V) -> V {
+    if let Some((_, value)) = cache.iter().rev().find(|(cached, _)| *cached == key) {
+        return value.clone();
+    }
+    let value = make();
+    push_bounded(cache, (key, value.clone()));
+    value
+}

@@ -1,0 +1,192 @@
+//! A relay: a follower that feeds others.
+//!
+//! The follower's core hands each batch and checkpoint to the [`Relay`] as soon as it has verified them, before its own sync. The signed
+//! bytes go on unchanged, and every node below checks them again. So a relay needs no trust: it can only withhold. A node below may be
+//! ahead of the relay's disk. That is safe, because a signed batch is committed. If the relay then restarts, it catches up first.
+//!
+//! Each relay knows its *path*, the nodes from the control plane down to itself:
+//!
+//! ```text
+//! control 1 ── relay 20 ── relay 21 ── edge 30      the path of 21 is 1, 20, 21
+//! ```
+//!
+//! **Invariants**
+//! 1. A relay offers only states that it has verified.
+//! 2. No node is both in a relay's path and one of its subscribers. One lock decides both, so of two relays that call each other at the
+//!    same moment, at most one gets a stream.
+//! 3. A change of the path goes down to all relays below. If three or more close a ring at the same moment, the first one that finds itself
+//!    in its path opens it again. No change can go round meanwhile, because a follower takes only what is new to it.
+
+mod below;
+mod rider;
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use seams::{
+    Clock, Disk,
+    mutation::{self, Mutation},
+};
+use state::{ChangeSet, Propagated};
+use types::{ClusterId, NodeId, Position};
+
+use self::below::KeysBelow;
+pub(crate) use self::below::NODES_BELOW_MAX;
+use crate::{
+    Acks, AcksOptions, Offload, PublisherOptions, Rider,
+    outlet::{Outlet, Sealing, Touched},
+};
+
+/// No honest tree is deeper. The limit keeps a made-up path small.
+const PATH_NODES_MAX: usize = 256;
+
+#[derive(Clone, Debug)]
+pub struct RelayOptions {
+    /// The limits for the streams that this relay serves.
+    pub stream: PublisherOptions,
+    /// The folder for the key envelopes of the nodes below.
+    pub folder: PathBuf,
+}
+
+impl RelayOptions {
+    pub fn new(cluster: ClusterId, node: NodeId, folder: impl Into<PathBuf>) -> Self {
+        Self { stream: PublisherOptions::new(cluster, node), folder: folder.into() }
+    }
+}
+
+pub struct RelayParts {
+    pub clock: Arc<dyn Clock>,
+    /// Plans snapshots and writes the relay's file.
+    pub offload: Arc<dyn Offload>,
+    pub disk: Arc<dyn Disk>,
+}
+
+/// Everything that the streams of one relay share. It outlives the followers that feed it.
+pub struct Relay {
+    pub(crate) outlet: Arc<Outlet>,
+    neighbours: Mutex<Neighbours>,
+    below: KeysBelow,
+    /// This is true after an upstream has proved that this relay was revoked.
+    is_shut: AtomicBool,
+}
+
+#[derive(Default)]
+struct Neighbours {
+    /// The path of the upstream. It is empty without a stream.
+    above: Vec<NodeId>,
+    /// The number of open streams of each subscriber.
+    children: BTreeMap<NodeId, usize>,
+}
+
+impl Relay {
+    /// Reads the envelopes from before a restart. The relay serves nothing before [`feed_relay`](crate::FollowerCore::feed_relay).
+    pub fn open(options: RelayOptions, parts: RelayParts) -> Arc<Self> {
+        let RelayParts { clock, offload, disk } = parts;
+        let below = KeysBelow::open(disk, &options.folder, clock.monotonic());
+        let acks = Acks::new(AcksOptions::default(), clock.clone());
+        let outlet = Outlet::new(options.stream, None, clock, offload, acks);
+        Arc::new(Self { outlet, neighbours: Mutex::default(), below, is_shut: AtomicBool::new(false) })
+    }
+
+    /// Returns the part that talks to the upstream. Give it to [`Follower::with_rider`](crate::Follower::with_rider).
+    pub fn rider(self: &Arc<Self>) -> Box<dyn Rider> {
+        Box::new(rider::RelayRider::new(self.clone()))
+    }
+
+    /// Returns the newest position that this relay has verified.
+    pub fn head(&self) -> Position {
+        self.outlet.head()
+    }
+
+    /// Returns the number of open streams.
+    pub fn subscribers(&self) -> usize {
+        self.outlet.subscribers()
+    }
+
+    pub fn acks(&self) -> &Arc<Acks> {
+        &self.outlet.acks
+    }
+
+    /// Returns the nodes through which the chain comes, as the upstream tells them. This relay is the last.
+    pub fn path(&self) -> Vec<NodeId> {
+        self.neighbours.lock().above.iter().copied().chain([self.outlet.options.node]).collect()
+    }
+
+    pub(crate) fn has_upstream(&self) -> bool {
+        !self.neighbours.lock().above.is_empty()
+    }
+
+    /// Starts anew at a verified state, to which no change sets lead.
+    pub(crate) fn replace(&self, state: &Propagated, seal: Bytes) {
+        if !self.is_shut.load(Ordering::Relaxed) {
+            self.outlet.replace(state, Sealing::Received(seal));
+        }
+    }
+
+    /// Passes on verified change sets. `seal` is the signed statement for `state`, the state after them.
+    pub(crate) fn pass_on(&self, sets: &[Arc<ChangeSet>], state: &Propagated, seal: Bytes) {
+        if !self.is_shut.load(Ordering::Relaxed) {
+            self.outlet.advance(sets, state, Sealing::Received(seal), &Touched::by(sets));
+        }
+    }
+
+    /// Ends all streams and serves no more, if the proof of a revocation names this relay.
+    pub(crate) fn shut_if_named(&self, revoked: NodeId) {
+        if revoked == self.outlet.options.node {
+            self.is_shut.store(true, Ordering::Relaxed);
+            self.outlet.replace(&self.outlet.state(), Sealing::Skipped);
+        }
+    }
+
+    /// Notes a subscriber, unless this relay follows it.
+    pub(crate) fn admit_child(&self, node: NodeId) -> Option<Child<'_>> {
+        let mut neighbours = self.neighbours.lock();
+        if neighbours.above.contains(&node) && !mutation::is_on(Mutation::LoopUnnoticed) {
+            return None;
+        }
+        *neighbours.children.entry(node).or_default() += 1;
+        Some(Child { relay: self, node })
+    }
+
+    /// Tells if this relay may follow an upstream with this path.
+    fn may_follow(&self, neighbours: &Neighbours, path: &[u64]) -> bool {
+        let is_below = |node: NodeId| node == self.outlet.options.node || neighbours.children.contains_key(&node);
+        path.len() < PATH_NODES_MAX && !path.iter().copied().map(NodeId::new).any(is_below) || mutation::is_on(Mutation::LoopUnnoticed)
+    }
+
+    /// Takes the path of the upstream, or an empty one when its stream has ended. Returns false if that would close a loop.
+    fn follow_path(&self, path: &[u64]) -> bool {
+        let mut neighbours = self.neighbours.lock();
+        if !self.may_follow(&neighbours, path) {
+            return false;
+        }
+        neighbours.above = path.iter().take(PATH_NODES_MAX).copied().map(NodeId::new).collect();
+        drop(neighbours);
+        self.outlet.announce_path();
+        true
+    }
+}
+
+/// An open stream to a subscriber.
+pub(crate) struct Child<'a> {
+    relay: &'a Relay,
+    node: NodeId,
+}
+
+impl Drop for Child<'_> {
+    fn drop(&mut self) {
+        let children = &mut self.relay.neighbours.lock().children;
+        match children.get_mut(&self.node) {
+            Some(streams) if *streams > 1 => *streams -= 1,
+            _ => drop(children.remove(&self.node)),
+        }
+    }
+}

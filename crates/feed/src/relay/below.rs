@@ -1,0 +1,226 @@
+//! The key envelopes of the nodes below a relay, and the proofs for those that were revoked.
+//!
+//! The upstream keeps them up to date. A node stays in the list for a day after its stream has ended, and the list is in a file. So a node
+//! that comes back gets its keys even while the control plane is down. The file is only a cache: if it is lost, the relay asks again.
+//!
+//! ```text
+//! offset  bytes  content of the file `below`
+//! 0       8      "CINBELO1"
+//! 8       4      CRC-32C of the rest, little-endian
+//! 12      n      the message `KeysBelow`
+//! ```
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use prost::Message as _;
+use seams::{Disk, OpenMode};
+use tokio::sync::Notify;
+use types::NodeId;
+use wire::internal as proto;
+
+use super::Relay;
+
+/// The most nodes below one relay.
+pub(crate) const NODES_BELOW_MAX: usize = 100_000;
+/// The keys of one node are far smaller, even with 64 epochs.
+const NODE_BYTES_MAX: usize = 128 << 10;
+/// A node without a stream stays in the list for this long.
+const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
+const SWEEP_EVERY: Duration = Duration::from_secs(600);
+/// The whole file is written each time, so the pause between two writes grows by this much with each node.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
+
+const FILE: &str = "below";
+const MAGIC: &[u8; 8] = b"CINBELO1";
+
+pub(super) struct KeysBelow {
+    disk: Arc<dyn Disk>,
+    folder: PathBuf,
+    list: Mutex<List>,
+    /// Wakes the rider when the list has other nodes.
+    changed: Notify,
+    /// This lock is held while the file is written. Take it before `list`.
+    writing: Mutex<()>,
+}
+
+#[derive(Default)]
+struct List {
+    nodes: BTreeMap<NodeId, Listed>,
+    /// The changes of `nodes` that the upstream does not know yet.
+    added: BTreeSet<NodeId>,
+    dropped: BTreeSet<NodeId>,
+    is_unsaved: bool,
+    /// Monotonic times.
+    next_save: Duration,
+    next_sweep: Duration,
+}
+
+#[derive(Default)]
+struct Listed {
+    /// None until the upstream has answered.
+    keys: Option<proto::NodeKeys>,
+    /// The number of streams that need these keys, and the monotonic time at which the last one ended.
+    streams: usize,
+    idle_since: Duration,
+}
+
+impl List {
+    fn remove(&mut self, node: NodeId) {
+        self.is_unsaved |= self.nodes.remove(&node).is_some_and(|listed| listed.keys.is_some());
+        self.added.remove(&node);
+        self.dropped.insert(node);
+    }
+}
+
+impl KeysBelow {
+    pub(super) fn open(disk: Arc<dyn Disk>, folder: &Path, now: Duration) -> Self {
+        let saved = read_file(&*disk, &folder.join(FILE)).unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the key envelopes of the nodes below this relay; the upstream will send them again");
+            Vec::new()
+        });
+        let list = |keys: proto::NodeKeys| (NodeId::new(keys.node), Listed { keys: Some(keys), streams: 0, idle_since: now });
+        let list = List { nodes: saved.into_iter().map(list).collect(), ..List::default() };
+        Self { disk, folder: folder.to_owned(), list: Mutex::new(list), changed: Notify::new(), writing: Mutex::new(()) }
+    }
+
+    /// Returns the request for a new upstream.
+    pub(super) fn list_all(&self) -> proto::KeysWanted {
+        let mut list = self.list.lock();
+        list.added.clear();
+        list.dropped.clear();
+        proto::KeysWanted { added: list.nodes.keys().take(NODES_BELOW_MAX).map(|node| node.get()).collect(), dropped: Vec::new() }
+    }
+
+    /// Waits until the list has changed, and returns the changes. Safe to cancel.
+    pub(super) async fn next_request(&self) -> proto::KeysWanted {
+        loop {
+            if let Some(request) = self.take_changes() {
+                return request;
+            }
+            self.changed.notified().await;
+        }
+    }
+
+    fn take_changes(&self) -> Option<proto::KeysWanted> {
+        let take = |nodes: &mut BTreeSet<NodeId>| std::mem::take(nodes).into_iter().map(|node| node.get()).collect();
+        let list = &mut *self.list.lock();
+        let has_changed = !list.added.is_empty() || !list.dropped.is_empty();
+        has_changed.then(|| proto::KeysWanted { added: take(&mut list.added), dropped: take(&mut list.dropped) })
+    }
+
+    fn write_file(&self) {
+        let _writing = self.writing.lock();
+        let nodes = self.list.lock().nodes.values().filter_map(|listed| listed.keys.clone()).collect();
+        let body = proto::KeysBelow { nodes }.encode_to_vec();
+        let bytes = [&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes()[..], &body[..]].concat();
+        if let Err(error) = self.disk.replace(&self.folder.join(FILE), &bytes) {
+            tracing::warn!(%error, "cannot write the key envelopes of the nodes below this relay; it will try again");
+            self.list.lock().is_unsaved = true;
+        }
+    }
+}
+
+impl Relay {
+    /// Asks the upstream for the keys of these nodes, until [`Relay::release_keys`] and a day longer.
+    pub(crate) fn want_keys(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        let list = &mut *self.below.list.lock();
+        for node in nodes {
+            if !list.nodes.contains_key(&node) {
+                list.dropped.remove(&node);
+                list.added.insert(node);
+                self.below.changed.notify_one();
+            }
+            list.nodes.entry(node).or_default().streams += 1;
+        }
+    }
+
+    pub(crate) fn release_keys(&self, nodes: impl IntoIterator<Item = NodeId>) {
+        let (now, list) = (self.outlet.clock.monotonic(), &mut *self.below.list.lock());
+        for node in nodes {
+            let is_full = list.nodes.len() > NODES_BELOW_MAX;
+            let Some(listed) = list.nodes.get_mut(&node) else { continue };
+            (listed.streams, listed.idle_since) = (listed.streams.saturating_sub(1), now);
+            if listed.streams == 0 && (listed.keys.is_none() || is_full) {
+                list.remove(node);
+                self.below.changed.notify_one();
+            }
+        }
+    }
+
+    pub(crate) fn find_keys(&self, node: NodeId) -> Option<proto::NodeKeys> {
+        self.below.list.lock().nodes.get(&node)?.keys.clone()
+    }
+
+    /// Returns what the upstream has sent as the proof that `node` was revoked. Only that node checks it.
+    pub(crate) fn find_proof(&self, node: NodeId) -> Option<proto::Refused> {
+        self.find_keys(node)?.revocation
+    }
+
+    pub(crate) fn has_keys(&self, nodes: impl IntoIterator<Item = NodeId>) -> bool {
+        let list = self.below.list.lock();
+        nodes.into_iter().all(|node| list.nodes.get(&node).is_some_and(|listed| listed.keys.is_some()))
+    }
+
+    /// Keeps the answers that this relay has asked for, and wakes the streams that wait for them.
+    pub(super) fn keep_keys(&self, answers: &[proto::NodeKeys]) {
+        let (mut list, mut changed) = (self.below.list.lock(), Vec::new());
+        for keys in answers.iter().filter(|keys| keys.encoded_len() <= NODE_BYTES_MAX) {
+            let node = NodeId::new(keys.node);
+            if let Some(listed) = list.nodes.get_mut(&node).filter(|listed| listed.keys.as_ref() != Some(keys)) {
+                listed.keys = Some(copy_keys(keys));
+                changed.push(node);
+            }
+        }
+        list.is_unsaved |= !changed.is_empty();
+        drop(list);
+        if !changed.is_empty() {
+            self.outlet.announce_keys(changed);
+        }
+    }
+
+    /// Drops the nodes that have stayed away, and writes the file, when these are due.
+    pub(super) fn tend_keys(self: &Arc<Self>) {
+        let (now, mut list) = (self.outlet.clock.monotonic(), self.below.list.lock());
+        if now >= list.next_sweep {
+            list.next_sweep = now + SWEEP_EVERY;
+            let is_gone = |listed: &Listed| listed.streams == 0 && now.saturating_sub(listed.idle_since) > IDLE_MAX;
+            let gone: Vec<NodeId> = list.nodes.iter().filter(|(_, listed)| is_gone(listed)).map(|(node, _)| *node).collect();
+            for node in gone {
+                list.remove(node);
+                self.below.changed.notify_one();
+            }
+        }
+        if list.is_unsaved && now >= list.next_save {
+            list.is_unsaved = false;
+            list.next_save = now + PAUSE_PER_NODE.saturating_mul(u32::try_from(list.nodes.len()).unwrap_or(u32::MAX));
+            drop(list);
+            let relay = self.clone();
+            self.outlet.offload.run(Box::new(move || relay.below.write_file()));
+        }
+    }
+}
+
+/// Copies the bytes too, because a slice would keep the whole message in memory, with the envelopes of destroyed epochs.
+fn copy_keys(keys: &proto::NodeKeys) -> proto::NodeKeys {
+    proto::NodeKeys::decode(&keys.encode_to_vec()[..]).unwrap_or_else(|_| keys.clone())
+}
+
+fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<proto::NodeKeys>> {
+    let file = match disk.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        opened => opened?,
+    };
+    let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
+    file.read_exact_at(&mut bytes, 0)?;
+    let parts = bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<4>);
+    let whole = parts.filter(|(checksum, body)| u32::from_le_bytes(**checksum) == crc32c::crc32c(body));
+    let (_, body) = whole.ok_or_else(|| io::Error::other("the file is damaged"))?;
+    Ok(proto::KeysBelow::decode(body).map_err(io::Error::other)?.nodes)
+}

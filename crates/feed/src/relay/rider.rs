@@ -1,0 +1,77 @@
+//! A relay's part of the stream to its upstream: it learns its path, and asks for the keys of the nodes below it.
+
+use std::sync::Arc;
+
+use seams::BoxFuture;
+use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::Message, subscribe_up::Message as Up};
+
+use super::Relay;
+use crate::{
+    FeedError, Rider,
+    messages::{epoch_to_proto, read_epochs},
+};
+
+pub(super) struct RelayRider {
+    relay: Arc<Relay>,
+    /// This is true if the upstream answers requests for keys. An older control node would end the stream.
+    may_ask: bool,
+}
+
+impl RelayRider {
+    pub(super) const fn new(relay: Arc<Relay>) -> Self {
+        Self { relay, may_ask: false }
+    }
+
+    fn follow_path(&self, path: &[u64]) -> Result<(), FeedError> {
+        if self.relay.follow_path(path) {
+            return Ok(());
+        }
+        metrics::counter!("cinnabar_feed_loops_refused_total").increment(1);
+        let message = "it gets its changes from this relay, so following it would make a loop".into();
+        Err(FeedError::Refused { peer: String::new(), kind: RefusedKind::Unavailable.as_str_name(), message, retry_after_ms: 0 })
+    }
+}
+
+impl Rider for RelayRider {
+    fn begin(&mut self, hello: &mut proto::Hello) {
+        hello.below = Some(self.relay.below.list_all());
+        // The nodes below may be in any key domain. If an epoch has come and gone, the relay must skip it for them.
+        hello.holds = read_epochs(&self.relay.outlet.state()).iter().map(epoch_to_proto).collect();
+    }
+
+    fn observe(&mut self, message: &SubscribeDown) -> Result<(), FeedError> {
+        match &message.message {
+            Some(Message::Welcome(welcome)) => {
+                self.may_ask = !welcome.path.is_empty();
+                let only_sender = [welcome.node];
+                self.follow_path(if self.may_ask { &welcome.path[..] } else { &only_sender[..] })?;
+            }
+            Some(Message::Path(path)) => self.follow_path(&path.nodes)?,
+            Some(Message::KeysBelow(below)) => {
+                self.relay.keep_keys(&below.nodes);
+                self.relay.tend_keys();
+            }
+            Some(Message::Checkpoint(_)) => self.relay.tend_keys(),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn accepts(&self, welcome: &proto::Welcome) -> bool {
+        self.relay.may_follow(&self.relay.neighbours.lock(), &welcome.path)
+    }
+
+    fn next_message(&mut self) -> BoxFuture<'_, Up> {
+        Box::pin(async {
+            if !self.may_ask {
+                std::future::pending::<()>().await;
+            }
+            Up::KeysWanted(self.relay.below.next_request().await)
+        })
+    }
+
+    fn end(&mut self) {
+        self.may_ask = false;
+        self.relay.follow_path(&[]);
+    }
+}

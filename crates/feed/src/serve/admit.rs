@@ -1,0 +1,248 @@
+//! The handshake of a stream, and the checks that can end it later: who may subscribe, and with which history.
+
+use std::{convert::Infallible, time::Duration};
+
+use seams::{
+    RecvHalf,
+    mutation::{self, Mutation},
+    timeout,
+};
+use state::record::NodeRole;
+use types::{FeatureLevel, Generation, NodeId, Position};
+use wire::internal::{self as proto, RefusedKind, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
+
+use super::{LAST_POSITION, Sender, ServeEnd, Session, Source, refuse, refuse_fork};
+use crate::{
+    changes::Changes,
+    messages::{CHAIN, CHAIN_POINTS_MAX, ChainPoint, chain_points_from_proto, hash_from_bytes},
+    outlet::Outlet,
+    sign::{level_in_force, read_generation_start},
+    snapshot::PartialSnapshot,
+};
+
+/// A relay waits this long for the record of a node that has just joined.
+const RECORD_WITHIN: Duration = Duration::from_secs(2);
+/// A relay waits this long to reach a subscriber that is ahead. That is normal after a change between relays, or after a relay has passed
+/// on a batch and crashed before its own sync.
+const LEVEL_WITHIN: Duration = Duration::from_millis(500);
+
+/// The position and history that a subscriber presents in its hello.
+pub(super) struct Greeting {
+    pub(super) held: Option<ChainPoint>,
+    /// Chain hashes at some earlier positions.
+    chain_points: Vec<ChainPoint>,
+    /// This is true if readers at the subscriber see the state at `held`.
+    pub(super) shown: bool,
+    pub(super) resume: Option<PartialSnapshot>,
+    pub(super) level: FeatureLevel,
+    /// The key epochs that the subscriber has opened.
+    pub(super) holds: Vec<proto::KeyEpoch>,
+    /// This is true if the subscriber can be told its place in the queue.
+    pub(super) queues: bool,
+    pub(super) is_relay: bool,
+    pub(super) is_probe: bool,
+}
+
+impl Greeting {
+    pub(super) fn read(hello: &proto::Hello) -> Result<Self, ServeEnd> {
+        let bad = |_| refuse(RefusedKind::Protocol, "the hello's hash is not 32 bytes long");
+        let held = match hello.position {
+            Some(position) => Some((position.into(), hash_from_bytes(&hello.chain_hash).map_err(bad)?)),
+            None => None,
+        };
+        let resume = match &hello.resume {
+            Some(proto::SnapshotResume { position: Some(position), state_root, next_chunk, chunks }) => {
+                let state_root = hash_from_bytes(state_root).map_err(bad)?;
+                Some(PartialSnapshot { position: (*position).into(), state_root, next_chunk: *next_chunk, chunks: *chunks })
+            }
+            _ => None,
+        };
+        if hello.marks.len() > CHAIN_POINTS_MAX {
+            let message = format!("the hello has {} marks of the chain, at most {CHAIN_POINTS_MAX} may be sent", hello.marks.len());
+            return Err(refuse(RefusedKind::Protocol, message));
+        }
+        Ok(Self {
+            held,
+            chain_points: chain_points_from_proto(&hello.marks, LAST_POSITION),
+            shown: !hello.held_back,
+            resume,
+            level: FeatureLevel::new(hello.feature_level),
+            holds: hello.holds.clone(),
+            queues: hello.queues,
+            is_relay: hello.below.is_some(),
+            is_probe: hello.probe,
+        })
+    }
+
+    pub(super) fn position(&self) -> Option<Position> {
+        self.held.map(|(position, _)| position)
+    }
+}
+
+/// Receives the hello and checks its cluster, node and chain.
+pub(super) async fn receive_hello(
+    receiver: &mut dyn RecvHalf<SubscribeUp>,
+    outlet: &Outlet,
+    session: &Session,
+) -> Result<proto::Hello, ServeEnd> {
+    let first = timeout(&*outlet.clock, session.hello_within, receiver.recv()).await;
+    let first = first.ok_or_else(|| refuse(RefusedKind::TooSlow, "no hello was received"))?.map_err(ServeEnd::Closed)?;
+    let Some(Up::Hello(hello)) = first.message else {
+        return Err(refuse(RefusedKind::Protocol, "the first message must be a hello"));
+    };
+    if hello.cluster[..] != outlet.options.cluster.as_bytes()[..] {
+        return Err(refuse(RefusedKind::WrongCluster, format!("this is cluster {}", outlet.options.cluster)));
+    }
+    if hello.node != session.node.get() {
+        let message = format!("the hello names node {}, but the connection belongs to node {}", hello.node, session.node);
+        return Err(refuse(RefusedKind::NotRegistered, message));
+    }
+    if hello.chain != CHAIN.get() {
+        return Err(refuse(RefusedKind::UnknownChain, format!("chain {} is not served here", hello.chain)));
+    }
+    Ok(hello)
+}
+
+/// Checks that this node can serve the subscriber, and that the subscriber may follow it.
+pub(super) async fn check_subscriber(sender: &mut Sender, source: &Source, session: &Session, greeting: &Greeting) -> Result<(), ServeEnd> {
+    let (outlet, node) = (source.outlet(), session.node);
+    match source {
+        Source::Control(publisher) => publisher.release_now(),
+        Source::Relay(relay) => {
+            let is_known = || relay.find_proof(node).is_some() || !matches!(outlet.state().node(node), Ok(None));
+            source.wait_until(RECORD_WITHIN, is_known).await;
+            outlet.check_may_serve()?;
+            check_registered_key(outlet, session)?;
+            source.wait_until(LEVEL_WITHIN, || greeting.is_probe || greeting.position() <= Some(outlet.head())).await;
+        }
+    }
+    check_feature_level(outlet, greeting.level)?;
+    if let Err(refused) = check_standing(source, node) {
+        // Announce a newer generation first: the node needs its signers to check the proof of the revocation.
+        if let Some(held) = greeting.position().filter(|held| held.generation < outlet.head().generation) {
+            announce_generations(sender, outlet, held).await?;
+        }
+        return Err(refused);
+    }
+    if source.is_above(node) {
+        return Err(refuse_loop(node));
+    }
+    check_history(source, greeting)?;
+    Ok(outlet.check_may_serve()?)
+}
+
+fn check_registered_key(outlet: &Outlet, session: &Session) -> Result<(), ServeEnd> {
+    let Ok(Some(record)) = outlet.state().node(session.node) else { return Ok(()) };
+    if session.public_key.as_ref().is_some_and(|key| *key != record.public_key) {
+        return Err(refuse(RefusedKind::NotRegistered, "the certificate's key is not the one registered for this node"));
+    }
+    if record.role == NodeRole::Control {
+        return Err(refuse(RefusedKind::NotRegistered, "control nodes follow the log, not the feed"));
+    }
+    Ok(())
+}
+
+/// Refuses a node that was revoked or has left. This runs at the start of a stream and whenever the node's record may have changed.
+pub(super) fn check_standing(source: &Source, node: NodeId) -> Result<(), ServeEnd> {
+    let record = match source {
+        Source::Control(publisher) => publisher.state().node_even_former(node),
+        Source::Relay(_) if mutation::is_on(Mutation::RevokedFed) => return Ok(()),
+        Source::Relay(relay) => relay.outlet.state().node(node),
+    };
+    let record = record.map_err(|_| refuse(RefusedKind::Unavailable, "the node's record cannot be read here"))?;
+    let is_revoked = match (record, source) {
+        (Some(record), _) => record.revoked.is_some(),
+        // The transport of a control node decides about nodes without a record.
+        (None, Source::Control(_)) => false,
+        // The record of a revoked node is deleted after a while, and only the control plane remembers the node.
+        (None, Source::Relay(relay)) if relay.find_proof(node).is_some() => true,
+        (None, Source::Relay(relay)) => {
+            let message = format!("the node is not in this relay's copy of the registry, which is at {}", relay.head());
+            return Err(refuse(RefusedKind::Behind, message));
+        }
+    };
+    if is_revoked { Err(refuse(RefusedKind::Revoked, "the node has been revoked")) } else { Ok(()) }
+}
+
+pub(super) fn refuse_loop(node: NodeId) -> ServeEnd {
+    refuse(RefusedKind::Unavailable, format!("this relay gets its changes from node {node}, so it cannot feed that node"))
+}
+
+/// Refuses a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also refuses
+/// a subscriber in a newer generation, because a recovery has then replaced this control plane. A node that has just started cannot tell
+/// that yet. The state on its disk may be older than the generation that its own cluster is in, and so may the state of a relay.
+fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
+    let (outlet, head) = (source.outlet(), source.outlet().head());
+    // The chain points count too, because an edge that has lost its state may still have them.
+    let held = greeting.held.iter().chain(&greeting.chain_points).map(|(position, _)| *position).max();
+    let newer = held.filter(|held| held.generation > head.generation);
+    if let Some(held) = newer.filter(|_| !outlet.knows_generation()) {
+        let message = match source {
+            Source::Control(_) => format!("this control node has just started and is still at {head}, while the edge is at {held}"),
+            Source::Relay(_) => format!("this relay is still at {head}, while the edge is at {held}"),
+        };
+        return Err(refuse(RefusedKind::Behind, message));
+    }
+    if let Some(held) = newer {
+        metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);
+        tracing::error!(%held, %head, "an edge is in a newer generation, so a recovery has replaced this control plane. Stop this node with `systemctl stop cinnabar-control`");
+        let message = format!("this control plane is in generation {}, which a recovery has replaced", head.generation);
+        return Err(refuse(RefusedKind::Generation, message));
+    }
+    match greeting.chain_points.iter().find(|(position, hash)| outlet.contradicts(*position, *hash)) {
+        Some((position, _)) => Err(refuse_fork(*position)),
+        None => Ok(()),
+    }
+}
+
+/// Refuses a node that does not know the cluster's feature level, because it could not read new records. This runs at the start of a stream
+/// and whenever the settings change ([`watch_registry`]).
+fn check_feature_level(outlet: &Outlet, level: FeatureLevel) -> Result<(), ServeEnd> {
+    let in_force = level_in_force(&outlet.state());
+    if level >= in_force {
+        return Ok(());
+    }
+    let message = format!("the cluster is at feature level {in_force}, but the node supports only {level}: upgrade it");
+    Err(refuse(RefusedKind::FeatureLevel, message))
+}
+
+/// Ends the stream when its node is revoked or no longer knows the feature level. This also works while a send waits.
+pub(super) async fn watch_registry(
+    mut registry: Changes<()>,
+    source: &Source,
+    node: NodeId,
+    level: FeatureLevel,
+) -> Result<Infallible, ServeEnd> {
+    loop {
+        registry.changed().await;
+        check_standing(source, node)?;
+        check_feature_level(source.outlet(), level)?;
+    }
+}
+
+/// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would refuse the snapshot
+/// that follows.
+pub(super) async fn announce_generations(sender: &mut Sender, outlet: &Outlet, held: Position) -> Result<(), ServeEnd> {
+    let state = outlet.state();
+    let newest = state.generation();
+    for generation in held.generation.get().saturating_add(1)..=newest.get() {
+        let generation = Generation::new(generation);
+        match read_generation_start(&state, generation) {
+            Ok(Some(signed)) => {
+                let begun = proto::GenerationBegun { signed_encoded: signed.encode() };
+                sender.send(Message::Generation(begun)).await?;
+            }
+            // Only the newest statement is needed, so older ones may be missing.
+            Ok(None) if generation < newest => {}
+            Ok(None) | Err(_) => {
+                metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);
+                tracing::error!(%held, %newest, "an edge is in an older generation, and this node has no proof from the recovery key that the newer one is genuine. The edge cannot follow it");
+                let message = format!(
+                    "this control plane is in generation {newest}, but it has no proof from the recovery key that this generation is genuine"
+                );
+                return Err(refuse(RefusedKind::Generation, message));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! The two kinds of node that serve streams, and the few things in which they differ.
+
+use std::{convert::Infallible, sync::Arc, time::Duration};
+
+use seams::{
+    mutation::{self, Mutation},
+    timeout,
+};
+use state::RecordError;
+use types::NodeId;
+use wire::internal as proto;
+
+use crate::{Publisher, Relay, outlet::Outlet, relay::Child};
+
+/// A relay waits this long for its upstream to send the proof of a revocation.
+const PROOF_WITHIN: Duration = Duration::from_secs(2);
+
+/// The node that serves a stream.
+#[derive(Clone)]
+pub enum Source {
+    Control(Arc<Publisher>),
+    Relay(Arc<Relay>),
+}
+
+impl From<Arc<Publisher>> for Source {
+    fn from(publisher: Arc<Publisher>) -> Self {
+        Self::Control(publisher)
+    }
+}
+
+impl From<Arc<Relay>> for Source {
+    fn from(relay: Arc<Relay>) -> Self {
+        Self::Relay(relay)
+    }
+}
+
+impl Source {
+    pub(super) fn outlet(&self) -> &Arc<Outlet> {
+        match self {
+            Self::Control(publisher) => &publisher.outlet,
+            Self::Relay(relay) => &relay.outlet,
+        }
+    }
+
+    /// Returns the nodes through which the chain comes, with this one last.
+    pub(super) fn path(&self) -> Vec<NodeId> {
+        match self {
+            Self::Control(publisher) => vec![publisher.outlet.options.node],
+            Self::Relay(relay) => relay.path(),
+        }
+    }
+
+    /// Tells if feeding `node` would close a loop.
+    pub(super) fn is_above(&self, node: NodeId) -> bool {
+        matches!(self, Self::Relay(relay) if relay.path().contains(&node)) && !mutation::is_on(Mutation::LoopUnnoticed)
+    }
+
+    /// Keeps a relay from following `node` until the result is dropped. Returns none if it follows that node already.
+    pub(super) fn admit_child(&self, node: NodeId) -> Option<Option<Child<'_>>> {
+        match self {
+            Self::Control(_) => Some(None),
+            Self::Relay(relay) => relay.admit_child(node).map(Some),
+        }
+    }
+
+    /// Lends a stream's task to the publisher, which has none of its own. A relay passes each batch on as it comes.
+    pub(super) async fn pace(&self) -> Infallible {
+        match self {
+            Self::Control(publisher) => publisher.pace().await,
+            Self::Relay(_) => std::future::pending().await,
+        }
+    }
+
+    /// Waits until `is_met` holds, but no longer than `limit`.
+    pub(super) async fn wait_until(&self, limit: Duration, is_met: impl Fn() -> bool + Sync) {
+        let mut wake = self.outlet().wake.changes();
+        if !is_met() {
+            let met = async {
+                while !is_met() {
+                    wake.changed().await;
+                }
+            };
+            timeout(&*self.outlet().clock, limit, met).await;
+        }
+    }
+
+    /// Returns the envelopes of a subscriber, or none if a relay has not got them.
+    pub(super) fn find_envelopes(&self, node: NodeId) -> Result<Option<Vec<proto::Envelope>>, RecordError> {
+        match self {
+            Self::Control(publisher) => publisher.find_envelopes(node).map(Some),
+            Self::Relay(relay) => Ok(relay.find_keys(node).filter(|keys| keys.revocation.is_none()).map(|keys| keys.envelopes)),
+        }
+    }
+
+    /// Returns the keys of a node below a subscriber.
+    pub(super) fn find_keys(&self, node: NodeId) -> Result<Option<proto::NodeKeys>, RecordError> {
+        match self {
+            Self::Control(publisher) => publisher.find_keys(node),
+            Self::Relay(relay) => Ok(relay.find_keys(node)),
+        }
+    }
+
+    /// Returns a refusal that proves to `node` that it was revoked. A relay cannot sign one, and passes on that of its upstream.
+    pub(super) async fn prove_revocation(&self, node: NodeId) -> Option<proto::Refused> {
+        match self {
+            Self::Control(publisher) => Some(publisher.prove_revocation(node)),
+            Self::Relay(relay) => {
+                self.wait_until(PROOF_WITHIN, || relay.find_proof(node).is_some() || !relay.has_upstream()).await;
+                relay.find_proof(node)
+            }
+        }
+    }
+}
